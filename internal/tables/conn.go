@@ -1,0 +1,119 @@
+package tables
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"reflect"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// Conn executes [Statements] on a connection. Those of handlers go to the [sql.Conn] in it.
+type Conn struct {
+	*sql.Conn
+	dialect Dialect
+}
+
+// On returns a connection for [Statements].
+func (t *Tables) On(conn *sql.Conn) Conn { return Conn{conn, t.Dialect} }
+
+// ExecContext executes a statement.
+func (c Conn) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
+	text, args, err := c.dialect.prepare(ctx, c.Conn, text, args)
+	if err != nil {
+		return nil, err
+	}
+	return c.Conn.ExecContext(ctx, text, args...)
+}
+
+// QueryContext executes a query.
+func (c Conn) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
+	text, args, err := c.dialect.prepare(ctx, c.Conn, text, args)
+	if err != nil {
+		return nil, err
+	}
+	return c.Conn.QueryContext(ctx, text, args...)
+}
+
+// Scan executes a query and scans its first row.
+func (c Conn) Scan(ctx context.Context, text string, args []any, to ...any) error {
+	text, args, err := c.dialect.prepare(ctx, c.Conn, text, args)
+	if err != nil {
+		return err
+	}
+	return c.QueryRowContext(ctx, text, args...).Scan(to...)
+}
+
+// Claimed is what the database returns for a new claim, see [Statements].
+type Claimed struct {
+	Mark         string
+	At           time.Time
+	IsNewSession bool
+}
+
+// InsertClaim executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
+func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim) (Claimed, error) {
+	claimed, err := t.claim(ctx, conn, t.Claim, ClaimArgs(c))
+	if t.IsDuplicate(err) {
+		err = sql.ErrNoRows
+	}
+	return claimed, err
+}
+
+func scanClaim(ctx context.Context, conn Conn, text string, args []any) (c Claimed, err error) {
+	err = conn.Scan(ctx, text, args, &c.Mark, Timestamp{&c.At}, &c.IsNewSession)
+	return c, err
+}
+
+// InTx runs do between BEGIN and COMMIT.
+func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
+	err := d.Begin(ctx, conn, false)
+	if err == nil {
+		err = do()
+	}
+	if err == nil {
+		_, err = conn.ExecContext(ctx, "commit")
+	}
+	if err != nil {
+		_ = Rollback(ctx, d, conn)
+	}
+	return err
+}
+
+// Rollback undoes the transaction on conn, if there is one, even if ctx has ended. If it fails, the pool closes the connection.
+func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
+	if ctx.Err() != nil || d.IsEmbedded() { // a server may not answer, and then ctx ends the wait
+		ctx = context.WithoutCancel(ctx)
+	}
+	_, err := Conn{conn, d}.ExecContext(ctx, d.Rollback())
+	if err == nil || d.IsEnded(err) {
+		return nil
+	}
+	discard(conn)
+	return err
+}
+
+// Discard lets the pool close a connection to a server. An embedded database may be in memory, and would be lost.
+func (t *Tables) Discard(conn *sql.Conn) {
+	if !t.IsEmbedded() {
+		discard(conn)
+	}
+}
+
+func discard(conn *sql.Conn) {
+	_ = conn.Raw(func(conn any) error {
+		method := reflect.ValueOf(conn).MethodByName("Conn") // of pgx, whose own pool would use the connection again
+		if method.IsValid() && method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
+			if conn, ok := method.Call(nil)[0].Interface().(interface {
+				Close(ctx context.Context) error
+			}); ok {
+				ctx, cancel := context.WithCancel(context.Background())
+				cancel() // it need not say goodbye
+				_ = conn.Close(ctx)
+			}
+		}
+		return driver.ErrBadConn
+	})
+}

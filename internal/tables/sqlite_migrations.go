@@ -1,0 +1,71 @@
+package tables
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"path/filepath"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+func (d SQLite) inspect(ctx context.Context, db *sql.DB, _ string) (opened Dialect, quoted, identity string, err error) {
+	var file string
+	err = untilFree(ctx, func() error {
+		return db.QueryRowContext(ctx, "select file from pragma_database_list where name = 'main'").Scan(&file)
+	})
+	if err != nil {
+		return nil, "", "", err
+	}
+	if file == "" && db.Stats().MaxOpenConnections != 1 {
+		return nil, "", "", fmt.Errorf("%w: each connection has an in-memory database of its own; call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
+	}
+	version, err := sqliteVersion(ctx, db)
+	if err != nil {
+		return nil, "", "", err
+	}
+	if version < Version {
+		return nil, "", "", fmt.Errorf("%w: the tables have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, version, Version)
+	}
+	if path, err := filepath.EvalSymlinks(file); err == nil && file != "" {
+		file = path
+	}
+	return d, "main.", file, nil
+}
+
+// sqliteVersion returns the version of the tables, or 0 for no tables and for those that are older than versions.
+func sqliteVersion(ctx context.Context, db queryer) (version int, err error) {
+	err = untilFree(ctx, func() error {
+		return db.QueryRowContext(ctx, "select max(version) from main.idempotency_schema").Scan(&version)
+	})
+	if sqliteCode(err) == codeError { // there is no such table
+		return 0, nil
+	}
+	return version, err
+}
+
+// Migrate implements [Dialect].
+func (d SQLite) Migrate(ctx context.Context, db *sql.DB, _ string) error {
+	if version, err := sqliteVersion(ctx, db); err != nil || version >= Version {
+		return err
+	}
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	return untilFree(ctx, func() error { // COMMIT waits for readers
+		return InTx(ctx, d, conn, func() error {
+			version, err := sqliteVersion(ctx, conn) // another instance may have been faster
+			if err != nil {
+				return err
+			}
+			for _, step := range Steps("sqlite", "main.")[min(version, Version):] {
+				if _, err := conn.ExecContext(ctx, step); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	})
+}
