@@ -39,8 +39,9 @@ func (PostgreSQL) Begin(ctx context.Context, conn *sql.Conn, forHandler bool) er
 		// A handler may have left the session read-only, or with "synchronous_commit = off".
 		//
 		// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
-		// statistics, the planner would rather read and sort all old claims.
-		statement += ` read write, isolation level read committed; set local enable_sort = off;
+		// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
+		// the server would compile it each time.
+		statement += ` read write, isolation level read committed; set local enable_sort = off; set local jit = off;
 			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`
 	}
 	_, err := conn.ExecContext(ctx, statement)
