@@ -28,6 +28,7 @@ type Session struct {
 	mu      sync.Mutex // held while a statement runs
 	refusal error      // of statements
 	failure error      // of the last statement that failed
+	restart error      // see [Session.Restart]
 	fault   idempotency.Fault
 	expired bool // a statement's context has ended, and drivers close the connection then
 }
@@ -51,6 +52,16 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	}
 	return err
 }
+
+// Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.
+// Only the function that [Session.Do] runs may call it.
+func (s *Session) Restart(cause error) error {
+	s.refusal, s.restart = cause, cause
+	return cause
+}
+
+// Restarted returns the cause of [Session.Restart], or nil. Commit calls it after [Session.End], and must roll back if there is one.
+func (s *Session) Restarted() error { return s.restart }
 
 func (s *Session) blame(fault idempotency.Fault) {
 	if fault == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
@@ -90,6 +101,9 @@ func (s *Session) RolledBack(err error) error {
 // Fault implements [idempotency.Tx]. The errors that the session has seen decide. If there were none, the code in err does,
 // because some statements go around the session.
 func (s *Session) Fault(err error) idempotency.Fault {
+	if s.restart != nil {
+		return idempotency.FaultDatabase
+	}
 	if s.fault == idempotency.FaultHandler {
 		return sqlstate.Fault(err)
 	}
