@@ -2,7 +2,7 @@
 #
 #   docker compose -f integration/services/compose.yml up -d --wait
 services:
-  postgres: # the oldest version that the library supports
+  postgres: &postgres-server
     image: postgres:15
     # A test makes it report errors in German.
     command: ["sh", "-c", "localedef -i de_DE -f UTF-8 de_DE.UTF-8 && exec docker-entrypoint.sh postgres -c max_connections=300"]
@@ -22,6 +22,12 @@ services:
     environment: *postgres
     ports: ["127.0.0.1:${postgres18_port:-25433}:5432"]
     healthcheck: *postgres-health
+
+  postgres13: # the oldest version that the library supports
+    <<: *postgres-server
+    image: postgres:13
+    profiles: [optional]
+    ports: ["127.0.0.1:${postgres13_port:-25434}:5432"]
 
   mariadb:
     image: mariadb:10.11
@@ -43,8 +49,9 @@ services:
       interval: 1s
       retries: 90
 
-  mysql: # runs only if start.sh is given its name
+  mysql: &mysql-server
     image: mysql:9
+    profiles: [optional] # A server with a profile runs only if it is named.
     command:
       - sh
       - -c
@@ -61,6 +68,16 @@ services:
       test: ["CMD", "mysqladmin", "ping", "--host=127.0.0.1", "--silent"]
       interval: 1s
       retries: 90
+
+  mysql84:
+    <<: *mysql-server
+    image: mysql:8.4
+    ports: ["127.0.0.1:${mysql84_port:-23308}:3306"]
+
+  mysql80:
+    <<: *mysql-server
+    image: mysql:8.0
+    ports: ["127.0.0.1:${mysql80_port:-23309}:3306"]
 
   rabbitmq:
     image: rabbitmq:4.3

@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
 # Installs and starts the servers that the tests use, and writes their addresses to .services/env:
 #
-#	integration/services/start.sh [postgres] [postgres18] [mariadb] [mysql] [rabbitmq] [kafka] [nats] [redis]
+#	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis]
 #
-# Without a name it starts all but MySQL. It leaves running servers alone; stop.sh stops them.
+# Without a name it starts all of these. It leaves running servers alone; stop.sh stops them.
+#
+# Other versions start only if they are named, and take over the variable of MariaDB or PostgreSQL: mysql (the newest), mysql84,
+# mysql80 and postgres13. Without Docker, the last three come from conda-forge and need micromamba.
 #
 # If a Docker engine answers, the servers are containers (compose.yml). Otherwise they are processes of this machine,
 # which must run Debian: PostgreSQL, MariaDB and Redis come from its packages, RabbitMQ and MySQL from those of its next release,
@@ -135,6 +138,21 @@ unpack_rabbitmq() {
 unpack_mysql() {
 	unpack_package "$1" mysql-server-core
 	use_loader "$1/usr/sbin/mysqld"
+}
+
+# conda_package PACKAGE=VERSION DIR NEW fills the folder NEW with programs that work once it is named DIR.
+conda_package() {
+	command -v micromamba >/dev/null || die "$1 comes from conda-forge; install micromamba or start a Docker engine"
+	echo "downloading $1 from conda-forge"
+	rm -rf "$3"
+	micromamba create -q -y -p "$3" --relocate-prefix "$2" --override-channels -c conda-forge "$1" </dev/null 9>&-
+}
+
+# fetch_conda PACKAGE=VERSION sets the variable cached to a folder with the package.
+fetch_conda() {
+	local package=$1
+	unpack_conda() { conda_package "$package" "$cached" "$1"; }
+	fill_cache "${package/=/-}" unpack_conda
 }
 
 build_nats() {
@@ -288,13 +306,27 @@ start_mariadb() {
 
 start_mysql() {
 	fill_cache mysql-9 unpack_mysql
-	local mysqld=$cached/usr/sbin/mysqld
+	run_mysqld "$@" "$cached/usr/sbin/mysqld"
+}
+
+start_mysql84() {
+	fetch_conda mysql-server=8.4.2
+	run_mysqld "$@" "$cached/bin/mysqld"
+}
+
+start_mysql80() {
+	fetch_conda mysql-server=8.0.33
+	run_mysqld "$@" "$cached/bin/mysqld"
+}
+
+# run_mysqld DIR PORT PROGRAM
+run_mysqld() {
 	if [ ! -d "$1/data" ]; then
 		rm -rf "$1/new"
-		"$mysqld" --no-defaults --initialize-insecure --datadir="$1/new" --user="$(id -un)" >"$1/log" 2>&1 9>&- || fail mysql
+		"$3" --no-defaults --initialize-insecure --datadir="$1/new" --user="$(id -un)" >"$1/log" 2>&1 9>&- || fail "${1##*/}"
 		mv "$1/new" "$1/data"
 	fi
-	run_mysql "$@" "$mysqld" --mysqlx=OFF --secure-file-priv=
+	run_mysql "$@" --loose-mysqlx=OFF --secure-file-priv=
 }
 
 # run_mysql DIR PORT COMMAND...
@@ -337,6 +369,15 @@ start_postgres18() {
 	run_postgres postgres18 "$2" "$1/dist/bin"
 }
 
+# The programs are not in the cache, because the user postgres cannot enter root's home folder.
+start_postgres13() {
+	if [ ! -d "$1/dist" ]; then
+		conda_package postgresql=13 "$1/dist" "$1/dist.new"
+		mv "$1/dist.new" "$1/dist"
+	fi
+	run_postgres postgres13 "$2" "$1/dist/bin"
+}
+
 # run_postgres NAME PORT BIN
 run_postgres() {
 	local dir=$data/$1
@@ -367,9 +408,10 @@ write_addresses() {
 	for name in "${all[@]}" "${optional[@]}"; do
 		port=$(port_of "$name" 2>/dev/null) || continue
 		case $name in
-		postgres) echo "export IDEMPOTENCY_POSTGRES_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
+		postgres | postgres13) echo "export IDEMPOTENCY_POSTGRES_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
 		postgres18) echo "export IDEMPOTENCY_POSTGRES18_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
-		mariadb | mysql) echo "export IDEMPOTENCY_MYSQL_URL='idempotency:idempotency@tcp(127.0.0.1:$port)/idempotency'" ;;		rabbitmq) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
+		mariadb | mysql*) echo "export IDEMPOTENCY_MYSQL_URL='idempotency:idempotency@tcp(127.0.0.1:$port)/idempotency'" ;;
+		rabbitmq) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
 		kafka)
 			echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$port'"
 			echo "export IDEMPOTENCY_KAFKA_LOGIN_BROKERS='127.0.0.2:$((port + 2))'"
@@ -377,7 +419,7 @@ write_addresses() {
 		nats) echo "export IDEMPOTENCY_NATS_URL='nats://127.0.0.1:$port'" ;;
 		redis) echo "export IDEMPOTENCY_REDIS_URL='redis://127.0.0.1:$port'" ;;
 		esac
-		[ "$name-$kind" != mysql-native ] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/mysql/pid")/exe")'" # to start more
+		[[ $name-$kind != mysql*-native ]] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/$name/pid")/exe")'" # to start more
 	done >"$state/env"
 	echo "running: ${names[*]}; their addresses are in $state/env"
 }

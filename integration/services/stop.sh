@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Stops the servers that start.sh started:
 #
-#	integration/services/stop.sh [--kill | --purge] [postgres] [postgres18] [mariadb] [mysql] [rabbitmq] [kafka] [nats] [redis]
+#	integration/services/stop.sh [--kill | --purge] [SERVER...]
 #
 # Without a name it stops all. --kill sends SIGKILL, --purge deletes the data as well.
 set -euo pipefail
