@@ -14,6 +14,9 @@ func WithSchema(name string) Option { return func(c *config) { c.Schema = name }
 // middleware.
 func ForOperators() Option { return func(c *config) { c.ForOperators = true } }
 
+// RequireLatest lets [Migrate] return an error if it cannot update tables that still work. Use it in a job that only migrates.
+func RequireLatest() Option { return func(c *config) { c.RequireLatest = true } }
+
 func configOf(opts []Option) tables.Config {
 	var c config
 	for _, opt := range opts {

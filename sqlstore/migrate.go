@@ -4,12 +4,17 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
 // up to date are only read, so a role without the privilege to create is enough then. Claims go on meanwhile.
+//
+// If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
+// up after half of the time that ctx has left. See [RequireLatest].
 func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
-	if err := d.tables.Migrate(ctx, db, configOf(opts).Schema); err != nil {
+	if err := tables.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: Migrate: %w", err)
 	}
 	return nil

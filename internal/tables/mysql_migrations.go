@@ -11,17 +11,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
+var errReadOnly = fmt.Errorf("%w: the server is read-only; connect to the primary", idempotency.ErrSetup)
+
 // mysqlState is what the database says about the tables.
 type mysqlState struct {
-	schema   string // quoted, with a dot
-	version  int    // 0 without tables
 	identity string
 
-	isReadOnly, isAutocommit bool
-	isLogLate                bool // the binary log, without which the server drops a commit after a crash
-	flush, otherEngines      int
-	maxPacket                int
+	readOnly, engineReadOnly, autocommit string
+	isLogLate                            bool // the binary log, without which the server drops a commit after a crash
+	flush, otherEngines                  int
+	maxPacket                            int
 }
+
+// isOn reports whether a variable of the server is on. MariaDB 12 answers with a word, such as OFF or NO_LOCK, and others with a number.
+func isOn(value string) bool { return value != "0" && value != "OFF" }
 
 // MySQLSchema returns the database of the tables, quoted and with a dot. A handler may leave a connection with another default.
 func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error) {
@@ -38,37 +41,53 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 	return "`" + strings.ReplaceAll(schema, "`", "``") + "`.", nil
 }
 
-func (d MySQL) lookUp(ctx context.Context, db *sql.DB, schema string) (s mysqlState, err error) {
-	if s.schema, err = MySQLSchema(ctx, db, schema); err != nil {
-		return s, err
+func (MySQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
+	return MySQLSchema(ctx, db, schema)
+}
+
+func (MySQL) latest() int { return openCallsVersion }
+
+func (MySQL) version(ctx context.Context, db *sql.DB, quoted string) (version int, err error) {
+	err = db.QueryRowContext(ctx, in(quoted)("select coalesce(max(version), 0) from {schema}idempotency_schema limit 1")).Scan(&version)
+	if isMissing(err) {
+		return 0, nil
 	}
-	name := strings.ReplaceAll(s.schema[1:len(s.schema)-2], "``", "`")
-	err = db.QueryRowContext(ctx, strings.NewReplacer("{schema}", s.schema, "{name}", literal(name)).Replace(`
-		select version, identity, @@read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
+	return version, err
+}
+
+// isMissing reports whether a query of idempotency_schema failed because the first migration has not ended.
+func isMissing(err error) bool {
+	number, _ := sqlstate.MySQL(err)
+	return number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows)
+}
+
+func (MySQL) lookUp(ctx context.Context, db *sql.DB, quoted string) (s mysqlState, err error) {
+	name := strings.ReplaceAll(quoted[1:len(quoted)-2], "``", "`")
+	err = db.QueryRowContext(ctx, strings.NewReplacer("{schema}", quoted, "{name}", literal(name)).Replace(`
+		select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
 			@@innodb_flush_log_at_trx_commit, @@max_allowed_packet,
 			(select count(*) from information_schema.tables
 				where table_schema = convert({name} using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB')
 		from {schema}idempotency_schema order by version desc limit 1`)).
-		Scan(&s.version, &s.identity, &s.isReadOnly, &s.isAutocommit, &s.isLogLate, &s.flush, &s.maxPacket, &s.otherEngines)
-	if number, _ := sqlstate.MySQL(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
-		err = nil
-	}
+		Scan(&s.identity, &s.readOnly, &s.engineReadOnly, &s.autocommit, &s.isLogLate, &s.flush, &s.maxPacket, &s.otherEngines)
 	return s, err
 }
 
 func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened Dialect, quoted, identity string, err error) {
-	s, err := d.lookUp(ctx, db, schema)
-	name := strings.TrimSuffix(s.schema, ".")
+	if quoted, err = MySQLSchema(ctx, db, schema); err != nil {
+		return nil, "", "", err
+	}
+	s, err := d.lookUp(ctx, db, quoted)
 	switch {
+	case isMissing(err):
+		err = tooOld(d, quoted, 0)
 	case err != nil:
-	case s.version < Version:
-		err = fmt.Errorf("%w: the tables in database %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, name, s.version, Version)
-	case s.isReadOnly:
-		err = fmt.Errorf("%w: the server is read-only; connect to the primary", idempotency.ErrSetup)
-	case !s.isAutocommit:
+	case isOn(s.readOnly):
+		err = errReadOnly
+	case !isOn(s.autocommit):
 		err = fmt.Errorf("%w: statements outside of transactions would never be committed; remove autocommit from the pool's address", idempotency.ErrSetup)
 	case s.otherEngines > 0:
-		err = fmt.Errorf("%w: only InnoDB has transactions; change the engine of the tables in database %s", idempotency.ErrSetup, name)
+		err = fmt.Errorf("%w: only InnoDB has transactions; change the engine of the tables in database %s", idempotency.ErrSetup, withoutDot(quoted))
 	case s.flush == 0, s.flush == 2:
 		err = fmt.Errorf("%w: a crash of the server could lose commits; execute: set global innodb_flush_log_at_trx_commit = 1", idempotency.ErrSetup)
 	case s.isLogLate:
@@ -85,26 +104,32 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 	_, isSingle := conn.ExecContext(ctx, "do 1; do 1")
 	d = MySQL{isMulti: isSingle == nil, maxLength: s.maxPacket - 2} // a packet has another byte for the command
 	err = InTx(ctx, d, conn, func() error {                         // EXPLAIN does not show that binlog_format = STATEMENT forbids READ COMMITTED
-		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", s.schema))
+		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", quoted))
 		return err
 	})
-	switch number, _ := sqlstate.MySQL(err); number {
-	case sqlstate.Denied: // which operators accept
+	switch number, _ := sqlstate.MySQL(err); {
+	case number == sqlstate.Denied: // Operators need not delete, so they may use a reader.
 		err = nil
-	case sqlstate.CannotLog:
+	case isOn(s.engineReadOnly): // The readers of Aurora do not set read_only.
+		err = errReadOnly
+	case number == sqlstate.CannotLog:
 		err = fmt.Errorf("%w: the server cannot log deletions; set binlog_format to ROW or MIXED: %w", idempotency.ErrSetup, err)
 	}
-	return d, s.schema, s.identity, err
+	return d, quoted, s.identity, err
 }
 
 // Migrate implements [Dialect]. Each statement commits, and other instances may execute the same ones. So a step that stopped
 // half-way begins anew, and what exists is left alone.
 func (d MySQL) Migrate(ctx context.Context, db *sql.DB, schema string) error {
-	s, err := d.lookUp(ctx, db, schema)
-	if err != nil || s.version >= Version {
+	quoted, err := MySQLSchema(ctx, db, schema)
+	if err != nil {
 		return err
 	}
-	return MigrateMySQL(ctx, db, s.schema, Steps("mysql", s.schema)[max(0, s.version-2):]) // the first one makes version 3
+	version, err := d.version(ctx, db, quoted)
+	if err != nil || version >= d.latest() {
+		return err
+	}
+	return MigrateMySQL(ctx, db, quoted, Steps("mysql", quoted)[max(0, version-2):]) // the first one makes version 3
 }
 
 // MigrateMySQL executes the steps, whose statements end with a semicolon and a new line. schema is quoted, with a dot.

@@ -18,14 +18,26 @@ func (d PostgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (ope
 	if err != nil {
 		return nil, "", "", err
 	}
-	if t.version < Version {
-		return nil, "", "", fmt.Errorf("%w: the tables in schema %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, strings.TrimSuffix(t.schema, "."), t.version, Version)
-	}
 	// Some hosting providers do not let users read the control file.
 	_ = db.QueryRowContext(ctx, `select s.system_identifier || '/' || d.oid || '/' || to_regclass($1)::oid
 		from pg_control_system() s, pg_database d where d.datname = current_database()`, t.schema+claimTable).Scan(&identity)
 	return d, t.schema, identity, nil
 }
+
+func (PostgreSQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
+	s, err := lookUp(ctx, db, schema, claimTable)
+	return s.schema, err
+}
+
+func (PostgreSQL) latest() int { return failuresVersion }
+
+func (PostgreSQL) version(ctx context.Context, db *sql.DB, quoted string) (version int, err error) {
+	err = db.QueryRowContext(ctx, "select coalesce(max("+versionInComment+"), 0) from pg_class c where c.relnamespace = to_regnamespace($1) and c.relname = $2",
+		withoutDot(quoted), claimTable).Scan(&version)
+	return version, err
+}
+
+const versionInComment = "substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int"
 
 // Find returns the quoted schema, with a dot, of a table that [MigrateTable] has made. Its errors wrap [idempotency.ErrSetup] if
 // rows would get lost.
@@ -105,7 +117,7 @@ type queryer interface {
 // lookUp reads the catalogue and locks nothing.
 func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err error) {
 	err = db.QueryRowContext(ctx, `select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
-			coalesce(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int, 0),
+			coalesce(`+versionInComment+`, 0),
 			exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
 			pg_is_in_recovery(),
 			coalesce((
@@ -119,8 +131,8 @@ func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err
 }
 
 // Migrate implements [Dialect].
-func (PostgreSQL) Migrate(ctx context.Context, db *sql.DB, schema string) error {
-	return MigrateTable(ctx, db, schema, claimTable, Version, func(schema string) []string { return Steps("postgresql", schema) })
+func (d PostgreSQL) Migrate(ctx context.Context, db *sql.DB, schema string) error {
+	return MigrateTable(ctx, db, schema, claimTable, d.latest(), func(schema string) []string { return Steps("postgresql", schema) })
 }
 
 // MigrateTable brings a table to a version, or creates it. Tables of other packages have version 0. steps gets the quoted schema,

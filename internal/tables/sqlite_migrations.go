@@ -20,17 +20,18 @@ func (d SQLite) inspect(ctx context.Context, db *sql.DB, _ string) (opened Diale
 	if file == "" && db.Stats().MaxOpenConnections != 1 {
 		return nil, "", "", fmt.Errorf("%w: each connection has an in-memory database of its own; call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
 	}
-	version, err := sqliteVersion(ctx, db)
-	if err != nil {
-		return nil, "", "", err
-	}
-	if version < Version {
-		return nil, "", "", fmt.Errorf("%w: the tables have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, version, Version)
-	}
 	if path, err := filepath.EvalSymlinks(file); err == nil && file != "" {
 		file = path
 	}
 	return d, "main.", file, nil
+}
+
+func (SQLite) locate(context.Context, *sql.DB, string) (string, error) { return "main.", nil }
+
+func (SQLite) latest() int { return failuresVersion }
+
+func (SQLite) version(ctx context.Context, db *sql.DB, _ string) (int, error) {
+	return sqliteVersion(ctx, db)
 }
 
 // sqliteVersion returns the version of the tables, or 0 for no tables and for those that are older than versions.
@@ -46,7 +47,7 @@ func sqliteVersion(ctx context.Context, db queryer) (version int, err error) {
 
 // Migrate implements [Dialect].
 func (d SQLite) Migrate(ctx context.Context, db *sql.DB, _ string) error {
-	if version, err := sqliteVersion(ctx, db); err != nil || version >= Version {
+	if version, err := sqliteVersion(ctx, db); err != nil || version >= d.latest() {
 		return err
 	}
 	conn, err := db.Conn(ctx)
@@ -60,7 +61,7 @@ func (d SQLite) Migrate(ctx context.Context, db *sql.DB, _ string) error {
 			if err != nil {
 				return err
 			}
-			for _, step := range Steps("sqlite", "main.")[min(version, Version):] {
+			for _, step := range Steps("sqlite", "main.")[min(version, d.latest()):] {
 				if _, err := conn.ExecContext(ctx, step); err != nil {
 					return err
 				}

@@ -16,7 +16,7 @@ func TestUnfamiliarServer(t *testing.T) { //nolint:paralleltest // see above
 	db, _ := migrated(t)
 	require.Empty(t, log.String())
 
-	db.exec(t, "create function {schema}.version() returns text language sql return 'CockroachDB CCL v25.2.0'")
+	db.exec(t, "create function {schema}.version() returns text language sql as $$ select 'CockroachDB CCL v25.2.0' $$")
 	db.DB = openDB(t, map[string]string{"search_path": db.schema + ", pg_catalog"})
 	_, err := db.open(t)
 
@@ -34,6 +34,11 @@ func TestFamiliar(t *testing.T) {
 		"10.11.19-MariaDB-0+deb12u1":                                       true,
 		"9.7.4":                                                            true,
 		"8.0.36-0ubuntu0.22.04.1":                                          true,
+		"8.0.31-google":                                                    true,
+		"8.0.40-azure":                                                     true,
+		"8.4.3-commercial":                                                 true,
+		"8.0.33-u3-cloud":                                                  true,
+		"8.0.36-log":                                                       true,
 		"8.0.11-TiDB-v8.5.0":                                               false,
 		"8.0.30-Vitess":                                                    false,
 	} {

@@ -10,4 +10,4 @@ create table if not exists {schema}idempotency_failure (
 	primary key (subscriber_id, event_id)
 ) engine = InnoDB, row_format = dynamic;
 
-update {schema}idempotency_schema set version = 4;
+update {schema}idempotency_schema set version = 4 where version = 3;
