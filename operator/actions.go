@@ -53,7 +53,7 @@ var actions = map[string]action{
 		Button:      "Take it off the list",
 		done:        "The event was taken off the list.",
 		read: func(ctx context.Context, s Store, c *change) error {
-			failed, err := readFailed(ctx, s, c.ID, maxItems)
+			failed, _, err := readFailed(ctx, s, c.ID, maxItems)
 			for _, f := range failed {
 				if f.SubscriberID == c.Of && f.EventID == c.ID {
 					c.Failure = &f
@@ -99,7 +99,7 @@ func readCall(ctx context.Context, s Store, c *change) error {
 		return err
 	}
 	calls := []call{newCall(*record)}
-	failed, _ := readFailed(ctx, s, "", maxItems) // the call can be settled without them
+	failed, _, _ := readFailed(ctx, s, "", maxItems) // the call can be settled without them
 	attach(calls, failed)
 	c.Call = &calls[0]
 	return nil

@@ -44,7 +44,7 @@ func (f *found) readExact(ctx context.Context, s Store) {
 		return err
 	})
 	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
-		f.Failed, err = readFailed(ctx, s, f.Text, maxItems)
+		f.Failed, _, err = readFailed(ctx, s, f.Text, maxItems)
 		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text }) // "" stands for all
 		return err
 	})

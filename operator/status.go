@@ -88,10 +88,9 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 func readOpen(ctx context.Context, s Store, page int) *status {
 	st := &status{UncertainCalls: []call{}, Failed: []failure{}, Unpublished: []idempotency.UnpublishedEvent{}, Subscribers: []subscriber{}} // not null in JSON
 	st.page = page
-	_, st.keepsFailures = s.(idempotency.FailureLog)
 	limit := page*perPage + maxItems
 	st.read(ctx, "failed events", func(ctx context.Context) (err error) {
-		st.allFailed, err = readFailed(ctx, s, "", limit)
+		st.allFailed, st.keepsFailures, err = readFailed(ctx, s, "", limit)
 		st.isMore = len(st.allFailed) == limit
 		return err
 	})
@@ -149,10 +148,11 @@ func (s *status) err() error {
 	return errors.New("not everything could be read\n  " + strings.Join(s.Missing, "\n  "))
 }
 
-func readFailed(ctx context.Context, s Store, eventID string, limit int) ([]failure, error) {
+// readFailed returns failed events, and reports whether the store keeps them. Older tables do not.
+func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []failure, areKept bool, _ error) {
 	log, ok := s.(idempotency.FailureLog)
 	if !ok {
-		return []failure{}, nil
+		return []failure{}, false, nil
 	}
 	events, err := log.Failed(ctx, eventID, limit)
 	failures := make([]failure, len(events))
@@ -160,7 +160,10 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) ([]fail
 		failures[i] = failure{e, callIn(e.Error)}
 		failures[i].Error = strings.ReplaceAll(e.Error, idempotency.ErrUncertain.Error(), "the call may have been executed") // without advice for programmers
 	}
-	return failures, err
+	if errors.Is(err, errors.ErrUnsupported) {
+		return failures, false, nil
+	}
+	return failures, true, err
 }
 
 func newCall(c idempotency.CallRecord) call {

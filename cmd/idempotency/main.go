@@ -127,7 +127,7 @@ func openPostgreSQL(ctx context.Context, address, schema string, migrate bool) (
 		return nil, nil, errors.Join(errAddress, errors.Unwrap(err)) // err may contain the password
 	}
 	if migrate {
-		err = postgres.Migrate(ctx, pool, postgres.WithSchema(schema))
+		err = postgres.Migrate(ctx, pool, postgres.WithSchema(schema), postgres.RequireLatest())
 	}
 	var store *postgres.Store
 	if err == nil {
@@ -165,7 +165,7 @@ func openSQLite(ctx context.Context, file string, migrate bool) (operator.Store,
 
 func openSQL(ctx context.Context, db *sql.DB, d sqlstore.Dialect, schema string, migrate bool) (_ operator.Store, closeStore func(), err error) {
 	if migrate {
-		err = sqlstore.Migrate(ctx, db, d, sqlstore.WithSchema(schema))
+		err = sqlstore.Migrate(ctx, db, d, sqlstore.WithSchema(schema), sqlstore.RequireLatest())
 	}
 	var store *sqlstore.Store
 	if err == nil {

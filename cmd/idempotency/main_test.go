@@ -93,6 +93,11 @@ func TestCommandOnPostgreSQL(t *testing.T) {
 	require.Contains(t, guest.succeeds(t, "", "event", "O-1"), "shipping")
 	guest.fails(t, "permission denied for table", "forget", "--yes", "shipping", "O-1")
 
+	_, err = db.ExecContext(t.Context(), "drop table idempotency_failure; comment on table idempotency_claim is 'schema version 3'")
+	require.NoError(t, err)
+	require.Contains(t, guest.succeeds(t, "", "status"), "features are off")
+	guest.fails(t, "permission denied for schema", "migrate")
+
 	command{[]string{"DATABASE_URL=" + url, "IDEMPOTENCY_SCHEMA=nothing"}}.fails(t, "run idempotency migrate", "status")
 	command{[]string{"DATABASE_URL=postgres://nobody@127.0.0.1:1/none"}}.fails(t, "connection refused", "status")
 	command{[]string{"DATABASE_URL="}}.fails(t, "DATABASE_URL is not set", "status")

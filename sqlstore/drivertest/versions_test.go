@@ -1,0 +1,175 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// olderTables have version 3. Both pools have one connection, and that of the service may not change the tables.
+type olderTables struct {
+	owner, service *sql.DB
+	dialect        sqlstore.Dialect
+	schema         string
+}
+
+func (o olderTables) exec(t *testing.T, statements ...string) {
+	t.Helper()
+	for _, statement := range statements {
+		_, err := o.owner.ExecContext(context.WithoutCancel(t.Context()), strings.NewReplacer(" concurrently", "", "{schema}", o.schema).Replace(statement))
+		require.NoError(t, err)
+	}
+}
+
+func olderPostgreSQL(t *testing.T) olderTables {
+	t.Helper()
+	schema := pgtest.Schema(t)
+	url := pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + schema
+	o := olderTables{openDB(t, "postgres", url, 1), openDB(t, "postgres", url+"&role=pg_monitor", 1), sqlstore.PostgreSQL(), schema}
+	o.exec(t, tables.Steps("postgresql", "")[:3]...)
+	o.exec(t, "grant usage on schema {schema} to pg_monitor", "grant all on all tables in schema {schema} to pg_monitor")
+	return o
+}
+
+func olderMySQL(t *testing.T) olderTables {
+	t.Helper()
+	config := mySQL(t, "multiStatements=true")
+	o := olderTables{owner: openDB(t, "mysql", config.FormatDSN()+"&sql_safe_updates=1", 1), dialect: sqlstore.MySQL(), schema: config.DBName}
+	o.exec(t, tables.Steps("mysql", "")[0], "create user {schema} identified by 'secret'", "grant select, insert, update, delete on {schema}.* to {schema}")
+	t.Cleanup(func() { o.exec(t, "drop user {schema}") })
+	config.User, config.Passwd = o.schema, "secret"
+	o.service = openDB(t, "mysql", config.FormatDSN(), 1)
+	return o
+}
+
+// olderSQLite has no privileges to take away.
+func olderSQLite(t *testing.T) olderTables {
+	t.Helper()
+	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "test.db"), 1)
+	o := olderTables{db, db, sqlstore.SQLite(), "main"}
+	o.exec(t, tables.Steps("sqlite", "main.")[:3]...)
+	return o
+}
+
+func TestOlderTables(t *testing.T) {
+	t.Parallel()
+	for name, create := range map[string]func(t *testing.T) olderTables{"PostgreSQL": olderPostgreSQL, "MySQL": olderMySQL, "SQLite": olderSQLite} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o, ctx, log := create(t), t.Context(), logtest.Default()
+			if o.service != o.owner {
+				require.Error(t, sqlstore.Migrate(ctx, o.service, o.dialect, sqlstore.RequireLatest()))
+				require.NoError(t, sqlstore.Migrate(ctx, o.service, o.dialect))
+				require.Len(t, log.With(o.schema, "not updated", "denied"), 1)
+			}
+			logged := len(log.With(o.schema, "failed events"))
+			store, err := sqlstore.New(ctx, o.service, o.dialect)
+			require.NoError(t, err)
+			command := func(args ...string) string {
+				var out strings.Builder
+				require.NoError(t, operator.Run(ctx, store, args, nil, &out))
+				return out.String()
+			}
+			failure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "3"}, Outcome: idempotency.Failed, Error: "out of paper"}
+			o.exec(t, `insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at)
+				values ('shipping', '1', '', '2020-01-01T00:00:00.000'), ('shipping', '2', '', '2020-01-01T00:00:00.000')`)
+
+			existed, err := store.Forget(ctx, idempotency.Key{SubscriberID: "shipping", EventID: "1"})
+			require.NoError(t, err)
+			require.True(t, existed)
+			deleted, err := store.Purge(ctx, "shipping", time.Hour)
+			require.NoError(t, err)
+			require.EqualValues(t, 1, deleted)
+			require.NoError(t, store.SaveFailure(ctx, failure))
+			_, err = store.ForgetFailure(ctx, failure.Key)
+			require.NoError(t, err)
+			_, err = store.Failed(ctx, "", 1)
+			require.ErrorIs(t, err, errors.ErrUnsupported)
+			require.Contains(t, command("status"), "Events that failed, or")
+			require.Len(t, log.With(o.schema, "failed events"), logged+1)
+
+			require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect, sqlstore.RequireLatest()))
+
+			require.NoError(t, store.SaveFailure(ctx, failure))
+			require.Contains(t, command("status"), "out of paper", "without a restart")
+			_, err = sqlstore.New(ctx, o.service, o.dialect)
+			require.NoError(t, err)
+			require.Len(t, log.With(o.schema, "features are off"), logged+1)
+		})
+	}
+}
+
+// TestMigrateLeavesTimeForTheStart holds the table of calls as a dump does.
+func TestMigrateLeavesTimeForTheStart(t *testing.T) {
+	t.Parallel()
+	o, log := olderMySQL(t), logtest.Default()
+	dump, err := o.service.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = dump.Rollback() }()
+	_, err = dump.ExecContext(t.Context(), "select * from idempotency_call")
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+
+	require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect))
+
+	_, err = sqlstore.New(t.Context(), o.owner, o.dialect)
+	require.NoError(t, err)
+	require.Len(t, log.With(o.schema, "the index of open calls"), 1)
+}
+
+// TestMySQLReadOnly imitates the answers of MariaDB 12 and of Aurora.
+func TestMySQLReadOnly(t *testing.T) {
+	t.Parallel()
+	config := mySQL(t, "")
+	require.NoError(t, sqlstore.Migrate(t.Context(), openDB(t, "mysql", config.FormatDSN(), 1), sqlstore.MySQL()))
+	connector, err := mysql.NewConnector(config)
+	require.NoError(t, err)
+	start := func(variable, answer string) error {
+		db := sql.OpenDB(rewritingConnector{connector, strings.NewReplacer(variable, answer)})
+		_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL())
+		return errors.Join(err, db.Close())
+	}
+
+	require.NoError(t, start("@@read_only", "'OFF'"))
+	require.ErrorContains(t, start("@@read_only", "'ON'"), "connect to the primary")
+	require.ErrorContains(t, start("@@read_only", "'NO_LOCK_NO_ADMIN'"), "connect to the primary")
+	require.ErrorContains(t, start("@@innodb_read_only", "1"), "connect to the primary")
+}
+
+type rewritingConnector struct {
+	driver.Connector
+	replacer *strings.Replacer
+}
+
+func (c rewritingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.Connector.Connect(ctx)
+	execer, _ := conn.(driver.ExecerContext)
+	return rewritingConn{conn, execer, c.replacer}, err
+}
+
+// rewritingConn has no method for queries, so database/sql prepares them.
+type rewritingConn struct {
+	driver.Conn
+	driver.ExecerContext
+	replacer *strings.Replacer
+}
+
+func (c rewritingConn) Prepare(query string) (driver.Stmt, error) {
+	return c.Conn.Prepare(c.replacer.Replace(query))
+}
