@@ -26,7 +26,18 @@
 //
 // The service's role needs select, insert and delete on the tables, update on idempotency_failure, and usage on their schema. For
 // [idempotency.Call], it also needs update on idempotency_call. [Migrate] needs to create tables when there is something to do.
-// [New] fails if row-level security may hide rows from the role.
+// [New] logs an error if row-level security may hide rows from the role.
+//
+// # Search path
+//
+// Without [WithSchema], the tables are in the first schema of the search path that exists. If the path names a missing schema before
+// that one, and there are no tables yet, [Migrate] creates the missing schema. It never creates the one for "$user".
+//
+// If such a schema appears after the tables, the store keeps its tables. For "$user", the role must own them or have a grant of its
+// own. For another name, Migrate or [New] must have run as their owner while the schema was missing. They note the name in the comment
+// of the first column. Any other empty schema counts as a new tenant's: Migrate creates tables there, and logs those that they hide.
+//
+// Give each tenant WithSchema. A tenant whose schema is missing at its first start would share the tables that public already has.
 //
 // # Sessions
 //

@@ -7,7 +7,7 @@ type Option func(*config)
 
 type config struct{ tables.Config }
 
-// WithSchema names the schema of the tables. The default is the first schema of the search path at the time of the call.
+// WithSchema names the schema of the tables. The default follows the search path, as the package's overview describes.
 func WithSchema(name string) Option { return func(c *config) { c.Schema = name } }
 
 // ForOperators lets [New] succeed for a role that may only read. The store then serves the operator page and metrics, but no

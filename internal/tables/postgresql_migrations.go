@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -25,7 +26,11 @@ func (d PostgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (ope
 }
 
 func (PostgreSQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
-	s, err := lookUp(ctx, db, schema, claimTable)
+	p, err := choose(ctx, db, schema, claimTable)
+	if err != nil {
+		return "", err
+	}
+	s, err := lookUp(ctx, db, p.name, claimTable)
 	return s.schema, err
 }
 
@@ -46,11 +51,18 @@ func Find(ctx context.Context, db *sql.DB, schema, table string) (quoted string,
 	if err == nil && !t.exists {
 		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, t.schema, table)
 	}
+	if err == nil {
+		err = keepPlace(ctx, db, schema, table, t.schema)
+	}
 	return t.schema, err
 }
 
 func find(ctx context.Context, db *sql.DB, schema, table string) (state, error) {
-	t, err := lookUp(ctx, db, schema, table)
+	p, err := choose(ctx, db, schema, table)
+	if err != nil {
+		return state{}, err
+	}
+	t, err := lookUp(ctx, db, p.name, table)
 	switch {
 	case err != nil:
 		return t, err
@@ -58,14 +70,22 @@ func find(ctx context.Context, db *sql.DB, schema, table string) (state, error) 
 		return t, fmt.Errorf("%w: the server is a standby; connect to the primary, for example with target_session_attrs=read-write", idempotency.ErrSetup)
 	case t.isUnlogged:
 		return t, fmt.Errorf("%w: a crash of the server would empty unlogged tables; execute: alter table %s%s set logged", idempotency.ErrSetup, t.schema, table)
+	case p.hidden != "":
+		return t, fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; choose one with WithSchema, or run Migrate for new tables", idempotency.ErrSetup, table, p.hidden, p.name)
+	case !t.exists:
+		return t, nil
 	}
-	return t, checkRowSecurity(ctx, db, t.schema)
+	// A policy with a condition may be correct, so the service starts.
+	if err := checkRowSecurity(ctx, db, t.schema, table); err != nil {
+		slog.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
+	}
+	return t, nil
 }
 
 // checkRowSecurity fails if row-level security may hide rows from the role, or keep it from writing them. Only a policy without a
-// condition surely does neither.
-func checkRowSecurity(ctx context.Context, db *sql.DB, schema string) error {
-	var role, table, command string
+// condition surely does neither. The table of claims stands for all tables of the store.
+func checkRowSecurity(ctx context.Context, db *sql.DB, schema, table string) error {
+	var role, command string
 	err := db.QueryRowContext(ctx, `with policy as (
 			select polrelid, polcmd, polpermissive,
 				coalesce(pg_get_expr(polwithcheck, polrelid), pg_get_expr(polqual, polrelid)) = 'true'
@@ -76,21 +96,21 @@ func checkRowSecurity(ctx context.Context, db *sql.DB, schema string) error {
 		select current_user::text, c.relname::text, command.name
 		from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
 		where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
-			and has_table_privilege(c.oid, command.name)
+			and (c.relname = $2 or $2 = 'idempotency_claim' and c.relname <> 'idempotency_outbox') and has_table_privilege(c.oid, command.name)
 			and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
 			and (
 				not exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and p.polpermissive and p.is_open)
 				or exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and not p.polpermissive and p.is_open is not true)
 			)
-		order by c.relname, command.code limit 1`, strings.TrimSuffix(schema, ".")).Scan(&role, &table, &command)
+		order by c.relname, command.code limit 1`, withoutDot(schema), table).Scan(&role, &table, &command)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf(`%w: row-level security may keep role %s from some rows of %s%s on %s; add a policy with "using (true)", or execute: alter table %s%s disable row level security`,
-		idempotency.ErrSetup, role, schema, table, command, schema, table)
+	return fmt.Errorf(`row-level security may keep role %s from some rows of %s%s on %s; add a policy with "using (true)", or execute: alter table %s%s disable row level security`,
+		role, schema, table, command, schema, table)
 }
 
 // claimTable is the table that says which version all of them have.
@@ -124,7 +144,7 @@ func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err
 				select format('%I.%I', n.name, i.relname) from pg_index x join pg_class i on i.oid = x.indexrelid
 				where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')
 			), '')
-		from (select coalesce(nullif($1, ''), current_schema(), 'public') as name) n
+		from (select $1::text as name) n
 		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`, schema, table).
 		Scan(&s.schema, &s.schemaExists, &s.exists, &s.version, &s.isUnlogged, &s.isStandby, &s.invalidIndex)
 	return s, err
@@ -138,36 +158,61 @@ func (d PostgreSQL) Migrate(ctx context.Context, db *sql.DB, schema string) erro
 // MigrateTable brings a table to a version, or creates it. Tables of other packages have version 0. steps gets the quoted schema,
 // with a dot.
 func MigrateTable(ctx context.Context, db *sql.DB, schema, table string, version int, steps func(schema string) []string) error {
-	s, err := lookUp(ctx, db, schema, table)
-	if err != nil || s.isUpToDate(version) {
-		return err
-	}
-	lock, err := lockMigration(ctx, db, s.schema)
+	p, err := choose(ctx, db, schema, table)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = lock.Rollback() }()
-	s, err = lookUp(ctx, lock, schema, table)
-	if err != nil || s.isUpToDate(version) { // another instance was faster
-		return err
+	if p.hidden != "" {
+		slog.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
+			"table", table, "new", p.name, "hidden", p.hidden)
 	}
+	for {
+		s, err := lookUp(ctx, db, p.name, table)
+		if err != nil {
+			return err
+		}
+		if s.isUpToDate(version) {
+			// Often only the role that migrates may write the note. If it is missing, keepPlace logs why.
+			_ = p.note(ctx, db, s.schema+table)
+			return nil
+		}
+		lock, err := lockMigration(ctx, db, s.schema)
+		if err != nil {
+			return err
+		}
+		// Another instance may have been faster.
+		if s, err = lookUp(ctx, lock, p.name, table); err == nil && !s.isUpToDate(version) {
+			err = takeStep(ctx, db, lock, s, steps(s.schema))
+		}
+		_ = lock.Rollback()
+		if sqlstate.Of(err) == sqlstate.LockNotAvailable {
+			err = pause(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// takeStep takes the next step while claims are made. Each step must raise the version. Only index builds need a second connection.
+func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []string) error {
 	// The lock must outlive a long index build. Besides, the last query keeps its snapshot until there is another statement.
 	if _, err := lock.ExecContext(ctx, disableTimeouts); err != nil {
 		return err
 	}
-	all := steps(s.schema)
-	if !s.exists {
-		return create(ctx, lock, s, all)
+	switch {
+	case !s.exists:
+		return create(ctx, lock, s, steps)
+	case s.version >= len(steps):
+		return buildIndexes(ctx, db, "reindex index concurrently "+s.invalidIndex)
+	case strings.Contains(steps[s.version], "NO TRANSACTION"):
+		return buildIndexes(ctx, db, steps[s.version])
 	}
-	for _, step := range all[min(s.version, len(all)):] {
-		if err := migrateOnline(ctx, db, step); err != nil {
-			return err
-		}
+	// Claims queue behind a statement that waits for its lock, so it gives up soon and tries again later.
+	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+steps[s.version]); err != nil {
+		return err
 	}
-	if s.version > 1 && s.invalidIndex != "" { // else a step has built it anew
-		return migrateOnline(ctx, db, "-- NO TRANSACTION\nreindex index concurrently "+s.invalidIndex)
-	}
-	return nil
+	return lock.Commit()
 }
 
 const (
@@ -224,7 +269,7 @@ func lockMigration(ctx context.Context, db *sql.DB, schema string) (*sql.Tx, err
 // create takes all steps in one transaction. Nobody uses the tables yet, so indexes need no concurrent build.
 func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
 	if !s.schemaExists { // even "if not exists" needs the privilege to create
-		if _, err := tx.ExecContext(ctx, "create schema "+strings.TrimSuffix(s.schema, ".")); err != nil {
+		if _, err := tx.ExecContext(ctx, "create schema "+withoutDot(s.schema)); err != nil {
 			return err
 		}
 	}
@@ -236,27 +281,15 @@ func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
 	return tx.Commit()
 }
 
-// migrateOnline takes a step while claims are made. Claims queue behind a statement that waits for its lock, so it gives up
-// soon and tries again later.
-func migrateOnline(ctx context.Context, db *sql.DB, step string) error {
+// buildIndexes executes statements that cannot be in a transaction. They wait without blocking claims.
+func buildIndexes(ctx context.Context, db *sql.DB, step string) error {
 	return withoutTimeouts(ctx, db, func(conn *sql.Conn) error {
-		if strings.Contains(step, "NO TRANSACTION") { // its statements wait without blocking claims
-			for statement := range strings.SplitSeq(strings.TrimSpace(step), ";\n") {
-				if _, err := conn.ExecContext(ctx, statement); err != nil {
-					return err
-				}
-			}
-			return nil
-		}
-		for {
-			_, err := conn.ExecContext(ctx, "set local lock_timeout = '500ms'; "+step) // one transaction
-			if sqlstate.Of(err) != sqlstate.LockNotAvailable {
-				return err
-			}
-			if err := pause(ctx); err != nil {
+		for statement := range strings.SplitSeq(strings.TrimSpace(step), ";\n") {
+			if _, err := conn.ExecContext(ctx, statement); err != nil {
 				return err
 			}
 		}
+		return nil
 	})
 }
 

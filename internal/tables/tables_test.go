@@ -1,27 +1,23 @@
 package tables
 
 import (
-	"bytes"
-	"log/slog"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// TestUnfamiliarServer opens tables on a server that calls itself by another name. It changes the logger of the process.
-func TestUnfamiliarServer(t *testing.T) { //nolint:paralleltest // see above
-	var log bytes.Buffer
-	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+// TestUnfamiliarServer opens tables on a server that calls itself by another name.
+func TestUnfamiliarServer(t *testing.T) {
+	t.Parallel()
 	db, _ := migrated(t)
-	require.Empty(t, log.String())
+	require.Empty(t, logs.With("never tested", "PostgreSQL"))
 
 	db.exec(t, "create function {schema}.version() returns text language sql as $$ select 'CockroachDB CCL v25.2.0' $$")
 	db.DB = openDB(t, map[string]string{"search_path": db.schema + ", pg_catalog"})
 	_, err := db.open(t)
 
 	require.NoError(t, err)
-	require.Contains(t, log.String(), "CockroachDB CCL v25.2.0")
+	require.NotEmpty(t, logs.With("never tested", "CockroachDB CCL v25.2.0"))
 }
 
 func TestFamiliar(t *testing.T) {
