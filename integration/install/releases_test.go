@@ -1,9 +1,12 @@
 package install
 
 import (
+	"bufio"
 	"crypto/rand"
 	"database/sql"
+	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -14,7 +17,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 )
 
-const firstRelease = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
+const (
+	firstRelease  = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
+	secondRelease = "e45498e965776d6b2c2d0225cb4354e8d29d35fa"
+)
 
 // dialectFile completes the program in testdata/shop.
 const dialectFile = `package main
@@ -27,15 +33,13 @@ import (
 
 var driver, dialect = `
 
-// TestReleases runs testdata/shop with a release of each schema version, and then with the checkout on the same data.
+// TestReleases runs testdata/shop with each release and with the checkout, on the same data.
 func TestReleases(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("IDEMPOTENCY_TEST_RELEASES") == "" {
-		t.Skip("builds nine programs: run make release-check")
+		t.Skip("builds a program for each release and database: run make release-check")
 	}
 	user := newUser(t)
-	program, err := os.ReadFile("testdata/shop/main.go")
-	require.NoError(t, err)
 
 	for name, database := range map[string]struct {
 		driver, dialect string
@@ -49,7 +53,7 @@ func TestReleases(t *testing.T) {
 			t.Parallel()
 			p := user.newProgram(t)
 			p.allowFirstRelease(t)
-			p.write(t, string(program))
+			require.NoError(t, os.CopyFS(p.dir, os.DirFS("testdata/shop")))
 			code := strings.Replace(dialectFile, "DRIVER", database.driver, 1) + database.dialect
 			require.NoError(t, os.WriteFile(filepath.Join(p.dir, "dialect.go"), []byte(code), 0o600))
 			build := func(commit string) {
@@ -61,14 +65,53 @@ func TestReleases(t *testing.T) {
 
 			for _, release := range releases(t, "internal/tables/migrations/"+name) {
 				build(release)
-				address := database.create(t)
-				before := run(t, p.dir, nil, "./"+release, address)
-				after := run(t, p.dir, nil, "./"+user.commit, address)
-				for line := range strings.Lines(before) {
-					require.Contains(t, after, line, "of release %s", release)
-				}
+				t.Run(release[:7], func(t *testing.T) {
+					p.update(t, "./"+release, "./"+user.commit, database.create(t))
+					p.deploy(t, "./"+release, "./"+user.commit, database.create(t))
+				})
 			}
 		})
+	}
+}
+
+// update updates the library alone, then the tables, and then goes back to the release.
+func (p program) update(t *testing.T, release, checkout, address string) {
+	t.Helper()
+	before := run(t, p.dir, nil, release, address)
+	for _, command := range [][]string{{checkout, "-migrate=false", address}, {checkout, address}, {release, address}} {
+		after := run(t, p.dir, nil, command[0], command[1:]...)
+		for line := range strings.Lines(before) {
+			require.Contains(t, after, line, command)
+		}
+	}
+}
+
+// deploy starts one instance after the other, as a rolling deployment does. The third one migrates. All that run get each event at
+// once, and must give the same answer.
+func (p program) deploy(t *testing.T, release, checkout, address string) {
+	t.Helper()
+	var inputs []io.Writer
+	var outputs []*bufio.Scanner
+	for _, command := range [][2]string{{release, "-migrate"}, {checkout, "-migrate=false"}, {checkout, "-migrate"}, {release, "-migrate"}} {
+		cmd := exec.CommandContext(t.Context(), command[0], command[1], "-serve", address)
+		cmd.Dir, cmd.Stderr = p.dir, t.Output()
+		input, err := cmd.StdinPipe()
+		require.NoError(t, err)
+		output, err := cmd.StdoutPipe()
+		require.NoError(t, err)
+		require.NoError(t, cmd.Start())
+		// The end of the test kills the instance.
+		t.Cleanup(func() { _ = cmd.Wait() })
+		inputs, outputs = append(inputs, input), append(outputs, bufio.NewScanner(output))
+
+		for range 10 {
+			_, err := io.WriteString(io.MultiWriter(inputs...), rand.Text()+"\n")
+			require.NoError(t, err)
+			for i, output := range outputs {
+				require.True(t, output.Scan(), "instance %d has ended", i+1)
+				require.Equal(t, outputs[0].Text(), output.Text(), "instance %d", i+1)
+			}
+		}
 	}
 }
 
@@ -78,12 +121,11 @@ func (p program) allowFirstRelease(t *testing.T) {
 	p.run(t, "mod", "edit", "-exclude="+library+"@v0.0.0-00010101000000-000000000000")
 }
 
-// releases returns the first release, the last one before each migration, and the last one, as far as they have the folder.
+// releases returns the releases and the commit before the checkout, as far as they have the folder.
 func releases(t *testing.T, migrations string) (commits []string) {
 	t.Helper()
-	before := run(t, root, nil, "git", "log", "--format=%P", "--diff-filter=A", firstRelease+"..HEAD", "--", ":/"+migrations)
-	last := run(t, root, nil, "git", "rev-parse", "HEAD^")
-	for _, commit := range strings.Fields(firstRelease + " " + before + last) {
+	last := strings.TrimSpace(run(t, root, nil, "git", "rev-parse", "HEAD^"))
+	for _, commit := range []string{firstRelease, secondRelease, last} {
 		if run(t, root, nil, "git", "ls-tree", "--full-tree", commit, migrations) != "" {
 			commits = append(commits, commit)
 		}
@@ -114,5 +156,5 @@ func createMySQL(t *testing.T) string {
 
 func createSQLite(t *testing.T) string {
 	t.Helper()
-	return filepath.Join(t.TempDir(), "shop.db")
+	return filepath.Join(t.TempDir(), "shop.db") + "?_pragma=busy_timeout(30000)"
 }

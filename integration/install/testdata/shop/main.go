@@ -7,12 +7,12 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -35,16 +35,28 @@ var (
 	}
 )
 
+var (
+	migrates = flag.Bool("migrate", true, "bring the tables up to date")
+	serves   = flag.Bool("serve", false, "process the events of the input")
+)
+
 func main() {
+	flag.Parse()
 	ctx := context.Background()
-	pool, err := sql.Open(driver, os.Args[1]) // the test adds a file with driver and dialect
+	pool, err := sql.Open(driver, flag.Arg(0)) // the test adds a file with driver and dialect
 	check(err)
-	check(sqlstore.Migrate(ctx, pool, dialect))
+	if *migrates {
+		check(sqlstore.Migrate(ctx, pool, dialect))
+	}
 	store, err := sqlstore.New(ctx, pool, dialect)
 	check(err)
 	m := metrics.New(store, 0)
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shop"), idempotency.WithObserver(m.Observe))
 	check(err)
+	if *serves {
+		serve(ctx, pool, idem)
+		return
+	}
 
 	// Claims and messages. Nobody publishes the label, so it stays stored.
 	ship := idem.Middleware(func(*message.Message) ([]*message.Message, error) {
@@ -77,6 +89,9 @@ func main() {
 	call, err := store.LookupCall(ctx, idempotency.CallID{Name: "refund", Key: "payment"})
 	check(err)
 	fmt.Println("call", call.BegunAt.UTC(), string(call.Request), call.Answer)
+
+	deleted, err := store.Purge(ctx, "shop", time.Hour)
+	fmt.Println("purge", deleted, err)
 
 	// Metrics, the operator page and its commands.
 	registry := prometheus.NewRegistry()
