@@ -37,8 +37,18 @@ func Watch(conn net.Conn) {
 	}
 }
 
-// WatchDriver is [Watch] for [sql.Conn.Raw]. It finds the TCP connection of pgx, which it does not import.
+// WatchDriver is [Watch] for [sql.Conn.Raw]. It finds the TCP connection of pgx or go-sql-driver/mysql, which it does not import.
 func WatchDriver(conn any) error {
+	// MySQL's driver has it in a field. The first one is below TLS.
+	if driver := reflect.Indirect(reflect.ValueOf(conn)); driver.Kind() == reflect.Struct {
+		for _, name := range []string{"rawConn", "netConn"} {
+			if field := driver.FieldByName(name); field.Kind() == reflect.Interface && field.Elem().Kind() == reflect.Pointer &&
+				field.Elem().Type() == reflect.TypeFor[*net.TCPConn]() {
+				Watch((*net.TCPConn)(field.Elem().UnsafePointer()))
+				return nil
+			}
+		}
+	}
 	for _, name := range []string{"Conn", "PgConn", "Conn"} {
 		method := reflect.ValueOf(conn).MethodByName(name)
 		if !method.IsValid() || method.Type().NumIn() != 0 || method.Type().NumOut() != 1 {

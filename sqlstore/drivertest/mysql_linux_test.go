@@ -14,9 +14,22 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// TestMySQLKeepAlive looks at the socket of a claim, which must not wait for a vanished server until TCP gives up.
+// TestMySQLKeepAlive looks at the socket of a claim or an outbox, which must not wait for a vanished server until TCP gives up.
 func TestMySQLKeepAlive(t *testing.T) {
 	t.Parallel()
+	for name, use := range map[string]func(t *testing.T, b sqltest.Backend){
+		"Claim":  func(t *testing.T, b sqltest.Backend) { require.NoError(t, claim(t, b, "1").Commit(t.Context(), nil)) },
+		"Outbox": func(t *testing.T, b sqltest.Backend) { backlog(t, openOutbox(t, b.Pool)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			testKeepAlive(t, use)
+		})
+	}
+}
+
+func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend)) {
+	t.Helper()
 	config := mySQL(t, "")
 	var socket syscall.RawConn
 	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -33,7 +46,7 @@ func TestMySQLKeepAlive(t *testing.T) {
 	defer func() { require.NoError(t, db.Close()) }()
 	b := sqltest.Open(t, db, sqlstore.MySQL(), config.DBName)
 
-	require.NoError(t, claim(t, b, "1").Commit(t.Context(), nil))
+	use(t, b)
 
 	const tcpUserTimeout = 18 // which package syscall lacks
 	var timeout int
