@@ -41,6 +41,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 	if logger == nil {
 		logger = watermill.NopLogger{}
 	}
+	ctx = outsideHandler(ctx)
 	f := &forwarder{
 		Outbox: o, to: to,
 		database: trouble{logger: logger, text: "outbox cannot use its table; repair the database"},

@@ -101,9 +101,15 @@ func (mySQL) begin(ctx context.Context, conn *sql.Conn) error {
 		"set transaction isolation level read committed", "start transaction")
 }
 
+const restoreSession = "set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait"
+
 // commit begins no other transaction, whatever completion_type is.
 func (mySQL) commit(ctx context.Context, conn *sql.Conn) error {
-	return execute(ctx, conn, "commit and no chain no release", "set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait")
+	return execute(ctx, conn, "commit and no chain no release", restoreSession)
+}
+
+func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
+	return execute(ctx, conn, "rollback and no chain no release", restoreSession)
 }
 
 func execute(ctx context.Context, on querier, statements ...string) error {

@@ -28,9 +28,10 @@ type dialect interface {
 	// rehearse tries the other statements, because the database checks some privileges only then.
 	rehearse(ctx context.Context, tx *sql.Tx) error
 
-	// begin and commit are for transactions of the outbox itself. They do not depend on what handlers have left in the session.
+	// begin, commit and rollback are for transactions of the outbox itself. They work whatever handlers have left in the session.
 	begin(ctx context.Context, conn *sql.Conn) error
 	commit(ctx context.Context, conn *sql.Conn) error
+	rollback(ctx context.Context, conn *sql.Conn) error
 
 	// first returns the offset of the first message.
 	first(ctx context.Context, on querier) (sql.NullInt64, error)
@@ -77,6 +78,7 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 // Migrate creates the table idempotency_outbox. Call it at every start, in any number of instances. If the table exists,
 // Migrate only reads, so a role without the privilege to create is enough then.
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
+	ctx = outsideHandler(ctx)
 	migrate := migratePostgreSQL
 	is, err := isMySQL(ctx, db)
 	if is {
@@ -94,6 +96,7 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 // New returns the outbox. It fails with [idempotency.ErrSetup] if handlers would fail later, for example because nobody has
 // run [Migrate]. The role needs to select, insert, update and delete. The pool stays yours to close.
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
+	ctx = outsideHandler(ctx)
 	open := openPostgreSQL
 	is, err := isMySQL(ctx, db)
 	if is {
@@ -128,6 +131,7 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 // Backlog returns how many messages wait, and how long the oldest has waited. Monitor the age. It grows if no instance
 // forwards, or if the broker refuses a message.
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
+	ctx = outsideHandler(ctx)
 	var seconds float64
 	err = o.inTx(ctx, func(conn *sql.Conn) error {
 		messages, seconds, err = o.dialect.backlog(ctx, conn)

@@ -87,6 +87,10 @@ func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
+func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
+	return execute(ctx, conn, "rollback")
+}
+
 func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
 	err = on.QueryRowContext(ctx, p.text(`select min("offset") from {table}`)).Scan(&first)
 	return first, err

@@ -4,10 +4,12 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/conns"
 	"github.com/watermill-idempotency/idempotency/internal/vanish"
 )
@@ -20,7 +22,7 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	_ = conn.Raw(vanish.WatchDriver)
+	_ = onDriver(conn, vanish.WatchDriver)
 	err = o.dialect.begin(ctx, conn)
 	if err == nil {
 		err = do(conn)
@@ -29,9 +31,23 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 		err = o.dialect.commit(ctx, conn)
 	}
 	if err != nil {
-		_ = conn.Raw(discard)
+		// A pool below o.db may keep the connection, and the service's next statements would join the transaction.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+		defer cancel()
+		_ = o.dialect.rollback(ctx, conn)
+		_ = onDriver(conn, discard)
 	}
 	return err
+}
+
+// onDriver is [sql.Conn.Raw], but looks through the DB of a store.
+func onDriver(conn *sql.Conn, do func(driverConn any) error) error {
+	return conn.Raw(func(driverConn any) error {
+		if upper, ok := driverConn.(interface{ Raw(do func(any) error) error }); ok {
+			return upper.Raw(do)
+		}
+		return do(driverConn)
+	})
 }
 
 // discard closes a connection. A pool of pgx would keep it if only database/sql closed it.
@@ -43,3 +59,18 @@ func discard(conn any) error {
 	}
 	return driver.ErrBadConn
 }
+
+// outsideHandler returns a context that leads to no message. Otherwise, the DB of a store would execute the outbox's COMMIT in the
+// message's transaction.
+func outsideHandler(ctx context.Context) context.Context {
+	if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrNoTx) {
+		return ctx
+	}
+	return withoutValues{ctx}
+}
+
+type withoutValues struct {
+	context.Context //nolint:containedctx // it is a context
+}
+
+func (withoutValues) Value(any) any { return nil }
