@@ -73,8 +73,10 @@ func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 }
 
 // beginQuery overrides the settings of the session that could keep messages from going out. A large message may take longer than the
-// role's time-out. A locked table is an error, so that Forward logs it.
+// role's time-out. A locked table is an error, so that Forward logs it. With the statistics of an almost empty table, each
+// turn would scan the whole backlog. Plans that must scan or sort then look so costly that JIT would compile them.
 const beginQuery = `begin read write, isolation level read committed;
+	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select ` + tables.KeepAlive
 
 func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
@@ -92,7 +94,7 @@ func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
 }
 
 func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
-	err = on.QueryRowContext(ctx, p.text(`select min("offset") from {table}`)).Scan(&first)
+	err = on.QueryRowContext(ctx, p.text(`select (select "offset" from {table} order by "offset" limit 1)`)).Scan(&first)
 	return first, err
 }
 

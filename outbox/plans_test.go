@@ -1,0 +1,56 @@
+package outbox
+
+import (
+	"database/sql"
+	"testing"
+
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+)
+
+// The table is almost empty until the broker fails, and its statistics and plans stay for a while.
+func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
+	t.Parallel()
+	ctx, schema := t.Context(), pgtest.Schema(t)
+	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
+	defer func() { require.NoError(t, db.Close()) }()
+	require.NoError(t, Migrate(ctx, db, WithSchema(schema)))
+	box, err := New(ctx, db, WithSchema(schema))
+	require.NoError(t, err)
+	p := postgreSQL{schema + "." + tableName}
+	exec := func(statement string, args ...any) {
+		_, err := db.ExecContext(ctx, p.text(statement), args...)
+		require.NoError(t, err)
+	}
+	turn := func() (read int) {
+		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2"
+		require.NoError(t, box.inTx(ctx, func(conn *sql.Conn) error {
+			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
+			first, err := p.first(ctx, conn)
+			require.NoError(t, err)
+			next, err := p.take(ctx, conn)
+			require.NoError(t, err)
+			require.NotEmpty(t, next)
+			require.NoError(t, p.hold(ctx, conn, first.Int64, lease))
+			require.NoError(t, p.delete(ctx, conn, []int64{first.Int64}))
+			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
+		}))
+		return read
+	}
+	const insert = "insert into {table} (uuid, payload, metadata, transaction_id) select '', '', '{}', '1' from generate_series(1, $1)"
+	exec("alter table {table} set (autovacuum_enabled = false)")
+	exec(insert, 1)
+	exec("vacuum analyze {table}")
+	for range 10 {
+		exec(insert, 1)
+		turn()
+	}
+
+	exec(insert, 30_000)
+
+	require.Less(t, turn(), 1000, "with the old plans")
+	exec("analyze {table}")
+	require.Less(t, turn(), 1000, "with new plans")
+}
