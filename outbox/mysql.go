@@ -22,28 +22,6 @@ type mySQL struct {
 	maxLength int    // of a statement; the server closes the connection if it gets a longer one
 }
 
-// The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
-const mysqlTables = `create table {table} (
-		id         bigint auto_increment primary key,
-		created_at datetime(6) not null, -- UTC
-		envelope   longblob not null,    -- JSON
-		size       integer as (length(envelope)) stored
-	) engine = InnoDB, row_format = dynamic;
-	create table {table}_lease (
-		id         integer primary key,
-		message_id bigint not null, -- the first one of the turn
-		held_until datetime(6) not null
-	) engine = InnoDB;
-	insert into {table}_lease values (1, 0, utc_timestamp(6))`
-
-func migrateMySQL(ctx context.Context, db *sql.DB, schema string) error {
-	m, err := findMySQL(ctx, db, schema)
-	if err != nil || m.maxLength > 0 {
-		return err
-	}
-	return tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(mysqlTables)})
-}
-
 func openMySQL(ctx context.Context, db *sql.DB, schema string) (dialect, error) {
 	m, err := findMySQL(ctx, db, schema)
 	if err == nil && m.maxLength == 0 {
@@ -90,18 +68,21 @@ func (m mySQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 	if _, err := m.take(ctx, tx); err != nil {
 		return err
 	}
-	return m.delete(ctx, tx, []int64{0})
+	if err := m.hold(ctx, tx, 0, 0); err != nil {
+		return err
+	}
+	return execute(ctx, tx, m.text("delete from {table} where id = 0"))
 }
 
 // begin overrides settings of the session. Otherwise, a locked table would stop Forward without an error, and so would the locks of an
-// instance whose host has vanished. Handlers with long transactions get the old settings back.
+// instance whose host has vanished. With safe updates, MariaDB refuses the join of delete. Handlers get the old settings back.
 func (mySQL) begin(ctx context.Context, conn *sql.Conn) error {
-	return execute(ctx, conn, `set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout,
-			lock_wait_timeout = 5, wait_timeout = 10, timestamp = default`,
+	return execute(ctx, conn, `set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
+			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`,
 		"set transaction isolation level read committed", "start transaction")
 }
 
-const restoreSession = "set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait"
+const restoreSession = "set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe"
 
 // commit begins no other transaction, whatever completion_type is.
 func (mySQL) commit(ctx context.Context, conn *sql.Conn) error {
@@ -136,7 +117,8 @@ func (m mySQL) take(ctx context.Context, on querier) ([]stored, error) {
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
-	err = execute(ctx, on, m.text("update {table}_lease set message_id = %s, held_until = utc_timestamp(6) + interval %d second", ids[0], lease/time.Second))
+	err = execute(ctx, on, m.text("update {table}_lease set message_id = %s, held_until = utc_timestamp(6) + interval %d second where id = 1",
+		ids[0], lease/time.Second))
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +146,8 @@ func (m mySQL) next(ctx context.Context, on querier) (ids []string, err error) {
 }
 
 func (m mySQL) hold(ctx context.Context, on querier, first int64, d time.Duration) error {
-	return execute(ctx, on, m.text("update {table}_lease set held_until = utc_timestamp(6) + interval %d second where message_id = %d", d/time.Second, first))
+	return execute(ctx, on, m.text("update {table}_lease set held_until = utc_timestamp(6) + interval %d second where id = 1 and message_id = %d",
+		d/time.Second, first))
 }
 
 func (m mySQL) delete(ctx context.Context, on querier, published []int64) error {
@@ -172,8 +155,9 @@ func (m mySQL) delete(ctx context.Context, on querier, published []int64) error 
 	for i, id := range published {
 		ids[i] = "select " + strconv.FormatInt(id, 10) + " as id"
 	}
-	// With IN, the server may scan and lock the whole table, and wait for handlers that have not committed yet.
-	err := execute(ctx, on, m.text("delete m from (%s) published straight_join {table} m force index (primary) on m.id = published.id",
+	// With IN, the server may scan and lock the whole table, and wait for handlers that have not committed yet. An alias would
+	// need a default database.
+	err := execute(ctx, on, m.text("delete {table} from (%s) published straight_join {table} force index (primary) on {table}.id = published.id",
 		strings.Join(ids, " union all ")))
 	if err != nil {
 		return err

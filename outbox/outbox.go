@@ -76,7 +76,10 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 }
 
 // Migrate creates the table idempotency_outbox. Call it at every start, in any number of instances. If the table exists,
-// Migrate only reads, so a role without the privilege to create is enough then.
+// a role without the privilege to create is enough.
+//
+// On MySQL and MariaDB, Migrate alters the table once, so that its dumps can be restored. If it cannot, it logs a warning through
+// log/slog, and the outbox works.
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	ctx = outsideHandler(ctx)
 	migrate := migratePostgreSQL

@@ -43,7 +43,9 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 // onDriver is [sql.Conn.Raw], but looks through the DB of a store.
 func onDriver(conn *sql.Conn, do func(driverConn any) error) error {
 	return conn.Raw(func(driverConn any) error {
-		if upper, ok := driverConn.(interface{ Raw(do func(any) error) error }); ok {
+		if upper, ok := driverConn.(interface {
+			Raw(do func(any) error) error
+		}); ok {
 			return upper.Raw(do)
 		}
 		return do(driverConn)

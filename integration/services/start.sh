@@ -48,6 +48,7 @@ install_packages() {
 
 	# Tests start these.
 	need pgbouncer pgbouncer
+	need default-mysql-client mysqldump
 	need prometheus prometheus
 	need postgresql "$(postgres_bin)/initdb"
 	command -v google-chrome >/dev/null || need chromium chromium

@@ -117,7 +117,7 @@ func startMySQL(t *testing.T) []*node {
 	t.Helper()
 	program := os.Getenv("IDEMPOTENCY_MYSQLD")
 	require.NotEmpty(t, program, "IDEMPOTENCY_MYSQLD is not set; run: make mysql")
-	return []*node{newNode(t, program, "--mysqlx=OFF", "--secure-file-priv=").open(t)}
+	return []*node{newNode(t, program, "--loose-mysqlx=OFF", "--secure-file-priv=").open(t)}
 }
 
 // startCluster returns three nodes that are in sync.

@@ -340,10 +340,10 @@ func TestOutbox(t *testing.T) {
 
 const patience = time.Minute
 
-func openOutbox(t *testing.T, db *sql.DB) *outbox.Outbox {
+func openOutbox(t *testing.T, db *sql.DB, opts ...outbox.Option) *outbox.Outbox {
 	t.Helper()
-	require.NoError(t, outbox.Migrate(t.Context(), db))
-	box, err := outbox.New(t.Context(), db)
+	require.NoError(t, outbox.Migrate(t.Context(), db, opts...))
+	box, err := outbox.New(t.Context(), db, opts...)
 	require.NoError(t, err)
 	return box
 }

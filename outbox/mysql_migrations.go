@@ -1,0 +1,78 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
+const mysqlTables = `create table {table} (
+		id         bigint auto_increment primary key,
+		created_at datetime(6) not null, -- UTC
+		envelope   longblob not null,    -- JSON
+		size       integer as (length(envelope)) stored
+	) engine = InnoDB, row_format = dynamic;
+	create table {table}_lease (
+		id         integer primary key,
+		message_id bigint not null, -- the first one of the turn
+		held_until datetime(6) not null
+	) engine = InnoDB;
+	insert into {table}_lease values (1, 0, utc_timestamp(6))`
+
+// MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds of
+// columns, so this step may fail. It does before MySQL 8.0.13.
+const plainSize = "alter table {table} modify size integer default (length(envelope))"
+
+// Handlers cannot publish while the server copies the table, and a backup may keep it from beginning for hours.
+const (
+	maxCopiedMessages = 1000
+	maxCopiedBytes    = 32 << 20
+	maxCopyWait       = 5 * time.Second
+)
+
+func migrateMySQL(ctx context.Context, db *sql.DB, schema string) error {
+	m, err := findMySQL(ctx, db, schema)
+	if err == nil && m.maxLength == 0 {
+		err = tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(mysqlTables)})
+	}
+	if err != nil {
+		return err
+	}
+	if err := m.makeSizePlain(ctx, db); err != nil {
+		slog.WarnContext(ctx, "idempotency: MySQL may refuse a dump of the outbox; run outbox.Migrate again, or execute the statement",
+			"statement", m.text(plainSize), "error", err)
+	}
+	return nil
+}
+
+func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
+	// The caller needs the rest of its time to start.
+	wait := maxCopyWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+
+	var other any
+	var extra string
+	err := db.QueryRowContext(ctx, m.text("show columns from {table} like 'size'")).Scan(&other, &other, &other, &other, &other, &extra)
+	if err != nil || extra != "STORED GENERATED" {
+		return err
+	}
+	var messages, size int64
+	err = db.QueryRowContext(ctx, m.text("select count(*), coalesce(sum(size), 0) from (select size from {table} limit %d) m", maxCopiedMessages+1)).
+		Scan(&messages, &size)
+	if err != nil {
+		return err
+	}
+	if messages > maxCopiedMessages || size > maxCopiedBytes {
+		return errors.New("the backlog is too large to copy while handlers wait")
+	}
+	return tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(plainSize)})
+}
