@@ -83,7 +83,7 @@ func (b backend) forStoretest() storetest.Backend {
 			"commit and begin":   execute("commit; begin; create temporary table x (); drop table x"),
 		},
 		Disconnect: func(ctx context.Context, tx any) error {
-			_, err := b.pool.Exec(ctx, "select pg_terminate_backend($1, 10000)", int64(tx.(pgx.Tx).Conn().PgConn().PID()))
+			_, err := b.pool.Exec(ctx, pgtest.Terminate(tx.(pgx.Tx).Conn().PgConn().PID()))
 			return err
 		},
 	}

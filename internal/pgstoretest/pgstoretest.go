@@ -347,19 +347,22 @@ func testDeadlock(t *testing.T, open Open) {
 	require.Equal(t, idempotency.FaultDatabase, txs[victim].Fault(errors.New("an error that hides the cause")))
 }
 
-// testIgnoredError runs on a server that speaks German, because errors are recognised by code.
+// testIgnoredError runs on a server that speaks German, because errors are recognised by code. Some builds have no translations.
 func testIgnoredError(t *testing.T, open Open) {
 	config := pgtest.Config(t, 1)
 	config.ConnConfig.RuntimeParams["lc_messages"] = "de_DE.UTF-8"
 	s := setup(t, open, config)
+	var text string
+	require.NoError(t, pgtest.Pool(t, 1).QueryRow(t.Context(), `select case when setting like '%--enable-nls%'
+		then 'Division durch Null' else 'division by zero' end from pg_config where name = 'CONFIGURE'`).Scan(&text))
 	tx := s.requireNew(t, "1")
-	require.ErrorContains(t, s.handle(tx, "select 1/0"), "Division durch Null", "is the locale de_DE.UTF-8 installed?")
+	require.ErrorContains(t, s.handle(tx, "select 1/0"), text, "is the locale de_DE.UTF-8 installed?")
 	require.Error(t, s.handle(tx, "select 1"))
 
 	err := tx.Commit(t.Context(), nil)
 
 	require.ErrorIs(t, err, idempotency.ErrRolledBack)
-	require.ErrorContains(t, err, "Division durch Null")
+	require.ErrorContains(t, err, text)
 	require.ErrorContains(t, err, "savepoint")
 }
 

@@ -5,6 +5,7 @@ package pgtest
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -15,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The variables that name the servers: the oldest and the newest version that is tested.
+// The variables that name the servers: the main one and the newest version that is tested.
 const (
 	URLVariable   = "IDEMPOTENCY_POSTGRES_URL"
 	URL18Variable = "IDEMPOTENCY_POSTGRES18_URL"
@@ -83,6 +84,11 @@ func Database(tb testing.TB, options string) string {
 	execute(tb, url, "create database "+name+" "+options)
 	tb.Cleanup(func() { execute(tb, url, "drop database if exists "+name+" with (force)") })
 	return name
+}
+
+// Terminate returns a statement that ends a session and waits until it is gone. PostgreSQL 13 has no function that waits.
+func Terminate(pid uint32) string {
+	return fmt.Sprintf("do $$ begin while pg_terminate_backend(%d) loop perform pg_sleep(0.01); end loop; end $$", pid)
 }
 
 func execute(tb testing.TB, url, sql string) {
