@@ -1,0 +1,121 @@
+package seats_test
+
+import (
+	"context"
+	"database/sql"
+	"strconv"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"golang.org/x/sync/errgroup"
+	gormmysql "gorm.io/driver/mysql"
+	"gorm.io/gorm"
+	"gorm.io/gorm/clause"
+	"gorm.io/gorm/logger"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+type show struct{ ID, Seats int64 }
+
+// A booking is the answer to a request. No unique key hides a second one.
+type booking struct {
+	ID      int64
+	ShowID  int64 `gorm:"index"`
+	Request string
+	HasSeat bool
+}
+
+// A letter is the effect of the event that a booking publishes.
+type letter struct {
+	ID      int64
+	Request string
+}
+
+// A delivery records that the middleware is done with a copy of a request.
+type delivery struct {
+	ID   int64
+	Copy string
+}
+
+// book is correct on a pool, where the transaction takes its snapshot after it has got the lock.
+func book(db *gorm.DB, request string, showID int64) error {
+	var s show
+	if err := db.First(&s, showID).Error; err != nil {
+		return err
+	}
+	return db.Transaction(func(tx *gorm.DB) error {
+		if err := tx.Clauses(clause.Locking{Strength: clause.LockingStrengthUpdate}).First(&s).Error; err != nil {
+			return err
+		}
+		var sold int64
+		if err := tx.Model(&booking{}).Where("show_id = ? and has_seat", s.ID).Count(&sold).Error; err != nil {
+			return err
+		}
+		return tx.Create(&booking{ShowID: s.ID, Request: request, HasSeat: sold < s.Seats}).Error
+	})
+}
+
+// serve runs an instance of the service. The names of its queues begin with queue.
+func serve(ctx context.Context, address, queue string) error {
+	pool := must(sql.Open("mysql", address))
+	pool.SetMaxOpenConns(16)
+	pool.SetMaxIdleConns(16)
+	if err := sqlstore.Migrate(ctx, pool, sqlstore.MySQL()); err != nil {
+		return err
+	}
+	store := must(sqlstore.New(ctx, pool, sqlstore.MySQL()))
+	db := must(openGORM(store.DB()))
+	if err := outbox.Migrate(ctx, store.DB()); err != nil {
+		return err
+	}
+	box := must(outbox.New(ctx, store.DB()))
+
+	log, rabbitMQ := watermill.NewSlogLogger(nil), brokers.All["rabbitmq"]
+	publisher := must(rabbitMQ.Publisher())
+	router := must(message.NewRouter(message.RouterConfig{}, nil))
+	must(idempotency.New(store, idempotency.WithLogger(log))).Install(router)
+	router.AddMiddleware(recordDeliveries(db), must(middleware.PoisonQueue(publisher, queue+dead)))
+	router.AddConsumerHandler("book", queue, must(rabbitMQ.Subscriber(queue, instances)), func(msg *message.Message) error {
+		if err := book(db.WithContext(msg.Context()), msg.UUID, must(strconv.ParseInt(string(msg.Payload), 10, 64))); err != nil {
+			return err
+		}
+		return box.Publish(queue+booked, message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(msg.UUID)))
+	})
+	router.AddConsumerHandler("write", queue+booked, must(rabbitMQ.Subscriber(queue+booked, instances)), func(msg *message.Message) error {
+		return db.WithContext(msg.Context()).Create(&letter{Request: string(msg.Payload)}).Error
+	})
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return box.Forward(ctx, publisher, log) })
+	group.Go(func() error { return router.Run(ctx) })
+	return group.Wait()
+}
+
+func openGORM(db *sql.DB) (*gorm.DB, error) {
+	return gorm.Open(gormmysql.New(gormmysql.Config{Conn: db}), &gorm.Config{Logger: logger.Discard})
+}
+
+// recordDeliveries lets the test wait for duplicates, which have no other effect.
+func recordDeliveries(db *gorm.DB) message.HandlerMiddleware {
+	return func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			produced, err := next(msg)
+			if id := msg.Metadata.Get("copy"); err == nil && id != "" {
+				err = db.Create(&delivery{Copy: id}).Error
+			}
+			return produced, err
+		}
+	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
