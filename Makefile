@@ -61,6 +61,24 @@ test-short: ## Run the tests that need no server.
 test-modules: ## Run the tests that need no server in each released module, with the versions that it requires.
 	@for module in $(RELEASED); do (cd $$module && GOWORK=off go test -short -vet=off ./...); done
 
+# Optional servers of integration/services/start.sh. Each one takes the place of MariaDB or PostgreSQL.
+SERVERS ?= mysql80 mysql84 postgres13
+
+# All tests of drivertest run, because a pattern would miss those that use MySQL without naming it.
+.PHONY: test-versions
+test-versions: services ## Run the tests of the stores and the outbox on other SERVERS. Needs Docker or micromamba.
+	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/versions GORACE=atexit_sleep_ms=0; \
+	run() { go test -race -count=1 -vet=off "$$@" $(TESTFLAGS); }; \
+	for server in $(SERVERS); do ( \
+		trap 'integration/services/stop.sh --purge' EXIT; \
+		integration/services/stop.sh --purge; integration/services/start.sh $$server; \
+		. $(SERVICES)/env; . $(SERVICES)/versions/env; \
+		case $$server in \
+		mysql*) run ./sqlstore/drivertest ./integration/seats; run -run MySQL ./cmd/idempotency ./integration/handlers ;; \
+		*) run ./sqlstore/drivertest ./sqlstore ./postgres ./outbox ./internal/tables ;; \
+		esac \
+	); done
+
 .PHONY: test-long
 test-long: services ## Run the tests of outages, vanished hosts and full disks, which takes 4 minutes. Needs root.
 	@. $(SERVICES)/env; cd integration && IDEMPOTENCY_TEST_LONG=1 go test -race -count=1 -v -run 'TestBrokers/.*Outage|TestVanished|TestFullDisk' $(TESTFLAGS) . ./availability
@@ -145,12 +163,12 @@ chaos-kafka: ## Kill consumers 300 times and Kafka 10 times, while events fail, 
 KILLS ?= 20
 
 .PHONY: mysql
-mysql: ## Run MariaDB's tests on MySQL, and kill both and their consumers KILLS times.
+mysql: ## Run MariaDB's tests on the newest MySQL, and kill both and their consumers KILLS times.
+	@$(MAKE) test-versions SERVERS=mysql
 	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/mysql; \
 	trap '$(CURDIR)/integration/services/stop.sh --purge' EXIT; \
 	integration/services/start.sh mysql; . $(SERVICES)/mysql/env; \
-	cd sqlstore/drivertest && go test -count=1 -run MySQL . && \
-	IDEMPOTENCY_TEST_KILLS=$(KILLS) go test -count=1 -timeout 2h -v -run TestKills/M .
+	cd sqlstore/drivertest && IDEMPOTENCY_TEST_KILLS=$(KILLS) go test -count=1 -timeout 2h -v -run TestKills/M .
 
 .PHONY: cluster
 cluster: ## Kill the nodes of a Galera cluster and their consumers KILLS times.
@@ -160,6 +178,13 @@ cluster: ## Kill the nodes of a Galera cluster and their consumers KILLS times.
 .PHONY: chaos-calls
 chaos-calls: services ## Kill consumers 300 times during 1,000 external calls, for each kind of service.
 	@. $(SERVICES)/env; cd integration && CALLS_OPERATIONS=1000 CALLS_KILLS=300 go test -count=1 -timeout 1h -v -run TestKills ./calls
+
+.PHONY: chaos-seats
+chaos-seats: ## Kill a GORM service on MySQL 8.4 and RabbitMQ 50 times while it sells seats. Needs Docker or micromamba.
+	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/seats; \
+	trap 'integration/services/stop.sh --purge' EXIT; \
+	integration/services/start.sh mysql84 rabbitmq; . $(SERVICES)/seats/env; \
+	SEATS_KILLS=50 go test -race -count=1 -vet=off -timeout 1h -v ./integration/seats
 
 # Inputs for each target. With a time, such as 30s, a target may end with "context deadline exceeded".
 FUZZTIME ?= 100000x
