@@ -1,7 +1,7 @@
 package tables
 
 // Statements are the texts that stores send. Their arguments first appear in ascending order, because some drivers of SQLite
-// bind them in that order.
+// bind them in that order. TestCost in sqlstore/drivertest must execute each of them.
 type Statements struct {
 	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns a mark of the transaction, the time of
 	// the claim and whether the session needs PrepareSession, or no row for a duplicate.
