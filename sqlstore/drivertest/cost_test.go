@@ -1,0 +1,211 @@
+package drivertest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// TestCost executes each statement of the store on tables of several sizes, beside a handler that never commits. No statement may
+// wait for that handler, or read more rows than its job takes.
+func TestCost(t *testing.T) {
+	t.Parallel()
+	servers := map[string]func(t *testing.T) *meter{
+		"PostgreSQL":   func(t *testing.T) *meter { return meterPostgreSQL(t, pgtest.URLVariable) },
+		"PostgreSQL18": func(t *testing.T) *meter { return meterPostgreSQL(t, "IDEMPOTENCY_POSTGRES18_URL") },
+		// With sql_safe_updates, the server refuses some plans.
+		"MySQL": func(t *testing.T) *meter { return meterMySQL(t, "multiStatements=true&sql_safe_updates=1") },
+	}
+	t.Run("SQLite", func(t *testing.T) {
+		t.Parallel()
+		meterSQLite(t).grow(t)
+	})
+	for name, open := range servers {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			open(t).grow(t)
+		})
+
+		// A purge must read each claim a few times, and not once for each batch. These tables have no statistics at all.
+		t.Run(name+"LongPurge", func(t *testing.T) {
+			t.Parallel()
+			m := open(t)
+			m.fill(t, 0, manyClaims)
+			before := m.reads()
+
+			deleted, err := m.Purge(t.Context(), "shipping", 0)
+
+			require.NoError(t, err)
+			require.EqualValues(t, manyClaims-manyClaims/30, deleted, "events with unpublished messages stay")
+			require.Less(t, m.reads()-before, 10*manyClaims)
+		})
+	}
+}
+
+const manyClaims = 30_000
+
+// grow measures each size twice: with the statistics of the size before, and with new ones.
+func (m *meter) grow(t *testing.T) {
+	t.Helper()
+	size := 0
+	for _, next := range []int{0, 10, 300, manyClaims} {
+		m.fill(t, size, next)
+		size = next
+		m.measure(t, size, "old")
+		for _, table := range meteredTables {
+			m.load(t, m.analyze+"{schema}."+table)
+		}
+		m.measure(t, size, "new")
+	}
+
+	require.Empty(t, unsent(m.tables.Statements, m.sent), "add an operation that executes these statements")
+	stats, err := m.Stats(t.Context())
+	require.NoError(t, err)
+	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
+}
+
+// operation is a call of the store, with the number of rows that it may read.
+type operation struct {
+	name  string
+	limit int
+	run   func() error
+}
+
+// operations leave the rows of [meter.fill] as they are.
+func (m *meter) operations(ctx context.Context) []operation {
+	const (
+		few     = 500             // A planner may scan a table that is smaller than this.
+		backlog = manyClaims / 30 // The failures and the unpublished messages have no index by time.
+	)
+	key := idempotency.Key{SubscriberID: "shipping", EventID: "new"}
+	call := idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "2 new"}, Request: []byte("1"), Holder: "a"}
+	process := func(key idempotency.Key, produced ...*message.Message) error {
+		tx, _, err := m.Claim(ctx, idempotency.Claim{Key: key})
+		if tx == nil {
+			return err
+		}
+		return tx.Commit(ctx, produced)
+	}
+	purge := func(subscriberID string, olderThan time.Duration) error {
+		deleted, err := m.Purge(ctx, subscriberID, olderThan)
+		if err == nil && deleted != expiredClaims {
+			err = fmt.Errorf("deleted %d claims", deleted)
+		}
+		return err
+	}
+	keys := []idempotency.Key{key, {SubscriberID: "shipping", EventID: "other"}, {SubscriberID: "billing", EventID: "new"}}
+	return []operation{
+		{"new event", few, func() error { return process(key, message.NewMessage("1", nil)) }},
+		{"duplicate", few, func() error { return process(key) }},
+		{"SelfWait", few, func() error { return m.tables.SelfWait(ctx, "0", nil) }},
+		{"Find", 2000, func() error { return errorOf(m.Find(ctx, key.EventID)) }},
+		{"Unpublished", 20 * backlog, func() error { return errorOf(m.Unpublished(ctx, "", 0, 10)) }},
+		{"Stats", 25_000, func() error { return errorOf(m.Stats(ctx)) }},
+		{"Activity", 6000, func() error { return errorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},
+		{"DeleteProduced of one", few, func() error { return m.DeleteProduced(ctx, keys[1:2]) }},
+		{"DeleteProduced of several", 2 * backlog, func() error { return m.DeleteProduced(ctx, keys) }},
+		{"SaveFailure", 5 * backlog, func() error {
+			return m.SaveFailure(ctx, idempotency.FailedEvent{Key: key, Outcome: idempotency.Failed})
+		}},
+		{"Failed", 10 * backlog, func() error { return errorOf(m.Failed(ctx, "", 10)) }},
+		{"ForgetFailure", few, func() error { return errorOf(m.ForgetFailure(ctx, key)) }},
+		{"Forget", few, func() error { return errorOf(m.Forget(ctx, key)) }},
+		{"Purge of some", 3 * backlog, func() error { return purge("shipping", 24*time.Hour) }},
+		{"Purge of all", 3 * backlog, func() error { return purge("billing", 0) }},
+		{"BeginCall", few, func() error { return errorOf(m.BeginCall(ctx, call)) }},
+		{"OpenCalls", few, func() error { return errorOf(m.OpenCalls(ctx, "", 0, 100)) }},
+		{"OpenCalls of a name", few, func() error { return errorOf(m.OpenCalls(ctx, call.Name, 0, 100)) }},
+		{"LookupCall", 1500, func() error { return errorOf(m.LookupCall(ctx, call.CallID)) }},
+		{"EndCall", few, func() error {
+			return errors.Join(errorOf(m.EndCall(ctx, call, nil)), errorOf(m.EndCall(ctx, call, []byte("1"))))
+		}},
+		{"AnswerCall", few, func() error { return errorOf(m.AnswerCall(ctx, call.CallID, []byte("2"))) }},
+		{"ForgetCall", few, func() error { return errorOf(m.ForgetCall(ctx, call.CallID)) }},
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// expiredClaims is how many claims of each subscriber a purge finds.
+const expiredClaims = 20
+
+func (m *meter) measure(t *testing.T, size int, statistics string) {
+	t.Helper()
+	const claims = "idempotency_claim (subscriber_id, event_id, topic, claimed_at)"
+	for _, subscriberID := range []string{"shipping", "billing"} {
+		m.insert(t, claims, "'"+subscriberID+"', i, '', "+m.ago, 100_000, 100_000+expiredClaims)
+	}
+	if m.others != nil {
+		handler, err := m.others.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, handler.Rollback()) }()
+		// These rows lie next to those that the operations delete. One claim is as old as the expired ones.
+		const events = ` from (select 'shipping' as s, 'new and slow' as e, 0 as i
+			union all select 'billing', '100005 slow', 100005 union all select 'billing', 'slow', 0) event`
+		for _, rows := range []string{claims + " select s, e, '', " + m.ago, "idempotency_produced_message select s, e, 0, '', '', ''"} {
+			_, err = handler.ExecContext(t.Context(), "insert into "+m.Schema+"."+rows+events)
+			require.NoError(t, err)
+		}
+	}
+	m.start(t)
+	for _, op := range m.operations(t.Context()) {
+		what := fmt.Sprintf("%s, %d claims, %s statistics", op.name, size, statistics)
+		before := m.reads()
+		require.NoError(t, op.run(), what)
+		reads := m.reads() - before
+		t.Logf("%s: %d rows", what, reads)
+		assert.LessOrEqual(t, reads, op.limit, what)
+	}
+}
+
+// fill raises the number of claims. For every 30 claims, there are five answered calls, a failure and an unpublished message.
+func (m *meter) fill(t *testing.T, from, to int) {
+	t.Helper()
+	m.insert(t, "idempotency_claim (subscriber_id, event_id, topic, claimed_at)", "'shipping', i, 'orders', "+m.ago, from, to)
+	m.insert(t, "idempotency_call", "'capture', i, '1', '1', "+m.ago+", 1, '', "+m.ago, from/6, to/6)
+	m.insert(t, "idempotency_failure", "'shipping', i, 'orders', 'failed', '', "+m.ago+", 1", from/30, to/30)
+	m.insert(t, "idempotency_produced_message", "'shipping', i, 0, '', '{}', ''", from/30, to/30)
+}
+
+// insert inserts a row for each i in a range. Two recursions make the numbers, because MySQL ends one after 1,000 steps.
+func (m *meter) insert(t *testing.T, table, values string, from, to int) {
+	t.Helper()
+	m.load(t, fmt.Sprintf(`insert into {schema}.%s with recursive n (i) as (select 0 union all select i + 1 from n where i < 199)
+		select %s from (select %d + a.i * 200 + b.i as i from n a cross join n b where a.i * 200 < %d) numbers where i < %d`, table, values, from, to-from, to))
+}
+
+// unsent returns the names of the statements that match none of the texts. On MySQL, the texts contain their arguments.
+func unsent(statements tables.Statements, texts []string) (names []string) {
+	argument := regexp.MustCompile(`\\\$\d`)
+	var visit func(name string, value reflect.Value)
+	visit = func(name string, value reflect.Value) {
+		if value.Kind() == reflect.Slice {
+			for i := range value.Len() {
+				visit(name+strconv.Itoa(i), value.Index(i))
+			}
+		} else if value.Kind() == reflect.String {
+			pattern := regexp.MustCompile(argument.ReplaceAllString(regexp.QuoteMeta(value.String()), ".+") + "($| union all )")
+			if !slices.ContainsFunc(texts, pattern.MatchString) {
+				names = append(names, name)
+			}
+		}
+	}
+	for field, value := range reflect.ValueOf(statements).Fields() {
+		visit(field.Name, value)
+	}
+	return names
+}
