@@ -113,6 +113,7 @@ func TestFaultOfMySQL(t *testing.T) {
 		{1213, "40001", idempotency.FaultDatabase}, // deadlock
 		{1290, "HY000", idempotency.FaultDatabase}, // read-only
 		{1047, "08S01", idempotency.FaultDatabase}, // a node without its cluster
+		{1461, "42000", idempotency.FaultDatabase}, // too many prepared statements on the server
 		{1364, "HY000", idempotency.FaultHandler},  // a column has no default
 	} {
 		err := &mysqlError{test.number, [5]byte([]byte(test.state))}

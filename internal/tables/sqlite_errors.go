@@ -1,10 +1,10 @@
 package tables
 
 import (
-	"errors"
 	"reflect"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
 // Judge implements [Dialect].
@@ -39,7 +39,7 @@ const (
 // sqliteCode returns the primary result code of a driver's error, or 0. Drivers have it in a field or a method, or their
 // error is nothing but the code.
 func sqliteCode(err error) int {
-	for ; err != nil; err = errors.Unwrap(err) {
+	for _, err := range sqlstate.Causes(err) {
 		code := reflect.ValueOf(err)
 		if method := code.MethodByName("Code"); method.IsValid() && method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
 			code = method.Call(nil)[0]
