@@ -3,8 +3,11 @@ package idempotency
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // FailureLog keeps the last error of each event that was given up, for people on call. It is an optional interface of a
@@ -16,6 +19,7 @@ type FailureLog interface {
 	SaveFailure(ctx context.Context, e FailedEvent) error
 
 	// Failed returns events that failed and are not processed, newest first, and conflicts. An empty eventID stands for all.
+	// If the store's tables are too old to keep failures, the error wraps [errors.ErrUnsupported].
 	Failed(ctx context.Context, eventID string, limit int) ([]FailedEvent, error)
 
 	// ForgetFailure deletes the error of an event, and nothing else. It reports whether there was one.
@@ -36,7 +40,8 @@ type FailedEvent struct {
 	Times    int
 }
 
-// saveFailure keeps the error of an event that is given up.
+// saveFailure keeps the error of an event that is given up. On SQLite, that waits for the handlers of other events, so the dead
+// letter goes ahead after a moment.
 func (d *delivery) saveFailure(outcome Outcome, err error) {
 	log, ok := d.m.store.(FailureLog)
 	if !ok {
@@ -47,9 +52,56 @@ func (d *delivery) saveFailure(outcome Outcome, err error) {
 	if errors.Is(err, ErrInvalidKey) {
 		e.EventID = "" // the database could not store it
 	}
-	ctx, cancel := detached(d.ctx)
+	ctx, fields := context.WithoutCancel(d.ctx), d.fields()
+	select {
+	case d.m.saving <- struct{}{}:
+	case <-time.After(cleanupTimeout):
+		d.m.logger.Error(notSaved, errSlowSave, fields)
+		return
+	}
+	saved := make(chan struct{})
+	go func() {
+		defer func() { <-d.m.saving; close(saved) }()
+		ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
+		defer cancel()
+		if err := guard(func() error { return log.SaveFailure(ctx, e) }); err != nil {
+			d.m.logger.Error(notSaved, err, fields)
+		}
+	}()
+	if !closesWithin(saved, saveWait) && d.mustAwaitSave() {
+		closesWithin(saved, lastSaveWait)
+	}
+}
+
+const notSaved = "idempotency: operators cannot see why the event failed, because its error was not saved"
+
+var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
+
+// mustAwaitSave reports whether the router could close without another call of [Middleware.awaitSaves].
+func (d *delivery) mustAwaitSave() bool {
+	if d.arrival.closing == nil {
+		return d.handler != ""
+	}
+	return isClosed(d.arrival.closing) || message.PublisherNameFromCtx(d.ctx) == "<nil>"
+}
+
+// awaitSaves keeps a closing router from ending the process before the errors are saved.
+func (m *Middleware) awaitSaves() error {
+	ctx, cancel := context.WithTimeout(context.Background(), lastSaveWait)
 	defer cancel()
-	if err := log.SaveFailure(ctx, e); err != nil {
-		d.m.logger.Error("idempotency: operators cannot see why the event failed, because its error was not saved", err, d.fields())
+	for len(m.saving) > 0 {
+		if !pause(ctx, firstPause, 1) {
+			return fmt.Errorf("%s: %w", notSaved, errSlowSave)
+		}
+	}
+	return nil
+}
+
+func closesWithin(ch <-chan struct{}, limit time.Duration) bool {
+	select {
+	case <-ch:
+		return true
+	case <-time.After(limit):
+		return false
 	}
 }

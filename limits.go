@@ -50,6 +50,30 @@ const (
 	cleanupTimeout = 10 * time.Second
 )
 
+// A second connection, the witness, shows whether an event breaks its own.
+const (
+	// lossesBeforeWitness saves the second connection after a restart, which each event meets once.
+	lossesBeforeWitness = 2
+
+	// witnessGrace is how long the witness must outlive the lost connection, because servers close theirs one by one.
+	witnessGrace = time.Second
+
+	// minWitnessed keeps chance from failing an event whose handler takes most of [maxDoubt].
+	minWitnessed = 3
+)
+
+// The error of a failed event is saved in the background if that takes long.
+const (
+	// saveWait is how long the dead letter waits. A database that is free takes less.
+	saveWait = 500 * time.Millisecond
+
+	// lastSaveWait is how long a shutdown waits, of the 30 seconds that routers have to close.
+	lastSaveWait = 20 * time.Second
+
+	// maxSaving bounds memory and connections. Further dead letters wait.
+	maxSaving = 32
+)
+
 // maxRunsInDoubt is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
 // calls in random order needs about 200 runs.
 const maxRunsInDoubt = 1000
@@ -86,7 +110,7 @@ const (
 	purgeInterval = time.Hour
 	firstPurge    = 10 * time.Minute
 
-	// backgroundTimeout bounds deletions that no message waits for. The next one goes on where the last one ended.
+	// backgroundTimeout bounds work that no message waits for. The next deletion goes on where the last one ended.
 	backgroundTimeout = 10 * time.Minute
 )
 

@@ -61,8 +61,8 @@ func WithFingerprint(content func(msg *message.Message) ([]byte, error)) Option 
 	return func(c *config) { c.content = &content }
 }
 
-// WithRetention sets how long claims are kept. Once an hour, the middleware deletes older claims of its own subscribers. After a
-// downtime, it first waits for 10 minutes, so that the events which the broker redelivers are still recognised.
+// WithRetention sets how long claims are kept. Once an hour, the middleware deletes older claims of its own subscribers. A claim
+// stays until its subscriber has received a much later event, so an outage of the service or the broker does not delete it.
 // The default is to keep all claims.
 //
 // If an event is redelivered after its claim was deleted, it is processed again. So add up how long the broker keeps events,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -77,8 +78,7 @@ type purgingSubscriber struct {
 	m *Middleware
 }
 
-// Subscribe implements message.Subscriber. The first purge waits, so that the broker can redeliver what was not acked. If the
-// broker cannot be reached, adapters return an error, and no purge follows.
+// Subscribe implements message.Subscriber.
 func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	messages, err := s.Subscriber.Subscribe(ctx, topic)
 	if err == nil && s.m.retention != nil {
@@ -86,7 +86,9 @@ func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan 
 			for pause := time.After(firstPurge); ; pause = time.After(firstPurge) {
 				select {
 				case <-pause:
-					s.m.purge() //nolint:contextcheck // it goes on while the router closes
+					for _, id := range s.m.subscriberIDs.Range {
+						s.m.purge(id.(string), false) //nolint:contextcheck,forcetypeassert // it goes on while the router closes
+					}
 				case <-ctx.Done():
 					return
 				}
@@ -96,37 +98,67 @@ func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan 
 	return messages, err
 }
 
-// purge deletes old claims in the background, if it is time. When the service was down for long, the broker first redelivers
-// events that were processed and not acked. Their claims are still needed, so then the first purge waits.
-func (m *Middleware) purge() {
+// purge deletes old claims of a subscriber in the background, if it is time. After an outage of the service or the broker, events
+// are redelivered whose acks were lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
+func (m *Middleware) purge(subscriberID string, isDelivery bool) {
 	operator, ok := m.store.(Operator)
 	if m.retention == nil || !ok {
 		return
 	}
-	now, due := time.Now(), m.nextPurge.Load()
-	isFirst, next := due == 0, now.Add(purgeInterval)
-	if isFirst {
-		next = now.Add(firstPurge)
-	}
-	if now.UnixNano() < due || !m.nextPurge.CompareAndSwap(due, next.UnixNano()) {
+	schedule, _ := m.purges.LoadOrStore(subscriberID, &purgeSchedule{})
+	deliveredAt, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // nothing else is stored
+	if !isDue {
 		return
 	}
-	go m.subscriberIDs.Range(func(_, id any) bool {
-		subscriberID, _ := id.(string)
+	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
 		defer cancel()
-		if isFirst && !m.hasRunBetween(ctx, operator, subscriberID) {
-			return true
+		olderThan := *m.retention
+		if !m.hasRunBetween(ctx, operator, subscriberID) {
+			if deliveredAt.IsZero() {
+				return
+			}
+			olderThan = max(olderThan, time.Since(deliveredAt)+olderThan/3)
 		}
-		if _, err := operator.Purge(ctx, subscriberID, *m.retention); err != nil {
+		if _, err := operator.Purge(ctx, subscriberID, olderThan); err != nil {
 			m.logger.Error("idempotency: purge failed; the next one follows in an hour", err, watermill.LogFields{"subscriber": subscriberID})
 		}
-		return true
-	})
+	}()
 }
 
-// hasRunBetween reports whether the subscriber processed events in the middle of the retention. Then the broker has redelivered
-// since what is older. So processes that live for minutes purge as well.
+// purgeSchedule knows when a subscriber's next purge is due, and when its broker has worked.
+type purgeSchedule struct {
+	mu  sync.Mutex
+	due time.Time
+	// A recent delivery becomes the settled one when the broker has had [firstPurge] for its redeliveries.
+	recent, settled time.Time
+}
+
+// advance returns the time of the settled delivery, if there is one. It reports whether the caller must purge.
+func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// Round drops the monotonic clock, which stands still on a suspended host while claims grow older.
+	now := time.Now().Round(0)
+	if !s.recent.IsZero() && now.Sub(s.recent) >= firstPurge {
+		s.settled, s.recent = s.recent, time.Time{}
+	}
+	if isDelivery && s.recent.IsZero() {
+		s.recent = now
+	}
+	switch {
+	case now.Before(s.due):
+		return s.settled, false
+	case s.due.IsZero():
+		s.due = now.Add(firstPurge)
+	default:
+		s.due = now.Add(purgeInterval)
+	}
+	return s.settled, true
+}
+
+// hasRunBetween reports whether any instance processed events of the subscriber in the middle third of the retention. If so, older
+// events were already redelivered, and even a process that lives for minutes may purge.
 func (m *Middleware) hasRunBetween(ctx context.Context, operator Operator, subscriberID string) bool {
 	var events []int64
 	err := guard(func() (err error) {

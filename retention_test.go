@@ -57,25 +57,58 @@ func TestRetention(t *testing.T) {
 	})
 
 	inBubble(t, "DeletesOldClaimsWhileNoEventArrives", func(t *testing.T) {
-		b := setup(t, idempotency.WithRetention(24*time.Hour))
-		r := newRouter(t)
+		b, r := setup(t, idempotency.WithRetention(24*time.Hour)), newRouter(t)
 		r.addConsumer("shipping", "orders", createLabel)
 		b.Install(r.Router)
-		tx, _, err := b.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
-		require.NoError(t, err)
-		require.NoError(t, tx.Commit(t.Context(), nil))
-		wait(48 * time.Hour)
 		r.start(t)
-		claims := func() int {
-			stats, err := b.store.Stats(t.Context())
+
+		r.publish(t, "orders", order("1"))
+		wait(12 * time.Hour)
+		r.publish(t, "orders", order("2"))
+		wait(72 * time.Hour)
+
+		stats, err := b.store.Stats(t.Context())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, stats[0].Claims, "only the last event may be redelivered")
+	})
+
+	inBubble(t, "KeepsClaimsWhileTheirBrokerIsDown", func(t *testing.T) {
+		store := setup(t).store
+		start := func() *router {
+			idem, err := idempotency.New(store, idempotency.WithRetention(time.Hour))
 			require.NoError(t, err)
-			return len(stats)
+			r := newRouter(t)
+			r.addConsumer("shipping", "orders", createLabel)
+			r.addConsumer("billing", "payments", taking(0))
+			idem.Install(r.Router)
+			r.start(t)
+			return r
+		}
+		first, second := start(), start()
+		isKept := func(subscriberID, eventID string) bool {
+			record, err := store.Lookup(t.Context(), idempotency.Key{SubscriberID: subscriberID, EventID: eventID})
+			require.NoError(t, err)
+			return record != nil
 		}
 
+		first.publish(t, "orders", order("unacked"))
+		wait(time.Minute)
+		second.publish(t, "orders", order("last"))
+		for i := range 30 {
+			first.publish(t, "payments", order(strconv.Itoa(i)))
+			wait(10 * time.Minute)
+		}
+		third := start()
+		wait(75 * time.Minute)
+		for _, r := range []*router{first, second, third} {
+			r.publish(t, "orders", order("new"))
+		}
 		wait(9 * time.Minute)
-		require.Equal(t, 1, claims(), "the broker may redeliver the event")
-		wait(time.Hour)
-		require.Zero(t, claims())
+
+		require.True(t, isKept("shipping", "unacked"))
+		require.False(t, isKept("billing", "0"), "its broker works")
+		wait(2 * time.Hour)
+		require.False(t, isKept("shipping", "unacked"), "the broker is back")
 	})
 
 	for name, interval := range map[string]time.Duration{"AnHour": time.Hour, "ADay": 24 * time.Hour} {

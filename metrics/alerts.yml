@@ -123,6 +123,7 @@ groups:
       ) - on (cluster, namespace, job) group_left () max by (cluster, namespace, job) (max_over_time(idempotency_retention_seconds[3h])), 0) > 3 * 3600
       and min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds)
         == min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h)
+      unless sum by (cluster, namespace, job, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0
     for: 0m
     labels:
       severity: warning

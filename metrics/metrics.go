@@ -14,7 +14,6 @@ package metrics
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -108,8 +107,7 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	if r.Outcome == idempotency.Duplicate {
 		s.duplicates.Observe(time.Since(r.ClaimedAt).Seconds())
 	}
-	var database interface{ SQLState() string }
-	if r.Err != nil && errors.As(r.Err, &database) && database.SQLState() == "40P01" {
+	if r.IsDeadlock {
 		s.deadlocks.Inc()
 	}
 	switch {

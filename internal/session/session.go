@@ -31,6 +31,8 @@ type Session struct {
 	restart error      // see [Session.Restart]
 	fault   idempotency.Fault
 	expired bool // a statement's context has ended, and drivers close the connection then
+
+	isLost, hasDeadlocked bool
 }
 
 // Refusing returns a session that refuses all statements with err.
@@ -48,7 +50,7 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction { // which only follows another error
 		s.failure = err
 		s.expired = s.expired || ctx.Err() != nil
-		s.blame(s.Judge(err))
+		s.note(err)
 	}
 	return err
 }
@@ -62,6 +64,11 @@ func (s *Session) Restart(cause error) error {
 
 // Restarted returns the cause of [Session.Restart], or nil. Commit calls it after [Session.End], and must roll back if there is one.
 func (s *Session) Restarted() error { return s.restart }
+
+func (s *Session) note(err error) {
+	s.hasDeadlocked = s.hasDeadlocked || sqlstate.IsDeadlock(err)
+	s.blame(s.Judge(err))
+}
 
 func (s *Session) blame(fault idempotency.Fault) {
 	if fault == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
@@ -82,6 +89,7 @@ func (s *Session) IsSuspect() bool { return sqlstate.MayBeSessions(s.failure) }
 
 // Lost notes that the connection is lost.
 func (s *Session) Lost() {
+	s.isLost = true
 	if s.expired {
 		s.blame(idempotency.FaultUnclear)
 	} else {
@@ -89,9 +97,15 @@ func (s *Session) Lost() {
 	}
 }
 
+// IsLost reports whether the attempt failed because its connection is lost. The middleware calls it.
+func (s *Session) IsLost() bool { return s.isLost && s.restart == nil }
+
+// HasDeadlocked reports whether a statement met a deadlock. The middleware calls it.
+func (s *Session) HasDeadlocked() bool { return s.hasDeadlocked }
+
 // RolledBack returns the error of Commit for a transaction that was rolled back.
 func (s *Session) RolledBack(err error) error {
-	s.blame(s.Judge(err))
+	s.note(err)
 	if sqlstate.Of(err) == sqlstate.InFailedTransaction && s.failure != nil {
 		err = fmt.Errorf("a statement failed and the handler ignored its error; return it, or run the statement in a savepoint: %w", s.failure)
 	}

@@ -43,6 +43,9 @@ const overdue = `time() - min by (` + serviceLabels + `, subscriber) (
 const isStuck = `min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds)
   == min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h)`
 
+// isSilent finds subscribers that keep their last claims on purpose, because their broker may be down.
+const isSilent = `sum by (` + serviceLabels + `, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`
+
 var panels = []panel{
 	{
 		title: "Processed events", unit: "ops",
@@ -151,7 +154,7 @@ var panels = []panel{
 		title: "Overdue claims", unit: "s",
 		query: `clamp_min(` + overdue + `, 0)`,
 		about: "How much older the oldest claim is than the retention.",
-		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isStuck, period: "0m", severity: "warning",
+		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isStuck + "\nunless " + isSilent, period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago",
 		happened: "Each instance deletes old claims once an hour, but for 3 hours, it has deleted none of this subscriber.",
 		affected: "No event. Only the table grows.",

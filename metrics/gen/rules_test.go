@@ -130,6 +130,11 @@ var rules = map[string]struct {
 			}},
 		},
 		isQuiet: []scenario{
+			{"SubscriberGetsNoEvents", "4h", map[string]string{
+				`idempotency_oldest_claim_timestamp_seconds{job="shop", subscriber="shipping"}`:                      "-172800x300",
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`: "1x300",
+				`idempotency_retention_seconds{job="shop"}`:                                                          "86400x300",
+			}},
 			{"ServiceKeepsAllClaims", "4h", map[string]string{
 				`idempotency_oldest_claim_timestamp_seconds{job="shop", subscriber="shipping"}`: "-172800x300",
 				`idempotency_retention_seconds{job="billing"}`:                                  "86400x300",
