@@ -2,22 +2,24 @@ package postgres
 
 import (
 	"context"
+	"database/sql"
 	"errors"
-	"fmt"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 )
 
 // DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.
 //
-// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint. Savepoints are nested,
-// so do not run several transactions of a message in parallel. With any other context, DB uses the pool. After the handler has
-// returned, its context leads to an error that wraps [idempotency.ErrTxEnded]. DB is safe for concurrent use.
+// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint. If a savepoint needs
+// another isolation level, the handler runs again. With any other context, DB uses the pool. After the handler has returned, its
+// context leads to an error that wraps [idempotency.ErrTxEnded]. The guide docs/guides/repositories.md lists the differences from
+// the pool. DB is safe for concurrent use.
 type DB struct{ pool *pgxpool.Pool }
 
 // DB returns what repositories use instead of the pool:
@@ -27,7 +29,6 @@ func (s *Store) DB() *DB { return &DB{s.pool} }
 
 // querier is a pool or a transaction.
 type querier interface {
-	Begin(ctx context.Context) (pgx.Tx, error)
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
@@ -40,11 +41,11 @@ func (db *DB) at(ctx context.Context) querier {
 	message, err := idempotency.TxFromContext[handlerTx](ctx)
 	switch {
 	case errors.Is(err, idempotency.ErrTxEnded):
-		return handlerTx{joined{claim: &tx{Session: session.Refusing(err)}}}
+		return joined{claim: &tx{Event: &nested.Event{Session: session.Refusing(err)}}}
 	case err != nil || message.claim.store.pool != db.pool:
 		return db.pool
 	}
-	return message
+	return joined{Tx: message.Tx, claim: message.claim}
 }
 
 // Exec executes a statement.
@@ -74,22 +75,19 @@ func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
 }
 
 // Begin begins a transaction, or a savepoint in a message's transaction.
-func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.at(ctx).Begin(ctx) }
+func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.BeginTx(ctx, pgx.TxOptions{}) }
 
-// BeginTx is Begin with options. A savepoint has the isolation level of the message's transaction, so it refuses a higher one.
-func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
-	at := db.at(ctx)
-	if at == querier(db.pool) {
+// BeginTx is Begin with options. In a message's transaction, only IsoLevel and AccessMode count.
+func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err error) {
+	j, isJoined := db.at(ctx).(joined)
+	if !isJoined {
 		return db.pool.BeginTx(ctx, options)
 	}
-	if options.IsoLevel == pgx.RepeatableRead || options.IsoLevel == pgx.Serializable {
-		var level pgx.TxIsoLevel
-		if err := at.QueryRow(ctx, "select current_setting('transaction_isolation')").Scan(&level); err != nil {
-			return nil, err
-		}
-		if level != options.IsoLevel && level != pgx.Serializable {
-			return nil, fmt.Errorf("postgres: BeginTx: the message's transaction is %s, not %s; set default_transaction_isolation for the pool", level, options.IsoLevel)
-		}
+	// In pgx, the end of a context does not roll a transaction back.
+	j.source.Savepoint, err = j.claim.Begin(context.WithoutCancel(ctx),
+		sql.TxOptions{Isolation: nested.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})
+	if err != nil {
+		return nil, err
 	}
-	return at.Begin(ctx)
+	return repositoryTx{j}, nil
 }

@@ -2,7 +2,6 @@ package postgres_test
 
 import (
 	"context"
-	"slices"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -151,29 +150,78 @@ func TestDB(t *testing.T) {
 		b.requireEffects(t, map[string]int{"label": 1})
 	})
 
-	t.Run("SavepointHasTheIsolationLevelOfTheMessage", func(t *testing.T) {
+	t.Run("TransactionGetsALevelThatProtectsIt", func(t *testing.T) {
 		t.Parallel()
-		for has, accepted := range map[pgx.TxIsoLevel][]pgx.TxIsoLevel{
-			pgx.ReadCommitted:  {pgx.ReadCommitted},
-			pgx.RepeatableRead: {pgx.ReadCommitted, pgx.RepeatableRead},
-			pgx.Serializable:   {pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable},
-		} {
-			config := pgtest.Config(t, 2)
-			config.ConnConfig.RuntimeParams["default_transaction_isolation"] = string(has)
-			b := open(t, config)
-			err := b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
-				for _, level := range []pgx.TxIsoLevel{pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable} {
-					savepoint, err := b.DB().BeginTx(ctx, pgx.TxOptions{IsoLevel: level})
-					if !slices.Contains(accepted, level) {
-						require.ErrorContains(t, err, "default_transaction_isolation")
-						continue
-					}
-					require.NoError(t, err, "%s in %s", level, has)
-					require.NoError(t, savepoint.Commit(ctx))
+		levels := []pgx.TxIsoLevel{pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable}
+		for _, ofPool := range levels {
+			for _, asked := range levels {
+				config := pgtest.Config(t, 2)
+				config.ConnConfig.RuntimeParams["default_transaction_isolation"] = string(ofPool)
+				b := open(t, config)
+				got, want := asked, pgx.Serializable
+				if asked == ofPool {
+					want = asked
 				}
-				return nil
-			})
-			require.NoError(t, err)
+
+				err := b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+					require.NoError(t, b.write(ctx, tx, "before"))
+					// The handler must run again even if it hides the error.
+					_ = pgx.BeginTxFunc(ctx, b.DB(), pgx.TxOptions{IsoLevel: asked}, func(tx pgx.Tx) error {
+						require.NoError(t, tx.QueryRow(ctx, "show transaction_isolation").Scan(&got))
+						return b.write(ctx, tx, "inside")
+					})
+					return nil
+				})
+
+				require.NoError(t, err)
+				require.Equal(t, want, got, "%s on a pool with %s", asked, ofPool)
+				b.requireEffects(t, map[string]int{"before": 1, "inside": 1})
+			}
 		}
+	})
+
+	t.Run("TransactionsEndAsOnThePool", func(t *testing.T) {
+		t.Parallel()
+		b := open(t, pgtest.Config(t, 3))
+		program := func(ctx context.Context, db dbtx) {
+			begin := func(mode pgx.TxAccessMode) pgx.Tx {
+				tx, err := db.BeginTx(ctx, pgx.TxOptions{AccessMode: mode})
+				require.NoError(t, err)
+				return tx
+			}
+			reader, writer := begin(pgx.ReadOnly), begin(pgx.ReadWrite)
+			require.NoError(t, b.write(ctx, writer, "beside"))
+			require.NoError(t, reader.Rollback(ctx))
+			require.NoError(t, writer.Commit(ctx))
+			require.ErrorIs(t, writer.Rollback(ctx), pgx.ErrTxClosed)
+			require.ErrorIs(t, b.write(ctx, writer, "late"), pgx.ErrTxClosed)
+			failed := begin(pgx.ReadOnly)
+			require.Error(t, b.write(ctx, failed, "refused"))
+			require.ErrorIs(t, failed.Commit(ctx), pgx.ErrTxCommitRollback)
+		}
+
+		program(t.Context(), b.pool)
+		err := b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
+			program(ctx, b.DB())
+			return nil
+		})
+
+		require.NoError(t, err)
+		b.requireEffects(t, map[string]int{"beside": 2})
+	})
+
+	t.Run("EventThatFailsAfterItsOwnCommitCanBeReplayed", func(t *testing.T) {
+		t.Parallel()
+		b := open(t, pgtest.Config(t, 1))
+
+		err := b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+			_, err := tx.Conn().Exec(ctx, "commit")
+			require.NoError(t, err)
+			return errHandler
+		})
+
+		require.ErrorIs(t, err, idempotency.ErrTxEnded)
+		require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error { return b.write(ctx, tx, "label") }))
+		b.requireEffects(t, map[string]int{"label": 1})
 	})
 }

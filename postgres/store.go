@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/conns"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/vanish"
@@ -25,6 +26,7 @@ type Store struct {
 	pool   *pgxpool.Pool
 	limit  conns.Limit
 	tables *tables.Tables
+	levels *nested.Levels
 }
 
 var _ idempotency.Store = (*Store)(nil)
@@ -37,7 +39,11 @@ func New(ctx context.Context, pool *pgxpool.Pool, opts ...Option) (*Store, error
 	if err != nil {
 		return nil, fmt.Errorf("postgres: New: %w", err)
 	}
-	return &Store{Operator: t, CallLedger: t, FailureLog: t, tables: t, pool: pool, limit: limit}, nil
+	levels, err := t.Levels(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("postgres: New: %w", err)
+	}
+	return &Store{Operator: t, CallLedger: t, FailureLog: t, tables: t, levels: levels, pool: pool, limit: limit}, nil
 }
 
 // access lends the pool to package tables, which works on database/sql.
@@ -69,7 +75,8 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
 	}
 	vanish.Watch(conn.Conn().PgConn().Conn())
-	t := &tx{store: s, conn: conn, key: c.Key, Session: &session.Session{Judge: s.tables.Judge}}
+	t := &tx{store: s, conn: conn, key: c.Key}
+	t.Event = s.levels.NewEvent(c.Key, &session.Session{Judge: s.tables.Judge}, t)
 	isNew, err := t.begin(ctx, c)
 	if isNew {
 		t.isUsed = true
@@ -97,8 +104,12 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 // begin begins the transaction and inserts the claim. It reports whether the event is new.
 func (t *tx) begin(ctx context.Context, c idempotency.Claim) (isNew bool, err error) {
 	var isNewSession bool
+	var options pgx.TxOptions
+	if t.IsSerializable {
+		options.IsoLevel = pgx.Serializable
+	}
 	batch := &pgx.Batch{}
-	batch.BeginTx(pgx.TxOptions{})
+	batch.BeginTx(options)
 	batch.Queue(t.store.tables.Claim, tables.ClaimArgs(c)...).QueryRow(func(row pgx.Row) error {
 		err := row.Scan(&t.mark, tables.Timestamp{To: &t.claimedAt}, &isNewSession)
 		if errors.Is(err, pgx.ErrNoRows) {

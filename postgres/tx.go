@@ -8,17 +8,17 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // tx is a transaction that holds a claim.
 type tx struct {
-	*session.Session
+	*nested.Event
 	store     *Store
 	key       idempotency.Key
 	conn      *pgxpool.Conn // nil when the transaction is over
@@ -30,7 +30,27 @@ type tx struct {
 }
 
 // Raw implements [idempotency.Tx].
-func (t *tx) Raw() any { return handlerTx{joined{t.tx, t}} }
+func (t *tx) Raw() any { return handlerTx{joined{t.tx, t, nested.Source{IsDirect: true}}} }
+
+// Control implements [nested.Conn].
+func (t *tx) Control(ctx context.Context, statements string) error {
+	_, err := t.exec(ctx, statements)
+	return err
+}
+
+// IsGone implements [nested.Conn].
+func (t *tx) IsGone(context.Context) bool { return t.conn.Conn().PgConn().TxStatus() == 'I' }
+
+// Record implements [nested.Conn].
+func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
+	rows, err := t.conn.Query(ctx, t.store.tables.Record, t.key.SubscriberID, t.key.EventID)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	record, _, err := tables.ReadRecord(rows, t.key)
+	return record, err
+}
 
 // SelfWait returns what keeps the handler waiting if only its own end can end that. The middleware calls it.
 func (t *tx) SelfWait(ctx context.Context) error {
@@ -67,6 +87,9 @@ func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
 }
 
 func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
+	if err := t.Settle(ctx); err != nil {
+		return err
+	}
 	batch := &pgx.Batch{}
 	batch.Queue(tables.Check, t.mark).QueryRow(func(row pgx.Row) error {
 		return tables.CheckError(row.Scan(nil, nil, nil))
@@ -100,11 +123,12 @@ func (t *tx) exec(ctx context.Context, statement string) (rows int64, err error)
 
 // Rollback implements [idempotency.Tx].
 func (t *tx) Rollback(ctx context.Context) error {
-	if t.conn == nil {
-		return nil
+	var err error
+	if t.conn != nil {
+		t.End()
+		err = t.end(ctx)
 	}
-	t.End()
-	if err := t.end(ctx); err != nil {
+	if err := errors.Join(err, t.Withdraw(ctx, t.store)); err != nil {
 		return fmt.Errorf("postgres: rollback: %w", err)
 	}
 	return nil
@@ -128,97 +152,4 @@ func (t *tx) end(ctx context.Context) error {
 		_ = conn.Conn().Close(ctx)
 	}
 	return err
-}
-
-// handlerTx is the [pgx.Tx] that handlers get.
-type handlerTx struct{ joined }
-
-// String returns what users know it as.
-func (handlerTx) String() string { return "pgx.Tx" }
-
-// Commit is refused.
-func (handlerTx) Commit(context.Context) error { return session.ErrRefused }
-
-// Rollback is refused.
-func (handlerTx) Rollback(context.Context) error { return session.ErrRefused }
-
-// joined is a message's transaction or a savepoint in it. A savepoint ends even if its context has ended: the message's
-// transaction goes on, and would commit what the savepoint should undo.
-type joined struct {
-	pgx.Tx
-	claim *tx
-}
-
-func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {
-	err = j.claim.Do(ctx, func() error {
-		savepoint, err = j.Tx.Begin(ctx)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return joined{savepoint, j.claim}, nil
-}
-
-func (j joined) Commit(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.claim.Do(ctx, func() error { return j.Tx.Commit(ctx) })
-}
-
-func (j joined) Rollback(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.claim.Do(ctx, func() error { return j.Tx.Rollback(ctx) })
-}
-
-func (j joined) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
-	err = j.claim.Do(ctx, func() error {
-		tag, err = j.Tx.Exec(ctx, sql, args...)
-		return err
-	})
-	return tag, err
-}
-
-func (j joined) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	read := &readRows{}
-	read.err = j.claim.Do(ctx, func() error {
-		rows, err := j.Tx.Query(ctx, sql, args...)
-		if err != nil {
-			return err
-		}
-		read = readAll(rows)
-		return read.err
-	})
-	return read, read.err
-}
-
-func (j joined) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	rows, _ := j.Query(ctx, sql, args...) // Scan returns the error
-	return readRow{rows}
-}
-
-func (j joined) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (n int64, err error) {
-	err = j.claim.Do(ctx, func() error {
-		n, err = j.Tx.CopyFrom(ctx, table, columns, source)
-		return err
-	})
-	return n, err
-}
-
-func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.BatchResults) {
-	err := j.claim.Do(ctx, func() (err error) {
-		results, err = readBatch(ctx, j.Tx, batch)
-		return err
-	})
-	if results == nil {
-		return pgx.FailedBatchResults(batch, err)
-	}
-	return results
-}
-
-func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgconn.StatementDescription, err error) {
-	err = j.claim.Do(ctx, func() error {
-		statement, err = j.Tx.Prepare(ctx, name, sql)
-		return err
-	})
-	return statement, err
 }

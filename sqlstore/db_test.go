@@ -145,33 +145,6 @@ func TestDB(t *testing.T) {
 		requireEffects(t, b, map[string]int{})
 	})
 
-	t.Run("SavepointHasTheIsolationLevelOfTheMessage", func(t *testing.T) {
-		t.Parallel()
-		for has, accepted := range map[string][]sql.IsolationLevel{
-			"read committed":  {sql.LevelReadCommitted},
-			"repeatable read": {sql.LevelReadCommitted, sql.LevelRepeatableRead},
-			"serializable":    {sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable},
-		} {
-			config := pgtest.Config(t, 1).ConnConfig
-			config.RuntimeParams["default_transaction_isolation"] = has
-			b := open(t, config, 2)
-			err := deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
-				for _, level := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
-					savepoint, err := b.DB().BeginTx(ctx, &sql.TxOptions{Isolation: level})
-					if !slices.Contains(accepted, level) {
-						require.ErrorContains(t, err, "default_transaction_isolation")
-						continue
-					}
-					require.NoError(t, err, "%s in %s", level, has)
-					require.NoError(t, savepoint.Commit())
-				}
-				return nil
-			})
-			require.NoError(t, err)
-			require.NoError(t, b.DB().Close())
-		}
-	})
-
 	// database/sql rolls back in the background, so this tries several times.
 	t.Run("SavepointRollsBackWhenItsContextEnds", func(t *testing.T) {
 		t.Parallel()

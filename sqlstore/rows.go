@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"cmp"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
@@ -8,74 +9,132 @@ import (
 	"reflect"
 )
 
-// rows are [driver.Rows] that come from the pool's driver.
+// rows are [driver.Rows] that come from the pool's driver one by one.
 type rows struct {
-	lower   *sql.Rows
-	columns []string
-	types   []*sql.ColumnType
-	isRead  bool
-	next    [][]driver.Value // if isRead
+	columns
+	lower *sql.Rows
 }
 
-// newRows reads all rows at once if they belong to a message's transaction. That has one connection. Unread rows would block
-// it for other statements and for COMMIT.
-func newRows(lower *sql.Rows, atOnce bool) (r *rows, err error) {
-	r = &rows{lower: lower}
-	r.columns, err = lower.Columns()
-	if err == nil {
-		r.types, err = lower.ColumnTypes()
+func newRows(lower *sql.Rows) (*rows, error) {
+	types, err := lower.ColumnTypes()
+	if err != nil {
+		_ = lower.Close()
 	}
-	for atOnce && err == nil {
-		row := make([]driver.Value, len(r.columns))
-		if err = r.Next(row); err == nil {
-			r.next = append(r.next, row)
-		}
-	}
-	if errors.Is(err, io.EOF) {
-		r.isRead, err = true, nil
-	}
-	if atOnce || err != nil {
-		err = errors.Join(err, lower.Close())
-	}
-	return r, err
+	return &rows{types, lower}, err
 }
 
 // Next implements [driver.Rows].
 func (r *rows) Next(to []driver.Value) error {
-	if r.isRead {
-		if len(r.next) == 0 {
-			return io.EOF
-		}
-		copy(to, r.next[0])
-		r.next = r.next[1:]
-		return nil
-	}
 	if !r.lower.Next() {
-		if err := r.lower.Err(); err != nil {
-			return err
-		}
-		return io.EOF
+		return cmp.Or(r.lower.Err(), io.EOF)
 	}
-	values, places := make([]any, len(to)), make([]any, len(to))
+	places := make([]any, len(to))
 	for i := range to {
-		places[i] = &values[i]
+		places[i] = (*any)(&to[i])
 	}
-	err := r.lower.Scan(places...)
-	for i := range to {
-		to[i] = values[i]
+	return r.lower.Scan(places...)
+}
+
+// HasNextResultSet implements [driver.RowsNextResultSet]. database/sql closes rows at the end of their last result set.
+func (r *rows) HasNextResultSet() bool {
+	_, closed := r.lower.Columns()
+	return closed == nil
+}
+
+// NextResultSet implements [driver.RowsNextResultSet].
+func (r *rows) NextResultSet() (err error) {
+	if !r.lower.NextResultSet() {
+		return cmp.Or(r.lower.Err(), io.EOF)
 	}
+	r.columns, err = r.lower.ColumnTypes()
 	return err
 }
 
-func (r *rows) Columns() []string { return r.columns }
-func (r *rows) Close() error      { return r.lower.Close() }
+// Close implements [driver.Rows].
+func (r *rows) Close() error { return r.lower.Close() }
 
-// ORMs ask for the types of columns.
+// readRows are [driver.Rows] that have been read. A message's transaction has one connection, which unread rows would block for
+// other statements and for COMMIT.
+type readRows struct {
+	resultSet
+	later []resultSet
+	err   error // It follows the last row, and is nil once the handler has it.
+}
 
-func (r *rows) ColumnTypeDatabaseTypeName(i int) string { return r.types[i].DatabaseTypeName() }
-func (r *rows) ColumnTypeScanType(i int) reflect.Type   { return r.types[i].ScanType() }
-func (r *rows) ColumnTypeNullable(i int) (is, ok bool)  { return r.types[i].Nullable() }
-func (r *rows) ColumnTypeLength(i int) (int64, bool)    { return r.types[i].Length() }
-func (r *rows) ColumnTypePrecisionScale(i int) (precision, scale int64, ok bool) {
-	return r.types[i].DecimalSize()
+type resultSet struct {
+	columns
+	values     [][]driver.Value
+	isComplete bool
+}
+
+func readAll(from *rows) *readRows {
+	var sets []resultSet
+	var err error
+	for err == nil {
+		set := resultSet{columns: from.columns}
+		for err == nil {
+			row := make([]driver.Value, len(set.columns))
+			if err = from.Next(row); err == nil {
+				set.values = append(set.values, row)
+			}
+		}
+		if set.isComplete = from.lower.Err() == nil; set.isComplete {
+			err = from.NextResultSet()
+		}
+		sets = append(sets, set)
+	}
+	if errors.Is(err, io.EOF) {
+		err = from.lower.Err()
+	}
+	return &readRows{sets[0], sets[1:], cmp.Or(err, from.Close())}
+}
+
+// Next implements [driver.Rows].
+func (r *readRows) Next(to []driver.Value) error {
+	if len(r.values) > 0 {
+		copy(to, r.values[0])
+		r.values = r.values[1:]
+		return nil
+	}
+	if r.isComplete {
+		return io.EOF
+	}
+	return cmp.Or(r.Close(), io.EOF)
+}
+
+// HasNextResultSet implements [driver.RowsNextResultSet].
+func (r *readRows) HasNextResultSet() bool { return len(r.later) > 0 || r.err != nil }
+
+// NextResultSet implements [driver.RowsNextResultSet].
+func (r *readRows) NextResultSet() error {
+	if len(r.later) == 0 {
+		return cmp.Or(r.Close(), io.EOF)
+	}
+	r.resultSet, r.later = r.later[0], r.later[1:]
+	return nil
+}
+
+// Close implements [driver.Rows].
+func (r *readRows) Close() (err error) {
+	err, r.err = r.err, nil
+	return err
+}
+
+// columns describes a result set. ORMs ask for the types.
+type columns []*sql.ColumnType
+
+func (c columns) Columns() []string {
+	names := make([]string, len(c))
+	for i, column := range c {
+		names[i] = column.Name()
+	}
+	return names
+}
+
+func (c columns) ColumnTypeDatabaseTypeName(i int) string { return c[i].DatabaseTypeName() }
+func (c columns) ColumnTypeScanType(i int) reflect.Type   { return c[i].ScanType() }
+func (c columns) ColumnTypeNullable(i int) (is, ok bool)  { return c[i].Nullable() }
+func (c columns) ColumnTypeLength(i int) (int64, bool)    { return c[i].Length() }
+func (c columns) ColumnTypePrecisionScale(i int) (precision, scale int64, ok bool) {
+	return c[i].DecimalSize()
 }

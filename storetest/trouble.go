@@ -82,7 +82,9 @@ func testEndedByHand(t *testing.T, s *suite) {
 	for how, end := range s.EndByHand {
 		tx := s.requireNew(t, claimOf(how+", then an error"))
 		require.NoError(t, end(bounded(t), tx.Raw()), how)
-		require.NoError(t, tx.Rollback(bounded(t)), how)
+		if err := tx.Rollback(bounded(t)); err != nil {
+			require.ErrorIs(t, err, idempotency.ErrTxEnded, how)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 )
 
 // Conn executes [Statements] on a connection. Those of handlers go to the [sql.Conn] in it.
@@ -53,9 +54,9 @@ type Claimed struct {
 	IsNewSession bool
 }
 
-// InsertClaim executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
-func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim) (Claimed, error) {
-	claimed, err := t.claim(ctx, conn, t.Claim, ClaimArgs(c))
+// InsertClaim begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
+func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
+	claimed, err := t.claim(ctx, conn, t.Claim, ClaimArgs(c), isSerializable)
 	if t.IsDuplicate(err) {
 		err = sql.ErrNoRows
 	}
@@ -67,9 +68,18 @@ func scanClaim(ctx context.Context, conn Conn, text string, args []any) (c Claim
 	return c, err
 }
 
+// Levels returns what chooses the isolation level of handlers' transactions.
+func (t *Tables) Levels(ctx context.Context) (levels *nested.Levels, err error) {
+	err = t.access(func(db *sql.DB) error {
+		levels, err = t.levels(ctx, db)
+		return err
+	})
+	return levels, describe("read the isolation level", err)
+}
+
 // InTx runs do between BEGIN and COMMIT.
 func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
-	err := d.Begin(ctx, conn, false)
+	err := d.Begin(ctx, conn)
 	if err == nil {
 		err = do()
 	}

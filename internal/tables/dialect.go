@@ -6,24 +6,25 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 )
 
 // Dialect is what kinds of databases differ in.
 type Dialect interface {
+	versioned
+
 	// statements returns the texts for these tables. It passes those with "{schema}" through in, which replaces that.
 	statements(in func(text string) string) Statements
 	// prepare returns a text and its arguments as drivers take them. It executes all statements of the text but the last one if
 	// they cannot be sent at once.
 	prepare(ctx context.Context, conn *sql.Conn, text string, args []any) (string, []any, error)
-	// claim executes [Statements.Claim] and reads what it returns.
-	claim(ctx context.Context, conn Conn, text string, args []any) (Claimed, error)
+	// claim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
+	claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error)
 
-	// Begin begins a transaction for a handler, with the isolation level that the session has, or one for the store itself.
-	Begin(ctx context.Context, conn *sql.Conn, forHandler bool) error
+	// Begin begins a transaction for the store itself.
+	Begin(ctx context.Context, conn *sql.Conn) error
 	// IsDuplicate reports whether err says that there is a row with the same key. Most databases return no row instead.
 	IsDuplicate(err error) bool
-	// Refuse returns an error for a statement of a handler that would commit the transaction.
-	Refuse(statement string) error
 	// Check takes the mark that Claim returned, and Commit ends the transaction. One of them returns [session.ErrEnded] unless the
 	// current transaction holds the claim.
 	Check(ctx context.Context, conn *sql.Conn, mark string) error
@@ -37,14 +38,14 @@ type Dialect interface {
 	// Committed returns when a successful COMMIT that began at that time surely survives a failover.
 	Committed(ctx context.Context, began time.Time, exec Exec) error
 
-	// Isolation returns the level of the current transaction.
-	Isolation(ctx context.Context, conn *sql.Conn) (sql.IsolationLevel, error)
+	// levels returns how the pool isolates transactions.
+	levels(ctx context.Context, db *sql.DB) (*nested.Levels, error)
 	// Judge returns who caused an error.
 	Judge(err error) idempotency.Fault
 	// IsEmbedded reports whether the database runs in this process. Then it always answers, and one transaction writes at a time.
 	IsEmbedded() bool
 
-	// Migrate brings the tables to [Version], or creates them. schema is "" for the default.
+	// Migrate brings the tables to the latest version, or creates them. schema is "" for the default.
 	Migrate(ctx context.Context, db *sql.DB, schema string) error
 	// inspect returns what the server understands, the quoted schema, with a dot, and the identity of the tables. It fails if claims
 	// would not last.

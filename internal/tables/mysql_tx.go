@@ -3,25 +3,29 @@ package tables
 import (
 	"context"
 	"database/sql"
-	"fmt"
-	"regexp"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-// Begin implements [Dialect]. For a handler, the statement of the claim does it.
-func (d MySQL) Begin(ctx context.Context, conn *sql.Conn, forHandler bool) error {
-	if forHandler {
-		return nil
-	}
+// Begin implements [Dialect].
+func (d MySQL) Begin(ctx context.Context, conn *sql.Conn) error {
 	// REPEATABLE READ would lock gaps in which others insert. A handler may have set the session's clock, or that COMMIT begins
 	// another transaction.
-	_, err := Conn{conn, d}.ExecContext(ctx, "set timestamp = default, completion_type = default, autocommit = 1;\nset transaction isolation level read committed;\nstart transaction read write")
+	_, err := Conn{conn, d}.ExecContext(ctx, d.hideSet("set timestamp = default, completion_type = default, autocommit = 1;\nset transaction isolation level read committed;\nstart transaction read write"))
 	return err
+}
+
+// hideSet changes a text that begins with SET and has more statements. ProxySQL would stop sharing the connection after it.
+func (d MySQL) hideSet(text string) string {
+	if d.isMulti {
+		return "do 0;\n" + text
+	}
+	return text
 }
 
 // Check implements [Dialect]. Commit does it, in the same round trip.
@@ -50,7 +54,10 @@ func (MySQL) Rollback() string { return "rollback and no chain no release;\ndo r
 func (MySQL) IsEnded(error) bool { return false }
 
 // claim implements [Dialect].
-func (MySQL) claim(ctx context.Context, conn Conn, text string, args []any) (c Claimed, err error) {
+func (d MySQL) claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (c Claimed, err error) {
+	if isSerializable {
+		text = d.hideSet("set transaction isolation level serializable;\n" + text)
+	}
 	result, err := conn.ExecContext(ctx, text, args...)
 	if err != nil {
 		return c, err
@@ -66,33 +73,20 @@ func (MySQL) IsDuplicate(err error) bool {
 	return number == sqlstate.Duplicate
 }
 
-// firstWords finds the first two words after comments, with which sqlc begins its statements.
-var firstWords = regexp.MustCompile(`^(?s:\s|--[^\n]*\n|#[^\n]*\n|/\*[^!].*?\*/)*(\w+)\s*(\w*)`)
-
-// Refuse implements [Dialect]. Such a statement commits the claim. If the handler fails afterwards, the event would be lost.
-func (MySQL) Refuse(statement string) error {
-	words := firstWords.FindStringSubmatch(statement)
-	if words == nil || strings.EqualFold(words[2], "temporary") {
-		return nil
-	}
-	switch strings.ToLower(words[1]) {
-	case "alter", "analyze", "begin", "check", "create", "drop", "flush", "grant", "lock", "optimize", "rename", "repair", "revoke", "start", "truncate", "unlock":
-		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", strings.ToUpper(words[1]))
-	}
-	return nil
-}
-
 // Committed implements [Dialect].
 func (MySQL) Committed(context.Context, time.Time, Exec) error { return nil }
 
-// Isolation implements [Dialect].
-func (MySQL) Isolation(ctx context.Context, conn *sql.Conn) (sql.IsolationLevel, error) {
-	var variable, name string // which depends on the version
-	err := conn.QueryRowContext(ctx, "show variables where variable_name in ('transaction_isolation', 'tx_isolation')").Scan(&variable, &name)
-	return map[string]sql.IsolationLevel{
-		"READ-UNCOMMITTED": sql.LevelReadUncommitted, "READ-COMMITTED": sql.LevelReadCommitted,
-		"REPEATABLE-READ": sql.LevelSnapshot, "SERIALIZABLE": sql.LevelSerializable,
-	}[name], err
+// levels implements [Dialect]. The name of the variable depends on the version. A role may not see the body of a function.
+func (MySQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
+	var variable, name string
+	err := db.QueryRowContext(ctx, "show variables where variable_name in ('transaction_isolation', 'tx_isolation')").Scan(&variable, &name)
+	levels := &nested.Levels{Syntax: sqltext.MySQL, Default: nested.ParseLevel(name)}
+	unknown := db.QueryRowContext(ctx, `select
+		exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call') or
+		exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION'
+			and lower(coalesce(routine_definition, 'select')) regexp 'select|call')`).Scan(&levels.RoutinesRead)
+	levels.RoutinesRead = levels.RoutinesRead || unknown != nil
+	return levels, err
 }
 
 // Judge implements [Dialect].

@@ -7,19 +7,25 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-func (PostgreSQL) claim(ctx context.Context, conn Conn, text string, args []any) (Claimed, error) {
+func (PostgreSQL) claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error) {
+	begin := "begin"
+	if isSerializable {
+		begin += " isolation level serializable"
+	}
+	if _, err := conn.ExecContext(ctx, begin); err != nil {
+		return Claimed{}, err
+	}
 	return scanClaim(ctx, conn, text, args)
 }
 
 // IsDuplicate implements [Dialect].
 func (PostgreSQL) IsDuplicate(error) bool { return false }
-
-// Refuse implements [Dialect].
-func (PostgreSQL) Refuse(string) error { return nil }
 
 // KeepAlive makes the server end a transaction 25 seconds after the consumer's host has vanished. By default, Linux takes two
 // hours, and other instances wait for its locks for that long. Slow handlers are not affected, because their host answers. It is
@@ -33,18 +39,14 @@ const KeepAlive = `case when current_setting('tcp_user_timeout') = '0' and versi
 	0) else '' end`
 
 // Begin implements [Dialect].
-func (PostgreSQL) Begin(ctx context.Context, conn *sql.Conn, forHandler bool) error {
-	statement := "begin"
-	if !forHandler {
-		// A handler may have left the session read-only, or with "synchronous_commit = off".
-		//
-		// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
-		// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
-		// the server would compile it each time.
-		statement += ` read write, isolation level read committed; set local enable_sort = off; set local jit = off;
-			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`
-	}
-	_, err := conn.ExecContext(ctx, statement)
+func (PostgreSQL) Begin(ctx context.Context, conn *sql.Conn) error {
+	// A handler may have left the session read-only, or with "synchronous_commit = off".
+	//
+	// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
+	// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
+	// the server would compile it each time.
+	_, err := conn.ExecContext(ctx, `begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;
+			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`)
 	return err
 }
 
@@ -117,14 +119,10 @@ func AwaitStandbys(ctx context.Context, exec Exec) error {
 	return nil
 }
 
-// Isolation implements [Dialect].
-func (PostgreSQL) Isolation(ctx context.Context, conn *sql.Conn) (sql.IsolationLevel, error) {
+func (PostgreSQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
 	var name string
-	err := conn.QueryRowContext(ctx, "select current_setting('transaction_isolation')").Scan(&name)
-	return map[string]sql.IsolationLevel{
-		"read uncommitted": sql.LevelReadCommitted, "read committed": sql.LevelReadCommitted,
-		"repeatable read": sql.LevelSnapshot, "serializable": sql.LevelSerializable,
-	}[name], err
+	err := db.QueryRowContext(ctx, "select current_setting('transaction_isolation')").Scan(&name)
+	return &nested.Levels{Syntax: sqltext.PostgreSQL, Default: nested.ParseLevel(name)}, err
 }
 
 // Judge implements [Dialect].

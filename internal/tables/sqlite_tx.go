@@ -7,23 +7,25 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-func (SQLite) claim(ctx context.Context, conn Conn, text string, args []any) (Claimed, error) {
+func (d SQLite) claim(ctx context.Context, conn Conn, text string, args []any, _ bool) (Claimed, error) {
+	if err := d.Begin(ctx, conn.Conn); err != nil {
+		return Claimed{}, err
+	}
 	return scanClaim(ctx, conn, text, args)
 }
 
 // IsDuplicate implements [Dialect].
 func (SQLite) IsDuplicate(error) bool { return false }
 
-// Refuse implements [Dialect].
-func (SQLite) Refuse(string) error { return nil }
-
 // Begin implements [Dialect]. It takes the write lock, for which another process may hold it up. Full synchronisation makes
 // commits survive a power failure, and can only be set outside of a transaction. A handler may have left the connection
 // read-only. The savepoint ends with the transaction, so it marks the one that holds the claim.
-func (SQLite) Begin(ctx context.Context, conn *sql.Conn, _ bool) error {
+func (SQLite) Begin(ctx context.Context, conn *sql.Conn) error {
 	return untilFree(ctx, func() error {
 		_, err := conn.ExecContext(ctx, "pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim")
 		return err
@@ -76,9 +78,8 @@ func (SQLite) Rollback() string { return "rollback" }
 // Committed implements [Dialect].
 func (SQLite) Committed(context.Context, time.Time, Exec) error { return nil }
 
-// Isolation implements [Dialect].
-func (SQLite) Isolation(context.Context, *sql.Conn) (sql.IsolationLevel, error) {
-	return sql.LevelSerializable, nil
+func (SQLite) levels(context.Context, *sql.DB) (*nested.Levels, error) {
+	return &nested.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable}, nil
 }
 
 // IsEmbedded implements [Dialect].

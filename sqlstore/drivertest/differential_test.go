@@ -205,7 +205,7 @@ func (g generator) call(t *rapid.T, inTx bool) call {
 	if !s.isUnprepared && !(inTx && g.is("PostgreSQL") && known("`Prepare`")) {
 		c.IsPrepared = rapid.Bool().Draw(t, "prepare")
 	}
-	if !(s.mayFail && g.isForHandler && known("unread rows")) {
+	if !((s.mayFail || s.drivers == "pq multi") && g.isForHandler && known("unread rows")) {
 		c.Limit = rapid.IntRange(0, 2).Draw(t, "limit")
 	}
 	return c

@@ -4,7 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // target is a *sql.DB, a *sql.Conn or a *sql.Tx.
@@ -29,6 +32,10 @@ func (r *recording) note(values ...any) { r.lines = append(r.lines, fmt.Sprintln
 
 // ok notes the result of a call, and reports whether it succeeded.
 func (r *recording) ok(call string, err error) bool {
+	// pgx wraps the server's error if the connection has yet to cache the statement.
+	if cause, ok := errors.AsType[*pgconn.PgError](err); ok {
+		err = cause
+	}
 	r.note(call, fmt.Sprintf("%T", err), err)
 	return err == nil
 }

@@ -1,0 +1,85 @@
+package nested
+
+import (
+	"database/sql"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
+)
+
+// Levels chooses the isolation level for the events of a store. A savepoint cannot have a level of its own. If it needs one,
+// the attempt runs again as Serializable, and so do the subscriber's later events. Levels is safe for concurrent use.
+type Levels struct {
+	Syntax sqltext.Syntax
+	// Default is the level of the pool's transactions.
+	Default sql.IsolationLevel
+	// RoutinesRead says that any statement may read from the snapshot, through a trigger or a function.
+	RoutinesRead bool
+
+	// Both maps say whether the next attempt is Serializable. An event has an entry between two attempts, so that the other
+	// events of its subscriber cannot take its level away each time.
+	subscribers, events sync.Map
+}
+
+// ParseLevel returns the level that has this name in a database, or [sql.LevelDefault].
+func ParseLevel(name string) sql.IsolationLevel {
+	for level := range sql.LevelLinearizable {
+		if strings.EqualFold(level.String(), strings.ReplaceAll(name, "-", " ")) {
+			return level
+		}
+	}
+	return sql.LevelDefault
+}
+
+// NewEvent returns the state of an attempt whose transaction is about to begin on conn.
+func (l *Levels) NewEvent(key idempotency.Key, s *session.Session, conn Conn) *Event {
+	choice, isKnown := l.subscribers.Load(key.SubscriberID)
+	if isKnown {
+		if own, ok := l.events.LoadAndDelete(key); ok {
+			choice = own
+		}
+	}
+	isSerializable, _ := choice.(bool)
+	return &Event{Session: s, IsSerializable: isSerializable, levels: l, key: key, conn: conn}
+}
+
+var (
+	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
+	errTwoLevels = errors.New("BeginTx: one event cannot have two isolation levels; use one, or set default_transaction_isolation=serializable for the pool")
+)
+
+// provide returns an error unless a savepoint protects what a transaction of that level would.
+func (e *Event) provide(level sql.IsolationLevel) error {
+	pool, isHigh := e.levels.Default, level > sql.LevelReadCommitted
+	switch {
+	case e.levels.Syntax == sqltext.PostgreSQL && pool <= sql.LevelReadCommitted:
+		// PostgreSQL's Serializable reads from one snapshot, so it cannot stand for Read Committed: a count after a lock would
+		// miss the rows of transactions at other levels.
+		if isHigh == e.IsSerializable {
+			return nil
+		}
+		if e.begun > 0 {
+			return errTwoLevels
+		}
+		return e.restart(isHigh)
+	case e.IsSerializable, pool == sql.LevelSerializable:
+		return nil
+	case level > pool, e.levels.Syntax == sqltext.PostgreSQL && !isHigh:
+		return e.restart(true)
+	}
+	return nil
+}
+
+func (e *Event) restart(asSerializable bool) error {
+	e.levels.events.Store(e.key, asSerializable)
+	if _, isLogged := e.levels.subscribers.Swap(e.key.SubscriberID, asSerializable); !isLogged {
+		slog.Info("idempotency: events now run as Serializable, because the handler's SQL is not safe at the pool's level; see docs/guides/repositories.md",
+			"subscriber", e.key.SubscriberID)
+	}
+	return e.Restart(errRestart)
+}

@@ -1,0 +1,57 @@
+package nested
+
+import (
+	"database/sql"
+	"fmt"
+	"hash/maphash"
+
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
+)
+
+// snapshot follows MySQL's Repeatable Read. There, writes and locking reads see the newest rows, but all other reads see the rows
+// as they were at the first one. At Serializable, each read locks.
+type snapshot struct {
+	isTaken bool
+	takenIn *Savepoint
+
+	queries map[uint64]bool // Hashes keep the memory small.
+	missed  string          // This is the verb of the last write if that changed nothing.
+}
+
+func (e *Event) hasSnapshot() bool {
+	return e.levels.Syntax == sqltext.MySQL && e.levels.Default == sql.LevelRepeatableRead && !e.IsSerializable
+}
+
+// use notes a read. It reports whether the read's transaction would have this snapshot on a pool.
+func (s *snapshot) use(in *Savepoint) bool {
+	if !s.isTaken {
+		s.isTaken, s.takenIn = true, in
+		return true
+	}
+	return in == nil || in == s.takenIn && in.options.Isolation > sql.LevelReadCommitted
+}
+
+var seed = maphash.MakeSeed()
+
+// hidesRow notes the result of a statement. It reports whether the handler looks in vain for a row that its last write has met.
+// A version check repeats its query after an UPDATE that missed. An upsert does not find the row that refused its INSERT.
+func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, isEmpty bool, err error) bool {
+	if effects.MayWrite {
+		s.missed = ""
+		if number, _ := sqlstate.MySQL(err); isEmpty || number == sqlstate.Duplicate {
+			s.missed = effects.Verb
+		}
+		return false
+	}
+	if !effects.MayRead || err != nil {
+		return false
+	}
+	if s.queries == nil {
+		s.queries, s.missed = make(map[uint64]bool), ""
+	}
+	query := maphash.String(seed, fmt.Sprint(text, args))
+	isRepeated := s.queries[query]
+	s.queries[query] = true
+	return s.missed == "update" && isRepeated || s.missed == "insert" && (isRepeated || isEmpty)
+}

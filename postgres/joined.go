@@ -1,0 +1,152 @@
+package postgres
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/watermill-idempotency/idempotency/internal/nested"
+	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+)
+
+// handlerTx is the [pgx.Tx] that handlers get.
+type handlerTx struct{ joined }
+
+// String returns what users know it as.
+func (handlerTx) String() string { return "pgx.Tx" }
+
+// Commit is refused.
+func (handlerTx) Commit(context.Context) error { return session.ErrRefused }
+
+// Rollback is refused.
+func (handlerTx) Rollback(context.Context) error { return session.ErrRefused }
+
+// repositoryTx is the [pgx.Tx] that [DB.BeginTx] returns in a handler. It ends with the errors of a transaction of the pool.
+type repositoryTx struct{ joined }
+
+func (r repositoryTx) Commit(context.Context) error   { return asPool(r.source.Savepoint.Commit()) }
+func (r repositoryTx) Rollback(context.Context) error { return asPool(r.source.Savepoint.Rollback()) }
+
+func asPool(err error) error {
+	switch {
+	case errors.Is(err, sql.ErrTxDone):
+		return pgx.ErrTxClosed
+	case sqlstate.Of(err) == sqlstate.InFailedTransaction:
+		return pgx.ErrTxCommitRollback
+	}
+	return err
+}
+
+// joined is a message's transaction or a savepoint in it. A savepoint ends even if its context has ended: the message's
+// transaction goes on, and would commit what the savepoint should undo.
+type joined struct {
+	pgx.Tx
+	claim  *tx
+	source nested.Source
+}
+
+func (j joined) run(ctx context.Context, text string, execute func() error) error {
+	err := j.claim.Run(ctx, j.source, text, nil, func() (bool, error) { return false, execute() })
+	if errors.Is(err, sql.ErrTxDone) {
+		return pgx.ErrTxClosed
+	}
+	return err
+}
+
+func (j joined) Conn() *pgx.Conn {
+	j.noteUnseen()
+	return j.Tx.Conn()
+}
+
+func (j joined) LargeObjects() pgx.LargeObjects {
+	j.noteUnseen()
+	return j.Tx.LargeObjects()
+}
+
+// noteUnseen has no way to return an error, which the handler's next statement does.
+func (j joined) noteUnseen() {
+	_ = j.claim.RunUnseen(context.Background(), j.source, func() error { return nil })
+}
+
+func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {
+	err = j.run(ctx, "savepoint", func() error {
+		savepoint, err = j.Tx.Begin(ctx)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return joined{savepoint, j.claim, j.source}, nil
+}
+
+func (j joined) Commit(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	return j.claim.Do(ctx, func() error { return j.Tx.Commit(ctx) })
+}
+
+func (j joined) Rollback(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	return j.claim.Do(ctx, func() error { return j.Tx.Rollback(ctx) })
+}
+
+func (j joined) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
+	err = j.run(ctx, sql, func() error {
+		tag, err = j.Tx.Exec(ctx, sql, args...)
+		return err
+	})
+	return tag, err
+}
+
+func (j joined) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	read := &readRows{}
+	read.err = j.run(ctx, sql, func() error {
+		rows, err := j.Tx.Query(ctx, sql, args...)
+		if err != nil {
+			return err
+		}
+		read = readAll(rows)
+		return read.err
+	})
+	return read, read.err
+}
+
+func (j joined) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	rows, _ := j.Query(ctx, sql, args...) // Scan returns the error
+	return readRow{rows}
+}
+
+func (j joined) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (n int64, err error) {
+	err = j.run(ctx, "copy", func() error {
+		n, err = j.Tx.CopyFrom(ctx, table, columns, source)
+		return err
+	})
+	return n, err
+}
+
+func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.BatchResults) {
+	texts := make([]string, batch.Len())
+	for i, query := range batch.QueuedQueries {
+		texts[i] = query.SQL
+	}
+	err := j.run(ctx, strings.Join(texts, "\n;"), func() (err error) {
+		results, err = readBatch(ctx, j.Tx, batch)
+		return err
+	})
+	if results == nil {
+		return pgx.FailedBatchResults(batch, err)
+	}
+	return results
+}
+
+func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgconn.StatementDescription, err error) {
+	err = j.claim.Do(ctx, func() error {
+		statement, err = j.Tx.Prepare(ctx, name, sql)
+		return err
+	})
+	return statement, err
+}

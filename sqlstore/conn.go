@@ -1,0 +1,190 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/nested"
+	"github.com/watermill-idempotency/idempotency/internal/session"
+)
+
+// conn is a [driver.Conn]. Its first statement decides whether all of them go to a message's transaction or to the pool.
+type conn struct {
+	store      *Store
+	openedWith context.Context //nolint:containedctx // Raw has no context of its own.
+
+	claim  *tx
+	source nested.Source
+
+	own       *sql.Conn
+	isHealthy bool // database/sql would keep a connection of a driver.
+}
+
+// join finds the message that ctx belongs to. One of another database does not concern this pool.
+func (c *conn) join(ctx context.Context) error {
+	if c.claim != nil || c.own != nil {
+		return nil
+	}
+	handlerTx, err := idempotency.TxFromContext[*sql.Tx](ctx)
+	if errors.Is(err, idempotency.ErrTxEnded) {
+		return err
+	}
+	found, _ := handlerTxs.Load(handlerTx)
+	if claim, ok := found.(*tx); ok && claim.store.db == c.store.db {
+		c.claim = claim
+	} else if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrTxEnded) {
+		// The handler has returned in the meantime, and its goroutine must not write on the pool.
+		return err
+	}
+	return nil
+}
+
+// run executes a statement where it belongs. execute reports whether it found or changed no row.
+func (c *conn) run(ctx context.Context, text string, args []any, execute func(on *sql.Conn) (isEmpty bool, err error)) error {
+	if err := c.join(ctx); err != nil {
+		return err
+	}
+	if c.claim != nil {
+		return c.claim.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.claim.conn.Conn) })
+	}
+	return c.onPool(ctx, func(on *sql.Conn) error {
+		_, err := execute(on)
+		return err
+	})
+}
+
+// onPool uses a connection of the pool. After a restart of the server, all idle ones may be dead. The pool itself would open a
+// new one after two tries, but offers no way to ask for that.
+func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err error) {
+	if c.own != nil {
+		return use(c.own)
+	}
+	for range c.store.db.Stats().Idle + 1 {
+		if c.own, err = c.store.db.Conn(ctx); err != nil {
+			return err
+		}
+		if err = use(c.own); !errors.Is(err, driver.ErrBadConn) {
+			break
+		}
+		_ = c.Close()
+	}
+	return err
+}
+
+// ExecContext implements [driver.ExecerContext].
+func (c *conn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
+	return (&statement{conn: c, text: text}).ExecContext(ctx, args)
+}
+
+// QueryContext implements [driver.QueryerContext].
+func (c *conn) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
+	return (&statement{conn: c, text: text}).QueryContext(ctx, args)
+}
+
+// BeginTx implements [driver.ConnBeginTx].
+func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (begun driver.Tx, err error) {
+	if c.source.IsDirect {
+		return refused{}, nil
+	}
+	if err := c.join(ctx); err != nil {
+		return nil, err
+	}
+	options := sql.TxOptions{Isolation: sql.IsolationLevel(o.Isolation), ReadOnly: o.ReadOnly}
+	if c.claim == nil {
+		err = c.onPool(ctx, func(on *sql.Conn) error {
+			begun, err = on.BeginTx(ctx, &options)
+			return err
+		})
+		return begun, err
+	}
+	s, err := c.claim.Begin(ctx, options)
+	if err != nil {
+		return nil, err
+	}
+	outer := c.source
+	c.source.Savepoint = s
+	return savepoint{s, c, outer}, nil
+}
+
+// Begin implements [driver.Conn].
+func (c *conn) Begin() (driver.Tx, error) {
+	return c.BeginTx(context.Background(), driver.TxOptions{})
+}
+
+// refused is what a handler's Commit and Rollback lead to.
+type refused struct{}
+
+func (refused) Commit() error   { return session.ErrRefused }
+func (refused) Rollback() error { return session.ErrRefused }
+
+// savepoint is a [driver.Tx] in a message's transaction.
+type savepoint struct {
+	*nested.Savepoint
+	conn  *conn
+	outer nested.Source
+}
+
+func (s savepoint) Commit() error {
+	s.conn.source = s.outer
+	return s.Savepoint.Commit()
+}
+
+func (s savepoint) Rollback() error {
+	s.conn.source = s.outer
+	return s.Savepoint.Rollback()
+}
+
+// Raw calls use with the connection of the pool's driver. [sql.Conn.Raw] can only show c itself.
+func (c *conn) Raw(use func(driverConn any) error) (err error) {
+	if err := c.join(c.openedWith); err != nil {
+		return err
+	}
+	if c.claim != nil {
+		return c.claim.RunUnseen(c.openedWith, c.source, func() error { return c.claim.conn.Raw(use) })
+	}
+	if c.own == nil {
+		if c.own, err = c.store.db.Conn(context.WithoutCancel(c.openedWith)); err != nil {
+			return err
+		}
+	}
+	return c.own.Raw(use)
+}
+
+// Ping implements [driver.Pinger]. It takes no second connection, which the pool may not have.
+func (c *conn) Ping(ctx context.Context) error {
+	if c.join(ctx) == nil && c.claim != nil {
+		return c.claim.Do(ctx, func() error { return c.claim.conn.PingContext(ctx) })
+	}
+	if c.own != nil {
+		return c.own.PingContext(ctx)
+	}
+	return c.store.db.PingContext(ctx)
+}
+
+// CheckNamedValue implements [driver.NamedValueChecker]. The pool's driver converts values.
+func (c *conn) CheckNamedValue(*driver.NamedValue) error { return nil }
+
+// ResetSession implements [driver.SessionResetter]. Without it, a cancelled transaction would cost the pool its connection.
+func (c *conn) ResetSession(context.Context) error { return nil }
+
+// IsValid implements [driver.Validator]. It keeps database/sql from using conn again, for another context. database/sql does not
+// call it for a connection that it discards.
+func (c *conn) IsValid() bool {
+	c.isHealthy = true
+	return false
+}
+
+// Close implements [driver.Conn]. A connection that was discarded may be in a transaction, so the pool must not keep it.
+func (c *conn) Close() error {
+	if c.own != nil {
+		if !c.isHealthy {
+			_ = c.own.Raw(func(any) error { return driver.ErrBadConn })
+		}
+		// The only error says that the connection is closed already.
+		_ = c.own.Close()
+	}
+	return nil
+}
