@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,30 +67,7 @@ func BenchmarkSQLStore(b *testing.B) {
 func BenchmarkMySQL(b *testing.B) {
 	for _, conns := range []int{1, 8} {
 		b.Run(fmt.Sprintf("conns=%d", conns), func(b *testing.B) {
-			config, err := mysql.ParseDSN(pgtest.URL(b, "IDEMPOTENCY_MYSQL_URL") + "?multiStatements=true&interpolateParams=true")
-			require.NoError(b, err)
-			open := func() *sql.DB {
-				db, err := sql.Open("mysql", config.FormatDSN())
-				require.NoError(b, err)
-				db.SetMaxOpenConns(conns + 1)
-				db.SetMaxIdleConns(conns + 1)
-				b.Cleanup(func() { require.NoError(b, db.Close()) })
-				return db
-			}
-			admin := open()
-			config.DBName = "bench_" + watermill.NewShortUUID()
-			for _, statement := range []string{"create database %s", "create table %s.label (order_id varchar(255) primary key)", "create table %s.plain like %[1]s.label"} {
-				_, err := admin.ExecContext(b.Context(), fmt.Sprintf(statement, config.DBName))
-				require.NoError(b, err)
-			}
-			defer func() {
-				_, err := admin.ExecContext(b.Context(), "drop database "+config.DBName)
-				require.NoError(b, err)
-			}()
-			db := open()
-			require.NoError(b, sqlstore.Migrate(b.Context(), db, sqlstore.MySQL()))
-			store, err := sqlstore.New(b.Context(), db, sqlstore.MySQL())
-			require.NoError(b, err)
+			db, store := setupMySQL(b, conns, "create table label (order_id varchar(255) primary key); create table plain like label")
 			handle := deliver(b, store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
 				_, err := store.DB().ExecContext(ctx, "insert into label values (?)", eventID)
 				return nil, err
@@ -109,6 +87,77 @@ func BenchmarkMySQL(b *testing.B) {
 				process(b, "duplicate", conns, func(ctx context.Context, _ string) error { return handle(ctx, "the same") }))
 		})
 	}
+}
+
+// What does it cost on MySQL that a handler runs as Serializable, because it reads before its transaction?
+func BenchmarkSerializable(b *testing.B) {
+	const conns = 8
+	for _, rows := range []int64{1000, 1} {
+		b.Run(fmt.Sprintf("rows=%d", rows), func(b *testing.B) {
+			pool, store := setupMySQL(b, conns, "create table stock (id integer primary key auto_increment, n integer); insert into stock (n) values (0)"+strings.Repeat(", (0)", 999))
+			var next atomic.Int64
+			// A first read without a table takes the same round trip, but no snapshot.
+			sell := func(ctx context.Context, db *sql.DB, first string) error {
+				id := 1 + next.Add(1)%rows
+				if _, err := db.ExecContext(ctx, first, id); err != nil {
+					return err
+				}
+				tx, err := db.BeginTx(ctx, nil)
+				if err != nil {
+					return err
+				}
+				defer func() { _ = tx.Rollback() }()
+				for _, statement := range []string{"update stock set n = n - 1 where id = ?", "select n from stock where id = ?"} {
+					if _, err := tx.ExecContext(ctx, statement, id); err != nil {
+						return err
+					}
+				}
+				return tx.Commit()
+			}
+			handler := func(store *sqlstore.Store, first string) func(ctx context.Context, eventID string) error {
+				handle := deliver(b, store, func(ctx context.Context, _ string) ([]*message.Message, error) {
+					return nil, sell(ctx, store.DB(), first)
+				})
+				return func(ctx context.Context, eventID string) error { return handle(ctx, first+eventID) }
+			}
+			other, err := sqlstore.New(b.Context(), pool, sqlstore.MySQL())
+			require.NoError(b, err)
+			const read = "select n from stock where id = ?"
+			compare(b, 50*conns,
+				process(b, "serializable", conns, handler(store, read)),
+				process(b, "default", conns, handler(other, "select ?")),
+				process(b, "plain", conns, func(ctx context.Context, _ string) error { return sell(ctx, pool, read) }))
+		})
+	}
+}
+
+func setupMySQL(b *testing.B, conns int, tables string) (*sql.DB, *sqlstore.Store) {
+	b.Helper()
+	config, err := mysql.ParseDSN(pgtest.URL(b, "IDEMPOTENCY_MYSQL_URL") + "?multiStatements=true&interpolateParams=true")
+	require.NoError(b, err)
+	open := func() *sql.DB {
+		db, err := sql.Open("mysql", config.FormatDSN())
+		require.NoError(b, err)
+		db.SetMaxOpenConns(conns + 1)
+		db.SetMaxIdleConns(conns + 1)
+		b.Cleanup(func() { require.NoError(b, db.Close()) })
+		return db
+	}
+	admin := open()
+	config.DBName = "bench_" + watermill.NewShortUUID()
+	_, err = admin.ExecContext(b.Context(), "create database "+config.DBName)
+	require.NoError(b, err)
+	b.Cleanup(func() {
+		_, err := admin.ExecContext(context.WithoutCancel(b.Context()), "drop database "+config.DBName)
+		require.NoError(b, err)
+	})
+	db := open()
+	_, err = db.ExecContext(b.Context(), tables)
+	require.NoError(b, err)
+	require.NoError(b, sqlstore.Migrate(b.Context(), db, sqlstore.MySQL()))
+	store, err := sqlstore.New(b.Context(), db, sqlstore.MySQL())
+	require.NoError(b, err)
+	return db, store
 }
 
 // What does a duplicate cost, beside a new event?
