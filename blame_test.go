@@ -3,6 +3,8 @@ package idempotency_test
 import (
 	"context"
 	"errors"
+	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -130,6 +132,44 @@ func TestLostConnectionsBetweenFailedClaims(t *testing.T) {
 			_, err = idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, test.cause })(order("1"))
 
 			require.ErrorIs(t, err, test.want)
+		})
+	}
+}
+
+// deadlockedTx is a transaction that MySQL has ended because of a deadlock.
+type deadlockedTx struct{ lostTx }
+
+func (deadlockedTx) HasDeadlocked() bool { return true }
+func (deadlockedTx) IsLost() bool        { return false }
+
+func TestTurnsOnMySQL(t *testing.T) {
+	t.Parallel()
+	for deadlocks, wantAtOnce := range map[int]int64{1: 3, 2: 1} {
+		inBubble(t, strconv.Itoa(deadlocks), func(t *testing.T) {
+			store := wrappingStore{setup(t).store, func(tx idempotency.Tx) idempotency.Tx { return deadlockedTx{lostTx{Tx: tx}} }}
+			idem, err := idempotency.New(store, subscriber)
+			require.NoError(t, err)
+			_, err = idem.Middleware(func(*message.Message) ([]*message.Message, error) {
+				if deadlocks--; deadlocks >= 0 {
+					return nil, errDown
+				}
+				return nil, nil
+			})(order("first"))
+			require.NoError(t, err)
+			var begun atomic.Int64
+			handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+				begun.Add(1)
+				return taking(time.Second)(msg)
+			})
+
+			for i := range 3 {
+				go func() { _, _ = handle(order(strconv.Itoa(i))) }()
+			}
+			wait(time.Millisecond)
+			atOnce := begun.Load()
+			wait(time.Minute)
+
+			require.Equal(t, wantAtOnce, atOnce)
 		})
 	}
 }
