@@ -34,16 +34,14 @@ type versioned interface {
 	locate(ctx context.Context, db *sql.DB, schema string) (quoted string, err error)
 }
 
-func versionsOf(d Dialect) versioned { return d.(versioned) } //nolint:forcetypeassert // all dialects are
-
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
 // them. So if the tables work as they are, it only logs its error.
 func Migrate(ctx context.Context, d Dialect, db *sql.DB, config Config) error {
-	quoted, err := versionsOf(d).locate(ctx, db, config.Schema)
+	quoted, err := d.locate(ctx, db, config.Schema)
 	if err != nil {
 		return err
 	}
-	version, err := versionsOf(d).version(ctx, db, quoted)
+	version, err := d.version(ctx, db, quoted)
 	if err != nil {
 		return err
 	}
@@ -67,7 +65,7 @@ func Migrate(ctx context.Context, d Dialect, db *sql.DB, config Config) error {
 
 // checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
 func (t *Tables) checkVersion(ctx context.Context, db *sql.DB) error {
-	version, err := versionsOf(t.Dialect).version(ctx, db, t.schema)
+	version, err := t.version(ctx, db, t.schema)
 	if err != nil {
 		return err
 	}
@@ -76,7 +74,7 @@ func (t *Tables) checkVersion(ctx context.Context, db *sql.DB) error {
 	}
 	t.hasFailureTable.Store(version >= failuresVersion)
 	var off []string
-	for next := version + 1; next <= versionsOf(t.Dialect).latest(); next++ {
+	for next := version + 1; next <= t.latest(); next++ {
 		off = append(off, features[next])
 	}
 	if len(off) > 0 {
@@ -87,7 +85,7 @@ func (t *Tables) checkVersion(ctx context.Context, db *sql.DB) error {
 }
 
 func tooOld(d Dialect, quoted string, version int) error {
-	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, versionsOf(d).latest())
+	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, d.latest())
 }
 
 // keepsFailures reports whether the table of failed events exists. Until then, it asks the database each time, so that a migration
@@ -97,7 +95,7 @@ func (t *Tables) keepsFailures(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	err := t.access(func(db *sql.DB) error {
-		version, err := versionsOf(t.Dialect).version(ctx, db, t.schema)
+		version, err := t.version(ctx, db, t.schema)
 		if version >= failuresVersion {
 			t.hasFailureTable.Store(true)
 		}
