@@ -86,8 +86,8 @@ func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan 
 			for pause := time.After(firstPurge); ; pause = time.After(firstPurge) {
 				select {
 				case <-pause:
-					for _, id := range s.m.subscriberIDs.Range {
-						s.m.purge(id.(string), false) //nolint:contextcheck,forcetypeassert // it goes on while the router closes
+					for _, id := range s.m.subscriberIDs.Range { //nolint:contextcheck // a purge goes on while the router closes
+						s.m.purge(id.(string), false) //nolint:forcetypeassert // register stores nothing else
 					}
 				case <-ctx.Done():
 					return
