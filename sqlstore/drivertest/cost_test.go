@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -168,7 +167,7 @@ func (m *meter) measure(t *testing.T, size int, statistics string) {
 		require.NoError(t, op.run(), what)
 		reads := m.reads() - before
 		t.Logf("%s: %d rows", what, reads)
-		assert.LessOrEqual(t, reads, op.limit, what)
+		require.LessOrEqual(t, reads, op.limit, what)
 	}
 }
 

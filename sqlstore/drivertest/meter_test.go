@@ -11,7 +11,6 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/lib/pq"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
@@ -53,8 +52,12 @@ func meterPostgreSQL(t *testing.T, variable string) *meter {
 				Plan planNode
 				JIT  any
 			}
-			assert.NoError(t, json.Unmarshal([]byte(text), &explained))
-			assert.Nil(t, explained.JIT, "the server compiles %s", explained.Text)
+			if err := json.Unmarshal([]byte(text), &explained); err != nil {
+				t.Error(err)
+			}
+			if explained.JIT != nil {
+				t.Error("the server compiles", explained.Text)
+			}
 			total += explained.Plan.reads()
 		}
 	}).Connect)

@@ -1,13 +1,14 @@
 package drivertest
 
 import (
+	"errors"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -38,25 +39,35 @@ func TestMySQLAddress(t *testing.T) {
 	}
 }
 
-// TestMySQLPurgesAtOnce has several instances purge the same claims. Each skips the rows that another has locked.
+// TestMySQLPurgesAtOnce has several instances purge the same claims. Each skips the rows that another has locked. Their user may
+// not update claims.
 func TestMySQLPurgesAtOnce(t *testing.T) {
 	t.Parallel()
 	m := meterMySQL(t, "")
 	m.fill(t, 0, 6000)
-	store, err := sqlstore.New(t.Context(), openDB(t, "mysql", pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"), 8), sqlstore.MySQL(), sqlstore.WithSchema(m.Schema))
+	config, err := mysql.ParseDSN(pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"))
+	require.NoError(t, err)
+	config.User, config.Passwd, config.DBName = m.Schema, m.Schema, m.Schema
+	m.Exec(t, "create user {schema} identified by '{schema}'")
+	defer m.Exec(t, "drop user {schema}")
+	m.Exec(t, "grant select, insert, delete on {schema}.* to {schema}")
+	m.Exec(t, "grant update on {schema}.idempotency_produced_message to {schema}")
+	store, err := sqlstore.New(t.Context(), openDB(t, "mysql", config.FormatDSN(), 8), sqlstore.MySQL())
 	require.NoError(t, err)
 	var instances sync.WaitGroup
 	var total atomic.Int64
+	errs := make([]error, 4)
 
-	for range 4 {
+	for i := range errs {
 		instances.Go(func() {
 			deleted, err := store.Purge(t.Context(), "shipping", 0)
-			assert.NoError(t, err)
+			errs[i] = err
 			total.Add(deleted)
 		})
 	}
 	instances.Wait()
 
+	require.NoError(t, errors.Join(errs...))
 	require.EqualValues(t, 5800, total.Load(), "events with unpublished messages stay")
 }
 
