@@ -134,7 +134,7 @@ func (p place) note(ctx context.Context, db *sql.DB, quotedTable string) error {
 	}
 	defer func() { _ = tx.Rollback() }()
 	// Claims do not wait for this lock. Without it, two services could overwrite each other's note.
-	_, err = tx.ExecContext(ctx, "set local lock_timeout = '2s'; lock table "+quotedTable+" in share update exclusive mode") //nolint:gosec // the name is quoted
+	_, err = tx.ExecContext(ctx, "set local lock_timeout = '2s'; lock table "+quotedTable+" in share update exclusive mode")
 	if err != nil {
 		return err
 	}

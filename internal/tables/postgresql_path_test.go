@@ -11,7 +11,7 @@ import (
 )
 
 // TestSearchPath needs a schema public of its own. Its subtests take turns in one database, which is slow to create.
-func TestSearchPath(t *testing.T) { //nolint:tparallel // see above
+func TestSearchPath(t *testing.T) {
 	t.Parallel()
 	name := pgtest.Database(t, "")
 	connect := func(t *testing.T, path, role string) database {

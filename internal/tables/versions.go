@@ -37,26 +37,26 @@ type versioned interface {
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
 // them. So if the tables work as they are, it only logs its error.
 func Migrate(ctx context.Context, d Dialect, db *sql.DB, config Config) error {
+	if config.RequireLatest {
+		return d.Migrate(ctx, db, config.Schema)
+	}
 	quoted, err := d.locate(ctx, db, config.Schema)
 	if err != nil {
 		return err
 	}
-	version, err := d.version(ctx, db, quoted)
-	if err != nil {
-		return err
-	}
-	if version < oldestVersion || config.RequireLatest {
-		return d.Migrate(ctx, db, config.Schema)
+	tablesWork := func() bool {
+		version, err := d.version(ctx, db, quoted)
+		return err == nil && version >= oldestVersion
 	}
 	attempt := ctx
 	// A step may wait for a lock, and the rest of the start often has the same deadline.
-	if deadline, ok := ctx.Deadline(); ok {
+	if deadline, ok := ctx.Deadline(); ok && tablesWork() {
 		var cancel context.CancelFunc
 		attempt, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
 	err = d.Migrate(attempt, db, config.Schema)
-	if err == nil || ctx.Err() != nil {
+	if err == nil || !tablesWork() {
 		return err
 	}
 	slog.ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner", "schema", withoutDot(quoted), "err", err)

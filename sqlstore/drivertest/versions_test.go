@@ -114,6 +114,18 @@ func TestOlderTables(t *testing.T) {
 	}
 }
 
+// TestMigrateWithoutTheIndexPrivilege has the privileges that were enough to create version 4.
+func TestMigrateWithoutTheIndexPrivilege(t *testing.T) {
+	t.Parallel()
+	o := olderMySQL(t)
+	o.exec(t, "drop table idempotency_schema, idempotency_call", "grant create on {schema}.* to {schema}")
+
+	require.NoError(t, sqlstore.Migrate(t.Context(), o.service, o.dialect))
+
+	_, err := sqlstore.New(t.Context(), o.service, o.dialect)
+	require.NoError(t, err)
+}
+
 // TestMigrateLeavesTimeForTheStart holds the table of calls as a dump does.
 func TestMigrateLeavesTimeForTheStart(t *testing.T) {
 	t.Parallel()
