@@ -19,7 +19,7 @@ import (
 // With a message's context, a statement joins the message's transaction, and Begin returns a savepoint. If a savepoint needs
 // another isolation level, the handler runs again. With any other context, DB uses the pool. After the handler has returned, its
 // context leads to an error that wraps [idempotency.ErrTxEnded]. The guide docs/guides/repositories.md lists the differences from
-// the pool. DB is safe for concurrent use.
+// the pool. The transactions of a message share their locks, so do not run them in parallel. DB is safe for concurrent use.
 type DB struct{ pool *pgxpool.Pool }
 
 // DB returns what repositories use instead of the pool:

@@ -59,18 +59,13 @@ func (j joined) run(ctx context.Context, text string, execute func() error) erro
 }
 
 func (j joined) Conn() *pgx.Conn {
-	j.noteUnseen()
+	j.claim.Expose()
 	return j.Tx.Conn()
 }
 
 func (j joined) LargeObjects() pgx.LargeObjects {
-	j.noteUnseen()
+	j.claim.Expose()
 	return j.Tx.LargeObjects()
-}
-
-// noteUnseen has no way to return an error, which the handler's next statement does.
-func (j joined) noteUnseen() {
-	_ = j.claim.RunUnseen(context.Background(), j.source, func() error { return nil })
 }
 
 func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {

@@ -143,7 +143,8 @@ func (c *conn) Raw(use func(driverConn any) error) (err error) {
 		return err
 	}
 	if c.claim != nil {
-		return c.claim.RunUnseen(c.openedWith, c.source, func() error { return c.claim.conn.Raw(use) })
+		// The text stands for the worst that use may do: read, write and end the transaction.
+		return c.claim.Run(c.openedWith, c.source, "call; end", nil, func() (bool, error) { return false, c.claim.conn.Raw(use) })
 	}
 	if c.own == nil {
 		if c.own, err = c.store.db.Conn(context.WithoutCancel(c.openedWith)); err != nil {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -39,11 +40,15 @@ type Event struct {
 	conn     Conn
 	snapshot snapshot
 
-	begun        int
-	open         []*Savepoint
-	mayHaveEnded bool  // The handler may have committed the claim.
-	hasDropped   bool  // A rollback has undone writes that the pool would have kept.
-	broken       error // This error keeps the handler from going on, and the event from committing.
+	// mayHaveEnded says that the handler may have committed the claim, and hasEnded that MySQL has confirmed it.
+	mayHaveEnded atomic.Bool
+	hasEnded     bool
+	isExposed    atomic.Bool
+
+	begun      int
+	open       []*Savepoint
+	hasDropped bool  // A rollback has undone an inner transaction that the pool would have kept.
+	broken     error // This error keeps the handler from going on, and the event from committing.
 }
 
 // Source says through what a handler executes a statement.
@@ -63,7 +68,7 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		if err := e.admit(ctx, from.Savepoint, effects); err != nil {
 			return err
 		}
-		e.mayHaveEnded = e.mayHaveEnded || effects.MayEnd
+		e.mayHaveEnded.CompareAndSwap(false, effects.MayEnd)
 		e.HasSetAutocommit = e.HasSetAutocommit || effects.SetsAutocommit
 
 		isEmpty, err := execute()
@@ -72,8 +77,8 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		if effects.MayWrite && (err == nil || effects.Verb == "" || effects.MayEnd) {
 			e.noteWrite(from)
 		}
-		if effects.MayCall && err == nil && from.Savepoint != nil {
-			from.Savepoint.hasCalled = true
+		if in := from.Savepoint; in != nil && err == nil && !effects.MayWrite {
+			in.hasRead, in.hasCalled = true, in.hasCalled || effects.MayCall
 		}
 		switch {
 		case err != nil && e.conn.IsGone(ctx):
@@ -87,16 +92,10 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 	})
 }
 
-// RunUnseen runs a call that gives the handler the driver's connection, on which it may do anything.
-func (e *Event) RunUnseen(ctx context.Context, from Source, call func() error) error {
-	return e.do(ctx, func() error {
-		if err := e.admit(ctx, from.Savepoint, sqltext.Effects{MayRead: true}); err != nil {
-			return err
-		}
-		e.mayHaveEnded = true
-		e.noteWrite(from)
-		return call()
-	})
+// Expose notes that the handler keeps the driver's connection, on which it may do anything. It is safe for concurrent use.
+func (e *Event) Expose() {
+	e.isExposed.Store(true)
+	e.mayHaveEnded.Store(true)
 }
 
 // do runs a call of the handler, unless the transaction can no longer commit.
@@ -114,6 +113,9 @@ func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effect
 	switch {
 	case in != nil && in.err != nil:
 		return in.err
+	case in != nil && effects.MayWrite && in.isRacing():
+		e.broken = errOverlap
+		return e.broken
 	case effects.Commits != "":
 		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)
 	case e.hasSnapshot() && (effects.MayRead || e.levels.RoutinesRead) && !e.snapshot.use(in):
@@ -127,6 +129,13 @@ func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effect
 
 // hasLostClaim reports whether the handler has rolled back. Its later writes would commit without a claim, in each attempt.
 func (e *Event) hasLostClaim(ctx context.Context) bool {
+	if e.levels.Syntax == sqltext.MySQL {
+		// Inside a Serializable transaction, reading the record would lock gaps.
+		if !e.conn.IsGone(ctx) {
+			return false
+		}
+		e.hasEnded = true
+	}
 	record, err := e.conn.Record(ctx)
 	return err == nil && !e.owns(record)
 }
@@ -140,13 +149,24 @@ func (e *Event) Settle(ctx context.Context) error {
 	if err := e.Restarted(); err != nil {
 		return err
 	}
-	if err := e.undoForgotten(ctx); err != nil {
+	if err := e.undoCancelled(ctx); err != nil {
 		return err
 	}
+	for _, s := range e.open {
+		if s.writers[Source{Savepoint: s}] {
+			return errForgotten
+		}
+	}
+	if e.IsSerializable && e.begun == 0 && !e.mayHaveEnded.Load() {
+		// This handler may rely on the pool's level, although an earlier event of the subscriber needed another.
+		if err := e.provide(e.levels.Default); err != nil {
+			return err
+		}
+	}
 	// The handler has succeeded, so a claim that it has committed must stay.
-	e.mayHaveEnded = false
+	e.mayHaveEnded.Store(false)
 	if e.hasDropped {
-		slog.ErrorContext(ctx, "idempotency: a rollback also undid writes that were made beside its transaction; end the transaction before them",
+		slog.ErrorContext(ctx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins",
 			"subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
 	}
 	return nil
@@ -155,10 +175,9 @@ func (e *Event) Settle(ctx context.Context) error {
 // Withdraw deletes the claim if a handler has committed it and then failed. Otherwise, the event would count as processed.
 // The error then wraps [idempotency.ErrTxEnded]. Stores call it once the connection is back in the pool.
 func (e *Event) Withdraw(ctx context.Context, claims idempotency.Operator) error {
-	if !e.mayHaveEnded {
+	if !e.mayHaveEnded.Swap(false) {
 		return nil
 	}
-	e.mayHaveEnded = false
 	record, err := claims.Lookup(ctx, e.key)
 	if err != nil || !e.owns(record) {
 		return err

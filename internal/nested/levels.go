@@ -50,7 +50,7 @@ func (l *Levels) NewEvent(key idempotency.Key, s *session.Session, conn Conn) *E
 
 var (
 	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
-	errTwoLevels = errors.New("BeginTx: one event cannot have two isolation levels; use one, or set default_transaction_isolation=serializable for the pool")
+	errTwoLevels = errors.New("BeginTx: one event cannot have two isolation levels; ask for the same in all its transactions")
 )
 
 // provide returns an error unless a savepoint protects what a transaction of that level would.
@@ -67,7 +67,7 @@ func (e *Event) provide(level sql.IsolationLevel) error {
 			return errTwoLevels
 		}
 		return e.restart(isHigh)
-	case e.IsSerializable, pool == sql.LevelSerializable:
+	case e.IsSerializable, e.hasEnded, pool == sql.LevelSerializable:
 		return nil
 	case level > pool, e.levels.Syntax == sqltext.PostgreSQL && !isHigh:
 		return e.restart(true)

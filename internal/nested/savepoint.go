@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 )
@@ -16,17 +15,20 @@ import (
 type Savepoint struct {
 	event   *Event
 	ctx     context.Context //nolint:containedctx // Its end rolls the savepoint back.
+	number  int
 	name    string
 	options sql.TxOptions
 
 	writers   map[Source]bool
+	hasRead   bool
 	hasCalled bool // A function may have written in it.
 	isUndone  bool
 	err       error // Statements and Commit return it.
 }
 
 var (
-	errOverlap   = errors.New("the rollback of another transaction undid this one's writes; run the transactions of an event one after the other")
+	errOverlap   = errors.New("two transactions of one event got in each other's way; run them one after the other")
+	errDropped   = errors.New("a rollback undid writes that were made beside its transaction; end the transaction before them")
 	errForgotten = errors.New("the handler left a transaction open; call Commit or Rollback")
 )
 
@@ -39,8 +41,9 @@ func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, e
 			return err
 		}
 		e.begun++
-		s.name = fmt.Sprint("idempotency_", e.begun)
-		if err := e.conn.Control(ctx, "savepoint "+s.name); err != nil {
+		s.number, s.name = e.begun, fmt.Sprint("idempotency_", e.begun)
+		alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
+		if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {
 			return err
 		}
 		e.open = append(e.open, s)
@@ -81,7 +84,7 @@ func (s *Savepoint) release(ctx context.Context) error {
 		// RELEASE would end the later savepoints. This query only shows whether the transaction has failed.
 		statement = "select 1"
 	}
-	if err := s.event.conn.Control(ctx, statement); err != nil {
+	if err := s.event.control(ctx, statement, "commit"); err != nil {
 		return err
 	}
 	s.close()
@@ -94,25 +97,47 @@ func (s *Savepoint) undo(ctx context.Context) error {
 	isOwn := func(w Source) bool { return w.Savepoint == s || w.IsDirect }
 	writers := slices.Collect(maps.Keys(s.writers))
 	// A transaction that has only read has nothing to undo, so the writes of others can stay.
-	if len(writers) > 0 && !s.hasCalled && !slices.ContainsFunc(writers, isOwn) && s.release(ctx) == nil {
+	mayHaveWritten := s.hasCalled || e.isExposed.Load() || slices.ContainsFunc(writers, isOwn)
+	if len(writers) > 0 && !mayHaveWritten && s.release(ctx) == nil {
 		return nil
 	}
 	for _, w := range slices.DeleteFunc(writers, isOwn) {
-		if slices.Contains(e.open, w.Savepoint) {
+		switch {
+		case slices.Contains(e.open, w.Savepoint):
 			w.Savepoint.err = errOverlap
-		} else {
+		case w.Savepoint != nil && w.Savepoint.number > s.number:
+			// Programs may rely on transactions being nested, so the event goes on.
 			e.hasDropped = true
+		default:
+			e.broken = errDropped
 		}
 	}
 	statements := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
 	for _, later := range s.later() {
 		statements += ";\nsavepoint " + later.name
 		clear(later.writers)
+		if later.hasRead {
+			// The rollback frees its locks.
+			later.err = errOverlap
+		}
 	}
 	s.isUndone = true
 	s.close()
-	e.broken = e.conn.Control(ctx, statements)
+	e.broken = cmp.Or(e.control(ctx, statements, "rollback"), e.broken)
 	return e.broken
+}
+
+// control executes the statements of a savepoint. If a procedure has committed the event, it executes those of a transaction.
+func (e *Event) control(ctx context.Context, nested, alone string) error {
+	if e.hasEnded {
+		return e.conn.Control(ctx, alone)
+	}
+	return e.conn.Control(ctx, nested)
+}
+
+// isRacing reports whether s and a parallel transaction have both read. They share their locks, so neither has waited for the other.
+func (s *Savepoint) isRacing() bool {
+	return s.hasRead && slices.ContainsFunc(s.later(), func(later *Savepoint) bool { return later.hasRead })
 }
 
 func (s *Savepoint) later() []*Savepoint { return s.event.open[slices.Index(s.event.open, s)+1:] }
@@ -137,24 +162,4 @@ func (e *Event) undoCancelled(ctx context.Context) error {
 		}
 	}
 	return e.broken
-}
-
-// undoForgotten rolls back the savepoints that the handler has left open, because a pool would never commit them.
-func (e *Event) undoForgotten(ctx context.Context) error {
-	if err := e.undoCancelled(ctx); err != nil {
-		return err
-	}
-	for _, s := range slices.Backward(e.open) {
-		if !s.writers[Source{Savepoint: s}] {
-			continue
-		}
-		if len(s.writers) > 1 {
-			return errForgotten
-		}
-		slog.ErrorContext(ctx, "idempotency: writes were undone", "error", errForgotten, "subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
-		if err := s.undo(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
 }

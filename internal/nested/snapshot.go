@@ -20,7 +20,7 @@ type snapshot struct {
 }
 
 func (e *Event) hasSnapshot() bool {
-	return e.levels.Syntax == sqltext.MySQL && e.levels.Default == sql.LevelRepeatableRead && !e.IsSerializable
+	return e.levels.Syntax == sqltext.MySQL && e.levels.Default == sql.LevelRepeatableRead && !e.IsSerializable && !e.hasEnded
 }
 
 // use notes a read. It reports whether the read's transaction would have this snapshot on a pool.

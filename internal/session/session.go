@@ -2,6 +2,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,8 +44,8 @@ func Refusing(err error) *Session { return &Session{refusal: err} }
 func (s *Session) Do(ctx context.Context, statement func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.refusal != nil {
-		return s.refusal
+	if err := cmp.Or(s.refusal, s.restart); err != nil {
+		return err
 	}
 	err := statement()
 	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction { // which only follows another error
@@ -56,9 +57,9 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 }
 
 // Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.
-// Only the function that [Session.Do] runs may call it.
+// Call it inside [Session.Do] or after [Session.End].
 func (s *Session) Restart(cause error) error {
-	s.refusal, s.restart = cause, cause
+	s.restart = cause
 	return cause
 }
 

@@ -38,6 +38,21 @@ var differences = map[string]struct {
 	"a write beside a transaction": {"pgx", func(subject) step {
 		return transaction{Body: program{insertNote, beside{insertNote}}, End: "rollback"}
 	}},
+	"parallel transactions": {"pgx", func(subject) step {
+		lock := call{Text: "select id from item for update skip locked", IsQuery: true}
+		return transaction{Body: program{lock, transaction{Body: program{lock}}}}
+	}},
+	"a transaction that stays open": {"pgx", func(subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			if tx, err := r.db.BeginTx(ctx, nil); r.ok("BeginTx", err) {
+				insertNote.run(ctx, r, tx)
+				r.forgotten = tx
+			}
+		})
+	}},
+	"`ROW_COUNT()`": {"multi", func(subject) step {
+		return transaction{Body: program{call{Text: "call clear()"}, call{Text: "select row_count()", IsQuery: true}}}
+	}},
 	"a read beside a transaction": {"pgx", func(subject) step { return transaction{Body: program{insertNote, beside{readNotes}}} }},
 	"a read without a transaction": {"multi", func(s subject) step {
 		return program{readNotes, code(func(ctx context.Context, r *recording) { insertNote.run(ctx, r, s.Pool) }), readNotes}

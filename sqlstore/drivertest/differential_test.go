@@ -45,6 +45,7 @@ func (s subject) createTables(t *testing.T) {
 	s.Exec(t, "create table note (n integer)")
 	if s.is("MySQL") {
 		s.Exec(t, "create procedure report() begin select id from item order by id; select 1 from item where false; select name, price from item order by id; end")
+		s.Exec(t, "create procedure clear() delete from item")
 		s.Exec(t, "create procedure broken() begin select id from item order by id; signal sqlstate '45000'; end")
 	}
 }
@@ -72,6 +73,9 @@ func (s subject) observe(t require.TestingT, p program, db *sql.DB) []string {
 		err = run(ctx, db)
 	}
 	r.ok("event", err)
+	if r.forgotten != nil {
+		_ = r.forgotten.Rollback()
+	}
 
 	s.requireIdle(t)
 	call{Text: "select * from item order by id", IsQuery: true}.run(ctx, r, s.Pool)

@@ -1,7 +1,6 @@
 package drivertest
 
 import (
-	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -50,19 +49,18 @@ func TestRunsOfThreeEvents(t *testing.T) {
 func TestReadCommittedAfterSerializable(t *testing.T) {
 	t.Parallel()
 	onDrivers(t, "pgx", func(t *testing.T, s subject) {
-		var level sql.IsolationLevel
-		var areSerializable []int
-		deliver := s.subscribe(t, scripted(func(s *script) {
-			s.inTx(level, func() {
-				areSerializable = append(areSerializable, s.number("select (current_setting('transaction_isolation') = 'serializable')::int"))
-			})
-		}))
+		note := func(s *script) { s.exec("insert into effect values (current_setting('transaction_isolation'))") }
+		high := func(s *script) { s.inTx(sql.LevelSerializable, func() { note(s) }) }
+		low := func(s *script) { s.inTx(sql.LevelDefault, func() { note(s) }) }
+		var handler func(s *script)
+		deliver := s.subscribe(t, scripted(func(s *script) { handler(s) }))
 
-		for _, level = range []sql.IsolationLevel{sql.LevelSerializable, sql.LevelDefault} {
-			require.NoError(t, deliver(level.String()))
+		for i, next := range []func(s *script){high, low, high, note} {
+			handler = next
+			require.NoError(t, deliver(fmt.Sprint(i)))
 		}
 
-		require.Equal(t, []int{1, 0}, areSerializable)
+		requireEffects(t, s.Backend, map[string]int{"serializable": 2, "read committed": 2})
 	})
 }
 
@@ -95,6 +93,21 @@ func TestHandlerCommitsAndFails(t *testing.T) {
 	})
 }
 
+func TestMySQLTransactionsAfterAProcedureThatCommits(t *testing.T) {
+	t.Parallel()
+	onDrivers(t, "MySQL", func(t *testing.T, s subject) {
+		deliver := s.subscribe(t, scripted(func(s *script) {
+			s.inTx(0, func() { s.exec(writeLabel); s.exec("call implicit_commit()") })
+			s.inTx(0, func() { s.number("select count(*) from effect"); s.exec(writeLabel) })
+		}))
+
+		require.ErrorIs(t, deliver("1"), idempotency.ErrTxEnded)
+		require.NoError(t, deliver("1"))
+
+		requireEffects(t, s.Backend, map[string]int{"label": 2})
+	})
+}
+
 func TestHandlerRollsBackAndWrites(t *testing.T) {
 	t.Parallel()
 	onDrivers(t, "", func(t *testing.T, s subject) {
@@ -107,27 +120,36 @@ func TestHandlerRollsBackAndWrites(t *testing.T) {
 
 func TestTransactionsThatMustNotCommit(t *testing.T) {
 	t.Parallel()
-	onDrivers(t, "pgx default mattn", func(t *testing.T, s subject) {
-		begin := func(ctx context.Context) *sql.Tx {
-			tx, err := s.DB().BeginTx(ctx, nil)
+	onDrivers(t, "pgx mattn", func(t *testing.T, s subject) {
+		const read = "select count(*) from effect"
+		begin := func(s *script, statement string) *sql.Tx {
+			tx, err := s.db.BeginTx(s.ctx, nil)
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = tx.Rollback() })
-			require.NoError(t, s.Write(ctx, tx, "undone"))
+			_, err = tx.ExecContext(s.ctx, statement)
+			require.NoError(t, err)
 			return tx
 		}
+		undoneByAnother := func(statement string) func(s *script) {
+			return func(s *script) {
+				first, second := begin(s, writeLabel), begin(s, statement)
+				s.err = errors.Join(first.Rollback(), second.Commit())
+			}
+		}
+		for _, c := range []struct {
+			want    string
+			handler func(s *script)
+		}{
+			{"left a transaction open", func(s *script) { begin(s, writeLabel) }},
+			{"one after the other", undoneByAnother(writeLabel)},
+			{"one after the other", undoneByAnother(read)},
+			{"one after the other", func(s *script) { s.on, _ = begin(s, read), begin(s, read); s.exec(writeLabel) }},
+			{"beside its transaction", func(s *script) { tx := begin(s, writeLabel); s.exec(writeLabel); _ = tx.Rollback() }},
+		} {
+			require.ErrorContains(t, s.subscribe(t, scripted(c.handler))("1"), c.want)
+		}
 
-		forgotten := s.subscribe(t, scripted(func(s *script) { s.exec(writeLabel); begin(s.ctx) }))("1")
-		forgottenEarly := s.subscribe(t, scripted(func(s *script) { begin(s.ctx); s.exec(writeLabel) }))("1")
-		overlapping := s.subscribe(t, scripted(func(s *script) {
-			first, second := begin(s.ctx), begin(s.ctx)
-			require.NoError(t, first.Rollback())
-			s.err = second.Commit()
-		}))("1")
-
-		require.NoError(t, forgotten)
-		require.ErrorContains(t, forgottenEarly, "left a transaction open")
-		require.ErrorContains(t, overlapping, "one after the other")
-		requireEffects(t, s.Backend, map[string]int{"label": 1})
+		requireEffects(t, s.Backend, map[string]int{})
 	})
 }
 
@@ -135,12 +157,11 @@ func TestLimitOnDB(t *testing.T) {
 	t.Parallel()
 	onDrivers(t, "pgx multi", func(t *testing.T, s subject) {
 		s.createConcert(t)
-		s.Pool.SetMaxOpenConns(0)
 		s.DB().SetMaxOpenConns(2)
 		deliver := s.subscribe(t, scripted(func(s *script) { s.exec("update concert set seats = seats + 1"); s.exec(writeLabel) }))
 
 		require.NoError(t, deliver("first"))
-		require.Equal(t, 2, s.Pool.Stats().MaxOpenConnections)
+		require.Zero(t, s.DB().Stats().MaxOpenConnections)
 		var events sync.WaitGroup
 		for i := range 10 {
 			events.Go(func() { _ = deliver(fmt.Sprint(i)) })

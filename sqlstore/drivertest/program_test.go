@@ -24,8 +24,9 @@ type step interface {
 
 // recording has all that a program could observe.
 type recording struct {
-	db    *sql.DB
-	lines []string
+	db        *sql.DB
+	lines     []string
+	forgotten *sql.Tx
 }
 
 func (r *recording) note(values ...any) { r.lines = append(r.lines, fmt.Sprintln(values...)) }
