@@ -214,7 +214,7 @@ func TestMySQLAutocommitOfAHandler(t *testing.T) {
 
 func TestMySQLClaimThatWaitedLocksNoGap(t *testing.T) {
 	t.Parallel()
-	b := openMySQL(t, "")
+	b := openMySQL(t, "innodb_lock_wait_timeout=20")
 	began := time.Now()
 	holder := claim(t, b, "1")
 	usual := time.Since(began)
