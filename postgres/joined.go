@@ -29,7 +29,10 @@ func (handlerTx) Rollback(context.Context) error { return session.ErrRefused }
 // repositoryTx is the [pgx.Tx] that [DB.BeginTx] returns in a handler. It ends with the errors of a transaction of the pool.
 type repositoryTx struct{ joined }
 
-func (r repositoryTx) Commit(context.Context) error   { return asPool(r.source.Savepoint.Commit()) }
+//nolint:contextcheck // A savepoint ends even if the context has ended.
+func (r repositoryTx) Commit(context.Context) error { return asPool(r.source.Savepoint.Commit()) }
+
+//nolint:contextcheck // A savepoint ends even if the context has ended.
 func (r repositoryTx) Rollback(context.Context) error { return asPool(r.source.Savepoint.Rollback()) }
 
 func asPool(err error) error {

@@ -66,7 +66,7 @@ func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue)
 	})
 	// The handler gets a late error where the pool would return it, after the rows before it.
 	if read != nil && (err == nil || read.err != nil) {
-		return read, nil
+		return read, nil //nolint:nilerr // The rows have the error.
 	}
 	return streamed, err
 }
@@ -74,7 +74,7 @@ func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue)
 // prepare reports whether the pool's driver has prepared the statement. If that fails, executing the text shows why.
 func (s *statement) prepare(ctx context.Context, on *sql.Conn) bool {
 	if s.mustPrepare && s.preparedOn != on {
-		s.prepared, _ = on.PrepareContext(ctx, s.text) //nolint:sqlclosecheck // Close does.
+		s.prepared, _ = on.PrepareContext(ctx, s.text)
 		s.preparedOn = on
 		if s.prepared != nil && s.conn.claim != nil {
 			s.conn.claim.prepared = append(s.conn.claim.prepared, s.prepared)

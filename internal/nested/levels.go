@@ -58,7 +58,7 @@ func (e *Event) provide(level sql.IsolationLevel) error {
 	pool, isHigh := e.levels.Default, level > sql.LevelReadCommitted
 	switch {
 	case e.levels.Syntax == sqltext.PostgreSQL && pool <= sql.LevelReadCommitted:
-		// PostgreSQL's Serializable reads from one snapshot, so it cannot stand for Read Committed: a count after a lock would
+		// PostgreSQL's Serializable reads from one snapshot, so it cannot stand for Read Committed. A count after a lock would
 		// miss the rows of transactions at other levels.
 		if isHigh == e.IsSerializable {
 			return nil

@@ -111,6 +111,9 @@ type generator struct {
 	level        sql.IsolationLevel
 }
 
+// allows reports whether a program may be drawn, which it may not if it meets a known difference.
+func allows(difference string, isMet bool) bool { return !isMet || !known(difference) }
+
 func (g generator) step(t *rapid.T) step {
 	switch rapid.IntRange(0, 3).Draw(t, "step") {
 	case 0:
@@ -128,7 +131,7 @@ func (g generator) step(t *rapid.T) step {
 	first := g.call(t, false)
 	first.IsCancelled = false
 	c := connection{Body: program{first, g.transaction(t, false)}}
-	if !(g.isForHandler && known("`COMMIT` as SQL")) && rapid.Bool().Draw(t, "discard") {
+	if allows("`COMMIT` as SQL", g.isForHandler) && rapid.Bool().Draw(t, "discard") {
 		c.Body, c.IsDiscarded = append(c.Body, call{Text: "begin"}, g.note(t)), true
 	}
 	return c
@@ -140,7 +143,7 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 	if tx.End == "cancel" && !mayCancel {
 		tx.End = "rollback"
 	}
-	if !(g.isForHandler && g.is("PostgreSQL") && known("two isolation levels")) {
+	if allows("two isolation levels", g.isForHandler && g.is("PostgreSQL")) {
 		tx.Options.Isolation = rapid.SampledFrom(levels).Draw(t, "level")
 	}
 	if g.is("SQLite") || rapid.Bool().Draw(t, "alone") {
@@ -151,7 +154,7 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 		return tx
 	}
 	tx.Body = program{call{Text: "select * from item order by id", IsQuery: true}}
-	if !(g.isForHandler && tx.End != "commit" && known("a write beside a transaction")) {
+	if allows("a write beside a transaction", g.isForHandler && tx.End != "commit") {
 		tx.Body = append(tx.Body, g.note(t))
 	}
 	switch rapid.IntRange(0, 2).Draw(t, "beside") {
@@ -205,11 +208,11 @@ func (g generator) call(t *rapid.T, inTx bool) call {
 	})
 	s := rapid.SampledFrom(templates).Draw(t, "statement")
 	c := call{Text: g.bind(s.text), Args: s.args, IsQuery: s.isQuery, IsCancelled: rapid.IntRange(0, 9).Draw(t, "cancel") == 5}
-	// In a transaction of PostgreSQL that has failed, Prepare fails too.
-	if !s.isUnprepared && !(inTx && g.is("PostgreSQL") && known("`Prepare`")) {
+	// PostgreSQL refuses to prepare a statement in a transaction that has failed.
+	if !s.isUnprepared && allows("`Prepare`", inTx && g.is("PostgreSQL")) {
 		c.IsPrepared = rapid.Bool().Draw(t, "prepare")
 	}
-	if !((s.mayFail || s.drivers == "pq multi") && g.isForHandler && known("unread rows")) {
+	if allows("unread rows", (s.mayFail || s.drivers == "pq multi") && g.isForHandler) {
 		c.Limit = rapid.IntRange(0, 2).Draw(t, "limit")
 	}
 	return c

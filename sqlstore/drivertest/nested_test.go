@@ -1,16 +1,21 @@
 package drivertest
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 const writeLabel = "insert into effect values ('label')"
@@ -172,33 +177,38 @@ func TestLimitOnDB(t *testing.T) {
 	})
 }
 
-func TestDeadConnectionsInThePool(t *testing.T) {
+func TestMySQLDeadConnectionsInThePool(t *testing.T) {
 	t.Parallel()
-	onDrivers(t, "pq", func(t *testing.T, s subject) {
-		for _, db := range []*sql.DB{s.Pool, s.DB()} {
-			conns := make([]*sql.Conn, 6)
-			for i := range conns {
-				var err error
-				conns[i], err = s.Pool.Conn(t.Context())
-				require.NoError(t, err)
-			}
-			for _, conn := range conns {
-				var pid, alive int
-				if conn != conns[0] && conn.QueryRowContext(t.Context(), "select pg_backend_pid()").Scan(&pid) == nil {
-					for alive = 1; alive > 0; {
-						require.NoError(t, conns[0].QueryRowContext(t.Context(), "select count(pg_terminate_backend(pid)) from pg_stat_activity where pid = $1", pid).Scan(&alive))
-					}
-				}
-			}
-			for _, conn := range conns {
-				_ = conn.Close()
-			}
+	var sockets []net.Conn
+	config := mySQL(t, "checkConnLiveness=false")
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		socket, err := (&net.Dialer{}).DialContext(ctx, network, address)
+		sockets = append(sockets, socket)
+		return socket, err
+	}
+	connector, err := mysql.NewConnector(config)
+	require.NoError(t, err)
+	b := sqltest.Open(t, sql.OpenDB(connector), sqlstore.MySQL(), config.DBName)
+	defer func() { _, _ = b.DB().Close(), b.Pool.Close() }()
+	b.Pool.SetMaxIdleConns(10)
 
-			_, err := db.ExecContext(t.Context(), writeLabel)
-
+	for _, db := range []*sql.DB{b.Pool, b.DB()} {
+		conns := make([]*sql.Conn, 6)
+		for i := range conns {
+			conns[i], err = b.Pool.Conn(t.Context())
 			require.NoError(t, err)
 		}
-	})
+		for _, conn := range conns {
+			require.NoError(t, conn.Close())
+		}
+		for _, socket := range sockets {
+			_ = socket.Close()
+		}
+
+		_, err := db.ExecContext(t.Context(), writeLabel)
+
+		require.NoError(t, err)
+	}
 }
 
 func TestMySQLAutocommitOfAHandler(t *testing.T) {

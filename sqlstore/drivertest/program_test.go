@@ -166,18 +166,15 @@ func (c connection) run(ctx context.Context, r *recording, _ target) {
 	}
 	c.Body.run(ctx, r, conn)
 	r.ok("Ping", conn.PingContext(ctx))
-	use := func(conn any) error {
+	r.ok("Raw", conn.Raw(func(conn any) (err error) {
+		if joined, ok := conn.(interface{ Raw(func(any) error) error }); ok && known("`Conn.Raw`") {
+			err = joined.Raw(func(inner any) error { conn = inner; return nil })
+		}
 		r.note(fmt.Sprintf("%T", conn))
 		if c.IsDiscarded {
 			return driver.ErrBadConn
 		}
-		return nil
-	}
-	r.ok("Raw", conn.Raw(func(conn any) error {
-		if joined, ok := conn.(interface{ Raw(func(any) error) error }); ok && known("`Conn.Raw`") {
-			return joined.Raw(use)
-		}
-		return use(conn)
+		return err
 	}))
 	r.ok("Conn.Close", conn.Close())
 }
