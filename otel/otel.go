@@ -41,7 +41,13 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 		))
 		defer span.End()
 		msg.SetContext(ctx)
-		defer msg.SetContext(outer)
+		defer func() {
+			// The idempotency middleware frees a failed message from its timeout, so that its dead letter can be published.
+			if msg.Context().Done() == nil && outer.Done() != nil {
+				outer = context.WithoutCancel(outer)
+			}
+			msg.SetContext(outer)
+		}()
 
 		produced, err := next(msg)
 		if err != nil {

@@ -1,6 +1,7 @@
 package otel_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 
@@ -67,4 +68,19 @@ func TestTrace(t *testing.T) { //nolint:paralleltest // it sets global variables
 	}
 	require.ElementsMatch(t, []string{"process orders: processed", "process labels: processed", "process orders: duplicate"}, outcomes)
 	require.Equal(t, message.Metadata{"shared": "by all labels"}, shared)
+}
+
+func TestDeadLetterOutlivesTheTimeout(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	msg := message.NewMessageWithContext(ctx, "1", nil)
+
+	_, err := otel.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		msg.SetContext(context.WithoutCancel(msg.Context()))
+		return nil, errors.New("out of paper")
+	})(msg)
+	cancel()
+
+	require.Error(t, err)
+	require.NoError(t, msg.Context().Err())
 }
