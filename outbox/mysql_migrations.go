@@ -45,7 +45,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, schema string) error {
 	}
 	if err := m.makeSizePlain(ctx, db); err != nil {
 		slog.WarnContext(ctx, "idempotency: MySQL may refuse a dump of the outbox; run outbox.Migrate again, or execute the statement",
-			"statement", m.text(plainSize), "error", err)
+			"statement", m.text(plainSize), "err", err)
 	}
 	return nil
 }

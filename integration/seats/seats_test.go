@@ -42,7 +42,7 @@ const (
 
 func TestMain(m *testing.M) {
 	if address := os.Getenv(addressVariable); address != "" {
-		log.Fatal(serve(context.Background(), address, os.Getenv(queueVariable)))
+		log.Fatal(serve(address, os.Getenv(queueVariable)))
 	}
 	goleak.VerifyTestMain(m)
 }

@@ -61,7 +61,8 @@ func book(db *gorm.DB, request string, showID int64) error {
 }
 
 // serve runs an instance of the service. The names of its queues begin with queue.
-func serve(ctx context.Context, address, queue string) error {
+func serve(address, queue string) error {
+	ctx := context.Background()
 	pool := must(sql.Open("mysql", address))
 	pool.SetMaxOpenConns(16)
 	pool.SetMaxIdleConns(16)

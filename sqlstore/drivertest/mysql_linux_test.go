@@ -20,6 +20,10 @@ func TestMySQLKeepAlive(t *testing.T) {
 	for name, use := range map[string]func(t *testing.T, b sqltest.Backend){
 		"Claim":  func(t *testing.T, b sqltest.Backend) { require.NoError(t, claim(t, b, "1").Commit(t.Context(), nil)) },
 		"Outbox": func(t *testing.T, b sqltest.Backend) { backlog(t, openOutbox(t, b.Pool)) },
+		"OutboxOnDB": func(t *testing.T, b sqltest.Backend) {
+			backlog(t, openOutbox(t, b.DB()))
+			require.NoError(t, b.DB().Close())
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
