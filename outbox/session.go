@@ -17,7 +17,7 @@ import (
 // inTx runs do in a short transaction. If it fails, the pool replaces the session, which a handler may have left with another
 // role, for example.
 func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error {
-	conn, err := conns.Acquire(ctx, nil, o.db.Conn)
+	conn, err := conns.Acquire(ctx, nil, o.connect)
 	if err != nil {
 		return err
 	}
@@ -40,12 +40,35 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 	return err
 }
 
+// storeConn is a connection of a store's DB. Its Raw leads to the driver's connection.
+type storeConn interface {
+	Raw(do func(driverConn any) error) error
+}
+
+// connect takes a connection of the pool. The DB of a store does so at its first use, and Raw would wait for it after ctx has ended.
+func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
+	conn, err := o.db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var isOfStore bool
+	_ = conn.Raw(func(driverConn any) error {
+		_, isOfStore = driverConn.(storeConn)
+		return nil
+	})
+	if isOfStore {
+		if err := execute(ctx, conn, "select 1"); err != nil {
+			_ = conn.Close()
+			return nil, err
+		}
+	}
+	return conn, nil
+}
+
 // onDriver is [sql.Conn.Raw], but looks through the DB of a store.
 func onDriver(conn *sql.Conn, do func(driverConn any) error) error {
 	return conn.Raw(func(driverConn any) error {
-		if upper, ok := driverConn.(interface {
-			Raw(do func(any) error) error
-		}); ok {
+		if upper, ok := driverConn.(storeConn); ok {
 			return upper.Raw(do)
 		}
 		return do(driverConn)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
@@ -56,4 +57,17 @@ func TestBacklogDoesNotCommitAHandler(t *testing.T) {
 
 	require.ErrorIs(t, err, errHandler)
 	require.Zero(t, s.waiting(t))
+}
+
+func TestForwardStopsWhileThePoolIsFull(t *testing.T) {
+	t.Parallel()
+	s := setupOnStore(t, 1)
+	conn, err := s.db.Conn(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+	waits := s.db.Stats().WaitCount
+	stop := s.forward(t, newBroker())
+	require.Eventually(t, func() bool { return s.db.Stats().WaitCount > waits }, patience, time.Millisecond)
+
+	stop()
 }
