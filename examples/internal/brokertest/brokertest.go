@@ -18,16 +18,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 )
 
+// patience bounds the wait for events. With topics in PostgreSQL, the open transactions of other tests delay them.
+const patience = 3 * time.Minute
+
 // Run runs the shipping service and checks that each order gets one label. The variable holds the broker's address. It
 // returns the topic.
 func Run(t *testing.T, variable string, connect shipping.Connect) (topic string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs a broker")
-	}
-	if os.Getenv(variable) == "" {
-		t.Fatalf("%s is not set; run: make services && . .services/env", variable)
-	}
+	Address(t, variable)
 	config := pgtest.Config(t, 4)
 	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
 	pool := pgtest.Open(t, config)
@@ -42,7 +40,7 @@ func Run(t *testing.T, variable string, connect shipping.Connect) (topic string)
 	require.NoError(t, shipping.PlaceOrders(publisher, topic, orders))
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(context.WithoutCancel(t.Context())) }()
-	defer time.AfterFunc(time.Minute, func() { _ = in.Close() }).Stop() // events are missing
+	defer time.AfterFunc(patience, func() { _ = in.Close() }).Stop() // events are missing
 	outcomes := make(map[string]int)
 	for lines := bufio.NewScanner(in); outcomes["processed"]+outcomes["duplicate"] < 2*orders && lines.Scan(); {
 		outcome, _, _ := strings.Cut(lines.Text(), " ")
@@ -58,4 +56,17 @@ func Run(t *testing.T, variable string, connect shipping.Connect) (topic string)
 	require.NoError(t, pool.QueryRow(t.Context(), "select count(distinct order_id) from label having count(*) = count(distinct order_id)").Scan(&labels))
 	require.Equal(t, orders, labels)
 	return topic
+}
+
+// Address returns the broker's address from a variable. Without one the test fails; under -short it is skipped.
+func Address(t *testing.T, variable string) string {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("needs a broker")
+	}
+	address := os.Getenv(variable)
+	if address == "" {
+		t.Fatalf("%s is not set; run: make services && . .services/env", variable)
+	}
+	return address
 }

@@ -1,0 +1,13 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+)
+
+func TestSQL(t *testing.T) {
+	t.Setenv(pgtest.URLVariable, pgtest.URL(t, pgtest.URLVariable)+"&search_path="+pgtest.Schema(t))
+	brokertest.Run(t, pgtest.URLVariable, connect)
+}
