@@ -2,8 +2,9 @@
 package main
 
 import (
-	"errors"
+	"cmp"
 	"os"
+	"strings"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
@@ -17,39 +18,70 @@ func main() { shipping.Main(connect) }
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	url := os.Getenv("IDEMPOTENCY_NATS_URL")
-	reconnect := client.MaxReconnects(-1) // by default, the client gives up after two minutes
-	publisher, err := nats.NewPublisher(nats.PublisherConfig{URL: url, NatsOptions: []client.Option{reconnect}}, logger)
+	conn, err := client.Connect(url)
 	if err != nil {
 		return nil, nil, err
 	}
-
-	conn, err := client.Connect(url, reconnect)
-	if err != nil {
-		return nil, nil, err
-	}
+	defer conn.Close()
 	js, err := conn.JetStream()
 	if err != nil {
 		return nil, nil, err
 	}
-	_, streamErr := js.AddStream(&client.StreamConfig{Name: topic, Subjects: []string{topic, topic + ".dead"}})
-	_, consumerErr := js.AddConsumer(topic, &client.ConsumerConfig{ // if the adapter creates it, it deletes it at shutdown
-		Durable:        "shipping",
-		FilterSubject:  topic,
-		DeliverGroup:   "shipping",
-		DeliverSubject: "deliver.shipping." + topic,
+	if _, err := js.AddStream(&client.StreamConfig{Name: topic, Subjects: []string{topic, topic + ".dead"}}); err != nil {
+		return nil, nil, err
+	}
+	// By default, the client gives up after an outage of two minutes.
+	publisher, err := nats.NewPublisher(nats.PublisherConfig{URL: url, NatsOptions: []client.Option{client.MaxReconnects(-1)}}, logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	subscriber, err := newNATSSubscriber(js, url, topic, "shipping", logger)
+	return publisher, subscriber, err
+}
+
+// newNATSSubscriber returns the subscriber for one handler. All instances of the handler share the consumer.
+func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string, logger watermill.LoggerAdapter) (*nats.Subscriber, error) {
+	stream, err := js.StreamNameBySubject(subject)
+	if err != nil {
+		return nil, err
+	}
+	// The adapter would delete a consumer of its own making at shutdown.
+	_, err = js.AddConsumer(stream, &client.ConsumerConfig{
+		Durable:        consumer,
+		FilterSubject:  subject,
+		DeliverGroup:   consumer,
+		DeliverSubject: "deliver." + consumer + "." + stream,
 		AckPolicy:      client.AckExplicitPolicy,
 		MaxAckPending:  100,
 	})
-	if err := errors.Join(streamErr, consumerErr); err != nil {
-		return nil, nil, err
+	if err != nil {
+		return nil, err
 	}
-	subscriber, err := nats.NewSubscriberWithNatsConn(conn, nats.SubscriberSubscriptionConfig{
-		QueueGroupPrefix: "shipping",
-		SubscribersCount: 3, // the pool needs a connection for each, and one more
+	return nats.NewSubscriber(nats.SubscriberConfig{
+		URL:              url,
+		NatsOptions:      []client.Option{client.MaxReconnects(-1)},
+		QueueGroupPrefix: consumer,
+		SubscribersCount: 3,
+		Unmarshaler:      natsUnmarshaler{},
 		JetStream: nats.JetStreamConfig{
-			DurablePrefix:    "shipping",
-			SubscribeOptions: []client.SubOpt{client.ManualAck()}, // by default, the client acks what it was still processing
+			DurablePrefix: consumer,
+			// By default, the client acks events that are still in progress at shutdown.
+			SubscribeOptions: []client.SubOpt{client.ManualAck()},
 		},
 	}, logger)
-	return publisher, subscriber, err
+}
+
+// natsUnmarshaler reads the events of any producer. It never fails, because such an event would not reach PoisonQueue.
+type natsUnmarshaler struct{}
+
+func (natsUnmarshaler) Unmarshal(event *client.Msg) (*message.Message, error) {
+	id := cmp.Or(event.Header.Get(nats.WatermillUUIDHdr), event.Header.Get(client.MsgIdHdr))
+	msg := message.NewMessage(id, event.Data)
+	for name, values := range event.Header {
+		// The server would obey its own headers again in a dead letter, and drop or refuse it.
+		if name != nats.WatermillUUIDHdr && !strings.HasPrefix(name, "Nats-") {
+			msg.Metadata.Set(name, strings.Join(values, ", "))
+		}
+	}
+	return msg, nil
 }

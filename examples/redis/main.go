@@ -2,6 +2,7 @@
 package main
 
 import (
+	"context"
 	"os"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -14,8 +15,9 @@ import (
 
 func main() { shipping.Main(connect) }
 
-func connect(_ string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
-	options, err := redis.ParseURL(os.Getenv("IDEMPOTENCY_REDIS_URL"))
+func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
+	url := os.Getenv("IDEMPOTENCY_REDIS_URL")
+	options, err := redis.ParseURL(url)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -23,10 +25,30 @@ func connect(_ string, logger watermill.LoggerAdapter) (message.Publisher, messa
 	if err != nil {
 		return nil, nil, err
 	}
-	subscriber, err := redisstream.NewSubscriber(redisstream.SubscriberConfig{
-		Client:                        redis.NewClient(options), // not the publisher's, because Close closes it
-		ConsumerGroup:                 "shipping",               // without a group, events are never redelivered
-		DisableIndefiniteInitialBlock: true,                     // by default, a consumer without events counts as dead
-	}, logger)
+	subscriber, err := newRedisSubscriber(url, topic, "shipping", logger)
 	return publisher, subscriber, err
+}
+
+// newRedisSubscriber returns the subscriber for one handler. All instances of the handler share the group.
+func newRedisSubscriber(url, topic, group string, logger watermill.LoggerAdapter) (*redisstream.Subscriber, error) {
+	options, err := redis.ParseURL(url)
+	if err != nil {
+		return nil, err
+	}
+	conn := redis.NewClient(options)
+	return redisstream.NewSubscriber(redisstream.SubscriberConfig{
+		Client:                        conn,
+		ConsumerGroup:                 group,
+		DisableIndefiniteInitialBlock: true,
+		// The adapter creates the group only at the start, but Redis can lose it later.
+		ShouldStopOnReadErrors: func(err error) bool {
+			if redis.HasErrorPrefix(err, "NOGROUP") {
+				err := conn.XGroupCreateMkStream(context.Background(), topic, group, "0").Err()
+				if err != nil && !redis.HasErrorPrefix(err, "BUSYGROUP") {
+					logger.Error("cannot create the lost group; trying again", err, watermill.LogFields{"topic": topic})
+				}
+			}
+			return false
+		},
+	}, logger)
 }
