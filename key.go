@@ -58,9 +58,6 @@ func FirstKey(fns ...KeyFunc) KeyFunc {
 // defaultKey fits producers that know nothing of this package.
 var defaultKey = FirstKey(MetadataKey(EventIDMetadata), UUIDKey)
 
-// unreadableMarks is the metadata in which the subscribers of this library report that they could not decode a message.
-var unreadableMarks = []string{"idempotency_unreadable", "kafka_unreadable"}
-
 // eventID calls fn and checks the ID. A message that was not decoded has none, so its bytes never reach a handler.
 func eventID(fn KeyFunc, msg *message.Message) (id string, err error) {
 	for _, mark := range unreadableMarks {
