@@ -19,22 +19,24 @@ import (
 // a handler may have changed.
 type mySQL struct {
 	schema    string // quoted, with a dot
+	table     string // with the schema
 	maxLength int    // of a statement; the server closes the connection if it gets a longer one
 }
 
-func openMySQL(ctx context.Context, db *sql.DB, schema string) (dialect, error) {
-	m, err := findMySQL(ctx, db, schema)
+func openMySQL(ctx context.Context, db *sql.DB, c config) (dialect, error) {
+	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
-		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, m.schema, tableName)
+		err = fmt.Errorf("%w: there is no table %s; run Migrate", idempotency.ErrSetup, m.table)
 	}
 	return m, err
 }
 
 // findMySQL returns maxLength only if the last statement of the migration was executed.
-func findMySQL(ctx context.Context, db *sql.DB, schema string) (m mySQL, err error) {
-	if m.schema, err = tables.MySQLSchema(ctx, db, schema); err != nil {
+func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
+	if m.schema, err = tables.MySQLSchema(ctx, db, c.schema); err != nil {
 		return m, err
 	}
+	m.table = m.schema + c.table()
 	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength) // a packet has another byte for the command
 	if number, _ := sqlstate.MySQL(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
 		err = nil
@@ -44,7 +46,7 @@ func findMySQL(ctx context.Context, db *sql.DB, schema string) (m mySQL, err err
 
 // text returns a statement on the tables.
 func (m mySQL) text(statement string, args ...any) string {
-	return strings.ReplaceAll(fmt.Sprintf(statement, args...), "{table}", m.schema+tableName)
+	return strings.ReplaceAll(fmt.Sprintf(statement, args...), "{table}", m.table)
 }
 
 func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) error {

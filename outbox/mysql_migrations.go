@@ -35,8 +35,8 @@ const (
 	maxCopyWait       = 5 * time.Second
 )
 
-func migrateMySQL(ctx context.Context, db *sql.DB, schema string) error {
-	m, err := findMySQL(ctx, db, schema)
+func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
+	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
 		err = tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(mysqlTables)})
 	}

@@ -11,8 +11,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-const tableName = "idempotency_outbox"
-
 // Outbox is a [message.Publisher] that stores messages in the transaction of a handler. It is safe for concurrent use.
 type Outbox struct {
 	db      *sql.DB
@@ -51,23 +49,6 @@ type querier interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// Option configures [New] and [Migrate]. Give the same options to both.
-type Option func(*config)
-
-type config struct{ schema string }
-
-// WithSchema names the schema of the table on PostgreSQL, or its database on MySQL. The default is the first schema of the search
-// path at the time of the call, or the database in the pool's address.
-func WithSchema(name string) Option { return func(c *config) { c.schema = name } }
-
-func schemaOf(opts []Option) string {
-	var c config
-	for _, opt := range opts {
-		opt(&c)
-	}
-	return c.schema
-}
-
 // isMySQL reports whether the server is MySQL or MariaDB, whose versions begin with a number.
 func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 	var version string
@@ -75,20 +56,24 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 	return version != "" && version[0] <= '9', err
 }
 
-// Migrate creates the table idempotency_outbox. Call it at every start, in any number of instances. If the table exists,
+// Migrate creates the table of the outbox. Call it at every start, in any number of instances. If the table exists,
 // a role without the privilege to create is enough.
 //
 // On MySQL and MariaDB, Migrate alters the table once, so that its dumps can be restored. If it cannot, it logs a warning through
 // log/slog, and the outbox works.
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	ctx = outsideHandler(ctx)
+	c, err := newConfig(opts)
+	if err != nil {
+		return fmt.Errorf("outbox: Migrate: %w", err)
+	}
 	migrate := migratePostgreSQL
 	is, err := isMySQL(ctx, db)
 	if is {
 		migrate = migrateMySQL
 	}
 	if err == nil {
-		err = migrate(ctx, db, schemaOf(opts))
+		err = migrate(ctx, db, c)
 	}
 	if err != nil {
 		return fmt.Errorf("outbox: Migrate: %w", err)
@@ -100,6 +85,10 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 // run [Migrate]. The role needs to select, insert, update and delete. The pool stays yours to close.
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	ctx = outsideHandler(ctx)
+	c, err := newConfig(opts)
+	if err != nil {
+		return nil, fmt.Errorf("outbox: New: %w", err)
+	}
 	open := openPostgreSQL
 	is, err := isMySQL(ctx, db)
 	if is {
@@ -107,7 +96,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 	o := &Outbox{db: db}
 	if err == nil {
-		o.dialect, err = open(ctx, db, schemaOf(opts))
+		o.dialect, err = open(ctx, db, c)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", err)

@@ -29,15 +29,15 @@ const createQuery = `create table {table} (
 	);
 	create index on {table} ("offset")`
 
-func migratePostgreSQL(ctx context.Context, db *sql.DB, schema string) error {
-	return tables.MigrateTable(ctx, db, schema, tableName, 0, func(schema string) []string {
-		return []string{postgreSQL{schema + tableName}.text(createQuery)}
+func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
+	return tables.MigrateTable(ctx, db, c.schema, c.table(), 0, func(schema string) []string {
+		return []string{postgreSQL{schema + c.table()}.text(createQuery)}
 	})
 }
 
-func openPostgreSQL(ctx context.Context, db *sql.DB, schema string) (dialect, error) {
-	schema, err := tables.Find(ctx, db, schema, tableName)
-	return postgreSQL{schema + tableName}, err
+func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (dialect, error) {
+	schema, err := tables.Find(ctx, db, c.schema, c.table())
+	return postgreSQL{schema + c.table()}, err
 }
 
 // text returns a statement on the table.
