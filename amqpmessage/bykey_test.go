@@ -143,7 +143,7 @@ func TestParallelByKeySubscribesAgainIfTheQueueIsDeleted(t *testing.T) {
 	require.Equal(t, "2", receive(t, received).UUID)
 }
 
-// A deployment does not count as a failed delivery. Otherwise, frequent ones would use up the delivery limit.
+// From RabbitMQ 4.3, a deployment does not count as a failed delivery. Otherwise, frequent ones would use up the delivery limit.
 func TestParallelByKeyReturnsMessagesWhenItCloses(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum"})
@@ -162,7 +162,9 @@ func TestParallelByKeyReturnsMessagesWhenItCloses(t *testing.T) {
 	_, isOpen := <-messages
 	require.False(t, isOpen)
 	for range 3 {
-		require.NotContains(t, q.get().Headers, "x-delivery-count")
+		if returned := q.get(); q.forgivesNacks() {
+			require.NotContains(t, returned.Headers, "x-delivery-count")
+		}
 	}
 	_, err = subscriber.Subscribe(t.Context(), q.name)
 	require.ErrorContains(t, err, "closed")

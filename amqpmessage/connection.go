@@ -1,6 +1,7 @@
 package amqpmessage
 
 import (
+	"fmt"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -33,6 +34,26 @@ func (c *connection) channel() (*amqp091.Channel, error) {
 		c.open = open
 	}
 	return c.open.Channel()
+}
+
+// inspect returns the numbers of a queue, or zeros if RabbitMQ refuses. It uses its own channel, because a refusal closes that.
+func (c *connection) inspect(queue string) amqp091.Queue {
+	channel, err := c.channel()
+	if err != nil {
+		return amqp091.Queue{}
+	}
+	state, _ := channel.QueueDeclarePassive(queue, false, false, false, false, nil)
+	_ = channel.Close()
+	return state
+}
+
+// isAtLeast reports whether the server has this version or a newer one.
+func (c *connection) isAtLeast(major, minor int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var hasMajor, hasMinor int
+	_, _ = fmt.Sscanf(text(c.open.Properties["version"]), "%d.%d", &hasMajor, &hasMinor)
+	return hasMajor > major || hasMajor == major && hasMinor >= minor
 }
 
 func (c *connection) close() error {

@@ -24,9 +24,12 @@ import (
 // In the other direction, metadata becomes headers and properties. Headers that describe a delivery are left out, so that dead
 // letters can be published again. To set other properties, such as a priority, wrap the Marshaler.
 //
-// RabbitMQ accepts headers of up to 128 KiB. If an error text that Watermill adds, such as the reason of a PoisonQueue, is too long
+// The headers must fit into one AMQP frame. If an error text that Watermill adds, such as the reason of a PoisonQueue, is too long
 // for that, the Marshaler shortens it. It never shortens your own metadata.
-type Marshaler struct{}
+type Marshaler struct {
+	// FrameMax is the frame_max of RabbitMQ and of all its clients, in bytes. It limits the headers. The default is 131072.
+	FrameMax int
+}
 
 // uuidHeader is where watermill-amqp keeps the UUID.
 const uuidHeader = "_watermill_message_uuid"
@@ -34,13 +37,13 @@ const uuidHeader = "_watermill_message_uuid"
 // maxShortString is the longest header name and property of AMQP, in bytes.
 const maxShortString = 255
 
-// A message whose headers do not fit into a frame closes the connection of everybody who publishes or receives it. A frame has
-// 128 KiB by default.
+// A message whose headers do not fit into a frame closes the connection of everybody who publishes or receives it.
 const (
-	// maxHeaders leaves room for the frame itself and for the headers in which RabbitMQ counts deliveries.
-	maxHeaders = 127 << 10
-	// maxWithErrors leaves room for x-death, which has an entry for each queue that the message died in.
-	maxWithErrors = 120 << 10
+	defaultFrameMax = 128 << 10
+	// frameRoom is for the frame itself and for the headers in which RabbitMQ counts deliveries.
+	frameRoom = 1 << 10
+	// deathRoom is for x-death, which has an entry for each queue that the message died in.
+	deathRoom = 8 << 10
 )
 
 // Watermill writes the errors of handlers into these headers.
@@ -103,7 +106,7 @@ func text(value any) string {
 
 // Marshal returns a persistent message. It fails if a name in the metadata or all metadata together is too long for AMQP, because
 // that would close the connection.
-func (Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
+func (m Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 	headers := amqp091.Table{}
 	for name, value := range msg.Metadata {
 		if len(name) > maxShortString {
@@ -136,12 +139,13 @@ func (Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 		DeliveryMode:    amqp091.Persistent,
 		Body:            msg.Payload,
 	}
+	frame := cmp.Or(m.FrameMax, defaultFrameMax)
 	for _, name := range []string{poisonReason, replyError} {
 		if text, ok := msg.Metadata[name]; ok {
-			headers[name] = shorten(text, size(publishing)-maxWithErrors)
+			headers[name] = shorten(text, size(publishing)+min(deathRoom, frame/4)-frame)
 		}
 	}
-	if size(publishing) > maxHeaders {
+	if size(publishing)+frameRoom > frame {
 		name, value := longest(headers)
 		return amqp091.Publishing{}, fmt.Errorf("amqpmessage: metadata is too large for RabbitMQ: %q has %d bytes; move it to the payload", name, len(value))
 	}

@@ -30,6 +30,14 @@ type parallel struct {
 	n int
 }
 
+// SubscribeInitialize implements [message.SubscribeInitializer]. It does nothing if the wrapped subscriber has no such method.
+func (p parallel) SubscribeInitialize(topic string) error {
+	if initializer, ok := p.Subscriber.(message.SubscribeInitializer); ok {
+		return initializer.SubscribeInitialize(topic)
+	}
+	return nil
+}
+
 // Subscribe implements [message.Subscriber]. It subscribes n times or not at all.
 func (p parallel) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	ctx, cancel := context.WithCancel(ctx)

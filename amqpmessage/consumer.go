@@ -1,0 +1,233 @@
+package amqpmessage
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+)
+
+const (
+	// readAhead is how many messages a subscription holds for each one that it gives to the handler at once. With more, the handler
+	// seldom waits although several messages have the same key. With fewer, more are left for other consumers of the queue.
+	readAhead = 4
+	// defaultDeliveryLimit is that of RabbitMQ 4.
+	defaultDeliveryLimit = 20
+	// standbyPause lets a single active consumer that has just started widen before a standby can take its place.
+	standbyPause = time.Second
+)
+
+// consumer is a channel with a single consumer. It decides how many messages to fetch, and how to return them.
+//
+// A quorum queue counts a crash against every fetched message, and drops those with too many. So a consumer that finds a backlog
+// starts narrow, with one message, and widens unless that message is in danger.
+//
+// The queue redelivers messages in the order in which they came back. So their order survives only if all come back together, and
+// staying narrow is the last resort.
+type consumer struct {
+	*subscription
+	channel  *amqp091.Channel
+	closed   chan *amqp091.Error
+	warning  sync.Once
+	narrowed time.Time // is zero if the consumer started wide
+
+	mu         sync.Mutex // guards the rest, and calls on the channel that wait for an answer
+	deliveries <-chan amqp091.Delivery
+	prefetch   int
+	held       map[uint64]bool // has the tags of the deliveries that are not settled
+}
+
+func (s *subscription) consume() (*consumer, error) {
+	channel, err := s.connection.channel()
+	if err != nil {
+		return nil, err
+	}
+	c := &consumer{subscription: s, channel: channel, closed: channel.NotifyClose(make(chan *amqp091.Error, 1)), held: map[uint64]bool{}}
+	if err = s.declare(channel, s.topic, s.queue); err == nil {
+		err = c.start()
+	}
+	if err != nil {
+		_ = channel.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *consumer) start() error {
+	if c.mayBeQuorum() && c.deliveryLimit() >= 0 {
+		now := time.Now()
+		switch queue := c.connection.inspect(c.queue); {
+		case queue.Messages == 0:
+		case c.isSingleActive() && queue.Consumers > 0:
+			time.Sleep(standbyPause)
+		default:
+			c.narrowed = now
+			return c.fetch(1)
+		}
+	}
+	return c.fetch(c.window())
+}
+
+func (c *consumer) fetch(prefetch int) error {
+	if err := c.channel.Qos(prefetch, 0, false); err != nil {
+		return err
+	}
+	settings := c.config.Consume
+	deliveries, err := c.channel.Consume(c.queue, c.tag(), false, settings.Exclusive, settings.NoLocal, false, settings.Arguments)
+	if err == nil {
+		c.deliveries, c.prefetch = deliveries, prefetch
+	}
+	return err
+}
+
+// source returns the deliveries. Widening closes and replaces them.
+func (c *consumer) source() <-chan amqp091.Delivery {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.deliveries
+}
+
+// awaitTurn is for single active consumers that started in the same instant. When one widens, the other takes over too early.
+// A quorum queue counts no standbys, but it counts the first consumer until that has settled its message.
+func (c *consumer) awaitTurn(ctx context.Context) {
+	for c.isSingleActive() && !c.narrowed.IsZero() && c.connection.inspect(c.queue).Consumers > 1 && !c.channel.IsClosed() {
+		if !pause(ctx, resendPause) {
+			return
+		}
+	}
+}
+
+// hold records a delivery, and widens if that is safe.
+func (c *consumer) hold(delivery amqp091.Delivery) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.held[delivery.DeliveryTag] = true
+	switch {
+	case c.prefetch > 1:
+	case c.isInDanger(delivery):
+		c.warning.Do(func() {
+			c.logger.Error("Fetching one message at a time to save the others; another crash changes their order",
+				fmt.Errorf("a message had %d failed deliveries; find out why the service stops", failures(delivery)), c.fields)
+		})
+	case !c.isSingleActive() || time.Since(c.narrowed) < standbyPause*9/10:
+		c.widen()
+	}
+}
+
+// widen replaces the consumer, because a prefetch count cannot change. With the same tag, the new one takes over the held message.
+// An error closes the channel, and the subscription logs that.
+func (c *consumer) widen() {
+	if c.channel.Cancel(c.tag(), false) == nil {
+		_ = c.fetch(c.window())
+	}
+}
+
+// settle acks a delivery or rejects it for good.
+func (c *consumer) settle(delivery amqp091.Delivery, ack bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// Widening makes a standby the active consumer, so it had to wait until the handler was done.
+	if c.prefetch == 1 && !c.isInDanger(delivery) {
+		c.widen()
+	}
+	delete(c.held, delivery.DeliveryTag)
+	var err error
+	if ack {
+		err = delivery.Ack(false)
+	} else {
+		err = delivery.Nack(false, false)
+	}
+	if err != nil {
+		c.logger.Info("Connection lost before the ack; RabbitMQ redelivers the message", c.fields.Add(watermill.LogFields{"error": err}))
+	}
+}
+
+func (c *consumer) isFull() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.held) >= c.window()
+}
+
+// release returns all held messages in their order. A closed channel does that as well, but counts as a failed delivery.
+// A single active consumer has no choice, because a cancel would give later messages to the next one. Before RabbitMQ 4.3,
+// a nack counts too, and may change the order.
+func (c *consumer) release(isActive bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer func() { _ = c.channel.Close() }()
+	if !c.mayBeQuorum() || c.isSingleActive() || c.channel.IsClosed() || !c.connection.isAtLeast(4, 3) || c.channel.Cancel(c.tag(), false) != nil {
+		return
+	}
+	for delivery := range c.deliveries {
+		c.held[delivery.DeliveryTag] = true
+	}
+	if len(c.held) == 0 {
+		return
+	}
+	// Messages that were on their way during the cancel are now first in the queue. They must come back after the held ones.
+	tags := []uint64{slices.Max(slices.Collect(maps.Keys(c.held)))}
+	for isActive && len(c.held)+len(tags) <= c.window() {
+		delivery, ok, _ := c.channel.Get(c.queue, false)
+		if !ok {
+			break
+		}
+		tags = append(tags, delivery.DeliveryTag)
+	}
+	for _, tag := range tags {
+		_ = c.channel.Nack(tag, true, true)
+		// The answer keeps nacks from piling up in the server, which would send them on in any order.
+		_, _ = c.channel.QueueDeclarePassive(c.queue, false, false, false, false, nil)
+	}
+}
+
+// tag identifies the consumer within its channel.
+func (c *consumer) tag() string { return cmp.Or(c.config.Consume.Consumer, c.queue) }
+
+func (c *consumer) window() int { return min(readAhead*c.n, math.MaxUint16) }
+
+func (c *consumer) isSingleActive() bool {
+	return c.config.Queue.Arguments["x-single-active-consumer"] == true
+}
+
+// mayBeQuorum reports whether the queue may be a quorum queue. The server chooses the type if the configuration has none.
+func (c *consumer) mayBeQuorum() bool {
+	queue, consume := c.config.Queue, c.config.Consume
+	if kind, ok := queue.Arguments["x-queue-type"]; ok {
+		return kind == "quorum"
+	}
+	// Replacing the consumer would harm other queues with these settings.
+	return c.queue != "" && queue.Durable && !queue.AutoDelete && !c.isSingleActive() && !consume.Exclusive &&
+		consume.Arguments["x-stream-offset"] == nil
+}
+
+// deliveryLimit is negative if the queue has none. Clients cannot see a limit that a policy sets.
+func (c *consumer) deliveryLimit() int64 {
+	if limit, err := strconv.ParseInt(text(c.config.Queue.Arguments["x-delivery-limit"]), 10, 64); err == nil {
+		return limit
+	}
+	if !c.connection.isAtLeast(4, 0) {
+		return -1
+	}
+	return defaultDeliveryLimit
+}
+
+// isInDanger reports whether the message has used up half of its deliveries.
+func (c *consumer) isInDanger(delivery amqp091.Delivery) bool {
+	return 2*failures(delivery) >= max(1, c.deliveryLimit())
+}
+
+// failures ignores the header on a first delivery, because a replayed dead letter may still have its old one.
+func failures(delivery amqp091.Delivery) int64 {
+	if count, ok := delivery.Headers["x-delivery-count"].(int64); ok && delivery.Redelivered {
+		return count
+	}
+	return 0
+}

@@ -1,0 +1,172 @@
+package amqpmessage_test
+
+import (
+	"fmt"
+	"go/version"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
+)
+
+func (q *queue) forgivesNacks() bool {
+	return version.Compare(fmt.Sprint("go", q.conn.Properties["version"]), "go4.3") >= 0
+}
+
+// eachQuorumQueue runs a test with and without a single active consumer.
+func eachQuorumQueue(t *testing.T, limit int, test func(q *queue)) {
+	t.Helper()
+	for _, isSingle := range []bool{false, true} {
+		t.Run(fmt.Sprintf("SingleActiveConsumer=%t", isSingle), func(t *testing.T) {
+			t.Parallel()
+			test(newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": limit, "x-single-active-consumer": isSingle}))
+		})
+	}
+}
+
+// crash ends an instance in its first handler call, and waits until the queue has all messages again.
+func (q *queue) crash(messages int) {
+	q.Helper()
+	s := q.subscribe(2)
+	s.next()
+	s.sockets.breakAll()
+	_ = s.Close()
+	q.awaitReady(messages)
+}
+
+func TestACrashLoopDropsNoMessages(t *testing.T) {
+	t.Parallel()
+	eachQuorumQueue(t, 6, func(q *queue) {
+		sent := q.fill(make([]string, 12)...)
+
+		for range 8 {
+			q.crash(len(sent))
+		}
+
+		s := q.subscribe(2)
+		require.ElementsMatch(q, sent, s.ack(len(sent)))
+		require.Contains(q, s.log.String(), "one message at a time")
+		for _, key := range []string{"a", "b"} {
+			q.send(q.name, amqp091.Publishing{Headers: amqp091.Table{"key": key}})
+			require.Equal(q, key, keyOf(s.next()), "the handler gets several messages again")
+		}
+	})
+}
+
+func TestAFewCrashesKeepTheOrder(t *testing.T) {
+	t.Parallel()
+	eachQuorumQueue(t, 20, func(q *queue) {
+		sent := q.fill(make([]string, 12)...)
+
+		for range 5 {
+			q.crash(len(sent))
+		}
+
+		require.Equal(q, sent, q.subscribe(2).ack(len(sent)))
+	})
+}
+
+// Each instance stops right after an ack, while RabbitMQ sends it the next message.
+func TestRestartsKeepTheOrder(t *testing.T) {
+	t.Parallel()
+	eachQuorumQueue(t, 20, func(q *queue) {
+		const each = 20
+		for left := q.fill(make([]string, 15*each)...); len(left) > 0; left = left[each:] {
+			q.awaitReady(len(left))
+			s := q.subscribe(10)
+
+			require.Equal(q, left[:each], s.ack(each))
+			require.NoError(q, s.Close())
+		}
+	})
+}
+
+func TestRestartsInAnOutageDropNoMessages(t *testing.T) {
+	t.Parallel()
+	eachQuorumQueue(t, 4, func(q *queue) {
+		sent := q.fill(make([]string, 12)...)
+
+		for range 6 {
+			s := q.subscribe(2)
+			s.next()
+			require.NoError(q, s.Close())
+			q.awaitReady(len(sent))
+		}
+
+		require.ElementsMatch(q, sent, q.subscribe(2).ack(len(sent)))
+	})
+}
+
+// The first instance is narrow, and widens while a standby waits.
+func TestAStandbyDoesNotOvertake(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 2, "x-single-active-consumer": true})
+	sent := q.fill(make([]string, 12)...)
+	q.crash(len(sent))
+	active, standby := q.subscribe(2), q.subscribe(2)
+
+	require.Equal(t, sent[:8], active.ack(8))
+	last := active.next()
+	q.awaitReady(3)
+	last.Ack()
+
+	require.Equal(t, sent[9:], standby.ack(3))
+}
+
+func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-single-active-consumer": true})
+	sent := q.fill(make([]string, 6)...)
+	handled := make(chan string, len(sent))
+
+	var connected, subscribed sync.WaitGroup
+	connected.Add(1)
+	for range 4 {
+		subscriber, err := amqpmessage.ParallelByKey(q.config, 2, keyOf, nil)
+		require.NoError(t, err)
+		require.NoError(t, subscriber.SubscribeInitialize(q.name))
+		subscribed.Go(func() {
+			connected.Wait()
+			q.run(subscriber, func(msg *message.Message) error {
+				if msg.UUID == "0" {
+					time.Sleep(500 * time.Millisecond) // The others get time to overtake.
+				}
+				handled <- msg.UUID
+				return nil
+			})
+		})
+	}
+	connected.Done()
+	subscribed.Wait()
+
+	for _, uuid := range sent {
+		require.Equal(t, uuid, receive(t, handled))
+	}
+}
+
+// Servers before 4.3 look for timeouts once a minute, so there this only shows that retries keep the order.
+func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-consumer-timeout": 1000})
+	sent := q.fill(make([]string, 12)...)
+	s := q.subscribe(2)
+
+	held := s.next()
+	if q.forgivesNacks() {
+		s.awaitLog("consumer timeout")
+	}
+	held.Nack()
+
+	// A slow machine causes further timeouts, and so duplicates.
+	for seen := map[string]bool{}; len(seen) < len(sent); {
+		if uuid := s.ack(1)[0]; !seen[uuid] {
+			require.Equal(t, sent[len(seen)], uuid)
+			seen[uuid] = true
+		}
+	}
+}

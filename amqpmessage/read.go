@@ -1,0 +1,106 @@
+package amqpmessage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+)
+
+const (
+	// rereadFor is how long later messages wait for one that the marshaler cannot read. A schema registry can restart in that time.
+	rereadFor = time.Minute
+	// rereadPause is the time between two attempts to read a message.
+	rereadPause = 500 * time.Millisecond
+)
+
+var errPanic = errors.New("the marshaler or the key function panicked")
+
+// read passes a delivery on to the handler. If the marshaler fails, messages that may have the same key wait for it.
+func (s *subscription) read(ctx context.Context, c *consumer, delivery amqp091.Delivery) {
+	var err error
+	if s.rereading.keys() == 0 {
+		if err = s.dispatch(ctx, c, delivery); err == nil {
+			return
+		}
+	}
+	deadline := time.Now().Add(rereadFor)
+	s.rereading.enqueue(s.headerKey(delivery), func() {
+		if err == nil {
+			err = s.dispatch(ctx, c, delivery)
+		}
+		if err != nil {
+			s.reread(ctx, c, delivery, err, deadline)
+		}
+	})
+}
+
+// dispatch decodes a delivery and puts it into the lane of its key.
+func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp091.Delivery) (err error) {
+	s.decoding.Lock()
+	defer s.decoding.Unlock()
+	if ctx.Err() != nil || c.channel.IsClosed() {
+		return nil //nolint:nilerr // RabbitMQ redelivers the message
+	}
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("%w: %v", errPanic, cause)
+		}
+	}()
+	msg, err := s.config.Marshaler.Unmarshal(delivery)
+	if err != nil {
+		return err
+	}
+	if msg == nil {
+		return errors.New("the marshaler returned neither a message nor an error")
+	}
+	s.handling.enqueue(s.key(msg), func() { s.handle(ctx, c, delivery, msg) })
+	return nil
+}
+
+// headerKey returns the key of a delivery without its payload. If the key function needs the payload, all deliveries get the same
+// result, even by a panic, and so all wait for an unreadable one.
+func (s *subscription) headerKey(delivery amqp091.Delivery) string {
+	s.decoding.Lock()
+	defer s.decoding.Unlock()
+	defer func() { _ = recover() }()
+	delivery.Body = nil
+	msg, _ := Marshaler{}.Unmarshal(delivery)
+	return s.key(msg)
+}
+
+// reread returns when later messages may go on. The handler never gets the bytes. A dead-letter exchange keeps them as they came,
+// while a PoisonQueue would marshal them a second time.
+func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091.Delivery, err error, deadline time.Time) {
+	fields := s.fields.Add(watermill.LogFields{"message_uuid": text(delivery.Headers[uuidHeader]), "message_id": delivery.MessageId})
+	if s.mayPass(err) {
+		s.logger.Error("Cannot read message; trying again for a minute", err, fields)
+	}
+	for err != nil && s.mayPass(err) && time.Now().Before(deadline) {
+		pause(ctx, rereadPause)
+		err = s.dispatch(ctx, c, delivery)
+	}
+	switch {
+	case err == nil:
+	case hasDeadLetterExchange(s.config) || s.config.Consume.NoRequeueOnNack:
+		s.logger.Error("Cannot read message; rejecting it for the dead-letter exchange", err, fields)
+		c.settle(delivery, false)
+	default:
+		s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange", err, fields)
+		s.rereading.Go(func() {
+			for s.dispatch(ctx, c, delivery) != nil {
+				pause(ctx, rereadPause)
+			}
+		})
+	}
+}
+
+// mayPass reports whether the marshaler may succeed at another attempt.
+func (s *subscription) mayPass(err error) bool {
+	_, isDefault := s.config.Marshaler.(amqp.DefaultMarshaler)
+	return !isDefault && !errors.Is(err, errPanic)
+}

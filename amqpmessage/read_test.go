@@ -1,0 +1,96 @@
+package amqpmessage_test
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
+)
+
+// decoder cannot read message 0 until it is repaired.
+type decoder struct {
+	amqpmessage.Marshaler
+	panics     bool
+	isRepaired atomic.Bool
+	failures   atomic.Int64
+}
+
+// Unmarshal implements amqp.Marshaler.
+func (d *decoder) Unmarshal(delivery amqp091.Delivery) (*message.Message, error) {
+	if delivery.MessageId != "0" || d.isRepaired.Load() {
+		return d.Marshaler.Unmarshal(delivery)
+	}
+	d.failures.Add(1)
+	if d.panics {
+		panic("no schema")
+	}
+	return nil, errors.New("no schema")
+}
+
+func TestAnUnreadableMessageStopsOnlyItsKey(t *testing.T) {
+	t.Parallel()
+	q, decoder := newQueue(t, nil), &decoder{}
+	q.config.Marshaler = decoder
+	q.fill("a", "a", "b")
+	s := q.subscribe(2)
+
+	require.Equal(t, []string{"2"}, s.ack(1))
+	decoder.isRepaired.Store(true)
+
+	require.Equal(t, []string{"0", "1"}, s.ack(2))
+}
+
+func TestKeysOfThePayloadWaitForAnUnreadableMessage(t *testing.T) {
+	t.Parallel()
+	q, decoder := newQueue(t, nil), &decoder{}
+	q.config.Marshaler = decoder
+	sent := q.fill("a1", "a2", "a3")
+	subscriber, err := amqpmessage.ParallelByKey(q.config, 2, func(msg *message.Message) string { return string(msg.Payload[0]) }, nil)
+	require.NoError(t, err)
+	messages, err := subscriber.Subscribe(t.Context(), q.name)
+	require.NoError(t, err)
+
+	require.Eventually(t, func() bool { return decoder.failures.Load() > 1 }, patience, patience/1000)
+	decoder.isRepaired.Store(true)
+
+	require.Equal(t, sent, (&instance{q: q, messages: messages}).ack(3))
+	require.NoError(t, subscriber.Close())
+}
+
+func TestAnUnreadableDeadLetterCanBeReplayed(t *testing.T) {
+	t.Parallel()
+	dead, decoder := newQueue(t, nil), &decoder{panics: true}
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead.name})
+	q.config.Marshaler = decoder
+	q.fill("a", "a")
+	s := q.subscribe(2)
+	require.Equal(t, []string{"1"}, s.ack(1))
+
+	letter := dead.subscribe(1).next()
+	decoder.isRepaired.Store(true)
+	dead.config.Publish.GenerateRoutingKey = func(string) string { return q.name }
+	dead.publish(letter)
+
+	replayed := s.next()
+	require.Equal(t, []string{"0", "a", "a"}, []string{replayed.UUID, keyOf(replayed), string(replayed.Payload)})
+	require.Contains(t, s.log.String(), "no schema")
+}
+
+func TestAnUnreadableMessageStaysWithoutADeadLetterExchange(t *testing.T) {
+	t.Parallel()
+	q, decoder := newQueue(t, nil), &decoder{panics: true}
+	q.config.Marshaler = decoder
+	q.fill("a", "a")
+	s := q.subscribe(2)
+
+	require.Equal(t, []string{"1"}, s.ack(1))
+	decoder.isRepaired.Store(true)
+
+	require.Equal(t, []string{"0"}, s.ack(1))
+	require.Contains(t, s.log.String(), "x-dead-letter-exchange")
+}

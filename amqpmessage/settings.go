@@ -1,0 +1,85 @@
+package amqpmessage
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
+)
+
+func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
+	ignore := func(isSet bool, setting, instead string) {
+		if isSet {
+			logger.Info("ParallelByKey ignores "+setting+"; "+instead, nil)
+		}
+	}
+	qos := config.Consume.Qos
+	ignore(qos.PrefetchCount > 1 || qos.PrefetchSize != 0 || qos.Global, "Consume.Qos", "it fetches 4 times as many messages as it handles at once")
+	ignore(config.Consume.NoWait, "Consume.NoWait", "it waits for RabbitMQ's answer")
+	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "it tries to connect each second")
+	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
+		logger.Error("Consume.NoRequeueOnNack deletes failed messages, unless a policy gives the queue a dead-letter exchange",
+			errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off"), nil)
+	}
+}
+
+func logPublisherSettings(config amqp.Config) {
+	ignore := func(isSet bool, setting, instead string) {
+		if isSet {
+			slog.Warn("amqpmessage: NewPublisher ignores a setting", "setting", setting, "instead", instead)
+		}
+	}
+	ignore(config.Publish.Transactional, "Publish.Transactional", "RabbitMQ confirms each message on its own")
+	ignore(config.Publish.Immediate, "Publish.Immediate", "messages wait in their queues")
+	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "each Publish connects if necessary")
+}
+
+func hasDeadLetterExchange(config amqp.Config) bool {
+	return config.Queue.Arguments["x-dead-letter-exchange"] != nil
+}
+
+// checkBinding logs settings that were copied from version 3 of watermill-amqp. That version makes the binding's key from the
+// topic, and version 2 from the queue's name.
+func (s *subscription) checkBinding() {
+	_, isDefault := s.config.TopologyBuilder.(*amqp.DefaultTopologyBuilder)
+	kind := s.config.Exchange.Type
+	if !isDefault || kind != "topic" && kind != "direct" || s.config.Exchange.GenerateName(s.topic) == "" {
+		return
+	}
+	if key := s.config.QueueBind.GenerateRoutingKey(s.queue); key == s.queue && key != s.topic {
+		s.logger.Error("The queue may get no messages of its topic",
+			fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key), s.fields)
+	}
+}
+
+type address struct{ uri, vhost, queue string }
+
+// readers counts the subscriptions of this process, because services often make a subscriber for each handler.
+var readers = struct {
+	sync.Mutex
+	of map[address]int
+}{of: map[address]int{}}
+
+// register logs an error if the subscription competes with another one. The readers of a stream do not compete.
+func (s *subscription) register() (leave func()) {
+	queue := address{uri: s.config.Connection.AmqpURI, queue: s.queue}
+	if config := s.config.Connection.AmqpConfig; config != nil {
+		queue.vhost = config.Vhost
+	}
+	readers.Lock()
+	defer readers.Unlock()
+	if readers.of[queue]++; readers.of[queue] > 1 && s.queue != "" && s.config.Queue.Arguments["x-queue-type"] != "stream" {
+		s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
+			errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
+	}
+	return func() {
+		readers.Lock()
+		defer readers.Unlock()
+		if readers.of[queue]--; readers.of[queue] == 0 {
+			delete(readers.of, queue)
+		}
+	}
+}

@@ -1,0 +1,180 @@
+package amqpmessage
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+)
+
+const (
+	// suspicious is after how many failed deliveries a message has to wait for its turn. One lost connection slows nothing down.
+	suspicious = 2
+	// longestTurn keeps a suspicious message that hangs from stopping the others.
+	longestTurn = 5 * time.Second
+	// resendPause keeps a message that always fails from using a whole core.
+	resendPause = 100 * time.Millisecond
+	// reconnectPause is the time between two attempts to subscribe again.
+	reconnectPause = time.Second
+	// stalled is how long a few keys may stop a queue before that is logged.
+	stalled = 5 * time.Second
+)
+
+// keepKey is the context key of a func(). The idempotency middleware calls it before it nacks a healthy message, so that
+// NoRequeueOnNack does not drop that. The type is unnamed, because neither module imports the other.
+type keepKey = struct{ IdempotencyKeep bool }
+
+// subscription gives the messages of a queue to a handler.
+type subscription struct {
+	*Subscriber
+	topic, queue string
+	fields       watermill.LogFields
+	out          chan *message.Message
+	own          chan struct{} // is the slot that no other topic can take
+	rereading    lanes
+	handling     lanes
+	decoding     sync.Mutex // spares the marshaler and the key function concurrent calls
+	suspect      sync.Mutex // is held while the handler has a message that may crash the service
+}
+
+// run ends with the context. It subscribes again when RabbitMQ closes the channel or cancels the consumer.
+func (s *subscription) run(ctx context.Context, c *consumer) {
+	defer s.wait()
+	for {
+		s.receive(ctx, c)
+		if ctx.Err() != nil {
+			s.wait()
+			c.release(true)
+			return
+		}
+		c.release(false)
+		err := errors.New("RabbitMQ has cancelled the consumer; see whether the queue was deleted or its consumer timeout has passed")
+		if closed := <-c.closed; closed != nil {
+			err = closed
+		}
+		for err != nil {
+			s.logger.Error("Subscription interrupted; subscribing again", err, s.fields)
+			if !pause(ctx, reconnectPause) {
+				return
+			}
+			c, err = s.consume()
+		}
+	}
+}
+
+func (s *subscription) wait() {
+	s.rereading.Wait()
+	s.handling.Wait()
+}
+
+// receive ends with the context or the consumer.
+func (s *subscription) receive(ctx context.Context, c *consumer) {
+	var logged time.Time
+	var active <-chan amqp091.Delivery
+	for {
+		deliveries := c.source()
+		select {
+		case <-ctx.Done():
+			return
+		case delivery, isOpen := <-deliveries:
+			if isOpen {
+				if deliveries != active {
+					active = deliveries
+					c.awaitTurn(ctx)
+				}
+				c.hold(delivery)
+				s.read(ctx, c, delivery)
+			} else if deliveries == c.source() {
+				return
+			}
+		case <-time.After(stalled):
+			if c.isFull() && s.handling.keys() < s.n && time.Since(logged) > time.Minute {
+				logged = time.Now()
+				s.logger.Error("A few keys stop the whole queue",
+					fmt.Errorf("their messages fill the prefetch limit of %d; find the message that hangs or fails", c.window()), s.fields)
+			}
+		}
+	}
+}
+
+// handle gives the message to the handler until it acks. Returning it to the queue would let later messages overtake it. After the
+// channel has closed, RabbitMQ redelivers the message.
+func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message) {
+	for ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg) {
+		pause(ctx, resendPause)
+	}
+}
+
+// try reports whether RabbitMQ has the answer of the handler.
+//
+// Messages that may be to blame for a crash take turns in random order. Half of the other keys go on before the next crash.
+func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message) bool {
+	if failures(delivery) >= suspicious {
+		pause(ctx, rand.N(resendPause)) //nolint:gosec // not a secret
+		s.suspect.Lock()
+		endTurn := sync.OnceFunc(s.suspect.Unlock)
+		defer endTurn()
+		defer time.AfterFunc(longestTurn, endTurn).Stop()
+	}
+	attempt := msg.Copy() // handlers may change theirs
+	attempt.Payload = bytes.Clone(msg.Payload)
+	var isKept atomic.Bool
+	acked := s.attempt(context.WithValue(ctx, keepKey{}, func() { isKept.Store(true) }), c, attempt)
+	isFinal := acked || ctx.Err() == nil && s.config.Consume.NoRequeueOnNack && !isKept.Load()
+	if isFinal {
+		c.settle(delivery, acked)
+	}
+	return isFinal
+}
+
+// attempt reports whether the handler has acked the message. It waits for a free slot.
+func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Message) (acked bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	msg.SetContext(ctx)
+	select {
+	case s.own <- struct{}{}:
+		defer func() { <-s.own }()
+	case s.shared <- struct{}{}:
+		defer func() { <-s.shared }()
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil || c.channel.IsClosed() {
+		return false
+	}
+	select {
+	case s.out <- msg:
+	case <-ctx.Done():
+		return false
+	}
+	select {
+	case <-msg.Acked():
+	case <-msg.Nacked():
+	case <-ctx.Done():
+	}
+	// An ack counts even if the context has ended at the same time.
+	select {
+	case <-msg.Acked():
+		return true
+	default:
+		return false
+	}
+}
+
+// pause reports whether the context has not ended.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
