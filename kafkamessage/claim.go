@@ -22,7 +22,10 @@ type claim struct {
 	logger   watermill.LoggerAdapter
 	owned    context.Context //nolint:containedctx // ends when the partition may belong to another consumer
 	events   *partition
+	share    *share
 	finished chan result
+	keyed    chan *event // not nil while an event waits for the Unmarshaler to find its key
+	idleAt   int64       // the checkpoint's offset a second ago
 }
 
 // result is an event whose processing has ended.
@@ -40,9 +43,10 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 	})
 	owned, release := context.WithCancel(session.Context())
 	defer release()
-	events := newPartition(m.n)
+	events := newPartition(m.n, m.checkpoints[partition.Partition()])
 	c := &claim{
 		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, events: events,
+		share:    newShare(&m.slots),
 		logger:   m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
 		finished: make(chan result, events.limit), // has room for all, because nobody may read it in the end
 	}
@@ -56,30 +60,14 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 	return nil
 }
 
-// begin commits where the partition begins, if the group has no valid offset. Otherwise, a topic that is deleted and created again
-// keeps the old topic's offset, and a restart skips the events before it.
-func (c *claim) begin() error {
-	if c.InitialOffset() >= 0 {
-		return nil
-	}
-	first, err := c.client.GetOffset(c.Topic(), c.Partition(), sarama.OffsetOldest)
-	if err != nil {
-		return fmt.Errorf("find the first event: %w", err)
-	}
-	c.logger.Info("kafkamessage: the group has no valid offset; beginning with the oldest event", watermill.LogFields{"offset": first})
-	c.session.ResetOffset(c.Topic(), c.Partition(), first, "") // if the old one is higher
-	c.session.MarkOffset(c.Topic(), c.Partition(), first, "")  // if there is none
-	c.session.Commit()
-	return nil
-}
-
 // consume starts events and marks finished ones until the session ends.
 func (c *claim) consume() error {
-	minute := time.NewTicker(time.Minute)
+	second, minute := time.NewTicker(time.Second), time.NewTicker(time.Minute)
+	defer second.Stop()
 	defer minute.Stop()
 	for {
 		incoming := c.Messages()
-		if !c.events.hasRoom() {
+		if !c.events.hasRoom() || c.keyed != nil {
 			incoming = nil
 		}
 		select {
@@ -88,7 +76,7 @@ func (c *claim) consume() error {
 		case message, isOpen := <-incoming:
 			switch {
 			case isOpen:
-				c.start(c.events.add(message, c.key(message)))
+				c.accept(restore(message))
 			case c.session.Context().Err() == nil: // do not mark: the topic may be a new one with the same name
 				return fmt.Errorf("cannot read on after offset %d; joining again", c.events.last)
 			default:
@@ -96,41 +84,68 @@ func (c *claim) consume() error {
 			}
 		case r := <-c.finished:
 			c.start(c.settle(r))
+		case e := <-c.keyed:
+			c.keyed = nil
+			c.start(c.events.add(e))
+		case <-second.C:
+			c.share.review()
+			c.passMarkers()
+			// Sarama would repeat the refused commit until the next event finishes.
+			if c.metadataRefused.Load() {
+				c.save()
+			}
 		case <-minute.C:
 			c.reportDelay()
 		}
 	}
 }
 
-// key returns what events have in common that must stay in order.
-func (c *claim) key(message *sarama.ConsumerMessage) string {
-	if c.n == 1 {
-		return ""
+// accept adds an event under the key that keeps it in order.
+func (c *claim) accept(message *sarama.ConsumerMessage) {
+	switch {
+	case c.events.skip(message.Offset):
+		c.save()
+	case c.n == 1:
+		c.start(c.events.add(&event{ConsumerMessage: message}))
+	case len(message.Key) > 0:
+		c.start(c.events.add(&event{ConsumerMessage: message, key: string(message.Key)}))
+	default:
+		c.acceptKeyless(message)
 	}
-	if len(message.Key) == 0 {
-		_, _ = c.config.Unmarshaler.Unmarshal(message) // may set the key
+}
+
+// acceptKeyless lets the Unmarshaler set the key. While that fails, later events wait, because they may have the same key.
+func (c *claim) acceptKeyless(message *sarama.ConsumerMessage) {
+	attempt, err := c.decoder.decode(message)
+	if err != nil {
+		keyed := make(chan *event, 1)
+		c.keyed = keyed
+		c.handlers.Go(func() {
+			if first := c.decoder.read(c.owned, message, c.logger); first != nil {
+				keyed <- &event{ConsumerMessage: message, key: string(first.key), first: first}
+			}
+		})
+		return
 	}
-	if len(message.Key) == 0 {
+	if len(attempt.key) == 0 {
 		c.warnKeyless.Do(func() {
 			c.logger.Info("kafkamessage: events without a key are processed one by one; set keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
-	return string(message.Key)
+	c.start(c.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))
 }
 
 // start processes an event in the background, unless it is nil.
 func (c *claim) start(e *event) {
 	if e != nil {
-		c.handlers.Go(func() { c.finished <- result{e, c.process(e.ConsumerMessage)} })
+		c.handlers.Go(func() { c.finished <- result{e, c.process(e)} })
 	}
 }
 
-// settle marks what is finished without a gap. It returns the next event with the same key.
+// settle marks what is finished. It returns the next event with the same key.
 func (c *claim) settle(r result) (next *event) {
 	next = c.events.end(r.event, r.succeeded)
-	if offset := c.events.done; offset > 0 {
-		c.session.MarkOffset(c.Topic(), c.Partition(), offset, "")
-	}
+	c.save()
 	return next
 }
 

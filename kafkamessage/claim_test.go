@@ -24,7 +24,9 @@ type fake struct {
 	ctx      context.Context // of the session
 	incoming chan *sarama.ConsumerMessage
 	marked   int64
+	metadata string
 
+	member   *member
 	logger   *watermill.CaptureLoggerAdapter
 	messages chan *message.Message
 	returned chan error
@@ -33,17 +35,24 @@ type fake struct {
 // consume runs a session until end is called, after which the events stop.
 func consume(t *testing.T, n int, unmarshaler kafka.Unmarshaler) (f *fake, end func()) {
 	t.Helper()
+	return resume(t, n, unmarshaler, &checkpoint{})
+}
+
+func resume(t *testing.T, n int, unmarshaler kafka.Unmarshaler, saved *checkpoint) (f *fake, end func()) {
+	t.Helper()
 	logger := watermill.NewCaptureLogger()
 	subscriber, err := Parallel(kafka.SubscriberConfig{Brokers: []string{"none"}, Unmarshaler: unmarshaler, ConsumerGroup: "shipping"}, n, logger)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	f = &fake{
 		ctx: ctx, incoming: make(chan *sarama.ConsumerMessage, 20_000), logger: logger, messages: make(chan *message.Message),
-		returned: make(chan error, 1),
+		returned: make(chan error, 1), marked: saved.offset, metadata: saved.metadata(),
 	}
 	sub := &subscription{Subscriber: subscriber, ctx: t.Context(), logger: logger, messages: f.messages}
+	sub.decoder.unmarshaler = subscriber.config.Unmarshaler
+	f.member = &member{subscription: sub, checkpoints: map[int32]*checkpoint{0: saved}}
 	t.Cleanup(sub.handlers.Wait)
-	go func() { f.returned <- (&member{subscription: sub}).ConsumeClaim(f, f) }()
+	sub.handlers.Go(func() { f.returned <- f.member.ConsumeClaim(f, f) })
 	return f, func() {
 		cancel()
 		close(f.incoming)
@@ -54,10 +63,19 @@ func (f *fake) Context() context.Context                 { return f.ctx }
 func (f *fake) Messages() <-chan *sarama.ConsumerMessage { return f.incoming }
 func (*fake) Topic() string                              { return "orders" }
 func (*fake) Partition() int32                           { return 0 }
-func (*fake) InitialOffset() int64                       { return 0 }
+func (f *fake) InitialOffset() int64                     { return f.marked }
+func (*fake) HighWaterMarkOffset() int64                 { return 0 }
 
-func (f *fake) MarkOffset(_ string, _ int32, offset int64, _ string) {
-	f.marked = max(f.marked, offset)
+func (f *fake) MarkOffset(_ string, _ int32, offset int64, metadata string) {
+	if offset > f.marked {
+		f.marked, f.metadata = offset, metadata
+	}
+}
+
+func (f *fake) ResetOffset(_ string, _ int32, offset int64, metadata string) {
+	if offset <= f.marked {
+		f.marked, f.metadata = offset, metadata
+	}
 }
 
 func (f *fake) publish(offset int64, key string) {
@@ -120,14 +138,13 @@ func TestRandomHandlers(t *testing.T) {
 			}
 			handlers.Wait()
 
-			want := int64(0)
+			saved := parseCheckpoint(f.marked, f.metadata)
 			for _, offset := range offsets {
-				if !finished[offset] {
-					break
+				if offset < saved.offset+maxSpan {
+					require.Equal(t, finished[offset], offset < saved.offset || saved.isFinished(offset), "seed %d, offset %d", seed, offset)
 				}
-				want = offset + 1
 			}
-			require.Equal(t, want, f.marked, "seed %d", seed)
+			require.False(t, finished[saved.offset], "seed %d", seed)
 		})
 	}
 }
@@ -215,7 +232,7 @@ func TestUnreadableEventsBecomeDeadLetters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, end := consume(t, 4, broken{})
 		f.incoming <- &sarama.ConsumerMessage{
-			Key: []byte("a"), Value: []byte("value"), Headers: []*sarama.RecordHeader{{Key: []byte("event_id"), Value: []byte("7")}},
+			Topic: "orders", Key: []byte("a"), Value: []byte("value"), Headers: []*sarama.RecordHeader{{Key: []byte("event_id"), Value: []byte("7")}},
 		}
 		began := time.Now()
 
@@ -224,7 +241,10 @@ func TestUnreadableEventsBecomeDeadLetters(t *testing.T) {
 		require.Equal(t, maxUnreadable, time.Since(began), "a schema registry may be away")
 		require.Empty(t, msg.UUID)
 		require.Equal(t, "value", string(msg.Payload))
-		require.Equal(t, message.Metadata{"kafka_unreadable": "no schema", "kafka_unreadable.event_id": "7"}, msg.Metadata)
+		require.Equal(t, message.Metadata{
+			"kafka_unreadable": "no schema", "idempotency_unreadable": "no schema", "kafka_unreadable.event_id": "7",
+			"kafka_key": "a", "kafka_topic": "orders", "kafka_partition": "0", "kafka_offset": "0",
+		}, msg.Metadata)
 		msg.Ack()
 		synctest.Wait()
 		require.Equal(t, int64(1), f.marked)
@@ -253,5 +273,36 @@ func TestNothingIsMarkedAfterThePartitionIsLost(t *testing.T) {
 
 		require.ErrorContains(t, err, "cannot read on after offset 0")
 		require.Zero(t, f.marked)
+	})
+}
+
+func TestFewLargeEventsAreReadAhead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const n, events = 4, 20
+		f, end := consume(t, n, nil)
+		defer end()
+		value := make([]byte, maxStarted)
+
+		for offset := range int64(events) {
+			f.incoming <- &sarama.ConsumerMessage{Offset: offset, Key: fmt.Append(nil, offset), Value: value}
+		}
+		synctest.Wait()
+
+		require.Len(t, f.incoming, events-n-1)
+	})
+}
+
+func TestAnEventIsRevokedAfterTheRebalanceTimeout(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f, end := consume(t, 4, nil)
+		f.publish(0, "a")
+		ctx := (<-f.messages).Context()
+
+		end()
+		<-ctx.Done()
+
+		require.ErrorAs(t, context.Cause(ctx), new(interface{ Revoked() bool }))
 	})
 }

@@ -11,7 +11,15 @@ import (
 type eventContext struct {
 	context.Context //nolint:containedctx // this is a context
 	event           *sarama.ConsumerMessage
+	key             []byte // as the Unmarshaler left it
 }
+
+// eventKey finds the event as Kafka delivered it.
+type eventKey struct{}
+
+// positionKey finds the metadata that the middleware adds to a message that fails. It is a string, because neither module imports
+// the other.
+const positionKey = "idempotency.position"
 
 // Value implements [context.Context].
 func (c eventContext) Value(key any) any {
@@ -23,7 +31,11 @@ func (c eventContext) Value(key any) any {
 	case timestampKey:
 		return c.event.Timestamp
 	case keyKey:
-		return c.event.Key
+		return c.key
+	case eventKey{}:
+		return c.event
+	case positionKey:
+		return position(c.event)
 	}
 	return c.Context.Value(key)
 }

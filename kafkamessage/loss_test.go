@@ -58,8 +58,13 @@ func TestRetentionPassesAFailingEvent(t *testing.T) {
 	require.NoError(t, topic.admin.DeleteRecords(topic.name, map[int32]int64{0: 10}))
 	require.NoError(t, first.Close())
 
-	require.Equal(t, series(20, "a")[10:], take(t, 10, topic.subscribe(topic.subscriber(1))))
+	second := topic.subscriber(1)
+	require.Equal(t, series(20, "a")[10:], take(t, 10, topic.subscribe(second)))
 	topic.awaitCommitted(20)
+	require.NoError(t, second.Close())
+	lines := topic.logged("Kafka deleted events")
+	require.Len(t, lines, 1)
+	require.Equal(t, int64(5), lines[0].Fields["events"])
 }
 
 // As many events fail as the handler may get at once.

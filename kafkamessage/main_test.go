@@ -1,6 +1,7 @@
 package kafkamessage_test
 
 import (
+	"fmt"
 	"os"
 	"strconv"
 	"strings"
@@ -30,6 +31,7 @@ type topic struct {
 	name   string
 	config *sarama.Config
 	admin  sarama.ClusterAdmin
+	logger *watermill.CaptureLoggerAdapter
 }
 
 func newTopic(t *testing.T, partitions int32) *topic {
@@ -49,7 +51,7 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // keeps the order
 	admin, err := sarama.NewClusterAdmin(brokers(), config)
 	require.NoError(t, err)
-	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin}
+	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin, logger: watermill.NewCaptureLogger()}
 	topic.create(partitions)
 	t.Cleanup(func() {
 		require.NoError(t, admin.DeleteTopic(topic.name))
@@ -66,6 +68,11 @@ func (t *topic) create(partitions int32) {
 	require.Eventually(t, func() bool { // Kafka may still be deleting an old topic of that name
 		return t.admin.CreateTopic(t.name, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false) == nil
 	}, patience, 20*time.Millisecond)
+	t.awaitPartitions(partitions)
+}
+
+func (t *topic) awaitPartitions(partitions int32) {
+	t.Helper()
 	client, err := sarama.NewClient(brokers(), t.config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
@@ -116,7 +123,7 @@ func (t *topic) subscriber(n int, change ...func(*kafka.SubscriberConfig)) *kafk
 	for _, change := range change {
 		change(&config)
 	}
-	subscriber, err := kafkamessage.Parallel(config, n, watermill.NopLogger{})
+	subscriber, err := kafkamessage.Parallel(config, n, t.logger)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, subscriber.Close()) })
 	return subscriber
@@ -132,14 +139,41 @@ func (t *topic) subscribe(subscriber message.Subscriber) <-chan *message.Message
 // committed returns the offset of partition 0.
 func (t *topic) committed() int64 {
 	t.Helper()
+	return t.lastCommit().Offset
+}
+
+func (t *topic) lastCommit() *sarama.OffsetFetchResponseBlock {
+	t.Helper()
 	offsets, err := t.admin.ListConsumerGroupOffsets(t.name, map[string][]int32{t.name: {0}})
 	require.NoError(t, err)
-	return offsets.GetBlock(t.name, 0).Offset
+	return offsets.GetBlock(t.name, 0)
 }
 
 func (t *topic) awaitCommitted(offset int64) {
 	t.Helper()
 	require.Eventually(t, func() bool { return t.committed() == offset }, patience, 20*time.Millisecond, "offset %d", offset)
+}
+
+// logged returns the errors that contain the text. The subscribers must be closed.
+func (t *topic) logged(text string) (found []watermill.CapturedMessage) {
+	for _, line := range t.logger.Captured()[watermill.ErrorLogLevel] {
+		if strings.Contains(fmt.Sprint(line.Msg, line.Err), text) {
+			found = append(found, line)
+		}
+	}
+	return found
+}
+
+// commit commits for partition 0, as a tool does.
+func (t *topic) commit(offset int64, metadata string) {
+	t.Helper()
+	request := &sarama.OffsetCommitRequest{Version: 2, ConsumerGroup: t.name, ConsumerGroupGeneration: -1, RetentionTime: -1}
+	request.AddBlock(t.name, 0, offset, 0, metadata)
+	coordinator, err := t.admin.Coordinator(t.name)
+	require.NoError(t, err)
+	response, err := coordinator.CommitOffset(request)
+	require.NoError(t, err)
+	require.Equal(t, sarama.ErrNoError, response.Errors[t.name][0])
 }
 
 func receive[T any](t *testing.T, from <-chan T) (value T) {

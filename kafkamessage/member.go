@@ -1,7 +1,9 @@
 package kafkamessage
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -13,13 +15,19 @@ import (
 // rebalance.
 type member struct {
 	*subscription
-	group    sarama.ConsumerGroup
-	client   sarama.Client
-	expelled chan struct{} // closed if Kafka gave the partitions away before the session ended
+	group  sarama.ConsumerGroup
+	client sarama.Client
+
+	// These belong to the current session.
+	endSession  context.CancelFunc
+	checkpoints map[int32]*checkpoint // by partition
+	expelled    chan struct{}         // closed if Kafka gave the partitions away before the session ended
 }
 
 func (s *subscription) connect() (*member, error) {
-	client, err := sarama.NewClient(s.config.Brokers, s.config.OverwriteSaramaConfig)
+	config := *s.config.OverwriteSaramaConfig
+	config.Consumer.Group.InstanceId = s.seat.instanceID(config.Consumer.Group.InstanceId)
+	client, err := sarama.NewClient(s.config.Brokers, &config)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +44,7 @@ func (m *member) consume() error {
 	var logging sync.WaitGroup
 	logging.Go(func() {
 		for err := range m.group.Errors() {
-			m.logger.Error("kafkamessage: the Kafka client reports an error", err, nil)
+			m.report(err)
 		}
 	})
 	defer func() {
@@ -52,7 +60,11 @@ func (m *member) consume() error {
 	}
 	for m.ctx.Err() == nil {
 		began := time.Now()
-		if err := m.group.Consume(m.ctx, []string{m.topic}, handler); err != nil {
+		session, end := context.WithCancel(m.ctx)
+		m.endSession = end
+		err := m.group.Consume(session, []string{m.topic}, handler)
+		end()
+		if err != nil {
 			return err
 		}
 		sleep(m.ctx, m.config.ReconnectRetrySleep-time.Since(began)) // a partition that cannot be read ends each session at once
@@ -60,8 +72,25 @@ func (m *member) consume() error {
 	return nil
 }
 
+func (m *member) report(err error) {
+	text := "kafkamessage: the Kafka client reports an error"
+	if errors.Is(err, sarama.ErrOffsetMetadataTooLarge) {
+		m.metadataRefused.Store(true)
+		text = "kafkamessage: committing offsets without metadata, so dead letters may be redelivered; set offset.metadata.max.bytes to 4096"
+	}
+	m.logger.Error(text, err, nil)
+}
+
 // Setup implements [sarama.ConsumerGroupHandler]. It begins a session.
 func (m *member) Setup(session sarama.ConsumerGroupSession) error {
+	for topic, partitions := range session.Claims() {
+		if topic != m.topic && len(partitions) > 0 {
+			return fmt.Errorf("the group assigned partitions of topic %q; check its strategy and give each instance its own InstanceId", topic)
+		}
+	}
+	if err := m.loadCheckpoints(session); err != nil {
+		return fmt.Errorf("read the group's offsets: %w", err)
+	}
 	expelled := make(chan struct{})
 	m.expelled = expelled
 	m.handlers.Go(func() {

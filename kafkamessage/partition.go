@@ -12,6 +12,9 @@ const (
 	// maxWaiting is the size of events that wait for one with the same key, in bytes.
 	maxWaiting = 4 << 20
 
+	// maxStarted is the size of events in progress, in bytes. It applies once they are more than handlers get at once.
+	maxStarted = 4 << 20
+
 	// maxUnfinished counts events from the first one that is not finished.
 	maxUnfinished = 10_000
 
@@ -21,33 +24,39 @@ const (
 
 // partition decides which events may run at once, and which offset may be committed. It is not safe for concurrent use.
 type partition struct {
+	n          int                 // events that handlers get at once
+	started    int                 // bytes of the events in progress
 	limit      int                 // events in progress; more than handlers get at once, because events that fail pause
 	inProgress map[string][]*event // by key: the events that wait for the one in progress
 	waiting    int                 // bytes of them
 	unfinished []*event            // from the first that is not finished, in order; there may be gaps between offsets
 	since      time.Time           // when the first of unfinished became the first
 	last       int64               // offset that was added
-	done       int64               // offset behind the last event that is finished without a gap, or 0
+	checkpoint *checkpoint
 }
 
 type event struct {
 	*sarama.ConsumerMessage // nil when it is finished
 	key                     string
 	offset                  int64
+	size                    int
+	first                   *decoded // for the first attempt, if the event is already decoded
 }
 
-func newPartition(n int) *partition {
+func newPartition(n int, saved *checkpoint) *partition {
 	limit := 1 // keeps the order of the partition
 	if n > 1 {
 		limit = 4 * n
 	}
-	return &partition{limit: limit, inProgress: make(map[string][]*event)}
+	return &partition{n: n, limit: limit, checkpoint: saved, inProgress: make(map[string][]*event)}
 }
 
 // hasRoom reports whether to add another event.
 func (p *partition) hasRoom() bool {
 	_, delay := p.first()
-	return len(p.inProgress) < p.limit && p.waiting < maxWaiting && len(p.unfinished) < maxUnfinished && delay < maxDelay
+	fitsMemory := p.waiting < maxWaiting && (p.started < maxStarted || len(p.inProgress) <= p.n)
+	fitsCheckpoint := p.last < p.checkpoint.offset+maxSpan
+	return len(p.inProgress) < p.limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
 }
 
 // first returns the offset of the first unfinished event, and for how long the others have waited for it.
@@ -58,44 +67,72 @@ func (p *partition) first() (offset int64, delay time.Duration) {
 	return p.unfinished[0].offset, time.Since(p.since)
 }
 
+// skip passes over an event that an earlier session has finished, and reports whether it did.
+func (p *partition) skip(offset int64) bool {
+	if !p.checkpoint.isFinished(offset) {
+		return false
+	}
+	p.last = offset
+	p.advance()
+	return true
+}
+
 // add returns the event if it may start now. Otherwise, end returns it later.
-func (p *partition) add(message *sarama.ConsumerMessage, key string) *event {
-	e := &event{message, key, message.Offset}
+func (p *partition) add(e *event) *event {
+	e.offset, e.size = e.Offset, size(e)
 	if len(p.unfinished) == 0 {
 		p.since = time.Now()
 	}
 	p.unfinished = append(p.unfinished, e)
 	p.last = e.offset
-	queue, isBusy := p.inProgress[key]
+	p.advance()
+	queue, isBusy := p.inProgress[e.key]
 	if !isBusy {
-		p.inProgress[key] = nil
+		p.inProgress[e.key] = nil
+		p.started += e.size
 		return e
 	}
-	e.ConsumerMessage = detach(message)
-	p.waiting += size(e)
-	p.inProgress[key] = append(queue, e)
+	e.ConsumerMessage = detach(e.ConsumerMessage)
+	p.waiting += e.size
+	p.inProgress[e.key] = append(queue, e)
 	return nil
 }
 
 // end returns the next event with the same key, which may start now.
 func (p *partition) end(e *event, succeeded bool) (next *event) {
+	p.started -= e.size
 	queue := p.inProgress[e.key]
 	if len(queue) == 0 {
 		delete(p.inProgress, e.key)
 	} else {
 		next, p.inProgress[e.key] = queue[0], queue[1:]
-		p.waiting -= size(next)
+		p.waiting -= next.size
+		p.started += next.size
 	}
 	if !succeeded {
 		return next
 	}
-	e.ConsumerMessage = nil
+	e.ConsumerMessage, e.first = nil, nil
+	p.checkpoint.finish(e.offset)
 	for len(p.unfinished) > 0 && p.unfinished[0].ConsumerMessage == nil {
-		p.done = p.unfinished[0].offset + 1
 		p.unfinished = p.unfinished[1:]
 		p.since = time.Now()
 	}
+	p.advance()
 	return next
+}
+
+// advance moves the checkpoint to the first event that is not finished.
+func (p *partition) advance() {
+	if len(p.unfinished) == 0 {
+		p.checkpoint.advance(p.last + 1)
+		return
+	}
+	p.checkpoint.advance(p.unfinished[0].offset)
+	// The last event may have finished while it was beyond the checkpoint's span.
+	if last := p.unfinished[len(p.unfinished)-1]; last.ConsumerMessage == nil {
+		p.checkpoint.finish(last.offset)
+	}
 }
 
 // stop forgets the events that have not started.

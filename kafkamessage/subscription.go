@@ -3,6 +3,7 @@ package kafkamessage
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -12,17 +13,23 @@ import (
 // subscription consumes a topic.
 type subscription struct {
 	*Subscriber
-	topic       string
-	logger      watermill.LoggerAdapter
-	ctx         context.Context //nolint:containedctx // ends with the subscription
-	messages    chan *message.Message
-	handlers    sync.WaitGroup // that have an event, perhaps one of an earlier session
-	warnKeyless sync.Once
+	topic    string
+	logger   watermill.LoggerAdapter
+	ctx      context.Context //nolint:containedctx // ends with the subscription
+	messages chan *message.Message
+	handlers sync.WaitGroup // that have an event, perhaps one of an earlier session
+	seat     seat
+	decoder  decoder
+
+	metadataRefused atomic.Bool // by a server with a low offset.metadata.max.bytes
+	warnKeyless     sync.Once
+	warnNoOrigin    sync.Once
 }
 
 // run consumes until ctx ends, and connects again after errors.
 func (s *subscription) run(m *member) {
 	defer close(s.messages)
+	defer s.seat.leave()
 	defer s.handlers.Wait()
 	for err := error(nil); ; m, err = s.connect() {
 		if err == nil {
