@@ -62,11 +62,11 @@ test-modules: ## Run the tests that need no server in each released module, with
 	@for module in $(RELEASED); do (cd $$module && GOWORK=off go test -short -vet=off ./...); done
 
 # Optional servers of integration/services/start.sh. Each one takes the place of MariaDB or PostgreSQL.
-SERVERS ?= mysql80 mysql84 postgres13
+SERVERS ?= mysql80 mysql84 postgres13 rabbitmq313 rabbitmq42
 
 # All tests of drivertest run, because a pattern would miss those that use MySQL without naming it.
 .PHONY: test-versions
-test-versions: services ## Run the tests of the stores and the outbox on other SERVERS. Needs Docker or micromamba.
+test-versions: services ## Run the tests of the stores, the outbox and amqpmessage on other SERVERS. Needs Docker or micromamba.
 	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/versions GORACE=atexit_sleep_ms=0; \
 	run() { go test -race -count=1 -vet=off "$$@" $(TESTFLAGS); }; \
 	for server in $(SERVERS); do ( \
@@ -74,6 +74,7 @@ test-versions: services ## Run the tests of the stores and the outbox on other S
 		integration/services/stop.sh --purge; integration/services/start.sh $$server; \
 		. $(SERVICES)/env; . $(SERVICES)/versions/env; \
 		case $$server in \
+		rabbitmq*) run -parallel 8 ./amqpmessage/... ./examples/amqp ;; \
 		mysql*) run ./sqlstore/drivertest ./integration/seats; run -run MySQL ./cmd/idempotency ./integration/handlers ;; \
 		*) run ./sqlstore/drivertest ./sqlstore ./postgres ./outbox ./internal/tables ;; \
 		esac \

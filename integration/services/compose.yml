@@ -79,7 +79,7 @@ services:
     image: mysql:8.0
     ports: ["127.0.0.1:${mysql80_port:-23309}:3306"]
 
-  rabbitmq:
+  rabbitmq: &rabbitmq-server
     image: rabbitmq:4.3
     ports: ["127.0.0.1:${rabbitmq_port:-26672}:5672"]
     healthcheck:
@@ -87,6 +87,18 @@ services:
       interval: 2s
       timeout: 10s
       retries: 45
+
+  rabbitmq42:
+    <<: *rabbitmq-server
+    image: rabbitmq:4.2
+    profiles: [optional]
+    ports: ["127.0.0.1:${rabbitmq42_port:-26673}:5672"]
+
+  rabbitmq313:
+    <<: *rabbitmq-server
+    image: rabbitmq:3.13
+    profiles: [optional]
+    ports: ["127.0.0.1:${rabbitmq313_port:-26674}:5672"]
 
   kafka:
     image: apache/kafka:4.1.0

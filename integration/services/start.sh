@@ -5,8 +5,8 @@
 #
 # Without a name it starts all of these. It leaves running servers alone; stop.sh stops them.
 #
-# Other versions start only if they are named, and take over the variable of MariaDB or PostgreSQL: mysql (the newest), mysql84,
-# mysql80 and postgres13. Without Docker, the last three come from conda-forge and need micromamba.
+# Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
+# postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
 #
 # If a Docker engine answers, the servers are containers (compose.yml). Otherwise they are processes of this machine,
 # which must run Debian: PostgreSQL, MariaDB and Redis come from its packages, RabbitMQ and MySQL from those of its next release,
@@ -252,14 +252,29 @@ start_rabbitmq() {
 		fill_cache rabbitmq-4.3 unpack_rabbitmq
 		root=$cached
 	fi
+	run_rabbitmq "$@" "$root/usr/lib/erlang/bin" "$root/usr/lib/rabbitmq/bin"
+}
+
+start_rabbitmq42() {
+	fetch_conda rabbitmq-server=4.2.5
+	run_rabbitmq "$@" "$cached/bin" "$cached/lib/rabbitmq/sbin"
+}
+
+start_rabbitmq313() {
+	fetch_conda rabbitmq-server=3.13.7
+	run_rabbitmq "$@" "$cached/bin" "$cached/lib/rabbitmq/sbin"
+}
+
+# run_rabbitmq DIR PORT ERLANG_BIN RABBITMQ_BIN
+run_rabbitmq() {
 	echo '[].' >"$1/enabled_plugins"
 	# RUNNING_UNDER_SYSTEMD makes the shell script become the server.
-	background "$1" env HOME="$1" PATH="$root/usr/lib/erlang/bin:$PATH" RUNNING_UNDER_SYSTEMD=1 \
+	background "$1" env HOME="$1" PATH="$3:$PATH" RUNNING_UNDER_SYSTEMD=1 \
 		RABBITMQ_NODENAME="port-$2@localhost" RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 RABBITMQ_NODE_PORT="$2" RABBITMQ_DIST_PORT=$(($2 + 1)) \
 		RABBITMQ_CONF_ENV_FILE="$1/none" RABBITMQ_CONFIG_FILE="$1/none" RABBITMQ_ENABLED_PLUGINS_FILE="$1/enabled_plugins" \
 		RABBITMQ_MNESIA_BASE="$1/data" RABBITMQ_LOG_BASE="$1/logs" ERL_EPMD_ADDRESS=127.0.0.1 ERL_EPMD_PORT=$(($2 + 2)) \
 		RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none' \
-		sh -c "epmd & exec '$root/usr/lib/rabbitmq/bin/rabbitmq-server'"
+		sh -c "epmd & exec '$4/rabbitmq-server'"
 }
 
 start_kafka() {
@@ -412,7 +427,7 @@ write_addresses() {
 		postgres | postgres13) echo "export IDEMPOTENCY_POSTGRES_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
 		postgres18) echo "export IDEMPOTENCY_POSTGRES18_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
 		mariadb | mysql*) echo "export IDEMPOTENCY_MYSQL_URL='idempotency:idempotency@tcp(127.0.0.1:$port)/idempotency'" ;;
-		rabbitmq) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
+		rabbitmq*) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
 		kafka)
 			echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$port'"
 			echo "export IDEMPOTENCY_KAFKA_LOGIN_BROKERS='127.0.0.2:$((port + 2))'"
