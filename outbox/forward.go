@@ -31,7 +31,10 @@ const (
 )
 
 // Forward publishes the stored messages to their topics, in order, and deletes them. While the broker or the database is down,
-// it tries again every second. If that lasts for 10 seconds, Forward logs the reason once, and once when it is over.
+// it tries again every second. If that lasts for 10 seconds, Forward logs the reason once, and once when it is over. A nil
+// logger stands for the default of log/slog.
+//
+// All messages of the outbox go to one publisher. For a second one, see [WithName].
 //
 // Any number of instances may call Forward. They take turns.
 //
@@ -39,14 +42,15 @@ const (
 // returns, and the next instance publishes that message again.
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
 	if logger == nil {
-		logger = watermill.NopLogger{}
+		logger = watermill.NewSlogLogger(nil)
 	}
 	ctx = outsideHandler(ctx)
 	f := &forwarder{
-		Outbox: o, to: to,
+		Outbox: o, to: to, logger: logger,
 		database: trouble{logger: logger, text: "outbox cannot use its table; repair the database"},
 		broker:   trouble{logger: logger, text: "outbox cannot publish its next message; repair the broker, or let the publisher of Forward dead-letter it"},
 	}
+	defer f.register()()
 	for ctx.Err() == nil {
 		pause(ctx, f.turn(ctx))
 	}
@@ -56,6 +60,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 type forwarder struct {
 	*Outbox
 	to               message.Publisher
+	logger           watermill.LoggerAdapter
 	database, broker trouble
 	refused          int64 // the offset of the message that the broker has refused
 }

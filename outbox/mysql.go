@@ -23,12 +23,12 @@ type mySQL struct {
 	maxLength int    // of a statement; the server closes the connection if it gets a longer one
 }
 
-func openMySQL(ctx context.Context, db *sql.DB, c config) (dialect, error) {
+func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
 	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
 		err = fmt.Errorf("%w: there is no table %s; run Migrate", idempotency.ErrSetup, m.table)
 	}
-	return m, err
+	return m, m.table, err
 }
 
 // findMySQL returns maxLength only if the last statement of the migration was executed.
@@ -49,10 +49,10 @@ func (m mySQL) text(statement string, args ...any) string {
 	return strings.ReplaceAll(fmt.Sprintf(statement, args...), "{table}", m.table)
 }
 
-func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) error {
+func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) (place, error) {
 	handlers, ok := tx.(*sql.Tx)
 	if !ok {
-		return fmt.Errorf("%w; want a *sql.Tx on MySQL, not a %T", idempotency.ErrNoTx, tx)
+		return place{}, fmt.Errorf("%w; want a *sql.Tx on MySQL, not a %T", idempotency.ErrNoTx, tx)
 	}
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
@@ -60,10 +60,19 @@ func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 	}
 	query := m.text("insert into {table} (created_at, envelope) values %s", strings.Join(rows, ", "))
 	if len(query) > m.maxLength {
-		return errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
+		return place{}, errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
 	}
-	_, err := handlers.ExecContext(ctx, query)
-	return err
+	if _, err := handlers.ExecContext(ctx, query); err != nil {
+		return place{}, err
+	}
+	return m.locate(ctx, handlers)
+}
+
+// locate needs a statement of its own. MySQL has no RETURNING, and a condition in the insert could be false on a replica.
+func (mySQL) locate(ctx context.Context, on querier) (place, error) {
+	var host, port, id string
+	err := on.QueryRowContext(ctx, "select @@hostname, @@port, @@server_id limit 1").Scan(&host, &port, &id)
+	return place{server: host + ":" + port + "/" + id}, err
 }
 
 func (m mySQL) rehearse(ctx context.Context, tx *sql.Tx) error {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -15,14 +17,18 @@ import (
 type Outbox struct {
 	db      *sql.DB
 	dialect dialect
+	table   string // with the schema
+	place   atomic.Pointer[place]
+	checked sync.Map // See [Outbox.checkPlace].
 }
 
 var _ message.Publisher = (*Outbox)(nil)
 
 // dialect is what PostgreSQL and MySQL differ in.
 type dialect interface {
-	// insert stores messages in a transaction of the user.
-	insert(ctx context.Context, tx any, envelopes [][]byte) error
+	// insert stores messages in a transaction of the user, and returns where that is.
+	insert(ctx context.Context, tx any, envelopes [][]byte) (place, error)
+	locate(ctx context.Context, on querier) (place, error)
 	// rehearse tries the other statements, because the database checks some privileges only then.
 	rehearse(ctx context.Context, tx *sql.Tx) error
 
@@ -96,7 +102,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	}
 	o := &Outbox{db: db}
 	if err == nil {
-		o.dialect, err = open(ctx, db, c)
+		o.dialect, o.table, err = open(ctx, db, c)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", err)
@@ -114,6 +120,9 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
+	if err := o.locate(ctx, tx); err != nil {
+		return err
+	}
 	if err := o.Publish("rehearsal", message.NewMessageWithContext(InTx(ctx, tx), "", nil)); err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -15,7 +16,7 @@ import (
 )
 
 // postgreSQL is the [dialect] with the table of that name.
-type postgreSQL struct{ table string }
+type postgreSQL struct{ table, database string }
 
 // createQuery makes the same table as watermill-sql, which older versions use. Sessions differ in their time zones.
 const createQuery = `create table {table} (
@@ -31,13 +32,17 @@ const createQuery = `create table {table} (
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
 	return tables.MigrateTable(ctx, db, c.schema, c.table(), 0, func(schema string) []string {
-		return []string{postgreSQL{schema + c.table()}.text(createQuery)}
+		return []string{postgreSQL{table: schema + c.table()}.text(createQuery)}
 	})
 }
 
-func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (dialect, error) {
+func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
 	schema, err := tables.Find(ctx, db, c.schema, c.table())
-	return postgreSQL{schema + c.table()}, err
+	p := postgreSQL{table: schema + c.table()}
+	if err == nil {
+		err = db.QueryRowContext(ctx, "select current_database()").Scan(&p.database)
+	}
+	return p, p.table, err
 }
 
 // text returns a statement on the table.
@@ -45,23 +50,41 @@ func (p postgreSQL) text(statement string) string {
 	return strings.ReplaceAll(statement, "{table}", p.table)
 }
 
-func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (err error) {
-	query := p.text("insert into {table} (uuid, payload, metadata, transaction_id) values ")
-	args := make([]any, len(envelopes))
+// The time of its start identifies a server. Copies share the system identifier, and some providers hide it.
+const placeColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text"
+
+// insertQuery stores nothing in another database whose sequence is unused. Nobody forwards that table, because [New] takes a number.
+const insertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
+	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values %s) message (payload)
+	where (select case when current_database() = $1::text then true
+		else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
+	returning ` + placeColumns
+
+func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (at place, err error) {
+	args := append(make([]any, 0, 2+len(envelopes)), p.database, p.table)
+	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
-		query += fmt.Sprintf("(gen_random_uuid(), $%d, '{}', pg_current_xact_id()), ", i+1)
-		args[i] = envelope
+		args = append(args, envelope)
+		rows[i] = fmt.Sprintf("($%d::bytea)", len(args))
 	}
-	query = strings.TrimSuffix(query, ", ")
+	query := p.text(fmt.Sprintf(insertQuery, strings.Join(rows, ", ")))
 	switch tx := tx.(type) {
 	case pgx.Tx:
-		_, err = tx.Exec(ctx, query, args...)
+		err = tx.QueryRow(ctx, query, args...).Scan(&at.server, &at.database)
 	case *sql.Tx:
-		_, err = tx.ExecContext(ctx, query, args...)
+		err = tx.QueryRowContext(ctx, query, args...).Scan(&at.server, &at.database)
 	default:
 		err = fmt.Errorf("%w; want a pgx.Tx or a *sql.Tx on PostgreSQL, not a %T", idempotency.ErrNoTx, tx)
 	}
-	return err
+	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
+		err = fmt.Errorf("%w: the transaction is not in the outbox's database %q; call New and Forward for each database", idempotency.ErrSetup, p.database)
+	}
+	return at, err
+}
+
+func (postgreSQL) locate(ctx context.Context, on querier) (at place, err error) {
+	err = on.QueryRowContext(ctx, "select "+placeColumns).Scan(&at.server, &at.database)
+	return at, err
 }
 
 func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {

@@ -36,6 +36,10 @@ const (
 //
 // Return its error from the handler, so that the transaction rolls back. The error wraps [idempotency.ErrNoTx] if the context
 // leads to no transaction.
+//
+// A transaction of another database stores the messages there. Unless this process forwards that database, Publish logs an error
+// through log/slog. If the database has another name on PostgreSQL and its outbox was never used, Publish fails with
+// [idempotency.ErrSetup].
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -66,14 +70,22 @@ func (o *Outbox) publish(topic string, messages []*message.Message) error {
 			return err
 		}
 		if size += len(envelope); len(envelopes) == maxInsert || size > maxInsertBytes && len(envelopes) > 0 {
-			if err := o.dialect.insert(ctx, tx, envelopes); err != nil {
+			if err := o.insert(ctx, tx, envelopes); err != nil {
 				return err
 			}
 			envelopes, size = nil, len(envelope)
 		}
 		envelopes = append(envelopes, envelope)
 	}
-	return o.dialect.insert(ctx, tx, envelopes)
+	return o.insert(ctx, tx, envelopes)
+}
+
+func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
+	p, err := o.dialect.insert(ctx, tx, envelopes)
+	if err == nil {
+		o.checkPlace(ctx, p)
+	}
+	return err
 }
 
 // envelope is how a message is stored. Watermill's forwarder uses the same format.

@@ -1,0 +1,11 @@
+package outbox
+
+import "context"
+
+// Covers reports whether o would store messages in the database of other without an error in the log.
+func (o *Outbox) Covers(ctx context.Context, other *Outbox) (bool, error) {
+	return o.isCovered(ctx, *other.place.Load())
+}
+
+// ForgetServer leaves the outbox as a failover does.
+func (o *Outbox) ForgetServer() { o.place.Store(&place{"former", o.place.Load().database}) }

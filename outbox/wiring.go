@@ -1,0 +1,98 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// place distinguishes tables of the same name. It may change with a restart or a failover of the server.
+type place struct {
+	server   string
+	database string // On MySQL, the database is part of the table's name instead.
+}
+
+// running has the calls of Forward in this process. Its checks only log, because two publishers may lead to the same broker, and
+// another process may forward a table.
+var running struct {
+	sync.Mutex
+	forwarders []*forwarder
+}
+
+// register adds f to the running forwarders, and logs if one of them sends the same table to another publisher.
+func (f *forwarder) register() (unregister func()) {
+	running.Lock()
+	hasRival := slices.ContainsFunc(running.forwarders, func(other *forwarder) bool {
+		isSamePublisher := reflect.ValueOf(f.to).Comparable() && other.to == f.to
+		return other.table == f.table && other.isAt(*f.place.Load()) && !isSamePublisher
+	})
+	running.forwarders = append(running.forwarders, f)
+	running.Unlock()
+	if hasRival {
+		f.logger.Error("idempotency: outbox has two publishers, and each gets some of its messages; give each an outbox with WithName",
+			fmt.Errorf("%w: Forward runs twice on table %s", idempotency.ErrSetup, f.table), nil)
+	}
+	return func() {
+		running.Lock()
+		defer running.Unlock()
+		running.forwarders = slices.DeleteFunc(running.forwarders, func(other *forwarder) bool { return other == f })
+	}
+}
+
+func (o *Outbox) isAt(p place) bool { return *o.place.Load() == p }
+
+// checkPlace logs once if messages were stored in another database that this process does not forward.
+func (o *Outbox) checkPlace(ctx context.Context, p place) {
+	if o.isAt(p) {
+		return
+	}
+	if _, isChecked := o.checked.LoadOrStore(p, true); isChecked {
+		return
+	}
+	// The caller may hold the last connection of the pool.
+	go func() {
+		ctx, cancel := context.WithTimeout(withoutValues{context.WithoutCancel(ctx)}, time.Minute)
+		defer cancel()
+		if isCovered, err := o.isCovered(ctx, p); !isCovered {
+			slog.ErrorContext(ctx, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database",
+				"table", o.table, "database", p.database, "server", p.server, "err", err)
+		}
+	}()
+}
+
+// isCovered reports whether p is the place of this outbox or of one that is being forwarded. The error has those that it could
+// not ask.
+func (o *Outbox) isCovered(ctx context.Context, p place) (_ bool, err error) {
+	boxes := []*Outbox{o}
+	running.Lock()
+	for _, f := range running.forwarders {
+		if f.table == o.table && f.place.Load().database == p.database {
+			boxes = append(boxes, f.Outbox)
+		}
+	}
+	running.Unlock()
+	for _, box := range boxes {
+		err = errors.Join(err, box.inTx(ctx, func(conn *sql.Conn) error { return box.locate(ctx, conn) }))
+		if box.isAt(p) {
+			return true, nil
+		}
+	}
+	return false, err
+}
+
+// locate notes where a transaction of the outbox's own pool is.
+func (o *Outbox) locate(ctx context.Context, on querier) error {
+	p, err := o.dialect.locate(ctx, on)
+	if err == nil {
+		o.place.Store(&p)
+	}
+	return err
+}
