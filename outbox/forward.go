@@ -16,8 +16,9 @@ const (
 	pollInterval  = 200 * time.Millisecond // after Forward has found nothing
 	retryInterval = time.Second            // after something has failed
 
-	// lease is how long other instances wait for one that has crashed. It is renewed three times as often.
-	lease = 10 * time.Second
+	// lease is how long other instances wait for one that has crashed or whose publisher hangs. It is renewed three times as often.
+	lease       = 10 * time.Second
+	maxRenewals = 2
 
 	// The messages of a turn are in memory together. A larger one has a turn of its own.
 	maxMessages = 100
@@ -36,7 +37,8 @@ const (
 //
 // All messages of the outbox go to one publisher. For a second one, see [WithName].
 //
-// Any number of instances may call Forward. They take turns.
+// Any number of instances may call Forward. They take turns. An instance gives up its turn if its publisher fails or takes
+// 10 seconds for a message. After a failure, it takes only messages that the others leave for a second.
 //
 // When ctx is done, Forward finishes the message on its way and returns nil. After 5 seconds, it ends the message's context and
 // returns, and the next instance publishes that message again.
@@ -47,8 +49,9 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 	ctx = outsideHandler(ctx)
 	f := &forwarder{
 		Outbox: o, to: to, logger: logger,
-		database: trouble{logger: logger, text: "outbox cannot use its table; repair the database"},
-		broker:   trouble{logger: logger, text: "outbox cannot publish its next message; repair the broker, or let the publisher of Forward dead-letter it"},
+		database: trouble{logger: logger, table: o.table, text: "outbox cannot use its table; repair the database"},
+		broker: trouble{logger: logger, table: o.table, text: "outbox cannot publish its next message, so all its topics wait; " +
+			"repair the broker, dead-letter the message in the publisher of Forward, or separate topics with WithName"},
 	}
 	defer f.register()()
 	for ctx.Err() == nil {
@@ -63,39 +66,60 @@ type forwarder struct {
 	logger           watermill.LoggerAdapter
 	database, broker trouble
 	refused          int64 // the offset of the message that the broker has refused
+	failure          error // of the last call of the publisher
+	seen             int64 // the offset of the message that was first at the last look
 }
 
 // turn publishes the next messages and returns how long to wait afterwards.
 //
 // No transaction is open while the broker works. A lease keeps other instances from publishing the same messages. Nothing but
 // that depends on it: each instance begins with the first message and deletes only what it has published.
-func (f *forwarder) turn(ctx context.Context) (wait time.Duration) {
+func (f *forwarder) turn(ctx context.Context) time.Duration {
 	next, err := f.take(ctx)
 	if err != nil {
 		f.database.lasts(err)
 		return retryInterval
 	}
 	f.database.isOver()
-	if len(next) == 0 {
+	if len(next) > 0 {
+		f.publishAll(ctx, next)
+	}
+	switch {
+	case f.failure != nil:
+		// Healthy instances look more often, so one of them gets the next turn.
+		return retryInterval
+	case len(next) == 0:
 		return pollInterval
 	}
+	return 0
+}
 
+// publishAll publishes messages until one fails or the time is up, and ends the turn.
+func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 	var published []int64
-	for began := time.Now(); len(published) < len(next) && ctx.Err() == nil && time.Since(began) < lease/3; {
-		s := next[len(published)]
-		if err := f.publish(ctx, s, next[0]); err != nil {
-			f.refused, wait = s.offset, retryInterval
-			f.broker.lasts(err)
-			break
+	hasTurn := true
+	endTurn := func() {
+		if len(published) > 0 {
+			f.delete(ctx, published)
+		} else if hasTurn {
+			f.hold(ctx, next[0], 0)
+		}
+		published, hasTurn = nil, false
+	}
+	defer endTurn()
+
+	began := time.Now()
+	for _, s := range next {
+		if ctx.Err() != nil || time.Since(began) >= lease/3 {
+			return
+		}
+		if f.failure = f.publish(ctx, s, next[0], endTurn); f.failure != nil {
+			f.refused, f.seen = s.offset, s.offset
+			f.broker.lasts(f.failure)
+			return
 		}
 		published = append(published, s.offset)
 	}
-	if len(published) == 0 {
-		f.hold(ctx, next[0], retryInterval) // then any instance may try
-	} else {
-		f.delete(ctx, published)
-	}
-	return wait
 }
 
 // stored is a message in the table.
@@ -129,7 +153,13 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 		if !first.Valid || first.Int64 > f.refused {
 			f.broker.isOver()
 		}
-		if first.Valid {
+		// Each turn of an instance with a broken publisher would hold up the others.
+		standsBy := f.failure != nil && first.Int64 != f.seen
+		if standsBy && f.seen == f.refused {
+			f.logger.Info("idempotency: outbox stands by while other instances publish", watermill.LogFields{"table": f.table, "failure": f.failure})
+		}
+		f.seen = first.Int64
+		if first.Valid && !standsBy {
 			next, err = f.dialect.take(ctx, conn)
 		}
 		return err
@@ -158,15 +188,18 @@ func (f *forwarder) delete(ctx context.Context, published []int64) {
 	}
 }
 
-// publish publishes a message. If that takes long, it renews the lease on the first message of the turn.
-func (f *forwarder) publish(ctx context.Context, s, first stored) error {
+// publish publishes a message. If that takes long, it renews the lease on the first message of the turn, and later ends
+// the turn. It still waits for the publisher, because a time limit would keep a slow message from ever going out.
+func (f *forwarder) publish(ctx context.Context, s, first stored, endTurn func()) error {
 	topic, msg, err := unwrap(s.envelope)
 	if err != nil {
 		return fmt.Errorf("message with offset %d: %w", s.offset, err)
 	}
 	ctx, cancel := outlive(ctx)
 	defer cancel()
-	msg.SetContext(ctx)
+	needed, withdraw := context.WithCancel(ctx)
+	defer withdraw()
+	msg.SetContext(needed)
 	answer := make(chan error, 1)
 	go func() {
 		err := errors.New("the publisher has ended its goroutine")
@@ -181,13 +214,20 @@ func (f *forwarder) publish(ctx context.Context, s, first stored) error {
 
 	renewal := time.NewTicker(lease / 3)
 	defer renewal.Stop()
-	for {
+	for renewals := 0; ; renewals++ {
 		select {
 		case err = <-answer:
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-renewal.C:
-			f.hold(ctx, first, lease)
+			switch {
+			case renewals < maxRenewals:
+				f.hold(ctx, first, lease)
+			case renewals == maxRenewals:
+				endTurn()
+			case f.isGone(ctx, s):
+				withdraw()
+			}
 			f.broker.lasts(fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic))
 			continue
 		}
@@ -196,6 +236,18 @@ func (f *forwarder) publish(ctx context.Context, s, first stored) error {
 		}
 		return err
 	}
+}
+
+// isGone reports whether the message is known to have left the table.
+func (f *forwarder) isGone(ctx context.Context, s stored) bool {
+	ctx, cancel := context.WithTimeout(ctx, lease/3)
+	defer cancel()
+	var first sql.NullInt64
+	err := f.inTx(ctx, func(conn *sql.Conn) (err error) {
+		first, err = f.dialect.first(ctx, conn)
+		return err
+	})
+	return err == nil && (!first.Valid || first.Int64 > s.offset)
 }
 
 // outlive returns a context that ends some time after ctx.
@@ -221,6 +273,7 @@ func pause(ctx context.Context, d time.Duration) {
 // trouble is logged once if it lasts, and once when it is over.
 type trouble struct {
 	logger   watermill.LoggerAdapter
+	table    string
 	text     string
 	since    time.Time // zero if there is none
 	isLogged bool
@@ -232,13 +285,13 @@ func (t *trouble) lasts(err error) {
 	}
 	if !t.isLogged && time.Since(t.since) >= silence {
 		t.isLogged = true
-		t.logger.Error("idempotency: "+t.text, err, nil)
+		t.logger.Error("idempotency: "+t.text, err, watermill.LogFields{"table": t.table})
 	}
 }
 
 func (t *trouble) isOver() {
 	if t.isLogged {
-		t.logger.Info("idempotency: outbox goes on", watermill.LogFields{"after": time.Since(t.since).Round(time.Second)})
+		t.logger.Info("idempotency: outbox goes on", watermill.LogFields{"table": t.table, "after": time.Since(t.since).Round(time.Second)})
 	}
 	t.since, t.isLogged = time.Time{}, false
 }
