@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -52,8 +51,8 @@ func (s *service) errorsAtStart(t *testing.T, to message.Publisher) chan error {
 //nolint:paralleltest // The test replaces the default logger.
 func TestPublishInAnotherDatabase(t *testing.T) {
 	s := setup(t)
-	config, err := pgxpool.ParseConfig(pgtest.Database(t, ""))
-	require.NoError(t, err)
+	config := pgtest.Config(t, 4)
+	config.ConnConfig.Database = pgtest.Database(t, "")
 	pool := pgtest.Open(t, config)
 	db := openDB(t, pool)
 	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(s.schema)))

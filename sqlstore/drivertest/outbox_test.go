@@ -98,8 +98,10 @@ func TestOutbox(t *testing.T) {
 		const changes = 200
 		errs := make(chan error, changes)
 		broker := newBroker()
+		// In the pool of the changes, a forwarder could wait for a connection until its lease has ended.
+		instance := openOutbox(t, openDB(t, "mysql", pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"), 3), outbox.WithSchema(b.Schema))
 		for range 3 {
-			forward(t, box, broker)
+			forward(t, instance, broker)
 		}
 
 		for range changes {
