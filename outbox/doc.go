@@ -20,16 +20,20 @@
 //
 // Code outside of handlers, such as an HTTP endpoint, passes its own transaction with [InTx].
 //
+// Each publisher needs its own outbox; see [WithName]. With package shards, call New and Forward for each database.
+//
 // # Guarantees
 //
 // Each committed message reaches the broker at least once. After a crash, another instance goes on within 10 seconds and forwards
 // up to 100 messages again. They keep their UUIDs, so the middleware of a consumer skips them.
 //
-// A message is forwarded after all those that were committed before it was published. So if two handlers change the same row
-// and then publish, their messages are in the order of the changes.
+// A message is forwarded after all those of its outbox that were committed before it was published. So if two handlers change
+// the same row and then publish, their messages are in the order of the changes.
 //
-// A message that the broker refuses holds up those behind it. To dead-letter it, wrap the publisher that Forward gets. Forward
-// deletes each message for which that publisher returns nil.
+// If the publisher of one instance fails, or hangs for 10 seconds, another instance goes on.
+//
+// A message that the broker refuses holds up all topics of its outbox. To dead-letter it, wrap the publisher that Forward gets.
+// Forward deletes each message for which that publisher returns nil.
 //
 // While the broker works, no transaction is open. Up to 8 MiB of messages are in memory, or one that is larger.
 //
@@ -41,7 +45,6 @@
 //
 // The publisher must return nil only after the broker has stored the message:
 //
-//   - AMQP: Set ConfirmDelivery. Do not set Transactional, which hides errors. Declare the queues first, because RabbitMQ
-//     confirms and drops a message that no queue takes.
+//   - RabbitMQ: Use amqpmessage.NewPublisher. For events that may have no subscriber, wrap it in amqpmessage.AllowUnrouted.
 //   - Kafka: Set RequiredAcks to WaitForAll, and min.insync.replicas of the topics to 2.
 package outbox
