@@ -1,0 +1,96 @@
+package parity_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/kafkamessage"
+)
+
+// partitions is the number of partitions of a topic. Even keys are in the first one, and odd keys in the second.
+const partitions = 2
+
+var kafkaBroker = broker{
+	name:     "Kafka",
+	restarts: 2,
+	watermills: func(t *testing.T, c client) (subscriber, error) {
+		return kafka.NewSubscriber(kafkaConfig(t, c), nil)
+	},
+	ours: func(t *testing.T, c client) (subscriber, error) {
+		return kafkamessage.Parallel(kafkaConfig(t, c), atOnce, c.log)
+	},
+	publisher: func(t *testing.T) message.Publisher {
+		config := saramaConfig()
+		// A new topic may be unknown or have no leader yet.
+		config.Metadata.Retry.Max, config.Producer.Retry.Max = 200, 500
+		publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
+			Brokers: kafkaAddresses(t), Marshaler: kafkaMarshaler{}, OverwriteSaramaConfig: config,
+		}, nil)
+		require.NoError(t, err)
+		return publisher
+	},
+	remove: func(t *testing.T, topic, _ string) {
+		admin, err := sarama.NewClusterAdmin(kafkaAddresses(t), saramaConfig())
+		require.NoError(t, err)
+		// Another group of the topic may have deleted it.
+		_ = admin.DeleteTopic(topic)
+		require.NoError(t, admin.Close())
+	},
+}
+
+func kafkaAddresses(t *testing.T) []string {
+	t.Helper()
+	return strings.Split(address(t, "IDEMPOTENCY_KAFKA_BROKERS"), ",")
+}
+
+func kafkaConfig(t *testing.T, c client) kafka.SubscriberConfig {
+	t.Helper()
+	config := saramaConfig()
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, c.network
+	return kafka.SubscriberConfig{
+		Brokers: kafkaAddresses(t), ConsumerGroup: c.group, Unmarshaler: kafkaMarshaler{c.decode}, OverwriteSaramaConfig: config,
+		InitializeTopicDetails: &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1},
+	}
+}
+
+func saramaConfig() *sarama.Config {
+	config := kafka.DefaultSaramaSubscriberConfig()
+	config.Version = sarama.V2_1_0_0
+	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Consumer.Offsets.AutoCommit.Interval = 100 * time.Millisecond
+	config.Consumer.Group.Session.Timeout = 4 * time.Second
+	config.Consumer.Group.Heartbeat.Interval = 300 * time.Millisecond
+	config.Consumer.Group.Rebalance.Retry.Backoff = 200 * time.Millisecond
+	config.Producer.Partitioner = sarama.NewManualPartitioner
+	config.Producer.Return.Successes = true
+	return config
+}
+
+type kafkaMarshaler struct{ decode func(*message.Message) error }
+
+func (kafkaMarshaler) Marshal(topic string, msg *message.Message) (*sarama.ProducerMessage, error) {
+	record, err := kafka.DefaultMarshaler{}.Marshal(topic, msg)
+	if err != nil {
+		return nil, err
+	}
+	key := keyOf(msg)
+	record.Key, record.Partition = sarama.StringEncoder(key), int32(key[len(key)-1]%partitions)
+	return record, nil
+}
+
+func (m kafkaMarshaler) Unmarshal(record *sarama.ConsumerMessage) (*message.Message, error) {
+	msg, err := kafka.DefaultMarshaler{}.Unmarshal(record)
+	if err == nil {
+		err = m.decode(msg)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return msg, nil
+}
