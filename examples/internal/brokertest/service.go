@@ -10,7 +10,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -84,11 +83,11 @@ func (s *Service) Start(publisher message.Publisher, deadLetters string) {
 // Await waits until a handler has committed n payloads or more, and returns them in their order.
 func (s *Service) Await(handler string, n int) (payloads []string) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
+	for deadline := time.Now().Add(patience); len(payloads) < n; time.Sleep(20 * time.Millisecond) {
+		require.True(s.t, time.Now().Before(deadline), "%s has committed only %q", handler, payloads)
 		row := s.Pool.QueryRow(s.t.Context(), "select array_agg(payload order by n) from effect where handler = $1", handler)
-		require.NoError(t, row.Scan(&payloads))
-		require.GreaterOrEqual(t, len(payloads), n, "%s has committed %q", handler, payloads)
-	}, patience, 20*time.Millisecond)
+		require.NoError(s.t, row.Scan(&payloads))
+	}
 	return payloads
 }
 
