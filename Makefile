@@ -46,7 +46,7 @@ export GORACE=atexit_sleep_ms=0; \
 $(GOTESTSUM) --format pkgname-and-test-fails --format-hide-empty-pkg \
 	--post-run-command 'sh -c "passed=$$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)); \
 		echo; echo $$((passed > 0 ? passed : 0)) passed, $$((TESTS_FAILED + TESTS_ERRORS)) failed, $$TESTS_SKIPPED skipped"' \
-	-- -race -count=1 -vet=off $(1) $(TESTFLAGS) work
+	-- -race -count=1 -vet=off -timeout 30m $(1) $(TESTFLAGS) work
 endef
 
 .PHONY: test
@@ -68,7 +68,7 @@ SERVERS ?= mysql80 mysql84 postgres13 rabbitmq313 rabbitmq42
 .PHONY: test-versions
 test-versions: services ## Run the tests of the stores, the outbox and amqpmessage on other SERVERS. Needs Docker or micromamba.
 	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/versions GORACE=atexit_sleep_ms=0; \
-	run() { go test -race -count=1 -vet=off "$$@" $(TESTFLAGS); }; \
+	run() { go test -race -count=1 -vet=off -timeout 30m "$$@" $(TESTFLAGS); }; \
 	for server in $(SERVERS); do ( \
 		trap 'integration/services/stop.sh --purge' EXIT; \
 		integration/services/stop.sh --purge; integration/services/start.sh $$server; \
