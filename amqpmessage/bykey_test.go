@@ -181,6 +181,8 @@ func TestParallelByKeySparesTheNeighboursOfACrash(t *testing.T) {
 				"x-queue-type": "quorum", "x-delivery-limit": 20, "x-single-active-consumer": isSingle,
 				"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead.name,
 			})
+			// The subscriber does not see the real limit, as with a policy.
+			q.config.Queue.Arguments["x-delivery-limit"], q.config.TopologyBuilder = -1, declared{}
 			const events = 100
 			for number := range events {
 				q.send(q.name, amqp091.Publishing{Headers: amqp091.Table{"key": strconv.Itoa(number)}, Body: []byte(strconv.Itoa(number))})
@@ -211,6 +213,14 @@ func TestParallelByKeySparesTheNeighboursOfACrash(t *testing.T) {
 			require.Zero(t, state.Messages)
 		})
 	}
+}
+
+// declared leaves existing queues as they are.
+type declared struct{ amqp.TopologyBuilder }
+
+// BuildTopology implements [amqp.TopologyBuilder].
+func (declared) BuildTopology(*amqp091.Channel, string, string, amqp.Config, watermill.LoggerAdapter) error {
+	return nil
 }
 
 func TestParallelByKeyFollowsNoRequeueOnNack(t *testing.T) {

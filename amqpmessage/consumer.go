@@ -37,7 +37,8 @@ type consumer struct {
 	channel  *amqp091.Channel
 	closed   chan *amqp091.Error
 	warning  sync.Once
-	narrowed time.Time // is zero if the consumer started wide
+	narrowed time.Time         // is zero if the consumer started wide
+	first    *amqp091.Delivery // is what probe has received
 
 	mu         sync.Mutex // guards the rest, and calls on the channel that wait for an answer
 	deliveries <-chan amqp091.Delivery
@@ -70,10 +71,29 @@ func (c *consumer) start() error {
 			time.Sleep(standbyPause)
 		default:
 			c.narrowed = now
-			return c.fetch(1)
+			return c.probe()
 		}
 	}
 	return c.fetch(c.window())
+}
+
+// probe fetches one message and widens before Subscribe returns. If the service stopped in between, that message would lose its place.
+func (c *consumer) probe() error {
+	if err := c.fetch(1); err != nil {
+		return err
+	}
+	select {
+	case delivery, isOpen := <-c.deliveries:
+		if !isOpen {
+			break
+		}
+		c.first = &delivery
+		if !c.isEarly() {
+			c.hold(delivery)
+		}
+	case <-time.After(standbyPause):
+	}
+	return nil
 }
 
 func (c *consumer) fetch(prefetch int) error {
@@ -95,10 +115,14 @@ func (c *consumer) source() <-chan amqp091.Delivery {
 	return c.deliveries
 }
 
-// awaitTurn is for single active consumers that started in the same instant. When one widens, the other takes over too early.
-// A quorum queue counts no standbys, but it counts the first consumer until that has settled its message.
+// isEarly reports whether a single active consumer has taken over from one that started in the same instant and has widened.
+// A quorum queue counts no standbys, but it counts the other consumer until that has settled its message.
+func (c *consumer) isEarly() bool {
+	return c.isSingleActive() && !c.narrowed.IsZero() && c.connection.inspect(c.queue).Consumers > 1
+}
+
 func (c *consumer) awaitTurn(ctx context.Context) {
-	for c.isSingleActive() && !c.narrowed.IsZero() && c.connection.inspect(c.queue).Consumers > 1 && !c.channel.IsClosed() {
+	for !c.channel.IsClosed() && c.isEarly() {
 		if !pause(ctx, resendPause) {
 			return
 		}

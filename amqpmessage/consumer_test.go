@@ -86,6 +86,23 @@ func TestRestartsKeepTheOrder(t *testing.T) {
 	})
 }
 
+func TestAbortedStartsKeepTheOrder(t *testing.T) {
+	t.Parallel()
+	eachQuorumQueue(t, 20, func(q *queue) {
+		sent := q.fill(make([]string, 12)...)
+		q.crash(len(sent))
+
+		for range 5 {
+			s := q.subscribe(2)
+			s.sockets.breakAll()
+			_ = s.Close()
+			q.awaitReady(len(sent))
+		}
+
+		require.Equal(q, sent, q.subscribe(2).ack(len(sent)))
+	})
+}
+
 func TestRestartsInAnOutageDropNoMessages(t *testing.T) {
 	t.Parallel()
 	eachQuorumQueue(t, 4, func(q *queue) {

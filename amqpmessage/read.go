@@ -18,7 +18,9 @@ const (
 	rereadPause = 500 * time.Millisecond
 )
 
-var errPanic = errors.New("the marshaler or the key function panicked")
+// ErrMalformed marks a message that no further attempt can read. If the error of your marshaler wraps it, [ParallelByKey] does not
+// let later messages wait for that one.
+var ErrMalformed = errors.New("malformed message")
 
 // read passes a delivery on to the handler. If the marshaler fails, messages that may have the same key wait for it.
 func (s *subscription) read(ctx context.Context, c *consumer, delivery amqp091.Delivery) {
@@ -48,7 +50,7 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 	}
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("%w: %v", errPanic, cause)
+			err = fmt.Errorf("%w: the marshaler or the key function panicked: %v", ErrMalformed, cause)
 		}
 	}()
 	msg, err := s.config.Marshaler.Unmarshal(delivery)
@@ -102,5 +104,5 @@ func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091
 // mayPass reports whether the marshaler may succeed at another attempt.
 func (s *subscription) mayPass(err error) bool {
 	_, isDefault := s.config.Marshaler.(amqp.DefaultMarshaler)
-	return !isDefault && !errors.Is(err, errPanic)
+	return !isDefault && !errors.Is(err, ErrMalformed)
 }

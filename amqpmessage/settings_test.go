@@ -84,10 +84,15 @@ func TestVersion3BindsTheTopic(t *testing.T) {
 	require.NoError(t, subscriber.SubscribeInitialize("order.*"))
 	require.NoError(t, publisher.Publish("order.placed", message.NewMessage("1", nil)))
 	require.NoError(t, q.get().Reject(true))
+	q.send(q.name, amqp091.Publishing{Headers: amqp091.Table{"unreadable": true}})
+	q.send(q.name, amqp091.Publishing{Body: []byte("2")})
 
 	messages, err := subscriber.Subscribe(t.Context(), "order.*")
 	require.NoError(t, err)
-	require.True(t, amqp3.IsMessageRedelivered(receive(t, messages)))
+	first := receive(t, messages)
+	require.True(t, amqp3.IsMessageRedelivered(first))
+	first.Ack()
+	require.Equal(t, "2", string(receive(t, messages).Payload))
 	require.NoError(t, subscriber.Close())
 	require.NoError(t, publisher.Close())
 }

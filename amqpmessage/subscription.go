@@ -77,6 +77,13 @@ func (s *subscription) wait() {
 
 // receive ends with the context or the consumer.
 func (s *subscription) receive(ctx context.Context, c *consumer) {
+	if c.first != nil {
+		if len(c.held) == 0 {
+			c.awaitTurn(ctx)
+			c.hold(*c.first)
+		}
+		s.read(ctx, c, *c.first)
+	}
 	var logged time.Time
 	var active <-chan amqp091.Delivery
 	for {

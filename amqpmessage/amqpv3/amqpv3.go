@@ -7,6 +7,8 @@
 package amqpv3
 
 import (
+	"fmt"
+
 	"github.com/ThreeDotsLabs/watermill"
 	amqp2 "github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill-amqp/v3/pkg/amqp"
@@ -63,6 +65,9 @@ type marshaler struct{ amqp.Marshaler }
 // Unmarshal implements [amqp2.Marshaler].
 func (m marshaler) Unmarshal(delivery amqp091.Delivery) (*message.Message, error) {
 	msg, err := m.Marshaler.Unmarshal(delivery)
+	if _, isDefault := m.Marshaler.(amqp.DefaultMarshaler); isDefault && err != nil {
+		return nil, fmt.Errorf("%w: %w", amqpmessage.ErrMalformed, err)
+	}
 	if err == nil && delivery.Redelivered {
 		msg.Metadata.Set(amqp.MetadataRedeliveredKey, "true")
 	}
