@@ -4,7 +4,8 @@
 //	make chaos
 //
 // Two shops share a PostgreSQL server, which has a synchronous standby. One is on Kafka, the other on quorum queues of RabbitMQ.
-// Their instances are processes of this program; service.go wires them as users do.
+// Their instances are processes of this program; service.go wires them as users do. Each has five topics, two handlers on one of them,
+// and two outboxes.
 package main
 
 import (
@@ -62,6 +63,7 @@ func run(ctx context.Context, rounds int) error {
 	}
 	defer func() { _ = log.Close() }()
 	fmt.Println("the services log to", log.Name())
+	slog.SetLogLoggerLevel(slog.LevelWarn)
 	faults := new(expvar.Map)
 	server := &database{faults: faults}
 	defer server.close()
@@ -80,11 +82,11 @@ func run(ctx context.Context, rounds int) error {
 	if err := postgres.Migrate(ctx, db); err != nil {
 		return err
 	}
-	if _, err := db.Exec(ctx, "create table effect (shop text, handler text, order_id int, label_id text)"); err != nil {
+	if _, err := db.Exec(ctx, "create table effect (shop text, handler text, order_id int, label_id text, is_misdelivered bool, position bigserial)"); err != nil {
 		return err
 	}
 	var shops []*shop
-	for name := range brokers.All {
+	for name := range brokers.Keyed {
 		s, err := openShop(ctx, db, log, faults, name)
 		if err != nil {
 			return err

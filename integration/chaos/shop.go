@@ -16,6 +16,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
@@ -25,6 +26,9 @@ const (
 	instances = 3
 	backlog   = 200         // of orders that are not processed
 	interval  = time.Second // between looks at the database
+
+	// customers is the number of keys. Each customer places two orders in a row, which a subscriber fetches together.
+	customers = 32
 
 	// patience is for an event that the broker has dropped. Its messages are published after 16 minutes.
 	patience = 20 * time.Minute
@@ -58,17 +62,23 @@ func (c *counter) Write(data []byte) (int, error) {
 }
 
 func openShop(ctx context.Context, db *pgxpool.Pool, log *os.File, faults *expvar.Map, name string) (*shop, error) {
-	for _, topic := range topics { // RabbitMQ drops what is published before there is a queue
-		subscriber, err := brokers.All[name].Subscriber(topic, instances)
+	// RabbitMQ drops what is published before there is a queue.
+	for group, topics := range topics {
+		subscriber, err := brokers.Keyed[name].Subscriber(group)
 		if err != nil {
 			return nil, err
 		}
-		_, err = subscriber.Subscribe(ctx, topic)
+		for _, topic := range topics {
+			err = errors.Join(err, subscriber.SubscribeInitialize(topic))
+		}
 		if err = errors.Join(err, subscriber.Close()); err != nil {
 			return nil, err
 		}
 	}
-	publisher, err := brokers.All[name].Publisher()
+	if err := migrateOutboxes(ctx, stdlib.OpenDBFromPool(db), name); err != nil {
+		return nil, err
+	}
+	publisher, err := brokers.Keyed[name].Publisher()
 	return &shop{name: name, db: db, log: log, faults: faults, publisher: publisher}, err
 }
 
@@ -91,7 +101,7 @@ func (s *shop) order(ctx context.Context, over <-chan struct{}) {
 // orderOne publishes an order. Some come twice, as new messages, and some are unreadable.
 func (s *shop) orderOne(ctx context.Context) {
 	eventID := strconv.Itoa(s.orders)
-	payload := eventID
+	payload, customer := eventID, strconv.Itoa(s.orders/2%customers)
 	if s.orders%50 == 0 {
 		payload += unreadable
 	}
@@ -99,6 +109,8 @@ func (s *shop) orderOne(ctx context.Context) {
 	for range 1 + rand.N(10)/9 {
 		msg := message.NewMessage(watermill.NewUUID(), []byte(payload))
 		msg.Metadata.Set(idempotency.EventIDMetadata, eventID)
+		msg.Metadata.Set(brokers.KeyMetadata, customer)
+		msg.Metadata.Set(destination, orders)
 		for s.publisher.Publish(orders, msg) != nil && ctx.Err() == nil {
 			time.Sleep(100 * time.Millisecond)
 		}
@@ -185,6 +197,9 @@ func (s *shop) restartBroker(ctx context.Context) error {
 
 // settle runs instances without faults until all orders are processed.
 func (s *shop) settle(ctx context.Context) error {
+	if r, err := s.judge(ctx); err == nil {
+		fmt.Printf("%-8s  %5d orders were billed before the faults ended\n", s.name, s.orders-r.unbilled)
+	}
 	var running []*exec.Cmd
 	for range instances {
 		instance, err := s.start()
@@ -195,7 +210,7 @@ func (s *shop) settle(ctx context.Context) error {
 	}
 	deadline := time.Now().Add(patience)
 	r, err := s.judge(ctx)
-	for err == nil && r.lost+r.unpublished > 0 && r.doubled == 0 && time.Now().Before(deadline) {
+	for err == nil && r.lost+r.unpublished+r.unbilled > 0 && r.doubled+r.misdelivered+r.deadLettered == 0 && time.Now().Before(deadline) {
 		time.Sleep(interval)
 		r, err = s.judge(ctx)
 	}
@@ -207,8 +222,9 @@ func (s *shop) settle(ctx context.Context) error {
 	}
 	duplicates := s.duplicates.Load()
 	fmt.Printf("%-8s  %5d orders, %3d kills, %3d pauses, %3d deployments, %4d duplicates skipped: "+
-		"%d lost, %d doubled, %d labels unpublished, %d healthy orders dead-lettered\n",
-		s.name, s.orders, s.kills.Load(), s.pauses.Load(), s.deployments.Load(), duplicates, r.lost, r.doubled, r.unpublished, r.deadLettered)
+		"%d lost, %d doubled, %d misdelivered, %d out of order, %d labels unpublished, %d invoices lost, %d healthy orders dead-lettered\n",
+		s.name, s.orders, s.kills.Load(), s.pauses.Load(), s.deployments.Load(), duplicates,
+		r.lost, r.doubled, r.misdelivered, r.reordered, r.unpublished, r.unbilled, r.deadLettered)
 	if r != (result{}) {
 		return errors.New("a promise is broken")
 	}
@@ -219,22 +235,33 @@ func (s *shop) settle(ctx context.Context) error {
 }
 
 // result counts orders that break a promise, or that are not processed yet.
-type result struct{ lost, doubled, unpublished, deadLettered int }
+type result struct{ lost, doubled, misdelivered, reordered, unpublished, unbilled, deadLettered int }
 
+// judge checks the order only for the handlers of billing, because the instances of shipping compete.
 func (s *shop) judge(ctx context.Context) (r result, err error) {
 	err = s.db.QueryRow(ctx, `
 		select
 			$2 - count(*) filter (where created + dead > 0),
-			count(*) filter (where greatest(created, noted, dead, label_ids) > 1),
+			count(*) filter (where greatest(created, noted, dead, label_ids) > 1 or billing_effects > billing_handlers),
+			count(*) filter (where is_misdelivered),
+			count(*) filter (where is_late),
 			count(*) filter (where created <> noted),
+			$2 - count(*) filter (where billing_handlers = 3),
 			count(*) filter (where dead > 0 and order_id % 50 <> 0)
 		from (
 			select order_id,
 				count(*) filter (where handler = 'create-label') as created,
 				count(*) filter (where handler = 'note-label') as noted,
 				count(*) filter (where handler = 'note-dead-letter') as dead,
-				count(distinct label_id) filter (where handler <> 'note-dead-letter') as label_ids
-			from effect where shop = $1 group by order_id
-		) o`, s.name, s.orders).Scan(&r.lost, &r.doubled, &r.unpublished, &r.deadLettered)
+				count(distinct label_id) filter (where handler like '%-label') as label_ids,
+				count(*) filter (where handler like '%-invoice') as billing_effects,
+				count(distinct handler) filter (where handler like '%-invoice') as billing_handlers,
+				bool_or(is_misdelivered) as is_misdelivered,
+				bool_or(order_id < newest and handler like '%-invoice') as is_late
+			from (
+				select *, max(order_id) over (partition by handler, order_id / 2 % $3 order by position) as newest
+				from effect where shop = $1
+			) e group by order_id
+		) o`, s.name, s.orders, customers).Scan(&r.lost, &r.doubled, &r.misdelivered, &r.reordered, &r.unpublished, &r.unbilled, &r.deadLettered)
 	return r, err
 }
