@@ -68,6 +68,9 @@ func TestReleases(t *testing.T) {
 				t.Run(release[:7], func(t *testing.T) {
 					p.update(t, "./"+release, "./"+user.commit, database.create(t))
 					p.deploy(t, "./"+release, "./"+user.commit, database.create(t))
+					if driver, ok := map[string]string{"postgresql": "pgx", "mysql": "mysql"}[name]; ok {
+						p.addNamedOutbox(t, "./"+release, driver, database.create(t))
+					}
 				})
 			}
 		})

@@ -26,6 +26,9 @@ func serve(ctx context.Context, pool *sql.DB, idem *idempotency.Middleware) {
 		box, err = outbox.New(ctx, pool)
 		check(err)
 	}
+	if *forwards {
+		check(box.Forward(ctx, printer{}, nil))
+	}
 	ship := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		receipt, err := capture.Once(msg.Context(), msg.UUID, 42)
 		if err == nil && box != nil {
