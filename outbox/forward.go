@@ -50,7 +50,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 	f := &forwarder{
 		Outbox: o, to: to, logger: logger,
 		database: trouble{logger: logger, table: o.table, text: "outbox cannot use its table; repair the database"},
-		broker: trouble{logger: logger, table: o.table, text: "outbox cannot publish its next message, so all its topics wait; " +
+		broker: trouble{logger: logger, table: o.table, text: "outbox cannot publish its next message, and all its topics wait until an instance can; " +
 			"repair the broker, dead-letter the message in the publisher of Forward, or separate topics with WithName"},
 	}
 	defer f.register()()

@@ -59,7 +59,7 @@ func (o *Outbox) checkPlace(ctx context.Context, p place) {
 	}
 	// The caller may hold the last connection of the pool.
 	go func() {
-		ctx, cancel := context.WithTimeout(withoutValues{context.WithoutCancel(ctx)}, time.Minute)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(outsideHandler(ctx)), time.Minute)
 		defer cancel()
 		if isCovered, err := o.isCovered(ctx, p); !isCovered {
 			slog.ErrorContext(ctx, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database",

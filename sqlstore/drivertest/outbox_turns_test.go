@@ -1,6 +1,7 @@
 package drivertest
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"strings"
@@ -34,6 +35,24 @@ func TestOutboxGoesOnBesideAFailingInstance(t *testing.T) {
 			continue
 		}
 	})
+}
+
+// An instance that kept its lease while it pauses would be the first to find it ended.
+func TestOutboxEndsAFailedTurn(t *testing.T) {
+	t.Parallel()
+	db := openDB(t, "mysql", mySQL(t, "").FormatDSN(), 4)
+	box, sick := openOutbox(t, db), newBroker()
+	publish(t, db, box, "1")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	sick.refuse = func(*message.Message) error {
+		stop()
+		return errors.New("not connected")
+	}
+
+	require.NoError(t, box.Forward(ctx, sick, nil))
+
+	require.Zero(t, selectInt(t, db, "select held_until > utc_timestamp(6) from idempotency_outbox_lease"))
 }
 
 func TestOutboxGoesOnBesideAHangingInstance(t *testing.T) {
