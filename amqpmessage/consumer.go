@@ -63,12 +63,14 @@ func (s *subscription) consume() (*consumer, error) {
 }
 
 func (c *consumer) start() error {
-	if c.mayBeQuorum() && c.deliveryLimit() >= 0 {
+	// A single active consumer is there for the order, and with a dead-letter exchange it loses nothing.
+	prefersOrder := c.isSingleActive() && hasDeadLetterExchange(c.config)
+	if c.mayBeQuorum() && c.deliveryLimit() >= 0 && !prefersOrder {
 		now := time.Now()
 		switch queue := c.connection.inspect(c.queue); {
 		case queue.Messages == 0:
 		case c.isSingleActive() && queue.Consumers > 0:
-			time.Sleep(standbyPause)
+			pause(c.closing, standbyPause)
 		default:
 			c.narrowed = now
 			return c.probe()
@@ -182,12 +184,15 @@ func (c *consumer) isFull() bool {
 
 // release returns all held messages in their order. A closed channel does that as well, but counts as a failed delivery.
 // A single active consumer has no choice, because a cancel would give later messages to the next one. Before RabbitMQ 4.3,
-// a nack counts too, and may change the order.
+// a nack counts too, and may change the order. isActive is false if RabbitMQ has cancelled the consumer.
 func (c *consumer) release(isActive bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer func() { _ = c.channel.Close() }()
-	if !c.mayBeQuorum() || c.isSingleActive() || c.channel.IsClosed() || !c.connection.isAtLeast(4, 3) || c.channel.Cancel(c.tag(), false) != nil {
+	if c.channel.IsClosed() {
+		return
+	}
+	if !c.mayBeQuorum() || isActive && c.isSingleActive() || !c.connection.isAtLeast(4, 3) || c.channel.Cancel(c.tag(), false) != nil {
 		return
 	}
 	for delivery := range c.deliveries {

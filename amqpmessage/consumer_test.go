@@ -71,6 +71,18 @@ func TestAFewCrashesKeepTheOrder(t *testing.T) {
 	})
 }
 
+func TestASingleActiveConsumerWithDeadLettersPrefersOrder(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 4, "x-single-active-consumer": true, "x-dead-letter-exchange": ""})
+	sent := q.fill(make([]string, 12)...)
+
+	for range 4 {
+		q.crash(len(sent))
+	}
+
+	require.Equal(t, sent, q.subscribe(2).ack(len(sent)))
+}
+
 // Each instance stops right after an ack, while RabbitMQ sends it the next message.
 func TestRestartsKeepTheOrder(t *testing.T) {
 	t.Parallel()
@@ -151,7 +163,7 @@ func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
 			connected.Wait()
 			q.run(subscriber, func(msg *message.Message) error {
 				if msg.UUID == "0" {
-					time.Sleep(500 * time.Millisecond) // The others get time to overtake.
+					<-time.After(500 * time.Millisecond) // The others get time to overtake.
 				}
 				handled <- msg.UUID
 				return nil
@@ -169,11 +181,16 @@ func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
 // Servers before 4.3 look for timeouts once a minute, so there this only shows that retries keep the order.
 func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-consumer-timeout": 1000})
-	sent := q.fill(make([]string, 12)...)
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-consumer-timeout": 2000, "x-single-active-consumer": true})
+	q.fill("")
 	s := q.subscribe(2)
 
 	held := s.next()
+	<-time.After(time.Second) // The other messages have time left when the first one has none.
+	sent := []string{"0", "1", "2"}
+	for _, uuid := range sent[1:] {
+		q.send(q.name, amqp091.Publishing{MessageId: uuid})
+	}
 	if q.forgivesNacks() {
 		s.awaitLog("consumer timeout")
 	}
@@ -181,7 +198,10 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 
 	// A slow machine causes further timeouts, and so duplicates.
 	for seen := map[string]bool{}; len(seen) < len(sent); {
-		if uuid := s.ack(1)[0]; !seen[uuid] {
+		msg := s.next()
+		require.NotContains(t, msg.Metadata, "x-delivery-count")
+		msg.Ack()
+		if uuid := msg.UUID; !seen[uuid] {
 			require.Equal(t, sent[len(seen)], uuid)
 			seen[uuid] = true
 		}

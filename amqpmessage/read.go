@@ -46,7 +46,7 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 	s.decoding.Lock()
 	defer s.decoding.Unlock()
 	if ctx.Err() != nil || c.channel.IsClosed() {
-		return nil //nolint:nilerr // RabbitMQ redelivers the message
+		return nil // RabbitMQ redelivers the message.
 	}
 	defer func() {
 		if cause := recover(); cause != nil {
