@@ -22,6 +22,8 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	producer := kafka.DefaultSaramaSyncPublisherConfig()
 	producer.Version = sarama.V2_1_0_0                 // the adapter's default is too old for Kafka 4
 	producer.Producer.RequiredAcks = sarama.WaitForAll // by default, an event is lost with the one replica that has it
+	// A dead letter must fit, even if only compression let its event pass Kafka's limit.
+	producer.Producer.Compression, producer.Producer.MaxMessageBytes = sarama.CompressionZSTD, 64<<20
 	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers:               brokers,
 		Marshaler:             kafka.NewWithPartitioningMarshaler(orderOf),
