@@ -38,7 +38,8 @@ func TestSessionsFinishEachEventOnceAndInOrder(t *testing.T) {
 							finished[i] = true
 							msg.Ack()
 						}
-					case <-f.returned:
+					case err := <-f.returned:
+						require.NoError(t, err)
 						saved = parseCheckpoint(f.marked, f.metadata)
 						return
 					}

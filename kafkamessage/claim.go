@@ -1,6 +1,7 @@
 package kafkamessage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -43,7 +44,7 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 	})
 	owned, release := context.WithCancel(session.Context())
 	defer release()
-	events := newPartition(m.n, m.checkpoints[partition.Partition()])
+	events := newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}))
 	c := &claim{
 		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, events: events,
 		share:    newShare(&m.slots),

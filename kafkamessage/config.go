@@ -81,7 +81,7 @@ func adapt(c *sarama.Config) watermill.LogFields {
 		}
 	}
 	rebalance := &c.Consumer.Group.Rebalance
-	makeEager("Consumer.Group.Rebalance.Strategy", &rebalance.Strategy) //nolint:staticcheck // users may still set it
+	makeEager("Consumer.Group.Rebalance.Strategy", &rebalance.Strategy)
 	rebalance.GroupStrategies = slices.Clone(rebalance.GroupStrategies)
 	for i := range rebalance.GroupStrategies {
 		makeEager("Consumer.Group.Rebalance.GroupStrategies", &rebalance.GroupStrategies[i])

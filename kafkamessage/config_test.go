@@ -39,7 +39,7 @@ func TestEachSettingWorksOrIsLogged(t *testing.T) {
 	t.Parallel()
 	own, logger, strategy := sarama.NewConfig(), watermill.NewCaptureLogger(), cooperative{sarama.NewBalanceStrategySticky()}
 	own.Consumer.Offsets.AutoCommit.Enable, own.Consumer.Group.InstanceId = false, "pod-0"
-	own.Consumer.Group.Rebalance.Strategy = strategy //nolint:staticcheck // users may still set it
+	own.Consumer.Group.Rebalance.Strategy = strategy
 	own.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{strategy}
 	own.Producer.Partitioner = nil // functions cannot be compared
 	given := kafka.SubscriberConfig{OverwriteSaramaConfig: own, Unmarshaler: broken{}, NackResendSleep: kafka.NoSleep, ReconnectRetrySleep: time.Hour}

@@ -15,10 +15,10 @@ import (
 
 // Dead letters have this metadata.
 const (
-	unreadable  = "kafka_unreadable"       // the Unmarshaler's error
-	refused     = "idempotency_unreadable" // the same, under the name that all brokers share
-	hidden      = unreadable + "."         // the prefix of an unreadable event's headers
-	keyHeader   = "kafka_key"              // percent-encoded, because other brokers take only text
+	unreadable  = "kafka_unreadable"       // It holds the Unmarshaler's error.
+	refused     = "idempotency_unreadable" // It holds that error under the name that all brokers share.
+	hidden      = unreadable + "."         // It precedes the names of an unreadable event's headers.
+	keyHeader   = "kafka_key"              // Its value is percent-encoded, because other brokers take only text.
 	topicHeader = "kafka_topic"
 )
 

@@ -18,6 +18,8 @@ import (
 // and the event becomes a dead letter at once.
 var ErrMalformed = errors.New("malformed event")
 
+var errPanic = errors.New("the Unmarshaler panicked")
+
 const (
 	// maxUnreadable is how long an event may be unreadable for an unknown reason. A broken event stays broken.
 	maxUnreadable = time.Minute
@@ -26,7 +28,7 @@ const (
 	maxOutage = 15 * time.Minute
 )
 
-// decoder runs the Unmarshaler for a topic, and tells its outages from broken events.
+// decoder runs the Unmarshaler for a topic, and distinguishes its outages from broken events.
 type decoder struct {
 	unmarshaler kafka.Unmarshaler
 	sample      atomic.Pointer[sarama.ConsumerMessage] // the first event with a value that was decoded
@@ -47,7 +49,8 @@ func (d *decoder) read(ctx context.Context, event *sarama.ConsumerMessage, logge
 	}
 	d.failed.Add(1)
 	began, fields := time.Now(), watermill.LogFields{"offset": event.Offset}
-	isFinal := errors.Is(err, ErrMalformed) || len(event.Value) == 0 && !d.isDown(err)
+	looksBroken := len(event.Value) == 0 || errors.Is(err, errPanic)
+	isFinal := errors.Is(err, ErrMalformed) || looksBroken && !d.isDown(err)
 	if !isFinal {
 		logger.Error("kafkamessage: cannot read an event; trying again", err, fields)
 	}
@@ -70,7 +73,7 @@ func (d *decoder) read(ctx context.Context, event *sarama.ConsumerMessage, logge
 func (d *decoder) decode(event *sarama.ConsumerMessage) (_ *decoded, err error) {
 	defer func() {
 		if value := recover(); value != nil {
-			err = fmt.Errorf("%w: the Unmarshaler panicked: %v", ErrMalformed, value)
+			err = fmt.Errorf("%w: %v", errPanic, value)
 		}
 	}()
 	own := *event

@@ -59,8 +59,11 @@ func TestAnOutageOfTheUnmarshalerMakesNoDeadLetters(t *testing.T) {
 	for _, start := range []time.Duration{0, time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			f, end := consume(t, 4, failing(func(*sarama.ConsumerMessage) error {
+			f, end := consume(t, 4, failing(func(event *sarama.ConsumerMessage) error {
 				if since := time.Since(began); since >= start && since < 10*time.Minute {
+					if start > 0 && event.Offset == 2 {
+						panic("no schema")
+					}
 					return errRegistry
 				}
 				return nil

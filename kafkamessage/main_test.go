@@ -49,7 +49,8 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	config.Consumer.Group.Heartbeat.Interval = 200 * time.Millisecond
 	config.Producer.Return.Successes = true
 	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // keeps the order
-	admin, err := sarama.NewClusterAdmin(brokers(), config)
+	unchanged := *config
+	admin, err := sarama.NewClusterAdmin(brokers(), &unchanged)
 	require.NoError(t, err)
 	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin, logger: watermill.NewCaptureLogger()}
 	topic.create(partitions)

@@ -36,7 +36,7 @@ func (m *member) loadCheckpoints(session sarama.ConsumerGroupSession) error {
 		switch {
 		case now == origin{} || now == saved.origin:
 		case now.cluster == saved.origin.cluster:
-			m.logger.Error("kafkamessage: the topic was deleted and created again; reading the new one from its beginning", nil, watermill.LogFields{"partition": partition})
+			m.logger.Info("kafkamessage: the group's offset is of a deleted topic; reading the new one from its beginning", watermill.LogFields{"partition": partition})
 			saved = &checkpoint{origin: now}
 			m.mark(session, partition, saved)
 		default:

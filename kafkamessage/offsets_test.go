@@ -56,7 +56,8 @@ func TestALongerRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 	t.Parallel()
 	topic := newTopic(t, 1)
 	topic.publish(series(50, "a")...)
-	messages := topic.subscribe(topic.subscriber(1))
+	subscriber := topic.subscriber(1)
+	messages := topic.subscribe(subscriber)
 	take(t, 1, messages)
 	running := receive(t, messages) // keeps Sarama from fetching
 	topic.awaitCommitted(1)
@@ -67,6 +68,8 @@ func TestALongerRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 
 	require.Equal(t, series(60, "b"), take(t, 60, messages))
 	running.Ack()
+	require.NoError(t, subscriber.Close())
+	require.Len(t, topic.logged("created again"), 1)
 }
 
 // A consumer can commit after its topic was recreated.
@@ -122,9 +125,10 @@ func (g gate) OnConsume(*sarama.ConsumerMessage) { <-g }
 func TestNewPartitionsAreRead(t *testing.T) {
 	t.Parallel()
 	topic := newTopic(t, 1)
-	topic.config.Metadata.RefreshFrequency = 500 * time.Millisecond
+	config := *topic.config
+	config.Metadata.RefreshFrequency = 500 * time.Millisecond
 	topic.publish("a1")
-	messages := topic.subscribe(topic.subscriber(4))
+	messages := topic.subscribe(topic.subscriber(4, func(c *kafka.SubscriberConfig) { c.OverwriteSaramaConfig = &config }))
 	take(t, 1, messages)
 
 	require.NoError(t, topic.admin.CreatePartitions(topic.name, 2, nil, false))

@@ -9,7 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// origin holds the IDs that tell a topic from others with the same name. They are empty if Kafka has not named them.
+// origin holds the IDs that distinguish a topic from others with the same name. They are empty if Kafka has not named them.
 type origin struct{ cluster, topic string }
 
 // watchOrigin returns the topic's origin, and ends the session when that changes. Sarama knows topics only by name, so it would read
@@ -28,6 +28,7 @@ func (m *member) watchOrigin(session context.Context, address string) origin {
 		for sleep(session, time.Second) {
 			// Sarama reports a missing server or topic, so the watch only tries again.
 			if now, err := m.askOrigin(broker); err == nil && now != first {
+				m.logger.Error("kafkamessage: the topic was deleted and created again; publish its unprocessed events again", nil, nil)
 				endSession()
 			}
 		}

@@ -87,7 +87,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close ends it as well
 	s.subscriptions.Go(func() { s.slots.reserve(ctx) })
-	s.subscriptions.Go(func() {
+	s.subscriptions.Go(func() { //nolint:contextcheck // the subscription holds ctx
 		defer stop()
 		defer cancel()
 		sub.run(m)
