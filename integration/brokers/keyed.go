@@ -68,7 +68,7 @@ func fanOut(group Group) amqp.Config {
 	config.Marshaler, config.Queue.Arguments = queues.Marshaler, queues.Queue.Arguments
 	if group.IsOrdered {
 		config.Queue.Arguments["x-single-active-consumer"] = true
-		// With a limit, the subscriber protects messages from it, and a kill in the wrong moment changes their order.
+		// A strict order needs a queue without a limit, because chaos may kill any number of consumers of a message.
 		config.Queue.Arguments["x-delivery-limit"] = int32(-1)
 	}
 	return config

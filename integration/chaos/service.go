@@ -101,6 +101,7 @@ func serve(ctx context.Context, shop string) error {
 			shop, message.HandlerNameFromCtx(ctx), order, label, message.SubscribeTopicFromCtx(ctx) != want)
 	}
 	var tried sync.Map
+	//nolint:contextcheck // each message has a context
 	router.AddHandler("create-label", orders, subscribers[shipping], labels, publisher, func(msg *message.Message) ([]*message.Message, error) {
 		order, err := strconv.Atoi(string(msg.Payload))
 		if err != nil {
@@ -126,7 +127,7 @@ func serve(ctx context.Context, shop string) error {
 	}
 	router.AddConsumerHandler("note-label", labels, subscribers[shipping], note)
 	router.AddConsumerHandler("note-dead-letter", deadLetters, subscribers[shipping], note)
-	router.AddConsumerHandler("create-invoice", orders, subscribers[billing], createInvoice(note, boxes))
+	router.AddConsumerHandler("create-invoice", orders, subscribers[billing], createInvoice(note, boxes)) //nolint:contextcheck // see above
 	router.AddConsumerHandler("note-invoice", invoices, subscribers[billing], note)
 	router.AddConsumerHandler("note-archived-invoice", archivedInvoices, subscribers[billing], note)
 

@@ -226,7 +226,10 @@ func (s *shop) settle(ctx context.Context) error {
 		s.name, s.orders, s.kills.Load(), s.pauses.Load(), s.deployments.Load(), duplicates,
 		r.lost, r.doubled, r.misdelivered, r.reordered, r.unpublished, r.unbilled, r.deadLettered)
 	if r != (result{}) {
-		return errors.New("a promise is broken")
+		var doubled string
+		err := s.db.QueryRow(ctx, `select coalesce(json_agg(e), '[]') from (select handler, order_id, array_agg(label_id) as messages
+			from effect where shop = $1 group by 1, 2 having count(*) > 1 limit 10) e`, s.name).Scan(&doubled)
+		return errors.Join(fmt.Errorf("a promise is broken; doubled effects: %s", doubled), err)
 	}
 	if duplicates == 0 {
 		return errors.New("no event was redelivered, so this proves nothing")

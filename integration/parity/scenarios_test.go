@@ -91,6 +91,7 @@ func deploy(s *service) {
 type result struct{ blocked, lost, misdelivered, reordered int }
 
 func TestNeverWorseThanWatermill(t *testing.T) {
+	t.Parallel()
 	for _, b := range brokers {
 		for _, sc := range scenarios {
 			t.Run(b.name+"/"+sc.name, func(t *testing.T) {
