@@ -19,7 +19,7 @@ type Outbox struct {
 	dialect dialect
 	table   string // with the schema
 	place   atomic.Pointer[place]
-	checked sync.Map // See [Outbox.checkPlace].
+	checked *sync.Map // See [Outbox.checkPlace].
 }
 
 var _ message.Publisher = (*Outbox)(nil)
@@ -100,7 +100,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	if is {
 		open = openMySQL
 	}
-	o := &Outbox{db: db}
+	o := &Outbox{checked: new(sync.Map), db: db}
 	if err == nil {
 		o.dialect, o.table, err = open(ctx, db, c)
 	}

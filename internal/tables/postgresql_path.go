@@ -78,7 +78,7 @@ func readPath(ctx context.Context, db *sql.DB, table string) (path []candidate, 
 		)
 		select s.name::text, position is not null, word = '$user',
 			coalesce(has_schema_privilege(n.oid, 'usage'), false), n.oid is null and has_database_privilege(current_database(), 'create'),
-			c.oid is not null, exists (select from pg_class where relnamespace = n.oid and relname in ($1, 'idempotency_claim', 'idempotency_outbox')),
+			c.oid is not null, exists (select from pg_class where relnamespace = n.oid and relname ~ '^idempotency_(claim|.*outbox)$'),
 			exists (select from aclexplode(coalesce(c.relacl, acldefault('r', c.relowner)))
 				where privilege_type = 'INSERT' and pg_get_userbyid(grantee) = current_user),
 			coalesce(col_description(c.oid, 1), '')
