@@ -63,9 +63,8 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 
 // consume starts events and marks finished ones until the session ends.
 func (c *claim) consume() error {
-	second, minute := time.NewTicker(time.Second), time.NewTicker(time.Minute)
+	second, seconds := time.NewTicker(time.Second), 0
 	defer second.Stop()
-	defer minute.Stop()
 	for {
 		incoming := c.Messages()
 		if !c.events.hasRoom() || c.keyed != nil {
@@ -95,8 +94,9 @@ func (c *claim) consume() error {
 			if c.metadataRefused.Load() {
 				c.save()
 			}
-		case <-minute.C:
-			c.reportDelay()
+			if seconds++; seconds%60 == 0 {
+				c.reportDelay()
+			}
 		}
 	}
 }
