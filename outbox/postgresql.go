@@ -100,6 +100,7 @@ func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 // turn would scan the whole backlog. Plans that must scan or sort then look so costly that JIT would compile them.
 const beginQuery = `begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
+	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
 	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select ` + tables.KeepAlive
 
 func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
@@ -107,9 +108,19 @@ func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
+// commit waits for the synchronous standbys. Otherwise, a turn could publish messages of a transaction that a failover loses.
 func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
-	_, err := conn.ExecContext(ctx, "commit")
-	return err
+	began := time.Now()
+	if _, err := conn.ExecContext(ctx, "commit"); err != nil {
+		return err
+	}
+	return tables.PostgreSQL{}.Committed(ctx, began, func(ctx context.Context, statement string) (int64, error) {
+		result, err := conn.ExecContext(ctx, statement)
+		if err != nil {
+			return 0, err
+		}
+		return result.RowsAffected()
+	})
 }
 
 func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
