@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -38,7 +39,7 @@ func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
 	}
 	m.table = m.schema + c.table()
 	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength) // a packet has another byte for the command
-	if number, _ := sqlstate.MySQL(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
+	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
 		err = nil
 	}
 	return m, err

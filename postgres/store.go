@@ -12,10 +12,10 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/conns"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/vanish"
 )
 
 // Store is an [idempotency.Store] on PostgreSQL. Handlers get a [pgx.Tx]. It is safe for concurrent use.
@@ -74,7 +74,7 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	if err != nil {
 		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
 	}
-	vanish.Watch(conn.Conn().PgConn().Conn())
+	drivers.WatchSocket(conn.Conn().PgConn().Conn())
 	t := &tx{store: s, conn: conn, key: c.Key}
 	t.Event = s.levels.NewEvent(c.Key, &session.Session{Judge: s.tables.Judge}, t)
 	isNew, err := t.begin(ctx, c)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/maphash"
 
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
@@ -39,7 +40,7 @@ var seed = maphash.MakeSeed()
 func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, isEmpty bool, err error) bool {
 	if effects.MayWrite {
 		s.missed = ""
-		if number, _ := sqlstate.MySQL(err); isEmpty || number == sqlstate.Duplicate {
+		if number, _ := drivers.MySQLCode(err); isEmpty || number == sqlstate.Duplicate {
 			s.missed = effects.Verb
 		}
 		return false

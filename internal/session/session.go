@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
@@ -67,7 +68,7 @@ func (s *Session) Restart(cause error) error {
 func (s *Session) Restarted() error { return s.restart }
 
 func (s *Session) note(err error) {
-	s.hasDeadlocked = s.hasDeadlocked || sqlstate.IsDeadlock(err)
+	s.hasDeadlocked = s.hasDeadlocked || drivers.IsDeadlock(err)
 	s.blame(s.Judge(err))
 }
 

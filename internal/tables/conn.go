@@ -3,11 +3,10 @@ package tables
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
-	"reflect"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 )
 
@@ -101,29 +100,13 @@ func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
 	if err == nil || d.IsEnded(err) {
 		return nil
 	}
-	discard(conn)
+	drivers.Discard(conn)
 	return err
 }
 
 // Discard lets the pool close a connection to a server. An embedded database may be in memory, and would be lost.
 func (t *Tables) Discard(conn *sql.Conn) {
 	if !t.IsEmbedded() {
-		discard(conn)
+		drivers.Discard(conn)
 	}
-}
-
-func discard(conn *sql.Conn) {
-	_ = conn.Raw(func(conn any) error {
-		method := reflect.ValueOf(conn).MethodByName("Conn") // of pgx, whose own pool would use the connection again
-		if method.IsValid() && method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
-			if conn, ok := method.Call(nil)[0].Interface().(interface {
-				Close(ctx context.Context) error
-			}); ok {
-				ctx, cancel := context.WithCancel(context.Background())
-				cancel() // it need not say goodbye
-				_ = conn.Close(ctx)
-			}
-		}
-		return driver.ErrBadConn
-	})
 }

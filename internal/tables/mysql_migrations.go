@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
@@ -57,7 +58,7 @@ func (MySQL) version(ctx context.Context, db *sql.DB, quoted string) (version in
 
 // isMissing reports whether a query of idempotency_schema failed because the first migration has not ended.
 func isMissing(err error) bool {
-	number, _ := sqlstate.MySQL(err)
+	number, _ := drivers.MySQLCode(err)
 	return number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows)
 }
 
@@ -107,7 +108,7 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", quoted))
 		return err
 	})
-	switch number, _ := sqlstate.MySQL(err); {
+	switch number, _ := drivers.MySQLCode(err); {
 	case number == sqlstate.Denied: // Operators need not delete, so they may use a reader.
 		err = nil
 	case isOn(s.engineReadOnly): // The readers of Aurora do not set read_only.
@@ -139,7 +140,7 @@ func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	defer discard(conn) // with its timeout
+	defer drivers.Discard(conn) // with its timeout
 	// Claims queue behind a statement that waits for its lock, so it gives up soon and tries again later.
 	if _, err := conn.ExecContext(ctx, "set session lock_wait_timeout = 1"); err != nil {
 		return err
@@ -157,7 +158,7 @@ func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string
 func migrateMySQL(ctx context.Context, conn *sql.Conn, schema, statement string) error {
 	for {
 		_, err := conn.ExecContext(ctx, statement)
-		switch number, _ := sqlstate.MySQL(err); number {
+		switch number, _ := drivers.MySQLCode(err); number {
 		case sqlstate.NoDatabase:
 			_, err = conn.ExecContext(ctx, "create database if not exists "+strings.TrimSuffix(schema, "."))
 		case sqlstate.LockWaitTimeout, sqlstate.Deadlock:

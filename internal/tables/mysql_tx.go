@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
@@ -35,7 +36,7 @@ func (MySQL) Check(context.Context, *sql.Conn, string) error { return nil }
 // completion_type, so that COMMIT and ROLLBACK would begin another transaction.
 func (d MySQL) Commit(ctx context.Context, conn *sql.Conn) error {
 	_, err := Conn{conn, d}.ExecContext(ctx, "release savepoint idempotency_claim;\ncommit and no chain no release")
-	if number, _ := sqlstate.MySQL(err); number == sqlstate.NoSavepoint {
+	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoSavepoint {
 		return session.ErrEnded
 	}
 	return err
@@ -69,7 +70,7 @@ func (d MySQL) claim(ctx context.Context, conn Conn, text string, args []any, is
 
 // IsDuplicate implements [Dialect].
 func (MySQL) IsDuplicate(err error) bool {
-	number, _ := sqlstate.MySQL(err)
+	number, _ := drivers.MySQLCode(err)
 	return number == sqlstate.Duplicate
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/conns"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
@@ -239,7 +240,7 @@ func withoutTimeouts(ctx context.Context, db *sql.DB, do func(conn *sql.Conn) er
 		err = do(conn)
 	}
 	if _, restoreErr := conn.ExecContext(context.WithoutCancel(ctx), restore); restoreErr != nil {
-		discard(conn)
+		drivers.Discard(conn)
 	}
 	return err
 }

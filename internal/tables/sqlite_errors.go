@@ -1,15 +1,13 @@
 package tables
 
 import (
-	"reflect"
-
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 )
 
 // Judge implements [Dialect].
 func (SQLite) Judge(err error) idempotency.Fault {
-	switch sqliteCode(err) {
+	switch drivers.SQLiteCode(err) {
 	case codeBusy, codeLocked, codeNoMemory, codeReadOnly, codeIO, codeCorrupt, codeFull, codeCantOpen, codeProtocol, codeSchema, codeNotADB:
 		return idempotency.FaultDatabase
 	case codeInterrupt:
@@ -35,23 +33,3 @@ const (
 	codeSchema    = 17
 	codeNotADB    = 26
 )
-
-// sqliteCode returns the primary result code of a driver's error, or 0. Drivers have it in a field or a method, or their
-// error is nothing but the code.
-func sqliteCode(err error) int {
-	for _, err := range sqlstate.Causes(err) {
-		code := reflect.ValueOf(err)
-		if method := code.MethodByName("Code"); method.IsValid() && method.Type().NumIn() == 0 && method.Type().NumOut() == 1 {
-			code = method.Call(nil)[0]
-		} else if fields := reflect.Indirect(code); fields.Kind() == reflect.Struct {
-			code = fields.FieldByName("Code")
-		}
-		switch {
-		case code.CanInt():
-			return int(code.Int()) & 0xff
-		case code.CanUint():
-			return int(code.Uint()) & 0xff //nolint:gosec // a code has 32 bits at most
-		}
-	}
-	return 0
-}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 )
 
 func (d SQLite) inspect(ctx context.Context, db *sql.DB, _ string) (opened Dialect, quoted, identity string, err error) {
@@ -39,7 +40,7 @@ func sqliteVersion(ctx context.Context, db queryer) (version int, err error) {
 	err = untilFree(ctx, func() error {
 		return db.QueryRowContext(ctx, "select max(version) from main.idempotency_schema").Scan(&version)
 	})
-	if sqliteCode(err) == codeError { // there is no such table
+	if drivers.SQLiteCode(err) == codeError { // there is no such table
 		return 0, nil
 	}
 	return version, err

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
@@ -36,7 +37,7 @@ func (SQLite) Begin(ctx context.Context, conn *sql.Conn) error {
 func untilFree(ctx context.Context, do func() error) error {
 	for {
 		err := do()
-		if sqliteCode(err) != codeBusy {
+		if drivers.SQLiteCode(err) != codeBusy {
 			return err
 		}
 		select {
@@ -50,7 +51,7 @@ func untilFree(ctx context.Context, do func() error) error {
 // Check implements [Dialect].
 func (SQLite) Check(ctx context.Context, conn *sql.Conn, _ string) error {
 	_, err := conn.ExecContext(ctx, "release idempotency_claim; savepoint idempotency_claim")
-	if sqliteCode(err) == codeError {
+	if drivers.SQLiteCode(err) == codeError {
 		return session.ErrEnded
 	}
 	return err
@@ -63,7 +64,7 @@ func (SQLite) Commit(ctx context.Context, conn *sql.Conn) error {
 }
 
 // IsEnded implements [Dialect].
-func (SQLite) IsEnded(err error) bool { return sqliteCode(err) == codeError }
+func (SQLite) IsEnded(err error) bool { return drivers.SQLiteCode(err) == codeError }
 
 // IsGone implements [Dialect]. Some errors roll back everything, for example a full disk, INSERT OR ROLLBACK and a context that ends
 // during a write.

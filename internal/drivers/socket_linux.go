@@ -1,4 +1,4 @@
-package vanish
+package drivers
 
 import (
 	"net"

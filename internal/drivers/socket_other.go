@@ -1,6 +1,6 @@
 //go:build !linux
 
-package vanish
+package drivers
 
 import "net"
 

@@ -1,0 +1,70 @@
+package drivers
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"net"
+	"reflect"
+)
+
+// wrapper is a connection of a store's DB. Its Raw leads to the driver's connection.
+type wrapper interface {
+	Raw(do func(driverConn any) error) error
+}
+
+// IsWrapper reports whether conn belongs to the DB of a store instead of a driver's own pool.
+func IsWrapper(conn *sql.Conn) (is bool) {
+	_ = conn.Raw(func(driverConn any) error {
+		_, is = driverConn.(wrapper)
+		return nil
+	})
+	return is
+}
+
+// Watch calls [WatchSocket] for a connection of pgx or go-sql-driver/mysql. It ignores other drivers.
+func Watch(conn *sql.Conn) {
+	onDriver(conn, func(driverConn any) error {
+		WatchSocket(socketOf(driverConn))
+		return nil
+	})
+}
+
+// Discard closes a connection, so that no pool uses its session again.
+func Discard(conn *sql.Conn) {
+	type closer interface {
+		Close(ctx context.Context) error
+	}
+	onDriver(conn, func(driverConn any) error {
+		// A pgxpool below database/sql would keep a connection that only database/sql has closed.
+		if pgx, ok := get(driverConn, "Conn").(closer); ok {
+			// The cancelled context keeps Close from waiting for the network.
+			ctx, cancel := context.WithCancel(context.Background())
+			cancel()
+			_ = pgx.Close(ctx)
+		}
+		return driver.ErrBadConn
+	})
+}
+
+// onDriver is [sql.Conn.Raw], but looks through the DB of a store. It does nothing if conn is closed.
+func onDriver(conn *sql.Conn, do func(driverConn any) error) {
+	_ = conn.Raw(func(driverConn any) error {
+		if upper, ok := driverConn.(wrapper); ok {
+			return upper.Raw(do)
+		}
+		return do(driverConn)
+	})
+}
+
+// socketOf returns the network connection below a driver's connection, or nil.
+func socketOf(driverConn any) net.Conn {
+	// MySQL's driver keeps it in unexported fields. With TLS, only rawConn is the socket.
+	for _, name := range []string{"rawConn", "netConn"} {
+		if f := field(driverConn, name); f.Kind() == reflect.Interface && !f.IsNil() && f.Elem().Type() == reflect.TypeFor[*net.TCPConn]() {
+			return (*net.TCPConn)(f.Elem().UnsafePointer())
+		}
+	}
+	socket, _ := get(driverConn, "Conn", "PgConn", "Conn").(net.Conn)
+	return socket
+}

@@ -1,0 +1,88 @@
+package drivers
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+)
+
+// postgresError is what the errors of pgx and lib/pq have in common.
+type postgresError interface{ SQLState() string }
+
+// PostgreSQLState returns the SQLSTATE of an error of pgx or lib/pq, or "".
+func PostgreSQLState(err error) string {
+	var e postgresError
+	if !errors.As(err, &e) {
+		return ""
+	}
+	return e.SQLState()
+}
+
+// PostgreSQLRoutine returns the name of the server's function that raised an error, or "".
+func PostgreSQLRoutine(err error) string {
+	var e postgresError
+	if errors.As(err, &e) {
+		if routine := field(e, "Routine"); routine.Kind() == reflect.String {
+			return routine.String()
+		}
+	}
+	return ""
+}
+
+// MySQLCode returns the number and the SQLSTATE of an error of go-sql-driver/mysql, or 0 and "". Before version 1.7, the driver
+// drops the SQLSTATE.
+func MySQLCode(err error) (number uint64, state string) {
+	for _, err := range causes(err) {
+		switch n, s := field(err, "Number"), field(err, "SQLState"); {
+		case n.Kind() != reflect.Uint16:
+		case s.Kind() == reflect.Array && !s.IsZero():
+			return n.Uint(), fmt.Sprintf("%s", s.Interface())
+		case reflect.Indirect(reflect.ValueOf(err)).Type().Name() == "MySQLError":
+			return n.Uint(), ""
+		}
+	}
+	return 0, ""
+}
+
+// SQLiteCode returns the primary result code of an error of SQLite, or 0. Drivers have it in a method or a field, or their
+// error is the code itself.
+func SQLiteCode(err error) int {
+	for _, err := range causes(err) {
+		code := reflect.ValueOf(err)
+		if result := get(err, "Code"); result != nil {
+			code = reflect.ValueOf(result)
+		} else if value := field(err, "Code"); value.IsValid() {
+			code = value
+		}
+		switch {
+		case code.CanInt():
+			return int(code.Int()) & 0xff
+		case code.CanUint():
+			return int(code.Uint()) & 0xff //nolint:gosec // A code has 32 bits at most.
+		}
+	}
+	return 0
+}
+
+// IsDeadlock reports whether PostgreSQL, MySQL or MariaDB ended a transaction because of a deadlock.
+func IsDeadlock(err error) bool {
+	const mysqlDeadlock = 1213
+	number, _ := MySQLCode(err)
+	return number == mysqlDeadlock || IsPostgreSQLDeadlock(err)
+}
+
+// IsPostgreSQLDeadlock is [IsDeadlock] for PostgreSQL only. Its deadlocks cost more, because it takes a second to notice one.
+func IsPostgreSQLDeadlock(err error) bool { return PostgreSQLState(err) == "40P01" }
+
+// causes returns err and all errors that it wraps or joins, in the order of [errors.As].
+func causes(err error) (all []error) {
+	for ; err != nil; err = errors.Unwrap(err) {
+		all = append(all, err)
+		if joined, ok := err.(interface{ Unwrap() []error }); ok {
+			for _, err := range joined.Unwrap() {
+				all = append(all, causes(err)...)
+			}
+		}
+	}
+	return all
+}
