@@ -2,13 +2,10 @@ package idempotency
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -43,63 +40,6 @@ func (c *txContext) Value(key any) any {
 		return c.replaceTx(value)
 	}
 	return value
-}
-
-// errRepeated is the cause of a rollback that keeps the writes of a failed run from being committed with those of the next one.
-var errRepeated = errors.New("the handler failed and ran again in one transaction; use Install, or put middleware.Retry outside of this middleware")
-
-// Done implements context.Context. An inner middleware.Retry calls it when the handler has failed and is about to run again.
-func (c *txContext) Done() <-chan struct{} {
-	var callers [2]uintptr
-	runtime.Callers(2, callers[:])
-	if isRetry(callers) {
-		c.mu.Lock()
-		if c.cause == nil {
-			c.cause = errRepeated
-		}
-		c.mu.Unlock()
-	}
-	return c.Context.Done()
-}
-
-var retryCallers sync.Map // whether two callers are those that middleware.Retry has while it waits
-
-func isRetry(callers [2]uintptr) bool {
-	if is, ok := retryCallers.Load(callers); ok {
-		return is.(bool) //nolint:forcetypeassert // nothing else is stored
-	}
-	frames := runtime.CallersFrames(callers[:])
-	backoff, _ := frames.Next()
-	retry, _ := frames.Next() // an inlined function has another name, but the same file
-	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, "/message/router/middleware/retry.go")
-	retryCallers.Store(callers, is)
-	return is
-}
-
-// isWatermillSQL reports whether key belongs to watermill-sql, which puts its subscriber's transaction into the context.
-func isWatermillSQL(key any) bool {
-	return strings.HasPrefix(reflect.TypeOf(key).PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
-}
-
-// replaceTx returns the transaction that holds the claim instead of watermill-sql's own. That one commits later, with the
-// ack, or not at all: a crash in between would keep the claim and lose the handler's writes.
-func (c *txContext) replaceTx(value any) any {
-	if _, ok := value.(interface{ Commit() error }); !ok {
-		return value
-	}
-	ours, theirs := reflect.ValueOf(c.tx), reflect.ValueOf(value)
-	if ours.Type() == theirs.Type() {
-		return c.tx
-	}
-	// Version 4 wraps a *sql.Tx or a pgx.Tx in a struct.
-	if wrapper := reflect.Indirect(theirs); wrapper.Kind() == reflect.Struct && wrapper.Type() != reflect.TypeFor[sql.Tx]() && ours.Type().AssignableTo(wrapper.Field(0).Type()) {
-		wrapped := reflect.New(wrapper.Type())
-		wrapped.Elem().Set(wrapper)
-		wrapped.Elem().Field(0).Set(ours)
-		return wrapped.Interface()
-	}
-	_ = MarkRollback(c, fmt.Errorf("%w: the handler uses the transaction of watermill-sql's subscriber, which commits apart from the claim; use the store's DB() or package sqlstore", ErrNoTx))
-	return nil
 }
 
 func txContextFrom(ctx context.Context) *txContext {

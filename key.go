@@ -3,7 +3,6 @@ package idempotency
 import (
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"strings"
 	"unicode/utf8"
 
@@ -94,14 +93,4 @@ func checkID(id string, limit int) error {
 		return errors.New("it is not valid UTF-8")
 	}
 	return nil
-}
-
-// guard turns a panic of fn into an error.
-func guard(fn func() error) (err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
-		}
-	}()
-	return fn()
 }

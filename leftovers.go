@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // leftovers are messages that an instance has stored and not published, because it died. The broker may never redeliver their
@@ -25,29 +23,6 @@ type leftovers struct {
 
 // origin is where events come from.
 type origin struct{ subscriberID, topic string }
-
-// topicMetadata says in stored messages where they go, so that another handler can publish them if theirs is gone.
-const topicMetadata = "idempotency_topic"
-
-func withTopic(produced []*message.Message, topic string) []*message.Message {
-	if topic == "" {
-		return produced
-	}
-	stored := make([]*message.Message, len(produced))
-	for i, msg := range produced {
-		stored[i] = message.NewMessage(msg.UUID, msg.Payload)
-		maps.Copy(stored[i].Metadata, msg.Metadata)
-		stored[i].Metadata[topicMetadata] = topic
-	}
-	return stored
-}
-
-func withoutTopic(stored []*message.Message) []*message.Message {
-	for _, msg := range stored {
-		delete(msg.Metadata, topicMetadata)
-	}
-	return stored
-}
 
 // publishLeftovers looks for leftovers once a minute, after the handler has published something.
 func (p *publisher) publishLeftovers(d *delivery, topic string) {

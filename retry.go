@@ -1,0 +1,194 @@
+package idempotency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+)
+
+// This file decides who is at fault for a failed attempt, and whether another attempt follows.
+
+// The middleware finds these faults without the store.
+const (
+	faultMessage Fault = iota + 100 // it can never succeed
+	faultSetup
+)
+
+// waitToRetry waits before another attempt and reports whether there is one.
+func (d *delivery) waitToRetry(fault Fault, err error) bool {
+	if d.failedSince.IsZero() {
+		d.failedSince = time.Now()
+	}
+	waitsFor := anotherSystem
+	if fault == faultSetup {
+		waitsFor = correctSetup
+	}
+	first, n := firstPause, d.result.Attempt
+	switch {
+	case d.ctx.Err() != nil, isClosed(d.msg.Nacked()), fault == faultMessage:
+		return false
+	case fault != FaultHandler:
+		if d.result.IsDeadlock {
+			d.deadlocks++
+		}
+		// MySQL notices a deadlock at once, so turns only pay there if an event collides again.
+		if isDeadlock(err) || d.result.IsDeadlock && d.deadlocks > 1 {
+			d.m.turns.left.Store(turnsAfterDeadlock)
+		}
+		if !d.hold(waitsFor, d.failedSince, err) {
+			return false
+		}
+	case d.retries == d.m.retries:
+		return false
+	default:
+		d.retries++
+		first, n = firstHandlerPause, d.retries
+		d.m.logger.Info("idempotency: handler failed; retrying", d.fields().Add(watermill.LogFields{"err": err.Error()}))
+	}
+	if !pause(d.ctx, first, n) {
+		return false
+	}
+	d.report(Retried, err)
+	return true
+}
+
+// hold reports whether the message may wait any longer, see [WithMaxHold]. A wrong setup is logged at once.
+func (d *delivery) hold(what string, since time.Time, err error) bool {
+	held := time.Since(since)
+	if held >= d.m.maxHold {
+		return false
+	}
+	if held >= noticeable || what == correctSetup {
+		d.waitFor(what, err)
+	}
+	return true
+}
+
+// blame decides who is at fault for an error.
+func (d *delivery) blame(fault Fault, err error) Fault {
+	switch {
+	case isRefusal(err):
+		return faultMessage
+	case errors.Is(err, ErrSetup), errors.Is(err, ErrNoTx):
+		return faultSetup
+	case fault == FaultDatabase:
+		// After a lost connection the series goes on, because claims fail while the server still runs the last statement.
+		if d.doubt.losses+d.doubt.abandoned == 0 {
+			d.doubt = doubt{}
+		}
+		return fault
+	case fault != FaultUnclear && !errors.Is(err, errRepeated): // without that mistake, it would have succeeded
+		return fault
+	}
+	if d.doubt.since.IsZero() {
+		d.doubt.since = time.Now()
+	}
+	if time.Since(d.doubt.since) > maxDoubt {
+		return FaultHandler
+	}
+	return FaultDatabase
+}
+
+var refusals = []error{ErrMissingKey, ErrInvalidKey, ErrConflict, ErrTooOld, ErrUnpublishable, ErrUncertain, errOtherRequest, errUnused, errNewKey, errHalfDone}
+
+// isRefusal reports whether err says that the message can never succeed.
+func isRefusal(err error) bool {
+	for _, refusal := range refusals {
+		if errors.Is(err, refusal) {
+			return true
+		}
+	}
+	return false
+}
+
+// judge returns who is at fault for a transaction that failed with err, and the error of the attempt.
+func (d *delivery) judge(tx Tx, err error, isWitnessAlive func() bool) (Fault, error) {
+	// After a COMMIT without an answer, only the next claim shows whether the attempt has failed.
+	fault := FaultDatabase
+	if d.unknown == nil {
+		fault = tx.Fault(err)
+	}
+	session, ok := tx.(sessionTx)
+	d.result.IsDeadlock = ok && session.HasDeadlocked()
+	isLost := ok && session.IsLost()
+	switch {
+	case isLost && isWitnessAlive != nil && (!pause(d.ctx, witnessGrace, 1) || !isWitnessAlive()):
+		d.doubt = doubt{}
+		return FaultDatabase, err
+	case isLost && fault == FaultDatabase:
+		return d.judgeLoss(err, isWitnessAlive != nil)
+	case fault == FaultDatabase, d.doubt.losses > 0:
+		d.doubt = doubt{}
+	}
+	if isLost {
+		d.doubt.abandoned++
+	}
+	return fault, err
+}
+
+// judgeLoss blames the event once it has lost its connections for [maxDoubt] while a witness kept its own.
+func (d *delivery) judgeLoss(err error, isWitnessed bool) (Fault, error) {
+	if d.doubt.losses == 0 {
+		d.doubt = doubt{since: time.Now()}
+	}
+	d.doubt.losses++
+	if isWitnessed {
+		d.doubt.witnessed++
+	}
+	if !isWitnessed || d.doubt.witnessed < minWitnessed || time.Since(d.doubt.since) <= maxDoubt {
+		return FaultDatabase, err
+	}
+	err = fmt.Errorf("%w: %w", errBreaksConnection, err)
+	if d.unknown != nil {
+		d.doubt.verdict = err
+		return FaultDatabase, err
+	}
+	return FaultHandler, err
+}
+
+// witness watches a second connection if the event keeps losing its own. Errors cannot distinguish an outage from an event that
+// breaks its connection, but an outage breaks both.
+func (d *delivery) witness(tx Tx) (isAlive func() bool, stop func()) {
+	session, ok := tx.(sessionTx)
+	if !ok || d.doubt.losses+d.doubt.abandoned < lossesBeforeWitness {
+		return nil, func() {}
+	}
+	ctx, stop := context.WithCancel(d.ctx)
+	if timeout := d.arrival.timeout; timeout > 0 {
+		// The wait for a connection must not use up the handler's time.
+		defer time.AfterFunc(timeout/10, stop).Stop()
+	}
+	return session.Witness(ctx), stop
+}
+
+// doubt is a series of failures that either the event or the database may have caused. They are all unclear errors, or all lost
+// connections.
+type doubt struct {
+	// since is when the series began, moved forward by the time in which the database granted no claim.
+	since time.Time
+	// claimingSince is when the delivery began to ask for a claim that it has not got yet.
+	claimingSince time.Time
+	// losses counts lost connections, and witnessed those that a second connection survived.
+	losses, witnessed int
+	// abandoned counts unclear errors that ended the connection, as the timeout of a context does.
+	abandoned int
+	// verdict fails the event if the next claim shows that its COMMIT did not succeed.
+	verdict error
+}
+
+// stopClock is called before a claim, because an outage says nothing about the event.
+func (s *doubt) stopClock() {
+	if !s.since.IsZero() && s.claimingSince.IsZero() {
+		s.claimingSince = time.Now()
+	}
+}
+
+// startClock is called when the database has granted the claim.
+func (s *doubt) startClock() {
+	if !s.claimingSince.IsZero() {
+		s.since, s.claimingSince = s.since.Add(time.Since(s.claimingSince)), time.Time{}
+	}
+}

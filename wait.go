@@ -1,0 +1,41 @@
+package idempotency
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// pause waits for first, doubled n-1 times, with jitter. It does not wait if n is 0. It reports whether ctx is still alive.
+func pause(ctx context.Context, first time.Duration, n int) bool {
+	if n == 0 {
+		return ctx.Err() == nil
+	}
+	d := min(first<<min(n-1, 20), longestPause)
+	timer := time.NewTimer(d/2 + rand.N(d/2)) //nolint:gosec // jitter
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func closesWithin(ch <-chan struct{}, limit time.Duration) bool {
+	select {
+	case <-ch:
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
