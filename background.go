@@ -12,7 +12,7 @@ import (
 )
 
 // schedule is called with h.mu held. The timer runs only while there is something to wait for.
-func (h *publishing) schedule() {
+func (h *publications) schedule() {
 	if h.isScheduled || len(h.events) == 0 {
 		return
 	}
@@ -66,7 +66,7 @@ func (m *Middleware) purge(subscriberID string, isDelivery bool) {
 		return
 	}
 	schedule, _ := m.purges.LoadOrStore(subscriberID, &purgeSchedule{})
-	deliveredAt, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // nothing else is stored
+	deliveredAt, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // Nothing else is stored.
 	if !isDue {
 		return
 	}

@@ -13,17 +13,19 @@ import (
 
 // txContext is the context of a handler while it runs. It leads to the transaction that holds the claim.
 type txContext struct {
-	context.Context //nolint:containedctx // the one of the message
+	context.Context //nolint:containedctx // It is a context itself.
 
 	handler string
 	key     Key
 	msg     *message.Message
-	tx      any // what handlers get
-	calls   *calls
+	// tx is the result of [Tx.Raw].
+	tx    any
+	calls *calls
 
-	mu          sync.Mutex
-	ended       bool
-	cause       error // of [MarkRollback]
+	mu    sync.Mutex
+	ended bool
+	// cause is why the transaction must roll back, see [MarkRollback].
+	cause       error
 	afterCommit []func(ctx context.Context) error
 	runs        []run
 }
@@ -47,7 +49,7 @@ func txContextFrom(ctx context.Context) *txContext {
 	return c
 }
 
-// end closes the way to the transaction and returns the cause of [MarkRollback], or nil.
+// end makes the transaction unavailable to the handler. It returns the cause of [MarkRollback], or nil.
 func (c *txContext) end() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,7 +91,8 @@ func TxFromContext[T any](ctx context.Context) (T, error) {
 	if err == nil && !ok {
 		name := fmt.Sprintf("%T", raw)
 		if s, ok := raw.(fmt.Stringer); ok {
-			name = s.String() // the interface that users know
+			// A store's private type can name the interface that users know.
+			name = s.String()
 		}
 		err = fmt.Errorf("idempotency: %w of type %v; this store's handlers get a %s", ErrNoTx, reflect.TypeFor[T](), name)
 	}

@@ -20,8 +20,10 @@ func (a *arrival) contexts(ctx context.Context) (delivery, handler context.Conte
 		return a.ctx, ctx, func() {}
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		if a.timeout == 0 { // an outer Retry may call again when little time is left
-			a.timeout = deadline.Sub(a.at) // not from now on, because an outer Throttle may have used most of it
+		// The first call sets the timeout, because an outer Retry may call again when little time is left.
+		if a.timeout == 0 {
+			// The timeout counts from the arrival, because an outer Throttle may have used most of it.
+			a.timeout = deadline.Sub(a.at)
 		}
 		ctx = context.WithoutCancel(ctx)
 	}
@@ -36,26 +38,27 @@ func (a *arrival) isRecalled(ctx context.Context) bool {
 	return errors.Is(ctx.Err(), context.Canceled) || ctx.Err() != nil && a.outer != nil
 }
 
-// attemptContext returns the context of an attempt. Until claimed is called, it ends when the broker wants the message back. The
+// attemptContext returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
 // handler may take longer than that, because the redelivery waits for the claim and is a duplicate.
-func (d *delivery) attemptContext() (ctx context.Context, claimed, cancel func()) {
-	ctx, claimed, cancel = d.ctx, func() {}, func() {}
+func (d *delivery) attemptContext() (ctx context.Context, onClaimed, cancel func()) {
+	ctx, onClaimed, cancel = d.ctx, func() {}, func() {}
 	if d.arrival.closing != nil {
-		handling, end := context.WithCancel(d.patient)
+		handling, end := context.WithCancel(d.handlerCtx)
 		stop := context.AfterFunc(d.ctx, end)
 		ctx, cancel = handling, func() { stop(); end() }
-		claimed = func() {
+		onClaimed = func() {
 			if stop() {
-				stop = context.AfterFunc(d.ctx, func() { d.outlastBroker(handling); end() }) //nolint:contextcheck // it ends first
+				stop = context.AfterFunc(d.ctx, func() { d.outlastBroker(handling); end() }) //nolint:contextcheck // The end of d.ctx starts this wait.
 			}
 		}
 	}
-	if timeout := d.arrival.timeout; timeout > 0 { // each attempt has the whole time
+	// Each attempt gets the whole timeout, so that an outage does not use it up.
+	if timeout := d.arrival.timeout; timeout > 0 {
 		timed, stop := context.WithTimeout(ctx, timeout)
 		end := cancel
 		ctx, cancel = timed, func() { stop(); end() }
 	}
-	return ctx, claimed, cancel
+	return ctx, onClaimed, cancel
 }
 
 // ackDeadline names the setting that users have to raise.
@@ -66,7 +69,8 @@ func (d *delivery) outlastBroker(handling context.Context) {
 	if isRevoked(d.arrival.ctx) {
 		return
 	}
-	grace, limit := time.After(noticeable), time.After(d.m.maxHold) // a closing router may end the message's context first
+	// The log line waits a moment, because a closing router may end the message's context first.
+	grace, limit := time.After(noticeable), time.After(d.m.maxHold)
 	for {
 		select {
 		case <-grace:

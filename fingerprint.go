@@ -61,8 +61,8 @@ func firstSet(metadata message.Metadata, names []string) string {
 	return ""
 }
 
-// compare returns an [ErrConflict] if a duplicate has other content than the event that was processed.
-func compare(received []byte, record *Record) error {
+// checkConflict returns an [ErrConflict] if a duplicate has other content than the event that was processed.
+func checkConflict(received []byte, record *Record) error {
 	processed := record.Fingerprint
 	if len(received) == 0 || len(processed) == 0 || received[0] != processed[0] || bytes.Equal(received, processed) {
 		return nil

@@ -38,7 +38,8 @@ func EventTime(msg *message.Message, eventID string) (time.Time, error) {
 	if value, ok := attributes["time"]; ok {
 		return time.Parse(time.RFC3339, value)
 	}
-	id := eventID[strings.LastIndexByte(eventID, ' ')+1:] // CloudEventKey puts the source before the ID
+	// CloudEventKey puts the source before the ID.
+	id := eventID[strings.LastIndexByte(eventID, ' ')+1:]
 	if parsed, err := uuid.Parse(id); err == nil {
 		switch parsed.Version() {
 		case 1, 6, 7:

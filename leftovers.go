@@ -50,7 +50,7 @@ func (p *publisher) publishLeftovers(d *delivery, topic string) {
 			l.passed++
 			continue
 		}
-		if p.m.publishing.find(event.Key).acked != nil {
+		if p.m.publications.find(event.Key).acked != nil {
 			continue // it is under way
 		}
 		record, lookupErr := operator.Lookup(ctx, event.Key)
@@ -67,7 +67,7 @@ func (p *publisher) publishLeftovers(d *delivery, topic string) {
 		}
 		switch {
 		case publishErr == nil:
-			p.m.publishing.add(event.Key, d.arrival.msg) // they are deleted with those of this message
+			p.m.publications.add(event.Key, d.arrival.msg) // they are deleted with those of this message
 		case errors.Is(publishErr, errOthers):
 		case !l.failed[event.Key]: // the next look tries again, and logs nothing
 			l.failed[event.Key], l.orphans[from] = true, errors.Is(publishErr, errOrphan)
@@ -86,7 +86,8 @@ var (
 
 // adopt returns an error if this handler must not publish the messages of an event.
 func (p *publisher) adopt(d *delivery, topic string, event *Record) error {
-	to, isKnown := event.Produced[0].Metadata[topicMetadata] // version 3 of the tables has messages without it
+	// Version 3 of the tables has messages without a topic.
+	to, isKnown := event.Produced[0].Metadata[topicMetadata]
 	isSameTarget, isSameSource := isKnown && to == topic, event.Topic == d.claim.Topic
 	if event.SubscriberID == d.claim.SubscriberID {
 		// If nobody reads the event's topic, it has a new name. Else the subscriber may have several, each with a handler.

@@ -4,7 +4,7 @@ import "time"
 
 // This file has all times and limits. Each is a promise about somebody else's system, so each has a reason.
 
-// Limits of a [Key], in bytes. Every store accepts keys up to these lengths, so a service can change its database without
+// These are the limits of a [Key], in bytes. Every store accepts keys up to these lengths, so a service can change its database without
 // changing its keys. Together they stay below the 2,704 bytes of a PostgreSQL index entry and the 3,072 bytes of an InnoDB
 // one.
 const (
@@ -12,26 +12,31 @@ const (
 	MaxEventIDLength      = 1024
 )
 
-// Defaults of options.
+// These are the defaults of options.
 const (
-	defaultRetries     = 3
-	defaultMaxHold     = 15 * time.Minute // RabbitMQ allows twice that, for the database and the publisher
-	defaultCallTimeout = 30 * time.Second // longer than most HTTP servers take
+	defaultRetries = 3
+	// RabbitMQ waits 30 minutes for an ack, and a message may be held for both the database and the publisher.
+	defaultMaxHold = 15 * time.Minute
+	// Most HTTP servers give up sooner.
+	defaultCallTimeout = 30 * time.Second
 )
 
 // Pauses between attempts double from the first to the longest.
 const (
-	firstPause        = 10 * time.Millisecond  // after an error of the database
-	firstHandlerPause = 100 * time.Millisecond // after an error of the handler
-	longestPause      = 5 * time.Second        // how late a consumer notices the end of an outage
+	// firstPause is short, because most errors of a database pass at once.
+	firstPause = 10 * time.Millisecond
+	// firstHandlerPause is longer, because a handler has few retries.
+	firstHandlerPause = 100 * time.Millisecond
+	// longestPause bounds how late a consumer notices the end of an outage.
+	longestPause = 5 * time.Second
 )
 
 const (
 	// noticeable is how long a message waits before that is logged. Deadlocks and restarts of a pooler are shorter.
 	noticeable = time.Second
 
-	// maxDoubt is how long errors count as the database's that may as well be the handler's. A failover takes less.
-	maxDoubt = time.Minute
+	// maxUnclear is how long errors count as the database's that may as well be the handler's. A failover takes less.
+	maxUnclear = time.Minute
 
 	// turnsAfterDeadlock is how many attempts run one at a time after a deadlock. PostgreSQL takes a second to notice one, in
 	// which so many quick handlers finish. turnTimeout is how long an attempt waits for its turn, because another one may hang.
@@ -58,7 +63,7 @@ const (
 	// witnessGrace is how long the witness must outlive the lost connection, because servers close theirs one by one.
 	witnessGrace = time.Second
 
-	// minWitnessed keeps chance from failing an event whose handler takes most of [maxDoubt].
+	// minWitnessed keeps chance from failing an event whose handler takes most of [maxUnclear].
 	minWitnessed = 3
 )
 
@@ -74,15 +79,16 @@ const (
 	maxSaving = 32
 )
 
-// maxRunsInDoubt is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
+// maxSuspectRuns is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
 // calls in random order needs about 200 runs.
-const maxRunsInDoubt = 1000
+const maxSuspectRuns = 1000
 
-// Limits of what one handler call may return. It is kept in memory and stored in one transaction.
+// The messages that one run of a handler returns are limited, because they are kept in memory and stored in one transaction.
 const (
 	maxProduced      = 10_000
 	maxProducedBytes = 64 << 20
-	maxProducedUUID  = 255 // bytes of a column
+	// maxProducedUUID is the size of a column in bytes.
+	maxProducedUUID = 255
 )
 
 // maxErrorText is the length of an error in bytes. PoisonQueue writes it to a header of the dead letter. Google Pub/Sub allows
@@ -91,17 +97,21 @@ const maxErrorText = 1000
 
 // Stored messages are deleted once they are published.
 const (
-	deletionInterval = 100 * time.Millisecond // bounds the number of extra transactions
-	deletionBatch    = 500                    // bounds their size
-	closeTimeout     = time.Second            // for the acks of the last messages, of the 30 seconds that routers have to close
+	// deletionInterval bounds the number of extra transactions.
+	deletionInterval = 100 * time.Millisecond
+	// deletionBatch bounds the size of a transaction.
+	deletionBatch = 500
+	// closeTimeout is how long a shutdown waits for recovery, and then for the last acks. Routers have 30 seconds to close.
+	closeTimeout = time.Second
 )
 
 // The middleware looks for messages that another instance has stored and not published.
 const (
 	leftoversInterval = time.Minute
-	orphanedAfter     = 30 * time.Minute // twice as long as their own handler waits
-	leftoversBatch    = 100
-	leftoversTimeout  = 10 * time.Second // a message waits for it
+	// orphanedAfter is twice as long as a handler tries to publish its own messages by default.
+	orphanedAfter    = 30 * time.Minute
+	leftoversBatch   = 100
+	leftoversTimeout = 10 * time.Second // a message waits for it
 )
 
 const (
@@ -115,7 +125,7 @@ const (
 )
 
 const (
-	// These bound the memory. Messages of forgotten events stay stored and may be published again.
+	// These limits bound the memory. Messages of forgotten events stay stored and may be published again.
 	maxPublishing  = 100_000
 	maxRedelivered = 10_000
 

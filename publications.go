@@ -11,11 +11,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// publishing remembers events whose stored messages the router publishes, until it has acked and the messages are deleted.
-type publishing struct {
+// publications remembers events whose stored messages the router publishes, until it has acked and the messages are deleted.
+type publications struct {
 	store  Store
 	logger watermill.LoggerAdapter
-	inside atomic.Int64 // deliveries in the middleware, which may add events
+	// deliveries counts the messages in the middleware, which may still add events.
+	deliveries atomic.Int64
 
 	mu          sync.Mutex
 	events      map[Key]*publication
@@ -23,39 +24,39 @@ type publishing struct {
 	hasFailed   bool // to delete
 }
 
-// publication is the end of a delivery. The router acks after it has published.
+// publication is one attempt to publish the stored messages of an event. An ack shows that it succeeded.
 type publication struct {
 	acked, nacked <-chan struct{}
 	isDeleted     bool
 }
 
 // add makes the ack of a message delete the stored messages of an event.
-func (h *publishing) add(key Key, msg *message.Message) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.events) >= maxPublishing {
-		clear(h.events)
+func (p *publications) add(key Key, msg *message.Message) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.events) >= maxPublishing {
+		clear(p.events)
 	}
-	h.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
-	h.schedule()
+	p.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
+	p.schedule()
 }
 
 // find returns the last publication of an event. Its channels are nil if none is known.
-func (h *publishing) find(key Key) publication {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if last := h.events[key]; last != nil {
+func (p *publications) find(key Key) publication {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := p.events[key]; last != nil {
 		return *last
 	}
 	return publication{}
 }
 
 // deletePublished deletes the stored messages of acked events. It reports whether the router publishes others, or soon may.
-func (h *publishing) deletePublished(ctx context.Context) (areLeft bool, err error) {
+func (p *publications) deletePublished(ctx context.Context) (areLeft bool, err error) {
 	var published []Key
-	areLeft = h.inside.Load() > 0
-	h.mu.Lock()
-	maps.DeleteFunc(h.events, func(key Key, e *publication) bool {
+	areLeft = p.deliveries.Load() > 0
+	p.mu.Lock()
+	maps.DeleteFunc(p.events, func(key Key, e *publication) bool {
 		switch {
 		case e.isDeleted, isClosed(e.nacked):
 			return true
@@ -66,18 +67,19 @@ func (h *publishing) deletePublished(ctx context.Context) (areLeft bool, err err
 		}
 		return false
 	})
-	h.mu.Unlock()
+	p.mu.Unlock()
 	for keys := range slices.Chunk(published, deletionBatch) {
-		if err := h.store.DeleteProduced(ctx, keys); err != nil {
+		if err := p.store.DeleteProduced(ctx, keys); err != nil {
 			return areLeft, err
 		}
-		h.mu.Lock()
+		p.mu.Lock()
 		for _, key := range keys {
-			if e := h.events[key]; e != nil {
-				e.isDeleted = true // it is forgotten next time, because a duplicate may have read the messages just before
+			if e := p.events[key]; e != nil {
+				// The entry stays until the next pass, because a duplicate may have just read the messages.
+				e.isDeleted = true
 			}
 		}
-		h.mu.Unlock()
+		p.mu.Unlock()
 	}
 	return areLeft, nil
 }

@@ -12,10 +12,12 @@ type redeliveries struct {
 }
 
 type redelivery struct {
-	times   int
-	since   time.Time
-	isStuck bool            // for longer than [noProgress]
-	nacked  <-chan struct{} // of the last delivery
+	times int
+	since time.Time
+	// isStuck reports whether the event has been redelivered for longer than [noProgress].
+	isStuck bool
+	// nacked belongs to the last delivery.
+	nacked <-chan struct{}
 }
 
 // count notes a delivery that failed. It returns how often the event has come back, and whether that has just become too long.
@@ -27,9 +29,11 @@ func (r *redeliveries) count(key Key, nacked <-chan struct{}) (times int, gotStu
 	}
 	e := r.events[key]
 	switch {
-	case e.nacked == nacked: // an outer Retry may call twice for one delivery
+	// An outer Retry may call twice for one delivery.
+	case e.nacked == nacked:
 		return e.times, false
-	case !isClosed(e.nacked): // it is the first, or a dead-letter queue took the last one
+	// The count begins again if a dead-letter queue took the last delivery.
+	case !isClosed(e.nacked):
 		e = redelivery{times: -1, since: time.Now()}
 	}
 	wasStuck := e.isStuck

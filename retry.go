@@ -7,24 +7,37 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/drivers"
 )
 
 // This file decides who is at fault for a failed attempt, and whether another attempt follows.
 
 // The middleware finds these faults without the store.
 const (
-	faultMessage Fault = iota + 100 // it can never succeed
+	// faultMessage means that the message can never succeed.
+	faultMessage Fault = iota + 100
+	// faultSetup means that no message can succeed until somebody changes the program or the database.
 	faultSetup
 )
+
+// retryState is what a delivery remembers of its failed attempts.
+type retryState struct {
+	failedSince time.Time
+	// retries counts only those after errors of the handler.
+	retries   int
+	deadlocks int
+	streak    streak
+}
 
 // waitToRetry waits before another attempt and reports whether there is one.
 func (d *delivery) waitToRetry(fault Fault, err error) bool {
 	if d.failedSince.IsZero() {
 		d.failedSince = time.Now()
 	}
-	waitsFor := anotherSystem
+	reason := anotherSystem
 	if fault == faultSetup {
-		waitsFor = correctSetup
+		reason = correctSetup
 	}
 	first, n := firstPause, d.result.Attempt
 	switch {
@@ -35,10 +48,10 @@ func (d *delivery) waitToRetry(fault Fault, err error) bool {
 			d.deadlocks++
 		}
 		// MySQL notices a deadlock at once, so turns only pay there if an event collides again.
-		if isDeadlock(err) || d.result.IsDeadlock && d.deadlocks > 1 {
+		if drivers.IsPostgreSQLDeadlock(err) || d.result.IsDeadlock && d.deadlocks > 1 {
 			d.m.turns.left.Store(turnsAfterDeadlock)
 		}
-		if !d.hold(waitsFor, d.failedSince, err) {
+		if !d.hold(reason, d.failedSince, err) {
 			return false
 		}
 	case d.retries == d.m.retries:
@@ -56,18 +69,18 @@ func (d *delivery) waitToRetry(fault Fault, err error) bool {
 }
 
 // hold reports whether the message may wait any longer, see [WithMaxHold]. A wrong setup is logged at once.
-func (d *delivery) hold(what string, since time.Time, err error) bool {
+func (d *delivery) hold(reason stallReason, since time.Time, err error) bool {
 	held := time.Since(since)
 	if held >= d.m.maxHold {
 		return false
 	}
-	if held >= noticeable || what == correctSetup {
-		d.waitFor(what, err)
+	if held >= noticeable || reason == correctSetup {
+		d.waitFor(reason, err)
 	}
 	return true
 }
 
-// blame decides who is at fault for an error.
+// blame turns the fault that an attempt reported into the one that decides about a retry. It never returns [FaultUnclear].
 func (d *delivery) blame(fault Fault, err error) Fault {
 	switch {
 	case isRefusal(err):
@@ -76,17 +89,18 @@ func (d *delivery) blame(fault Fault, err error) Fault {
 		return faultSetup
 	case fault == FaultDatabase:
 		// After a lost connection the series goes on, because claims fail while the server still runs the last statement.
-		if d.doubt.losses+d.doubt.abandoned == 0 {
-			d.doubt = doubt{}
+		if d.streak.losses+d.streak.abandoned == 0 {
+			d.streak = streak{}
 		}
 		return fault
-	case fault != FaultUnclear && !errors.Is(err, errRepeated): // without that mistake, it would have succeeded
+	// A rollback caused by an inner Retry counts as unclear, so it uses up no retry.
+	case fault != FaultUnclear && !errors.Is(err, errRepeated):
 		return fault
 	}
-	if d.doubt.since.IsZero() {
-		d.doubt.since = time.Now()
+	if d.streak.since.IsZero() {
+		d.streak.since = time.Now()
 	}
-	if time.Since(d.doubt.since) > maxDoubt {
+	if time.Since(d.streak.since) > maxUnclear {
 		return FaultHandler
 	}
 	return FaultDatabase
@@ -108,7 +122,7 @@ func isRefusal(err error) bool {
 func (d *delivery) judge(tx Tx, err error, isWitnessAlive func() bool) (Fault, error) {
 	// After a COMMIT without an answer, only the next claim shows whether the attempt has failed.
 	fault := FaultDatabase
-	if d.unknown == nil {
+	if d.inDoubt == nil {
 		fault = tx.Fault(err)
 	}
 	session, ok := tx.(sessionTx)
@@ -116,34 +130,34 @@ func (d *delivery) judge(tx Tx, err error, isWitnessAlive func() bool) (Fault, e
 	isLost := ok && session.IsLost()
 	switch {
 	case isLost && isWitnessAlive != nil && (!pause(d.ctx, witnessGrace, 1) || !isWitnessAlive()):
-		d.doubt = doubt{}
+		d.streak = streak{}
 		return FaultDatabase, err
 	case isLost && fault == FaultDatabase:
 		return d.judgeLoss(err, isWitnessAlive != nil)
-	case fault == FaultDatabase, d.doubt.losses > 0:
-		d.doubt = doubt{}
+	case fault == FaultDatabase, d.streak.losses > 0:
+		d.streak = streak{}
 	}
 	if isLost {
-		d.doubt.abandoned++
+		d.streak.abandoned++
 	}
 	return fault, err
 }
 
-// judgeLoss blames the event once it has lost its connections for [maxDoubt] while a witness kept its own.
+// judgeLoss blames the event once it has lost its connections for [maxUnclear] while a witness kept its own.
 func (d *delivery) judgeLoss(err error, isWitnessed bool) (Fault, error) {
-	if d.doubt.losses == 0 {
-		d.doubt = doubt{since: time.Now()}
+	if d.streak.losses == 0 {
+		d.streak = streak{since: time.Now()}
 	}
-	d.doubt.losses++
+	d.streak.losses++
 	if isWitnessed {
-		d.doubt.witnessed++
+		d.streak.witnessed++
 	}
-	if !isWitnessed || d.doubt.witnessed < minWitnessed || time.Since(d.doubt.since) <= maxDoubt {
+	if !isWitnessed || d.streak.witnessed < minWitnessed || time.Since(d.streak.since) <= maxUnclear {
 		return FaultDatabase, err
 	}
 	err = fmt.Errorf("%w: %w", errBreaksConnection, err)
-	if d.unknown != nil {
-		d.doubt.verdict = err
+	if d.inDoubt != nil {
+		d.streak.verdict = err
 		return FaultDatabase, err
 	}
 	return FaultHandler, err
@@ -153,7 +167,7 @@ func (d *delivery) judgeLoss(err error, isWitnessed bool) (Fault, error) {
 // breaks its connection, but an outage breaks both.
 func (d *delivery) witness(tx Tx) (isAlive func() bool, stop func()) {
 	session, ok := tx.(sessionTx)
-	if !ok || d.doubt.losses+d.doubt.abandoned < lossesBeforeWitness {
+	if !ok || d.streak.losses+d.streak.abandoned < lossesBeforeWitness {
 		return nil, func() {}
 	}
 	ctx, stop := context.WithCancel(d.ctx)
@@ -164,9 +178,9 @@ func (d *delivery) witness(tx Tx) (isAlive func() bool, stop func()) {
 	return session.Witness(ctx), stop
 }
 
-// doubt is a series of failures that either the event or the database may have caused. They are all unclear errors, or all lost
+// streak is a series of failures that either the event or the database may have caused. They are all unclear errors, or all lost
 // connections.
-type doubt struct {
+type streak struct {
 	// since is when the series began, moved forward by the time in which the database granted no claim.
 	since time.Time
 	// claimingSince is when the delivery began to ask for a claim that it has not got yet.
@@ -179,15 +193,15 @@ type doubt struct {
 	verdict error
 }
 
-// stopClock is called before a claim, because an outage says nothing about the event.
-func (s *doubt) stopClock() {
+// stopClock leaves out the wait for a claim, because an outage says nothing about the event.
+func (s *streak) stopClock() {
 	if !s.since.IsZero() && s.claimingSince.IsZero() {
 		s.claimingSince = time.Now()
 	}
 }
 
-// startClock is called when the database has granted the claim.
-func (s *doubt) startClock() {
+// startClock lets the time count again, once the database has granted the claim.
+func (s *streak) startClock() {
 	if !s.claimingSince.IsZero() {
 		s.since, s.claimingSince = s.since.Add(time.Since(s.claimingSince)), time.Time{}
 	}

@@ -12,20 +12,28 @@ import (
 
 // This file logs messages that make no progress. It never changes what happens to them.
 
-// These are the things that messages wait for.
+// stallReason is what a message waits for. Its text completes a log line.
+type stallReason string
+
 const (
-	anotherSystem = "the database or another service"
-	correctSetup  = "a correct setup"
-	aPublisher    = "a publisher"
-	theClaim      = "another delivery of the same event, or for a connection"
-	aCall         = "a call to another service"
-	theHandler    = "their handler"
-	theCommit     = "COMMIT"
+	anotherSystem stallReason = "the database or another service"
+	correctSetup  stallReason = "a correct setup"
+	aPublisher    stallReason = "a publisher"
+	theClaim      stallReason = "another delivery of the same event, or for a connection"
+	aCall         stallReason = "a call to another service"
+	theHandler    stallReason = "their handler"
+	theCommit     stallReason = "COMMIT"
 )
 
-// measure runs a phase of the attempt and stores how long it takes. A phase that takes long is logged and counted, in which tx
-// can help. It is nil outside of a handler.
-func (d *delivery) measure(ctx context.Context, took *time.Duration, phase string, tx Tx, run func()) {
+// stall names the outage that counts a delivery, if any. It has a lock because [delivery.watch] runs beside the delivery.
+type stall struct {
+	mu     sync.Mutex
+	reason stallReason
+}
+
+// measure runs a phase of the attempt and stores how long it takes. It logs and reports a phase that takes long.
+// The argument tx is nil unless the phase is the handler.
+func (d *delivery) measure(ctx context.Context, took *time.Duration, phase stallReason, tx Tx, run func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var watching sync.WaitGroup
 	watching.Add(1)
@@ -34,7 +42,8 @@ func (d *delivery) measure(ctx context.Context, took *time.Duration, phase strin
 		d.watch(ctx, phase, tx)
 	})
 	began := time.Now()
-	defer func() { // also after runtime.Goexit
+	// A deferred function runs even if the handler calls runtime.Goexit.
+	defer func() {
 		elapsed := time.Since(began)
 		cancel()
 		if !timer.Stop() {
@@ -46,7 +55,7 @@ func (d *delivery) measure(ctx context.Context, took *time.Duration, phase strin
 }
 
 // watch runs beside a phase until ctx ends.
-func (d *delivery) watch(ctx context.Context, phase string, tx Tx) {
+func (d *delivery) watch(ctx context.Context, phase stallReason, tx Tx) {
 	began := time.Now().Add(-selfWaitInterval)
 	selfWaiter, isWatched := tx.(selfWaiter)
 	for ctx.Err() == nil {
@@ -57,12 +66,14 @@ func (d *delivery) watch(ctx context.Context, phase string, tx Tx) {
 			}
 		}
 		if time.Since(began) >= noProgress {
-			if phase == theHandler { // each may hang for a reason of its own
-				phase = fmt.Sprintf("%s %q", phase, d.claim.SubscriberID)
+			// Each handler gets its own log line, because each may hang for another reason.
+			if phase == theHandler {
+				phase = stallReason(fmt.Sprintf("%s %q", phase, d.claim.SubscriberID))
 			}
 			err := fmt.Errorf("it takes longer than %v", noProgress)
 			d.waitFor(phase, err)
-			if phase != aPublisher { // the event is processed
+			// An event that waits for its publisher is already reported as processed.
+			if phase != aPublisher {
 				d.report(Retried, fmt.Errorf("waiting for %s: %w", phase, err))
 			}
 			return
@@ -71,26 +82,26 @@ func (d *delivery) watch(ctx context.Context, phase string, tx Tx) {
 	}
 }
 
-// waitFor counts the message among those that wait. A line is logged for the first.
-func (d *delivery) waitFor(what string, err error) {
-	d.waiting.Lock()
-	defer d.waiting.Unlock()
-	if d.waitsFor == what {
+// waitFor counts the message in an outage. Only the first message of an outage is logged.
+func (d *delivery) waitFor(reason stallReason, err error) {
+	d.stall.mu.Lock()
+	defer d.stall.mu.Unlock()
+	if d.stall.reason == reason {
 		return
 	}
-	if d.waitsFor != "" {
-		d.m.outages.leave(d.waitsFor)
+	if d.stall.reason != "" {
+		d.m.outages.leave(d.stall.reason)
 	}
-	d.waitsFor = what
-	d.m.outages.enter(what, err, d.fields())
+	d.stall.reason = reason
+	d.m.outages.enter(reason, err, d.fields())
 }
 
 func (d *delivery) stopWaiting() {
-	d.waiting.Lock()
-	defer d.waiting.Unlock()
-	if d.waitsFor != "" {
-		d.m.outages.leave(d.waitsFor)
-		d.waitsFor = ""
+	d.stall.mu.Lock()
+	defer d.stall.mu.Unlock()
+	if d.stall.reason != "" {
+		d.m.outages.leave(d.stall.reason)
+		d.stall.reason = ""
 	}
 }
 
@@ -99,9 +110,10 @@ func (d *delivery) stopWaiting() {
 type outages struct {
 	logger watermill.LoggerAdapter
 
-	mu     sync.Mutex
-	open   map[string]*outage // by what messages wait for
-	isOpen atomic.Bool        // if any is
+	mu   sync.Mutex
+	open map[stallReason]*outage
+	// isAnyOpen saves healthy messages the lock.
+	isAnyOpen atomic.Bool
 }
 
 type outage struct {
@@ -109,36 +121,37 @@ type outage struct {
 	waiting, total int
 }
 
-func (o *outages) enter(what string, err error, fields watermill.LogFields) {
+func (o *outages) enter(reason stallReason, err error, fields watermill.LogFields) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.open[what] == nil {
-		o.open[what] = &outage{since: time.Now()}
-		o.isOpen.Store(true)
-		o.logger.Error("idempotency: messages wait for "+what, err, fields)
+	if o.open[reason] == nil {
+		o.open[reason] = &outage{since: time.Now()}
+		o.isAnyOpen.Store(true)
+		o.logger.Error("idempotency: messages wait for "+string(reason), err, fields)
 	}
-	o.open[what].waiting++
-	o.open[what].total++
+	o.open[reason].waiting++
+	o.open[reason].total++
 }
 
-func (o *outages) leave(what string) {
+func (o *outages) leave(reason stallReason) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.open[what].waiting--
+	o.open[reason].waiting--
 }
 
-// end is called when a message gets through. It shows that nothing is amiss any more with what no message waits for.
-func (o *outages) end(isPublished bool) {
-	if !o.isOpen.Load() {
+// closeRecovered ends each outage that has no waiting messages. A publish ends only that of the publisher, and a processed event
+// only the others.
+func (o *outages) closeRecovered(isPublished bool) {
+	if !o.isAnyOpen.Load() {
 		return
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for what, last := range o.open {
-		if last.waiting == 0 && isPublished == (what == aPublisher) {
-			delete(o.open, what)
-			o.logger.Info("idempotency: no message waits for "+what+" any more", watermill.LogFields{"after": time.Since(last.since).Round(time.Second), "messages": last.total})
+	for reason, last := range o.open {
+		if last.waiting == 0 && isPublished == (reason == aPublisher) {
+			delete(o.open, reason)
+			o.logger.Info("idempotency: no message waits for "+string(reason)+" any more", watermill.LogFields{"after": time.Since(last.since).Round(time.Second), "messages": last.total})
 		}
 	}
-	o.isOpen.Store(len(o.open) > 0)
+	o.isAnyOpen.Store(len(o.open) > 0)
 }

@@ -1,7 +1,6 @@
 package idempotency
 
 import (
-	"errors"
 	"sync/atomic"
 	"time"
 )
@@ -13,7 +12,7 @@ type turns struct {
 	running chan struct{}
 }
 
-// take waits for the turn of an attempt, if they take turns.
+// take waits until no other attempt runs, if there was a recent deadlock.
 func (t *turns) take() (done func()) {
 	if t.left.Load() <= 0 {
 		return func() {}
@@ -21,15 +20,9 @@ func (t *turns) take() (done func()) {
 	select {
 	case t.running <- struct{}{}:
 		return func() { t.left.Add(-1); <-t.running }
-	case <-time.After(turnTimeout): // another attempt hangs
+	// An attempt that hangs must not stop all others.
+	case <-time.After(turnTimeout):
 		t.left.Store(0)
 		return func() {}
 	}
-}
-
-// isDeadlock reports whether PostgreSQL ended a transaction because of a deadlock. Serialization failures need no turns: the other
-// transaction has committed, and the server noticed at once.
-func isDeadlock(err error) bool {
-	var database interface{ SQLState() string }
-	return errors.As(err, &database) && database.SQLState() == "40P01"
 }

@@ -12,7 +12,7 @@ func pause(ctx context.Context, first time.Duration, n int) bool {
 		return ctx.Err() == nil
 	}
 	d := min(first<<min(n-1, 20), longestPause)
-	timer := time.NewTimer(d/2 + rand.N(d/2)) //nolint:gosec // jitter
+	timer := time.NewTimer(d/2 + rand.N(d/2)) //nolint:gosec // Jitter needs no secure source.
 	defer timer.Stop()
 	select {
 	case <-timer.C:

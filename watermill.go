@@ -39,7 +39,7 @@ type notingSubscriber struct {
 func (s notingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.topics.Store(topic, true)
 	noting, err := message.MessageTransformSubscriberDecorator(func(msg *message.Message) {
-		if s.isCovered(message.HandlerNameFromCtx(msg.Context())) { //nolint:contextcheck // the message has its own
+		if s.isCovered(message.HandlerNameFromCtx(msg.Context())) { //nolint:contextcheck // The message has its own context.
 			noteArrival(ctx, msg)
 		}
 	})(s.Subscriber)
@@ -52,12 +52,16 @@ func (s notingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan *
 // arrival is a message as it came from the broker. Outer middleware may have replaced it by a copy, which the router does not
 // ack, or changed its context.
 type arrival struct {
-	msg     *message.Message
-	ctx     context.Context //nolint:containedctx // it ends when the broker wants the message back
-	outer   context.Context //nolint:containedctx // what outer middleware gets; nil without Install
-	closing <-chan struct{} // of the subscriber; nil without Install
+	msg *message.Message
+	// ctx ends when the broker wants the message back.
+	ctx context.Context //nolint:containedctx // It lasts as long as the message.
+	// outer is the context that outer middleware gets. It is nil without Install.
+	outer context.Context //nolint:containedctx // It lasts as long as the message.
+	// closing is closed when the subscription ends. It is nil without Install.
+	closing <-chan struct{}
 	at      time.Time
-	timeout time.Duration // of an outer middleware.Timeout; 0 for none
+	// timeout is that of an outer middleware.Timeout, or 0.
+	timeout time.Duration
 
 	// halfDone is the answer to an outer Retry after [errHalfDone]. Another attempt would repeat its writes or be a duplicate.
 	halfDone error
@@ -77,17 +81,18 @@ func noteArrival(subscription context.Context, msg *message.Message) {
 	}
 	a := newArrival(msg)
 	a.closing = subscription.Done()
-	if a.ctx.Done() == nil { // watermill-redisstream resends a copy without a context
+	// The subscriber of watermill-redisstream resends a copy without a context.
+	if a.ctx.Done() == nil {
 		a.ctx = endingContext{a.ctx, subscription}
 	}
 	a.outer = context.WithValue(context.WithoutCancel(a.ctx), arrivalKey{}, a)
-	msg.SetContext(a.outer) //nolint:contextcheck // the message has its own
+	msg.SetContext(a.outer) //nolint:contextcheck // The message has its own context.
 }
 
 // endingContext has the values of one context and ends with another.
 type endingContext struct {
-	values          context.Context //nolint:containedctx // it is a context itself
-	context.Context                 //nolint:containedctx // it is a context itself
+	values          context.Context //nolint:containedctx // It is a context itself.
+	context.Context                 //nolint:containedctx // It is a context itself.
 }
 
 // Value implements context.Context.
@@ -96,7 +101,8 @@ func (c endingContext) Value(key any) any { return c.values.Value(key) }
 func arrivalOf(msg *message.Message) *arrival {
 	ctx := msg.Context()
 	a, ok := ctx.Value(arrivalKey{}).(*arrival)
-	if !ok || message.HandlerNameFromCtx(a.ctx) != message.HandlerNameFromCtx(ctx) { // of the message whose handler published this one
+	// An in-memory broker may pass on the context, and so the arrival, of the handler that published the message.
+	if !ok || message.HandlerNameFromCtx(a.ctx) != message.HandlerNameFromCtx(ctx) {
 		return newArrival(msg)
 	}
 	return a
@@ -143,11 +149,12 @@ func (c *txContext) Done() <-chan struct{} {
 
 func isRetry(callers [2]uintptr) bool {
 	if is, ok := retryCallers.Load(callers); ok {
-		return is.(bool) //nolint:forcetypeassert // nothing else is stored
+		return is.(bool) //nolint:forcetypeassert // Nothing else is stored.
 	}
 	frames := runtime.CallersFrames(callers[:])
 	backoff, _ := frames.Next()
-	retry, _ := frames.Next() // an inlined function has another name, but the same file
+	// Files identify the callers, because inlining changes the names of functions.
+	retry, _ := frames.Next()
 	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, "/message/router/middleware/retry.go")
 	retryCallers.Store(callers, is)
 	return is
