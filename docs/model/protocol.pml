@@ -6,7 +6,7 @@
  * SCENARIO 2: two events in a message each.
  */
 
-#ifdef NO_LEFTOVERS
+#if defined(NO_LEFTOVERS) || defined(LEFTOVERS_WHILE_BUSY)
 #define SCENARIO 2	/* where the broker gives up on events */
 #endif
 #ifndef SCENARIO
@@ -65,6 +65,7 @@ bit old[EVENTS + 1];
 /* The processes. */
 bit busy[CONSUMERS];
 bit crash[CONSUMERS];
+bit recovered[EVENTS + 1];	/* Recovery has published the stored message and not yet deleted it. */
 bit remove[CONSUMERS * (EVENTS + 1)];
 #define to_remove(c, e)	remove[c * (EVENTS + 1) + e]	/* a message of e was acked in c, and its stored messages are to be removed */
 
@@ -391,14 +392,30 @@ inline purge(e)
 	d_step { claimed[e] && outlived(e) && confirmed(e) -> claimed[e] = 0; fingerprint[e] = 0; stored[e] = 0 }
 }
 
-/* leftovers are stored messages of an event that the broker will not deliver again. Another instance publishes them. */
+#ifdef LEFTOVERS_WHILE_BUSY
+#define may_look(e)	(is_over(e) && (busy[0] || busy[1]))
+#elif SCENARIO == 1
+#define may_look(e)	1		/* Recovery may meet a delivery of the same event. */
+#else
+#define may_look(e)	is_over(e)	/* This keeps the number of states low. */
+#endif
+
+/* Recovery publishes stored messages in the background. It deletes them after its own publish, unless it crashes first. */
 inline leftovers(e)
 {
-	d_step {
-		stored[e] && is_over(e) ->
+	if
+	:: d_step {
+		stored[e] && !recovered[e] && may_look(e) ->
+		assert(effects[e] == 1);
 		assert(published[e] == 0 || published[e] == stored[e]);
-		published[e] = stored[e]; stored[e] = 0; removed[e] = 1
+		published[e] = stored[e]; recovered[e] = 1
 	}
+#ifdef LEFTOVERS_REMOVED_EARLY
+	:: d_step { stored[e] && FAULT; recovered[e] = 1 }
+#endif
+	:: d_step { recovered[e] -> recovered[e] = 0; stored[e] = 0; removed[e] = 1 }
+	:: d_step { recovered[e] && FAULT; recovered[e] = 0 }
+	fi
 }
 
 /* What happens beside the consumers, at any time. */
