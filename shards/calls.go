@@ -35,9 +35,9 @@ func (s *Store) OpenCalls(ctx context.Context, name string, olderThan time.Durat
 
 // LookupCall implements [idempotency.Operator].
 func (s *Store) LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
-	shard, err := s.of(id.Key)
-	if err != nil {
-		return nil, err
+	shard, ok := s.shards[s.nameOf(id.Key)]
+	if !ok {
+		return nil, nil
 	}
 	return shard.LookupCall(ctx, id)
 }

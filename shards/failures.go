@@ -7,8 +7,11 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// SaveFailure implements [idempotency.FailureLog].
+// SaveFailure implements [idempotency.FailureLog]. The first shard by name keeps the failures of messages without an event ID.
 func (s *Store) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {
+	if e.EventID == "" {
+		return s.shards[s.names[0]].SaveFailure(ctx, e)
+	}
 	shard, err := s.of(e.EventID)
 	if err != nil {
 		return err
@@ -25,6 +28,14 @@ func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempo
 
 // ForgetFailure implements [idempotency.FailureLog].
 func (s *Store) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
+	// Another shard may have been the first when the failure was saved.
+	if key.EventID == "" {
+		found, err := gather(s, func(shard Shard) ([]bool, error) {
+			existed, err := shard.ForgetFailure(ctx, key)
+			return []bool{existed}, err
+		})
+		return slices.Contains(found, true), err
+	}
 	shard, err := s.of(key.EventID)
 	if err != nil {
 		return false, err

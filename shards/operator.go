@@ -11,18 +11,18 @@ import (
 
 // Lookup implements [idempotency.Operator].
 func (s *Store) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
-	shard, err := s.of(key.EventID)
-	if err != nil {
-		return nil, err
+	shard, ok := s.shards[s.nameOf(key.EventID)]
+	if !ok {
+		return nil, nil
 	}
 	return shard.Lookup(ctx, key)
 }
 
 // Find implements [idempotency.Operator].
 func (s *Store) Find(ctx context.Context, eventID string) ([]*idempotency.Record, error) {
-	shard, err := s.of(eventID)
-	if err != nil {
-		return nil, err
+	shard, ok := s.shards[s.nameOf(eventID)]
+	if !ok {
+		return nil, nil
 	}
 	return shard.Find(ctx, eventID)
 }
@@ -64,7 +64,7 @@ func (s *Store) Stats(ctx context.Context) (stats []idempotency.SubscriberStats,
 	return stats, err
 }
 
-// earlier ignores times that are zero.
+// earlier returns the earlier time. It ignores the zero time, which a shard without such events reports.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

@@ -23,8 +23,9 @@ type Shard interface {
 // Store is an [idempotency.Store] that consists of several. It is safe for concurrent use.
 type Store struct {
 	shards map[string]Shard
-	names  []string // sorted
-	shard  func(id string) string
+	// names is sorted, so that all instances agree on the identity and on the first shard.
+	names  []string
+	nameOf func(id string) string
 }
 
 var _ Shard = (*Store)(nil)
@@ -32,7 +33,7 @@ var _ Shard = (*Store)(nil)
 // New returns a store that consists of the shards, which have names. shard returns the name for an event ID and for the key of an
 // [idempotency.Call]. It must always return the same: an event that moves to another shard counts as new.
 //
-// If the name is unknown, the middleware holds the message and logs the name.
+// If the name is unknown, the middleware holds the message and logs the name. Lookups find nothing.
 func New(shards map[string]Shard, shard func(id string) string) (*Store, error) {
 	var errs []error
 	if len(shards) == 0 {
@@ -41,7 +42,7 @@ func New(shards map[string]Shard, shard func(id string) string) (*Store, error) 
 	if shard == nil {
 		errs = append(errs, errors.New("the function is nil"))
 	}
-	s := &Store{shards: maps.Clone(shards), names: slices.Sorted(maps.Keys(shards)), shard: shard}
+	s := &Store{shards: maps.Clone(shards), names: slices.Sorted(maps.Keys(shards)), nameOf: shard}
 	for _, name := range s.names {
 		if s.shards[name] == nil {
 			errs = append(errs, fmt.Errorf("shard %q is nil", name))
@@ -55,7 +56,7 @@ func New(shards map[string]Shard, shard func(id string) string) (*Store, error) 
 
 // of returns the shard of an event ID or a call's key.
 func (s *Store) of(id string) (Shard, error) {
-	name := s.shard(id)
+	name := s.nameOf(id)
 	if shard, ok := s.shards[name]; ok {
 		return shard, nil
 	}
@@ -82,17 +83,18 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 
 // DeleteProduced implements [idempotency.Store]. If a shard is down, it deletes the messages in the others.
 func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
-	byShard := make(map[Shard][]idempotency.Key)
+	byShard := make(map[string][]idempotency.Key)
 	var errs []error
 	for _, key := range keys {
-		shard, err := s.of(key.EventID)
+		name := s.nameOf(key.EventID)
+		byShard[name] = append(byShard[name], key)
+	}
+	for _, keys := range byShard {
+		shard, err := s.of(keys[0].EventID)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		byShard[shard] = append(byShard[shard], key)
-	}
-	for shard, keys := range byShard {
 		errs = append(errs, shard.DeleteProduced(ctx, keys))
 	}
 	return errors.Join(errs...)
@@ -110,7 +112,7 @@ func gather[T any](s *Store, ask func(shard Shard) ([]T, error)) (all []T, err e
 	return all, err
 }
 
-// oldest returns the first elements by time.
+// oldest sorts the answers of all shards by time, and returns at most limit of them.
 func oldest[T any](all []T, at func(T) time.Time, limit int) []T {
 	slices.SortStableFunc(all, func(a, b T) int { return at(a).Compare(at(b)) })
 	return all[:min(limit, len(all))]
