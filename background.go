@@ -61,8 +61,8 @@ func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan 
 // purge deletes old claims of a subscriber in the background, if it is time. After an outage of the service or the broker, events
 // are redelivered whose acks were lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
 func (m *Middleware) purge(subscriberID string, isDelivery bool) {
-	operator, ok := m.store.(Operator)
-	if m.retention == nil || !ok {
+	operator := m.operator
+	if m.retention == nil || operator == nil {
 		return
 	}
 	schedule, _ := m.purges.LoadOrStore(subscriberID, &purgeSchedule{})
@@ -89,8 +89,8 @@ func (m *Middleware) purge(subscriberID string, isDelivery bool) {
 // saveFailure keeps the error of an event that is given up. On SQLite, that waits for the handlers of other events, so the dead
 // letter goes ahead after a moment.
 func (d *delivery) saveFailure(outcome Outcome, err error) {
-	log, ok := d.m.store.(FailureLog)
-	if !ok {
+	log := d.m.failures
+	if log == nil {
 		return
 	}
 	text := strings.ReplaceAll(strings.ToValidUTF8(shorten(err).Error(), "?"), "\x00", "?") // databases refuse others

@@ -21,6 +21,8 @@ type wrappingStore struct {
 	wrap func(tx idempotency.Tx) idempotency.Tx
 }
 
+func (s wrappingStore) Unwrap() idempotency.Store { return s.Store }
+
 func (s wrappingStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	tx, record, err := s.Store.Claim(ctx, c)
 	if tx != nil {
@@ -31,6 +33,8 @@ func (s wrappingStore) Claim(ctx context.Context, c idempotency.Claim) (idempote
 
 // committedTx is a transaction that its handler has committed.
 type committedTx struct{ idempotency.Tx }
+
+func (tx committedTx) Unwrap() idempotency.Tx { return tx.Tx }
 
 func (tx committedTx) Rollback(ctx context.Context) error {
 	return errors.Join(tx.Commit(ctx, nil), idempotency.ErrTxEnded)

@@ -727,7 +727,7 @@ func TestLedger(t *testing.T) {
 		_, err = m.Middleware(s.pay)(order("1"))
 
 		require.NoError(t, err, "it is nacked")
-		require.Contains(t, s.logs.all()[0], "a struct { idempotency.Store } cannot remember calls")
+		require.Contains(t, s.logs.all()[1], "a struct { idempotency.Store } cannot remember calls")
 	})
 }
 

@@ -27,8 +27,8 @@ type origin struct{ subscriberID, topic string }
 // publishLeftovers looks for leftovers once a minute, after the handler has published something.
 func (p *publisher) publishLeftovers(d *delivery, topic string) {
 	l := &p.leftovers
-	operator, ok := p.m.store.(Operator)
-	if !ok || !l.mu.TryLock() { // another message sees to it
+	operator := p.m.operator
+	if operator == nil || !l.mu.TryLock() { // another message sees to it
 		return
 	}
 	defer l.mu.Unlock()

@@ -133,3 +133,6 @@ const (
 	// [Middleware.Install]. With the pauses, that takes about 12 minutes.
 	manyRedeliveries = 200
 )
+
+// maxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
+const maxWrappers = 100

@@ -125,7 +125,7 @@ func (d *delivery) judge(tx Tx, err error, isWitnessAlive func() bool) (Fault, e
 	if d.inDoubt == nil {
 		fault = tx.Fault(err)
 	}
-	session, ok := tx.(sessionTx)
+	session, ok := capability[SessionTx](tx)
 	d.result.IsDeadlock = ok && session.HasDeadlocked()
 	isLost := ok && session.IsLost()
 	switch {
@@ -166,7 +166,7 @@ func (d *delivery) judgeLoss(err error, isWitnessed bool) (Fault, error) {
 // witness watches a second connection if the event keeps losing its own. Errors cannot distinguish an outage from an event that
 // breaks its connection, but an outage breaks both.
 func (d *delivery) witness(tx Tx) (isAlive func() bool, stop func()) {
-	session, ok := tx.(sessionTx)
+	session, ok := capability[SessionTx](tx)
 	if !ok || d.streak.losses+d.streak.abandoned < lossesBeforeWitness {
 		return nil, func() {}
 	}

@@ -57,7 +57,7 @@ func (d *delivery) measure(ctx context.Context, took *time.Duration, phase stall
 // watch runs beside a phase until ctx ends.
 func (d *delivery) watch(ctx context.Context, phase stallReason, tx Tx) {
 	began := time.Now().Add(-selfWaitInterval)
-	selfWaiter, isWatched := tx.(selfWaiter)
+	selfWaiter, isWatched := capability[SelfWaitTx](tx)
 	for ctx.Err() == nil {
 		if isWatched {
 			if err := selfWaiter.SelfWait(ctx); err != nil && ctx.Err() == nil {

@@ -38,6 +38,8 @@ func (s *selfWaitStore) Claim(ctx context.Context, c idempotency.Claim) (idempot
 	return tx, record, err
 }
 
+func (tx selfWaitTx) Unwrap() idempotency.Tx { return tx.Tx }
+
 func (tx selfWaitTx) SelfWait(context.Context) error {
 	if tx.store.looks++; tx.store.looks > tx.store.healthy {
 		return errors.New("waits for a lock")
