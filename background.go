@@ -4,68 +4,132 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// schedule is called with h.mu held. The timer runs only while there is something to wait for.
-func (h *publications) schedule() {
-	if h.isScheduled || len(h.events) == 0 {
+// background starts and ends all work that outlasts a delivery. The jobs have separate goroutines, so a long purge or a hanging
+// publisher delays no other. A panic in a job becomes a log line.
+//
+//	job         one pass                      starts                       ends
+//	deletion    publications.deletePublished  after a publish              when nothing is left
+//	purge       Middleware.purge              after an event, or by clock  after one pass
+//	recovery    recovery.publishLeftovers     at a handler's first event   with the handler
+//	idle check  installation.logIdle          with the router              with the router
+//	save        FailureLog.SaveFailure        after a failed event         after one pass
+//
+// Without Install, the middleware has no lifetime, so only deletion, purge and save run.
+type background struct {
+	m *Middleware
+
+	isDeletionScheduled atomic.Bool
+	// lastDeleteFailed suppresses repeated log lines. Only the scheduled deletion uses it.
+	lastDeleteFailed bool
+	// purges maps subscriber IDs to *purgeSchedule.
+	purges sync.Map
+	// saving has one element for each failure that is being saved.
+	saving chan struct{}
+}
+
+// startForRouter starts the jobs that must run although no event arrives.
+func (b *background) startForRouter(in *installation) (stop context.CancelFunc) {
+	ctx, stop := context.WithCancel(context.Background())
+	if b.m.operator == nil {
+		return stop
+	}
+	go every(ctx, leftoversInterval, b.leftoversPass(ctx, in.logIdle))
+	if b.m.retention != nil {
+		go every(ctx, firstPurge, func() {
+			for handler := range in.roster.all {
+				b.purgeIfDue(handler.id, false)
+			}
+		})
+	}
+	return stop
+}
+
+// startRecovery starts the recovery for the handler of d, once. It needs an event, because only messages carry the handler's name.
+func (b *background) startRecovery(d *delivery) {
+	s := d.arrival.subscription
+	if s == nil || s.installation.m != b.m || d.registration == nil || b.m.operator == nil {
 		return
 	}
-	h.isScheduled = true
-	time.AfterFunc(deletionInterval, func() {
-		ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
-		defer cancel()
-		_, err := h.deletePublished(ctx)
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		if err != nil && !h.hasFailed {
-			h.logger.Error("idempotency: published messages are still stored; trying to delete them until it succeeds", err, nil)
+	s.firstEvent.Do(func() {
+		s.installation.idle.settled.Store(d.claim.SubscriberID, true)
+		if p := s.publisher; p != nil && !d.hasNoPublisher() {
+			p.startOnce.Do(func() { p.stopRecovery = b.runRecovery(newRecovery(d, p.Publisher)) })
 		}
-		h.hasFailed = err != nil
-		h.isScheduled = false
-		h.schedule()
 	})
 }
 
-// purgingSubscriber deletes old claims while a handler is subscribed, because some handlers rarely get an event.
-type purgingSubscriber struct {
-	message.Subscriber
-	m *Middleware
-}
-
-// Subscribe implements message.Subscriber.
-func (s purgingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	messages, err := s.Subscriber.Subscribe(ctx, topic)
-	if err == nil && s.m.retention != nil {
-		go func() {
-			for pause := time.After(firstPurge); ; pause = time.After(firstPurge) {
-				select {
-				case <-pause:
-					for _, id := range s.m.subscriberIDs.Range { //nolint:contextcheck // a purge goes on while the router closes
-						s.m.purge(id.(string), false) //nolint:forcetypeassert // register stores nothing else
-					}
-				case <-ctx.Done():
-					return
-				}
+// runRecovery runs a pass at once and then each minute. stop leaves the last pass a moment, because some processes live for one event.
+func (b *background) runRecovery(r *recovery) (stop func()) {
+	ctx, abort := context.WithCancel(context.Background())
+	ticking, stopTicking := context.WithCancel(ctx)
+	pass, done := b.leftoversPass(ctx, r.publishLeftovers), make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			pass()
+			select {
+			case <-time.After(leftoversInterval):
+			case <-ticking.Done():
+				return
+			case <-r.closing:
+				return
 			}
-		}()
+		}
+	}()
+	return func() {
+		stopTicking()
+		closesWithin(done, closeTimeout)
+		abort()
 	}
-	return messages, err
 }
 
-// purge deletes old claims of a subscriber in the background, if it is time. After an outage of the service or the broker, events
-// are redelivered whose acks were lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
-func (m *Middleware) purge(subscriberID string, isDelivery bool) {
-	operator := m.operator
-	if m.retention == nil || operator == nil {
+// leftoversPass limits the time of a search for leftovers. Of a series of errors, it logs only the first.
+func (b *background) leftoversPass(ctx context.Context, search func(ctx context.Context) error) func() {
+	lastFailed := false
+	return func() {
+		limited, cancel := context.WithTimeout(ctx, backgroundTimeout)
+		defer cancel()
+		err := guard(func() error { return search(limited) })
+		if err != nil && !lastFailed && ctx.Err() == nil {
+			b.m.logger.Error("idempotency: search for unpublished messages failed; trying again each minute", err, nil)
+		}
+		lastFailed = err != nil
+	}
+}
+
+// scheduleDeletion deletes published messages soon. The timer runs only while there are publications.
+func (b *background) scheduleDeletion() {
+	if b.isDeletionScheduled.Swap(true) {
 		return
 	}
-	schedule, _ := m.purges.LoadOrStore(subscriberID, &purgeSchedule{})
+	time.AfterFunc(deletionInterval, func() {
+		ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
+		defer cancel()
+		_, err := b.m.publications.deletePublished(ctx)
+		if err != nil && !b.lastDeleteFailed {
+			b.m.logger.Error("idempotency: published messages are still stored; trying to delete them until it succeeds", err, nil)
+		}
+		b.lastDeleteFailed = err != nil
+		b.isDeletionScheduled.Store(false)
+		if !b.m.publications.isEmpty() {
+			b.scheduleDeletion()
+		}
+	})
+}
+
+// purgeIfDue starts a purge if its schedule says so. The purge goes on while the router closes, for processes with a short life.
+func (b *background) purgeIfDue(subscriberID string, isDelivery bool) {
+	if b.m.retention == nil || b.m.operator == nil {
+		return
+	}
+	schedule, _ := b.purges.LoadOrStore(subscriberID, &purgeSchedule{})
 	deliveredAt, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // Nothing else is stored.
 	if !isDue {
 		return
@@ -73,45 +137,36 @@ func (m *Middleware) purge(subscriberID string, isDelivery bool) {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), backgroundTimeout)
 		defer cancel()
-		olderThan := *m.retention
-		if !m.hasRunBetween(ctx, operator, subscriberID) {
-			if deliveredAt.IsZero() {
-				return
-			}
-			olderThan = max(olderThan, time.Since(deliveredAt)+olderThan/3)
-		}
-		if _, err := operator.Purge(ctx, subscriberID, olderThan); err != nil {
-			m.logger.Error("idempotency: purge failed; the next one follows in an hour", err, watermill.LogFields{"subscriber": subscriberID})
+		if err := guard(func() error { return b.m.purge(ctx, subscriberID, deliveredAt) }); err != nil {
+			b.m.logger.Error("idempotency: purge failed; the next one follows in an hour", err, watermill.LogFields{"subscriber": subscriberID})
 		}
 	}()
 }
 
+const notSaved = "idempotency: operators cannot see why the event failed, because its error was not saved"
+
+var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
+
 // saveFailure keeps the error of an event that is given up. On SQLite, that waits for the handlers of other events, so the dead
 // letter goes ahead after a moment.
-func (d *delivery) saveFailure(outcome Outcome, err error) {
-	log := d.m.failures
-	if log == nil {
+func (b *background) saveFailure(d *delivery, e FailedEvent) {
+	if b.m.failures == nil {
 		return
-	}
-	text := strings.ReplaceAll(strings.ToValidUTF8(shorten(err).Error(), "?"), "\x00", "?") // databases refuse others
-	e := FailedEvent{Key: d.claim.Key, Topic: d.claim.Topic, Outcome: outcome, Error: text}
-	if errors.Is(err, ErrInvalidKey) {
-		e.EventID = "" // the database could not store it
 	}
 	ctx, fields := context.WithoutCancel(d.ctx), d.fields()
 	select {
-	case d.m.saving <- struct{}{}:
+	case b.saving <- struct{}{}:
 	case <-time.After(cleanupTimeout):
-		d.m.logger.Error(notSaved, errSlowSave, fields)
+		b.m.logger.Error(notSaved, errSlowSave, fields)
 		return
 	}
 	saved := make(chan struct{})
 	go func() {
-		defer func() { <-d.m.saving; close(saved) }()
+		defer func() { <-b.saving; close(saved) }()
 		ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
 		defer cancel()
-		if err := guard(func() error { return log.SaveFailure(ctx, e) }); err != nil {
-			d.m.logger.Error(notSaved, err, fields)
+		if err := guard(func() error { return b.m.failures.SaveFailure(ctx, e) }); err != nil {
+			b.m.logger.Error(notSaved, err, fields)
 		}
 	}()
 	if !closesWithin(saved, saveWait) && d.mustAwaitSave() {
@@ -119,26 +174,41 @@ func (d *delivery) saveFailure(outcome Outcome, err error) {
 	}
 }
 
-const notSaved = "idempotency: operators cannot see why the event failed, because its error was not saved"
-
-var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
-
-// mustAwaitSave reports whether the router could close without another call of [Middleware.awaitSaves].
-func (d *delivery) mustAwaitSave() bool {
-	if d.arrival.closing == nil {
-		return d.handler != ""
+// finish ends the recovery of a handler that stops, and waits for deletions and saves.
+func (b *background) finish(p *publisher) error {
+	p.startOnce.Do(func() {})
+	if p.stopRecovery != nil {
+		p.stopRecovery()
 	}
-	return isClosed(d.arrival.closing) || message.PublisherNameFromCtx(d.ctx) == "<nil>"
+	return errors.Join(b.awaitDeletions(), b.awaitSaves())
 }
 
-// awaitSaves keeps a closing router from ending the process before the errors are saved.
-func (m *Middleware) awaitSaves() error {
+// awaitDeletions waits a moment for the acks of the last messages, because those that stay stored would be published again.
+func (b *background) awaitDeletions() error {
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	for {
+		areLeft, err := b.m.publications.deletePublished(ctx)
+		if !areLeft || err != nil || !pause(ctx, firstPause, 1) {
+			return err
+		}
+	}
+}
+
+func (b *background) awaitSaves() error {
 	ctx, cancel := context.WithTimeout(context.Background(), lastSaveWait)
 	defer cancel()
-	for len(m.saving) > 0 {
+	for len(b.saving) > 0 {
 		if !pause(ctx, firstPause, 1) {
 			return fmt.Errorf("%s: %w", notSaved, errSlowSave)
 		}
 	}
 	return nil
+}
+
+// every runs pass after each interval until ctx ends.
+func every(ctx context.Context, interval time.Duration, pass func()) {
+	for !closesWithin(ctx.Done(), interval) {
+		pass()
+	}
 }

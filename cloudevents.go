@@ -64,7 +64,7 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 func structuredAttributes(payload []byte, names []string) (map[string]string, error) {
 	var event map[string]json.RawMessage
 	if err := json.Unmarshal(payload, &event); err != nil || event["specversion"] == nil {
-		return nil, nil //nolint:nilerr // other JSON, or none
+		return nil, nil //nolint:nilerr // Such a payload is not a CloudEvent.
 	}
 	attributes := make(map[string]string, len(names))
 	for _, name := range names {

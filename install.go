@@ -1,6 +1,7 @@
 package idempotency
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -22,8 +23,10 @@ import (
 // [WithSubscriberID].
 //
 // The router publishes the messages that handlers return. If that fails, Install makes it try again, see [WithMaxHold]. If an
-// instance dies before it has published them, another one does, even if the broker does not redeliver the event. Such
-// messages do not pass the router's middleware and publisher decorators.
+// instance dies before it has published them, another one does, even if the broker does not redeliver the event. It looks once a
+// minute, from the handler's first event on. Such messages do not pass the router's middleware and publisher decorators.
+//
+// When the router has closed, other handlers may use its subscriber IDs.
 func (m *Middleware) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
 		m.logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)
@@ -43,6 +46,7 @@ func (m *Middleware) install(router *message.Router, names []string) error {
 		return !slices.Contains(relays, handler) && (len(names) == 0 || slices.Contains(names, handler))
 	}
 	known := slices.Sorted(maps.Keys(router.Handlers()))
+	own, all := m.installationOn(router)
 	var errs []error
 	for _, name := range names {
 		if !slices.Contains(known, name) {
@@ -53,26 +57,24 @@ func (m *Middleware) install(router *message.Router, names []string) error {
 		if !isCovered(handler) {
 			continue
 		}
-		user := handler
-		if m.config.subscriberID != nil && len(names) > 0 {
-			user = strings.Join(slices.Sorted(slices.Values(names)), ", ")
+		owner := handler
+		if m.subscriberID != nil && len(names) > 0 {
+			owner = strings.Join(slices.Sorted(slices.Values(names)), ", ")
 		}
-		_, err := m.register(handler, user)
+		_, err := own.roster.register(m, handler, owner)
 		errs = append(errs, err)
-		if first, _ := coverage.LoadOrStore([2]any{weak.Make(router), handler}, weak.Make(m)); first != weak.Make(m) {
+		if slices.ContainsFunc(all, func(other *installation) bool { return other != own && other.covers(handler) }) {
 			errs = append(errs, fmt.Errorf("%w: handler %q has two middlewares, and the options of one would be ignored; name the handlers of each in Install", ErrSetup, handler))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
+		for _, in := range endStart(weak.Make(router)) {
+			in.roster.release()
+		}
 		return err
 	}
 
-	// In the order in which a message passes them.
-	logUncovered := sync.OnceFunc(func() { m.logUncovered(router, known) })
-	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
-		logUncovered() // the plugins have run, so each Install has noted its handlers
-		return purgingSubscriber{notingSubscriber{sub, &m.topics, isCovered}, m}, nil
-	})
+	own.selections = append(own.selections, isCovered)
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
 		idempotent := m.Middleware(next)
 		return func(msg *message.Message) ([]*message.Message, error) {
@@ -85,24 +87,66 @@ func (m *Middleware) install(router *message.Router, names []string) error {
 			return next(msg)
 		}
 	})
-	if _, isDecorated := m.routers.LoadOrStore(router, true); !isDecorated {
-		router.AddPublisherDecorators(m.decoratePublisher)
-	}
 	return nil
 }
 
-// logUncovered names the handlers of a router for which no Install was called, once.
-func (m *Middleware) logUncovered(router *message.Router, handlers []string) {
-	uncovered := slices.DeleteFunc(handlers, func(handler string) bool {
-		_, isCovered := coverage.Load([2]any{weak.Make(router), handler})
-		return isCovered || slices.Contains(relays, handler)
+// installation is one [Middleware] on one router, however often Install was called.
+type installation struct {
+	m      *Middleware
+	roster *roster
+	// selections has a function for each call of Install, which reports whether that call covers a handler.
+	selections []func(handler string) bool
+	idle       idleSubscribers
+
+	mu            sync.Mutex
+	subscriptions int
+	stopJobs      context.CancelFunc
+}
+
+func newInstallation(m *Middleware, router *message.Router) *installation {
+	in := &installation{m: m, roster: newRoster(router)}
+	in.decorate(router)
+	return in
+}
+
+func (in *installation) covers(handler string) bool {
+	return slices.ContainsFunc(in.selections, func(isCovered func(string) bool) bool { return isCovered(handler) })
+}
+
+// subscribe counts a subscription until end is called. The first one starts the router's background jobs. The last one ends them and
+// releases the subscriber IDs.
+func (in *installation) subscribe(topic string) (end func()) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.m.topics.count(topic, 1)
+	if in.subscriptions++; in.subscriptions == 1 {
+		in.roster.resume()
+		in.stopJobs = in.m.background.startForRouter(in)
+	}
+	return sync.OnceFunc(func() {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		in.m.topics.count(topic, -1)
+		if in.subscriptions--; in.subscriptions == 0 {
+			in.stopJobs()
+			in.roster.release()
+		}
 	})
-	if _, isLogged := coverage.LoadOrStore([2]any{weak.Make(router), uncoveredLogged{}}, true); len(uncovered) > 0 && !isLogged {
+}
+
+// logUncovered names the handlers for which no Install was called, once for a router.
+func (m *Middleware) logUncovered(router *message.Router, handlers []string) {
+	all := endStart(weak.Make(router))
+	if len(all) == 0 {
+		return
+	}
+	uncovered := slices.DeleteFunc(handlers, func(handler string) bool {
+		return slices.Contains(relays, handler) || slices.ContainsFunc(all, func(in *installation) bool { return in.covers(handler) })
+	})
+	if len(uncovered) > 0 {
 		m.logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
 	}
 }
-
-type uncoveredLogged struct{}
 
 // holdStray holds a message that has lost its context. Nobody knows whether its handler is covered, and the message may be a
 // copy, which cannot go back to the broker.

@@ -80,6 +80,23 @@ func eventID(fn KeyFunc, msg *message.Message) (id string, err error) {
 	return id, nil
 }
 
+// subscriberIDOf returns the subscriber ID that the options give to a handler.
+func (c *config) subscriberIDOf(handler string) (string, error) {
+	id := handler
+	switch {
+	case c.subscriberID != nil:
+		id = *c.subscriberID
+	case handler == "":
+		return "", fmt.Errorf("%w: no router names this handler; use WithSubscriberID", ErrSetup)
+	case c.subscriberPrefix != nil:
+		id = *c.subscriberPrefix + handler
+	}
+	if err := checkID(id, MaxSubscriberIDLength); err != nil {
+		return "", fmt.Errorf("%w: subscriber ID %q: %w; use WithSubscriberID", ErrSetup, id, err)
+	}
+	return id, nil
+}
+
 // checkID refuses what some database cannot store.
 func checkID(id string, limit int) error {
 	switch {

@@ -109,9 +109,8 @@ const (
 const (
 	leftoversInterval = time.Minute
 	// orphanedAfter is twice as long as a handler tries to publish its own messages by default.
-	orphanedAfter    = 30 * time.Minute
-	leftoversBatch   = 100
-	leftoversTimeout = 10 * time.Second // a message waits for it
+	orphanedAfter  = 30 * time.Minute
+	leftoversBatch = 100
 )
 
 const (

@@ -7,21 +7,17 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // publications remembers events whose stored messages the router publishes, until it has acked and the messages are deleted.
 type publications struct {
-	store  Store
-	logger watermill.LoggerAdapter
+	store Store
 	// deliveries counts the messages in the middleware, which may still add events.
 	deliveries atomic.Int64
 
-	mu          sync.Mutex
-	events      map[Key]*publication
-	isScheduled bool
-	hasFailed   bool // to delete
+	mu     sync.Mutex
+	events map[Key]*publication
 }
 
 // publication is one attempt to publish the stored messages of an event. An ack shows that it succeeded.
@@ -38,7 +34,23 @@ func (p *publications) add(key Key, msg *message.Message) {
 		clear(p.events)
 	}
 	p.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
-	p.schedule()
+}
+
+// addFirst is [publications.add] for an event that has no publication yet. It reports whether it added one.
+func (p *publications) addFirst(key Key, msg *message.Message) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.events[key] != nil {
+		return false
+	}
+	p.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
+	return true
+}
+
+func (p *publications) isEmpty() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.events) == 0
 }
 
 // find returns the last publication of an event. Its channels are nil if none is known.
@@ -69,7 +81,7 @@ func (p *publications) deletePublished(ctx context.Context) (areLeft bool, err e
 	})
 	p.mu.Unlock()
 	for keys := range slices.Chunk(published, deletionBatch) {
-		if err := p.store.DeleteProduced(ctx, keys); err != nil {
+		if err := guard(func() error { return p.store.DeleteProduced(ctx, keys) }); err != nil {
 			return areLeft, err
 		}
 		p.mu.Lock()

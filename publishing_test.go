@@ -368,7 +368,7 @@ func TestPublishing(t *testing.T) {
 
 		wait(time.Hour)
 
-		require.Equal(t, []string{"label 2", "label 1"}, labels.uuids())
+		require.Equal(t, []string{"label 1", "label 2"}, labels.uuids())
 		require.Zero(t, unpublished(t, b))
 	})
 

@@ -6,6 +6,20 @@ import (
 	"time"
 )
 
+// purge deletes old claims of a subscriber. After an outage of the service or the broker, events are redelivered whose acks were
+// lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
+func (m *Middleware) purge(ctx context.Context, subscriberID string, deliveredAt time.Time) error {
+	olderThan := *m.retention
+	if !m.hasRunBetween(ctx, subscriberID) {
+		if deliveredAt.IsZero() {
+			return nil
+		}
+		olderThan = max(olderThan, time.Since(deliveredAt)+olderThan/3)
+	}
+	_, err := m.operator.Purge(ctx, subscriberID, olderThan)
+	return err
+}
+
 // purgeSchedule knows when a subscriber's next purge is due, and when its broker has worked.
 type purgeSchedule struct {
 	mu  sync.Mutex
@@ -39,10 +53,10 @@ func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue b
 
 // hasRunBetween reports whether any instance processed events of the subscriber in the middle third of the retention. If so, older
 // events were already redelivered, and even a process that lives for minutes may purge.
-func (m *Middleware) hasRunBetween(ctx context.Context, operator Operator, subscriberID string) bool {
+func (m *Middleware) hasRunBetween(ctx context.Context, subscriberID string) bool {
 	var events []int64
 	err := guard(func() (err error) {
-		events, err = operator.Activity(ctx, subscriberID, *m.retention, 3)
+		events, err = m.operator.Activity(ctx, subscriberID, *m.retention, 3)
 		return err
 	})
 	return err == nil && len(events) == 3 && events[1] > 0

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"reflect"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,32 +22,84 @@ import (
 // as they come.
 var relays = []string{"events_forwarder", "requeuer"}
 
-// hasNoPublisher reports whether the router would refuse to publish. Watermill gives consumer handlers a publisher of this
-// type.
+// These are the router's names for the publisher of a consumer handler, and for a nil publisher.
+const (
+	disabledPublisher = "message.disabledPublisher"
+	nilPublisher      = "<nil>"
+)
+
+// hasNoPublisher reports whether the router would refuse to publish.
 func (d *delivery) hasNoPublisher() bool {
 	name := message.PublisherNameFromCtx(d.ctx)
-	return name == "message.disabledPublisher" || name == "<nil>"
+	return name == disabledPublisher || name == nilPublisher
 }
 
-// notingSubscriber notes when a message arrives, before all middleware.
-type notingSubscriber struct {
-	message.Subscriber
-	topics    *sync.Map
-	isCovered func(handler string) bool
+// mustAwaitSave reports whether the router could close without another call of [publisher.Close], which waits for saves.
+func (d *delivery) mustAwaitSave() bool {
+	if d.arrival.closing == nil {
+		return d.handler != ""
+	}
+	return isClosed(d.arrival.closing) || message.PublisherNameFromCtx(d.ctx) == nilPublisher
 }
 
-// Subscribe implements message.Subscriber. The router ends ctx when it closes.
-func (s notingSubscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	s.topics.Store(topic, true)
-	noting, err := message.MessageTransformSubscriberDecorator(func(msg *message.Message) {
-		if s.isCovered(message.HandlerNameFromCtx(msg.Context())) { //nolint:contextcheck // The message has its own context.
-			noteArrival(ctx, msg)
+// decorate wraps the publisher and the subscriber of each handler. Decorators do not learn their handler. But the router decorates
+// one handler at a time, its publisher first, so each subscriber belongs to the last publisher.
+func (in *installation) decorate(router *message.Router) {
+	var last *publisher
+	router.AddPublisherDecorators(func(pub message.Publisher) (message.Publisher, error) {
+		// The router compares the result with nil.
+		if pub == nil {
+			return nil, nil
 		}
-	})(s.Subscriber)
+		if fmt.Sprintf("%T", pub) != disabledPublisher {
+			in.idle.mayPublish.Store(true)
+		}
+		last = &publisher{Publisher: pub, m: in.m}
+		return last, nil
+	})
+	// Decorators run after all plugins, and under the lock of the router's handlers.
+	handlers := slices.Sorted(maps.Keys(router.Handlers()))
+	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
+		in.m.logUncovered(router, handlers)
+		s := &subscription{Subscriber: sub, installation: in, publisher: last}
+		last = nil
+		return s, nil
+	})
+}
+
+// subscription decorates the subscriber of one handler. It sees each message before all middleware does.
+type subscription struct {
+	message.Subscriber
+	installation *installation
+	// publisher is nil if the handler's is.
+	publisher  *publisher
+	firstEvent sync.Once
+}
+
+// Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
+//
+//nolint:contextcheck // Messages and background jobs have their own contexts.
+func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	end := s.installation.subscribe(topic)
+	received, err := s.Subscriber.Subscribe(ctx, topic)
 	if err != nil {
+		end()
 		return nil, err
 	}
-	return noting.Subscribe(ctx, topic)
+	context.AfterFunc(ctx, end)
+	noted := make(chan *message.Message)
+	go func() {
+		for msg := range received {
+			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
+				s.noteArrival(ctx, msg)
+			}
+			noted <- msg
+		}
+		// The router's Close may return before ctx ends, but it waits for this channel.
+		end()
+		close(noted)
+	}()
+	return noted, nil
 }
 
 // arrival is a message as it came from the broker. Outer middleware may have replaced it by a copy, which the router does not
@@ -57,6 +110,8 @@ type arrival struct {
 	ctx context.Context //nolint:containedctx // It lasts as long as the message.
 	// outer is the context that outer middleware gets. It is nil without Install.
 	outer context.Context //nolint:containedctx // It lasts as long as the message.
+	// subscription is nil without Install.
+	subscription *subscription
 	// closing is closed when the subscription ends. It is nil without Install.
 	closing <-chan struct{}
 	at      time.Time
@@ -75,15 +130,15 @@ func newArrival(msg *message.Message) *arrival {
 
 // noteArrival gives outer middleware a context that does not end. Otherwise middleware.Retry returns an error without calling this
 // middleware when the router closes, and PoisonQueue takes a healthy message.
-func noteArrival(subscription context.Context, msg *message.Message) {
+func (s *subscription) noteArrival(ctx context.Context, msg *message.Message) {
 	if a, ok := msg.Context().Value(arrivalKey{}).(*arrival); ok && a.msg == msg {
 		return
 	}
 	a := newArrival(msg)
-	a.closing = subscription.Done()
+	a.subscription, a.closing = s, ctx.Done()
 	// The subscriber of watermill-redisstream resends a copy without a context.
 	if a.ctx.Done() == nil {
-		a.ctx = endingContext{a.ctx, subscription}
+		a.ctx = endingContext{a.ctx, ctx}
 	}
 	a.outer = context.WithValue(context.WithoutCancel(a.ctx), arrivalKey{}, a)
 	msg.SetContext(a.outer) //nolint:contextcheck // The message has its own context.

@@ -1,0 +1,67 @@
+package idempotency_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"testing"
+	"time"
+	"weak"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+func TestSubscriberIDOfARouter(t *testing.T) {
+	t.Parallel()
+	build := func(t *testing.T, b *bundle, handler string) *router {
+		t.Helper()
+		r := newRouter(t)
+		b.Install(r.Router)
+		r.addConsumer(handler, "orders", createLabel)
+		return r
+	}
+
+	inBubble(t, "IsFreeWhenItsLastRouterHasClosed", func(t *testing.T) {
+		b := setup(t, subscriber)
+		first, second := build(t, b, "old"), build(t, b, "old")
+		first.start(t)
+		second.start(t)
+		first.publish(t, "orders", order("1"))
+
+		require.NoError(t, first.Close())
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, build(t, b, "new").Run(ctx), idempotency.ErrSetup)
+		require.NoError(t, second.Close())
+
+		build(t, b, "new").start(t)
+	})
+
+	inBubble(t, "IsFreeAfterAWrongSetup", func(t *testing.T) {
+		b := setup(t, subscriber)
+		r := build(t, b, "old")
+		setup(t).Install(r.Router, "missing")
+		require.ErrorIs(t, r.Run(t.Context()), idempotency.ErrSetup)
+
+		build(t, b, "new").start(t)
+	})
+}
+
+func TestMiddlewareKeepsNoClosedRouterInMemory(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	closed := func() weak.Pointer[message.Router] {
+		r := newRouter(t)
+		b.Install(r.Router)
+		r.addConsumer("shipping", "orders", createLabel)
+		go func() { <-r.Running(); r.done <- r.Close() }()
+		require.NoError(t, errors.Join(r.Run(t.Context()), <-r.done))
+		return weak.Make(r.Router)
+	}()
+
+	require.Eventually(t, func() bool { runtime.GC(); return closed.Value() == nil }, time.Minute, 50*time.Millisecond)
+	runtime.KeepAlive(b)
+}
