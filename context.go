@@ -8,12 +8,17 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // txContext is the context of a handler while it runs. It leads to the transaction that holds the claim.
 type txContext struct {
 	context.Context //nolint:containedctx // It is a context itself.
+
+	logger watermill.LoggerAdapter
+	// retryCheck belongs to the handler's [registration].
+	retryCheck *sync.Once
 
 	handler string
 	key     Key
@@ -86,7 +91,10 @@ func whileRunning(ctx context.Context, fn func(c *txContext)) error {
 // goroutine at a time may use the transaction.
 func TxFromContext[T any](ctx context.Context) (T, error) {
 	var raw any
-	err := whileRunning(ctx, func(c *txContext) { raw = c.tx })
+	err := whileRunning(ctx, func(c *txContext) {
+		raw = c.tx
+		c.retryCheck.Do(c.warnOfInnerRetry)
+	})
 	tx, ok := raw.(T)
 	if err == nil && !ok {
 		name := fmt.Sprintf("%T", raw)

@@ -135,3 +135,6 @@ const (
 
 // maxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
 const maxWrappers = 100
+
+// maxStackDepth bounds the search for an inner middleware.Retry. Repositories and ORMs add a few dozen calls.
+const maxStackDepth = 256

@@ -41,6 +41,8 @@ type registration struct {
 	subscriberKey
 	// owner is the handler's name, or the names of all handlers that are one subscriber. It is empty without a router.
 	owner string
+	// retryCheck runs [txContext.warnOfInnerRetry] once, because reading the stack is slow.
+	retryCheck sync.Once
 }
 
 // newRoster returns a roster that is released at the latest when its holder is garbage collected.

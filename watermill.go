@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
@@ -202,6 +203,9 @@ func (c *txContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
+const retryFile = "/message/router/middleware/retry.go"
+
+// isRetry reports whether the callers are those that middleware.Retry has while it waits.
 func isRetry(callers [2]uintptr) bool {
 	if is, ok := retryCallers.Load(callers); ok {
 		return is.(bool) //nolint:forcetypeassert // Nothing else is stored.
@@ -210,9 +214,28 @@ func isRetry(callers [2]uintptr) bool {
 	backoff, _ := frames.Next()
 	// Files identify the callers, because inlining changes the names of functions.
 	retry, _ := frames.Next()
-	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, "/message/router/middleware/retry.go")
+	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, retryFile)
 	retryCallers.Store(callers, is)
 	return is
+}
+
+// warnOfInnerRetry logs if middleware.Retry is on the stack between this middleware and the caller. Behind a context that can end, such
+// as that of middleware.Timeout, Retry never calls [txContext.Done]. Nothing then shows that a run has failed.
+func (c *txContext) warnOfInnerRetry() {
+	var callers [maxStackDepth]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])
+	hasRetry := false
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		hasRetry = hasRetry || strings.HasSuffix(frame.File, retryFile)
+		if !strings.HasSuffix(frame.Function, "/idempotency.(*delivery).handle") {
+			continue
+		}
+		if hasRetry {
+			c.logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
+				"remove it and use WithRetries", nil, watermill.LogFields{"handler": c.handler})
+		}
+		return
+	}
 }
 
 // isWatermillSQL reports whether key belongs to watermill-sql, which puts its subscriber's transaction into the context.

@@ -1,0 +1,39 @@
+package idempotency_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/stretchr/testify/require"
+)
+
+// Timeout hides from the middleware that Retry runs a handler again.
+func TestRetryBehindTimeout(t *testing.T) {
+	t.Parallel()
+	retried := func(next message.HandlerFunc) message.HandlerFunc {
+		return middleware.Timeout(time.Minute)(middleware.Retry{MaxRetries: 2}.Middleware(next))
+	}
+
+	inBubble(t, "IsLoggedBeforeAnyFailure", func(t *testing.T) {
+		b := setup(t, subscriber)
+
+		for _, id := range []string{"1", "2"} {
+			_, err := b.Middleware.Middleware(retried(createLabel))(order(id))
+			require.NoError(t, err)
+		}
+
+		require.Len(t, b.logs.all(), 1)
+		require.Contains(t, b.logs.all()[0], "Retry runs inside the transaction")
+	})
+
+	inBubble(t, "IsFineOutside", func(t *testing.T) {
+		b := setup(t, subscriber)
+
+		_, err := retried(b.Middleware.Middleware(createLabel))(order("1"))
+
+		require.NoError(t, err)
+		require.Empty(t, b.logs.all())
+	})
+}
