@@ -30,7 +30,8 @@ type Store interface {
 }
 
 const (
-	readInterval = 5 * time.Second // scrapes read the database at most this often
+	// Scrapes read the database at most this often.
+	readInterval = 5 * time.Second
 	readTimeout  = 5 * time.Second
 
 	// A younger call without an answer is likely to be repeated or looked up.
@@ -47,12 +48,15 @@ type Metrics struct {
 	phases        *prometheus.HistogramVec
 	duplicateAges *prometheus.HistogramVec
 	deadlocks     *prometheus.CounterVec
-	series        sync.Map // of origin to *series
+	// series maps each origin to its *series.
+	series sync.Map
 
-	waiting   sync.Map // of idempotency.Key to time.Time
-	isWaiting atomic.Int64
+	// waiting maps an idempotency.Key to the time.Time at which its event began to wait.
+	waiting      sync.Map
+	waitingCount atomic.Int64
 
-	reading sync.Mutex // one scrape reads, and the others wait for its result
+	// reading lets one scrape read the database while the others wait for its result.
+	reading sync.Mutex
 	readAt  time.Time
 	stored  []prometheus.Metric
 }
@@ -63,7 +67,8 @@ var _ prometheus.Collector = (*Metrics)(nil)
 // claims are kept forever. If it differs between subscribers, pass the longest.
 func New(store Store, retention time.Duration) *Metrics {
 	ages := []float64{1, 60, 3600, 86400, 7 * 86400, 30 * 86400, 365 * 86400}
-	if half := retention.Seconds() / 2; half > 0 { // an alert needs exact numbers for these
+	// An alert needs bucket bounds that match the retention.
+	if half := retention.Seconds() / 2; half > 0 {
 		for len(ages) > 0 && ages[len(ages)-1] >= half {
 			ages = ages[:len(ages)-1]
 		}
@@ -113,11 +118,11 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	switch {
 	case r.Outcome == idempotency.Retried:
 		if _, known := m.waiting.LoadOrStore(r.Key, r.ReceivedAt); !known {
-			m.isWaiting.Add(1)
+			m.waitingCount.Add(1)
 		}
-	case m.isWaiting.Load() > 0:
+	case m.waitingCount.Load() > 0:
 		if _, known := m.waiting.LoadAndDelete(r.Key); known {
-			m.isWaiting.Add(-1)
+			m.waitingCount.Add(-1)
 		}
 	}
 }
@@ -211,7 +216,8 @@ func (m *Metrics) read() []prometheus.Metric {
 		metrics []prometheus.Metric
 		err     error
 	}
-	answers := make(chan answer, 1) // some drivers ignore the context while they connect
+	// Some drivers ignore the context while they connect.
+	answers := make(chan answer, 1)
 	go func() {
 		metrics, err := m.readStore(ctx)
 		answers <- answer{metrics, err}

@@ -99,7 +99,8 @@ func readCall(ctx context.Context, s Store, c *change) error {
 		return err
 	}
 	calls := []call{newCall(*record)}
-	failed, _, _ := readFailed(ctx, s, "", maxItems) // the call can be settled without them
+	// The error is ignored, because the call can be settled without its failed events.
+	failed, _, _ := readFailed(ctx, s, "", maxItems)
 	attach(calls, failed)
 	c.Call = &calls[0]
 	return nil

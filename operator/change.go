@@ -29,13 +29,16 @@ var (
 // change is an action on one event or one call, and what it would change.
 type change struct {
 	action
-	Name   string // of the action
-	Of, ID string // the subscriber and the event ID, or the name and the key of a call
+	Name string
+	// Of and ID are the subscriber ID and the event ID, or the name and the key of a call.
+	Of, ID string
 
-	Answer    string // which the person has entered
-	IsRefused bool   // because of the answer
+	// Answer is what the person has entered.
+	Answer string
+	// IsRefused says that the change was refused because of Answer.
+	IsRefused bool
 
-	// One of them is set.
+	// Either Record or Call is set.
 	Record  *idempotency.Record
 	Failure *failure
 	Call    *call
@@ -65,7 +68,7 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 	return c, nil
 }
 
-// text finds it with [search].
+// text returns what [search] needs to find the event or the call.
 func (c *change) text() string {
 	if c.Call != nil {
 		return c.Call.String()
@@ -158,14 +161,16 @@ func difference(answer, example []byte) string {
 func fields(text []byte) (names []string) {
 	var list func(prefix string, value any)
 	list = func(prefix string, value any) {
-		object, _ := value.(map[string]any) // other values have no fields
+		// Values other than objects have no fields.
+		object, _ := value.(map[string]any)
 		for _, name := range slices.Sorted(maps.Keys(object)) {
 			names = append(names, `"`+visible(prefix+name)+`"`)
 			list(prefix+name+".", object[name])
 		}
 	}
 	var value any
-	_ = json.Unmarshal(text, &value) // which is valid
+	// A text that is not JSON has no fields.
+	_ = json.Unmarshal(text, &value)
 	list("", value)
 	return names
 }

@@ -26,7 +26,7 @@ const Usage = `  status                          what needs a person, and what e
   --yes                           do not ask before a change
 `
 
-// help lists all. [Usage] cannot grow, because the value of a constant is a part of the API.
+// help lists all commands. [Usage] cannot grow, because the value of a constant is a part of the API.
 const help = Usage + `
   event NAME/KEY                  the request and the answer of a call
   dismiss SUBSCRIBER ID           take a failed event off the list
@@ -109,7 +109,7 @@ func (c *command) status(ctx context.Context) error {
 	return errors.Join(err, s.err())
 }
 
-// list prints the first of what needs a person.
+// list prints the first page of the items that need a person.
 func (c *command) list(s *status) error {
 	calls := newTable(c.out, "UNCERTAIN CALL", "KEY", "BEGUN", "REQUEST")
 	for _, call := range s.ShownCalls() {
@@ -136,7 +136,8 @@ func (c *command) event(ctx context.Context, id string) error {
 		if err != nil {
 			return err
 		}
-		return c.print(append([]*idempotency.Record{}, records...)) // not null
+		// An empty list must be [] in JSON, not null.
+		return c.print(append([]*idempotency.Record{}, records...))
 	}
 	f := search(ctx, c.store, id, 1)
 	for _, r := range f.Records {
@@ -195,7 +196,8 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 			return fmt.Errorf("%w; confirm with yes, or use --yes", errRefused)
 		}
 		seen = change.Seen()
-		if change, err = newChange(ctx, c.store, name, of, id, answer); err != nil { // meanwhile, it may have changed
+		// The event or the call may have changed while the person was deciding.
+		if change, err = newChange(ctx, c.store, name, of, id, answer); err != nil {
 			return err
 		}
 	}

@@ -50,9 +50,10 @@ type handler struct {
 // view is what the template gets.
 type view struct {
 	MayChange bool
-	Title     string // of the browser's tab
+	Title     string
 	Search    string
-	Notice    string // what the last request did
+	// Notice says what the last request did.
+	Notice string
 
 	Found   *found
 	Status  *status
@@ -93,12 +94,14 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			err = v.Confirm.run(ctx, h.store, r.PostFormValue("seen"), r.PostFormValue("anyway") != "")
 		}
 		log(ctx, user, name, of, id, v.Confirm, err)
-		if err == nil { // a reload must not do it again
+		// The redirect keeps a reload from repeating the change.
+		if err == nil {
 			w.Header().Set("Location", "?"+url.Values{"event": {v.Confirm.text()}, "done": {name}}.Encode())
 			w.WriteHeader(http.StatusSeeOther)
 			return
 		}
-		if errors.Is(err, errAnswer) { // the form says why
+		// The form itself shows what is wrong with the answer.
+		if errors.Is(err, errAnswer) {
 			code, err, v.Confirm.IsRefused = http.StatusUnprocessableEntity, nil, true
 		}
 		if errors.Is(err, errChanged) {
@@ -130,8 +133,10 @@ func (h *handler) isSameOrigin(r *http.Request) bool {
 	if h.origins.Check(r) == nil {
 		return true
 	}
-	host, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ",") // each proxy may add one
-	if host == "" {                                                  // as in the origin "null"
+	// Each proxy may append a host, so the first is the browser's.
+	host, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ",")
+	// An empty host would match the origin "null".
+	if host == "" {
 		return false
 	}
 	forwarded := r.Clone(r.Context())

@@ -11,18 +11,22 @@ import (
 
 // found is what the store knows of a text that a person has entered.
 type found struct {
-	Text    string
-	Records []*idempotency.Record // of the event with this ID
+	Text string
+	// Records are those of the event whose ID is Text.
+	Records []*idempotency.Record
 	Failed  []failure
-	Calls   []call  // with this ID
-	Open    *status // whatever else needs a person and contains the text
+	// Calls are those whose ID is Text.
+	Calls []call
+	// Open has the other items that need a person and contain Text.
+	Open *status
 }
 
 // search finds events by their ID and calls by "name/key". Of those that need a person, it also finds parts of the ID.
 func search(ctx context.Context, s Store, text string, page int) *found {
 	f := &found{Text: text, Open: readOpen(ctx, s, page)}
 	f.readExact(ctx, s)
-	if trimmed := strings.TrimSpace(text); trimmed != text && f.isEmpty() { // IDs may end with a space, but most were pasted with it
+	// An ID may end with a space, but most spaces come from pasting.
+	if trimmed := strings.TrimSpace(text); trimmed != text && f.isEmpty() {
 		f.Text = trimmed
 		f.readExact(ctx, s)
 	}
@@ -45,12 +49,14 @@ func (f *found) readExact(ctx context.Context, s Store) {
 	})
 	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
 		f.Failed, _, err = readFailed(ctx, s, f.Text, maxItems)
-		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text }) // "" stands for all
+		// For an empty ID, the store returns all failed events.
+		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text })
 		return err
 	})
 	f.Open.read(ctx, "the call", func(ctx context.Context) error {
 		for i, c := range f.Text {
-			if c != '/' { // which the name may contain
+			// Each slash may be the separator, because the name may contain slashes.
+			if c != '/' {
 				continue
 			}
 			record, err := s.LookupCall(ctx, idempotency.CallID{Name: f.Text[:i], Key: f.Text[i+1:]})

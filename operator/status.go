@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// Younger things usually settle themselves. After a crash, another instance publishes what is left within 16 minutes.
+	// Younger calls and messages usually settle themselves. After a crash, another instance publishes what is left within 16
+	// minutes.
 	callPatience    = 5 * time.Minute
 	publishPatience = 20 * time.Minute
 
@@ -21,7 +22,8 @@ const (
 	maxItems = 10_000
 
 	shownPeriod = 14 * 24 * time.Hour
-	shownParts  = 56 // of 6 hours
+	// Each part covers 6 hours.
+	shownParts = 56
 
 	// A locked table must not hide what is in the others.
 	partTimeout = 3 * time.Second
@@ -35,29 +37,38 @@ type status struct {
 	Failed         []failure
 	Unpublished    []idempotency.UnpublishedEvent
 	Subscribers    []subscriber
-	Missing        []string // what could not be read, and why
+	// Missing says what could not be read, and why.
+	Missing []string
 
-	page          int  // from 1
-	isMore        bool // than was read
+	// page counts from 1.
+	page int
+	// hasMore says that the store has more items than were read.
+	hasMore       bool
 	keepsFailures bool
-	allFailed     []failure // also those that wait for an uncertain call, which Failed leaves out
+	// allFailed includes the events that wait for an uncertain call, which Failed leaves out.
+	allFailed []failure
 }
 
 type call struct {
 	idempotency.CallRecord
-	Request, Answer json.RawMessage // JSON encodes the bytes of the record as base64
-	Example         json.RawMessage `json:",omitempty"` // lists have none
-	Waiting         []failure       // events that failed because of this call
+	// Request and Answer hide the record's fields, which JSON would encode as base64.
+	Request, Answer json.RawMessage
+	// Example is empty in lists.
+	Example json.RawMessage `json:",omitempty"`
+	// Waiting has the events that failed because of this call.
+	Waiting []failure
 }
 
 type failure struct {
 	idempotency.FailedEvent
-	Call string // the ID of the call that caused it, or ""
+	// Call is the ID of the call that caused the failure, or "".
+	Call string
 }
 
 type subscriber struct {
 	idempotency.SubscriberStats
-	Activity []int64 // nil if it took too long
+	// Activity is nil if reading it took too long.
+	Activity []int64
 }
 
 // readStatus returns all that needs a person, up to the page and maxItems further ones.
@@ -86,12 +97,13 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 
 // readOpen is readStatus without the subscribers.
 func readOpen(ctx context.Context, s Store, page int) *status {
-	st := &status{UncertainCalls: []call{}, Failed: []failure{}, Unpublished: []idempotency.UnpublishedEvent{}, Subscribers: []subscriber{}} // not null in JSON
+	// An empty list must be [] in JSON, not null.
+	st := &status{UncertainCalls: []call{}, Failed: []failure{}, Unpublished: []idempotency.UnpublishedEvent{}, Subscribers: []subscriber{}}
 	st.page = page
 	limit := page*perPage + maxItems
 	st.read(ctx, "failed events", func(ctx context.Context) (err error) {
 		st.allFailed, st.keepsFailures, err = readFailed(ctx, s, "", limit)
-		st.isMore = len(st.allFailed) == limit
+		st.hasMore = len(st.allFailed) == limit
 		return err
 	})
 	st.read(ctx, "calls", func(ctx context.Context) error {
@@ -101,7 +113,7 @@ func readOpen(ctx context.Context, s Store, page int) *status {
 				st.UncertainCalls = append(st.UncertainCalls, newCall(c))
 			}
 		}
-		st.isMore = st.isMore || len(calls) == limit
+		st.hasMore = st.hasMore || len(calls) == limit
 		return err
 	})
 	isListed := attach(st.UncertainCalls, st.allFailed)
@@ -113,7 +125,7 @@ func readOpen(ctx context.Context, s Store, page int) *status {
 	st.read(ctx, "unpublished messages", func(ctx context.Context) error {
 		unpublished, err := s.Unpublished(ctx, "", publishPatience, limit)
 		st.Unpublished = append(st.Unpublished, unpublished...)
-		st.isMore = st.isMore || len(unpublished) == limit
+		st.hasMore = st.hasMore || len(unpublished) == limit
 		return err
 	})
 	return st
@@ -140,7 +152,7 @@ func (s *status) miss(what string, err error) {
 	s.Missing = append(s.Missing, what+": "+err.Error())
 }
 
-// err returns what is missing.
+// err returns an error that names the parts that could not be read.
 func (s *status) err() error {
 	if len(s.Missing) == 0 {
 		return nil
@@ -158,7 +170,8 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 	failures := make([]failure, len(events))
 	for i, e := range events {
 		failures[i] = failure{e, callIn(e.Error)}
-		failures[i].Error = strings.ReplaceAll(e.Error, idempotency.ErrUncertain.Error(), "the call may have been executed") // without advice for programmers
+		// The original text has advice for programmers, which does not help the person on call.
+		failures[i].Error = strings.ReplaceAll(e.Error, idempotency.ErrUncertain.Error(), "the call may have been executed")
 	}
 	if errors.Is(err, errors.ErrUnsupported) {
 		return failures, false, nil
@@ -187,7 +200,7 @@ func attach(calls []call, failed []failure) map[string]bool {
 // Headline says how much needs a person.
 func (s *status) Headline() string {
 	n := len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished)
-	isPart := s.isMore || len(s.Missing) > 0
+	isPart := s.hasMore || len(s.Missing) > 0
 	switch {
 	case n == 0 && isPart:
 		return "This page is incomplete"

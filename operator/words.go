@@ -50,7 +50,8 @@ func (f failure) Advice() string {
 	return "Fix the cause of the error. Then " + replay
 }
 
-// callIn returns the ID of the call that an error names, or "".
+// callIn returns the ID of the call that an error names, or "". It parses stored errors, so the wording of [idempotency.Call]
+// is a stored format.
 func callIn(text string) string {
 	_, rest, _ := strings.Cut(text, "call \"")
 	quoted, _ := strconv.QuotedPrefix("\"" + rest)
@@ -81,7 +82,7 @@ func ago(t time.Time) string {
 	return "just now"
 }
 
-// amount returns 5,933 or 14.8 million.
+// amount formats a number for people, as in "5,933" or "14.8 million".
 func amount(n int64) string {
 	text := strconv.FormatInt(n, 10)
 	switch {
@@ -100,7 +101,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%s %ss", amount(int64(n)), noun)
 }
 
-// lines is visible for a text of several lines.
+// lines applies [visible] to each line of a text.
 func lines(text []byte) string {
 	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(string(text)), "\n")
 	for i, part := range parts {

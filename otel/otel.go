@@ -36,7 +36,8 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 			attribute.String("messaging.operation.type", "process"),
 			attribute.String("messaging.destination.name", topic),
 			attribute.String("watermill.handler.name", message.HandlerNameFromCtx(outer)),
-			attribute.String("messaging.consumer.group.name", message.HandlerNameFromCtx(outer)), // earlier versions had only this
+			// Earlier versions had only this.
+			attribute.String("messaging.consumer.group.name", message.HandlerNameFromCtx(outer)),
 			attribute.String("messaging.message.id", msg.UUID),
 		))
 		defer span.End()

@@ -13,19 +13,21 @@ import (
 )
 
 const (
-	pollInterval  = 200 * time.Millisecond // after Forward has found nothing
-	retryInterval = time.Second            // after something has failed
+	// pollInterval is the pause after Forward has found nothing.
+	pollInterval = 200 * time.Millisecond
+	// retryInterval is the pause after a failure.
+	retryInterval = time.Second
 
 	// lease is how long other instances wait for one that has crashed or whose publisher hangs. It is renewed three times as often.
 	lease       = 10 * time.Second
 	maxRenewals = 2
 
-	// The messages of a turn are in memory together. A larger one has a turn of its own.
+	// A batch is the messages under one lease, which are in memory together. A message above maxBytes is a batch of its own.
 	maxMessages = 100
 	maxBytes    = 8 << 20
 
-	// silence is how long trouble lasts before it is logged.
-	silence = 10 * time.Second
+	// logAfter is how long trouble lasts before it is logged.
+	logAfter = 10 * time.Second
 
 	// grace is how long the message on its way may take when the service stops. Docker kills it after 10 seconds.
 	grace = 5 * time.Second
@@ -37,7 +39,7 @@ const (
 //
 // All messages of the outbox go to one publisher. For a second one, see [WithName].
 //
-// Any number of instances may call Forward. They take turns. An instance gives up its turn if its publisher fails or takes
+// Any number of instances may call Forward. One at a time has the lease. It gives that up if its publisher fails or takes
 // 10 seconds for a message. After a failure, it takes only messages that the others leave for a second.
 //
 // When ctx is done, Forward finishes the message on its way and returns nil. After 5 seconds, it ends the message's context and
@@ -55,7 +57,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 	}
 	defer f.register()()
 	for ctx.Err() == nil {
-		pause(ctx, f.turn(ctx))
+		pause(ctx, f.forwardBatch(ctx))
 	}
 	return nil
 }
@@ -65,28 +67,31 @@ type forwarder struct {
 	to               message.Publisher
 	logger           watermill.LoggerAdapter
 	database, broker trouble
-	refused          int64 // the offset of the message that the broker has refused
-	failure          error // of the last call of the publisher
-	seen             int64 // the offset of the message that was first at the last look
+	// refused is the offset of the message that the broker has refused.
+	refused int64
+	// failure is the error of the publisher's last call.
+	failure error
+	// seen is the offset of the message that was first at the last poll.
+	seen int64
 }
 
-// turn publishes the next messages and returns how long to wait afterwards.
+// forwardBatch publishes the next messages and returns how long to wait afterwards.
 //
 // No transaction is open while the broker works. A lease keeps other instances from publishing the same messages. Nothing but
 // that depends on it: each instance begins with the first message and deletes only what it has published.
-func (f *forwarder) turn(ctx context.Context) time.Duration {
+func (f *forwarder) forwardBatch(ctx context.Context) time.Duration {
 	next, err := f.take(ctx)
 	if err != nil {
-		f.database.lasts(err)
+		f.database.note(err)
 		return retryInterval
 	}
-	f.database.isOver()
+	f.database.end()
 	if len(next) > 0 {
 		f.publishAll(ctx, next)
 	}
 	switch {
 	case f.failure != nil:
-		// Healthy instances look more often, so one of them gets the next turn.
+		// Healthy instances poll more often, so one of them gets the next lease.
 		return retryInterval
 	case len(next) == 0:
 		return pollInterval
@@ -94,28 +99,28 @@ func (f *forwarder) turn(ctx context.Context) time.Duration {
 	return 0
 }
 
-// publishAll publishes messages until one fails or the time is up, and ends the turn.
+// publishAll publishes messages until one fails or the time is up, and releases the lease.
 func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 	var published []int64
-	hasTurn := true
-	endTurn := func() {
+	hasLease := true
+	releaseLease := func() {
 		if len(published) > 0 {
 			f.delete(ctx, published)
-		} else if hasTurn {
-			f.hold(ctx, next[0], 0)
+		} else if hasLease {
+			f.setLease(ctx, next[0], 0)
 		}
-		published, hasTurn = nil, false
+		published, hasLease = nil, false
 	}
-	defer endTurn()
+	defer releaseLease()
 
 	began := time.Now()
 	for _, s := range next {
 		if ctx.Err() != nil || time.Since(began) >= lease/3 {
 			return
 		}
-		if f.failure = f.publish(ctx, s, next[0], endTurn); f.failure != nil {
+		if f.failure = f.publish(ctx, s, next[0], releaseLease); f.failure != nil {
 			f.refused, f.seen = s.offset, s.offset
-			f.broker.lasts(f.failure)
+			f.broker.note(f.failure)
 			return
 		}
 		published = append(published, s.offset)
@@ -143,7 +148,7 @@ func readStored(rows *sql.Rows, err error) (all []stored, _ error) {
 	return all, rows.Err()
 }
 
-// take begins a turn and returns its messages, or none.
+// take leases the next batch and returns its messages, or none.
 func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 	err = f.inTx(ctx, func(conn *sql.Conn) error {
 		first, err := f.dialect.first(ctx, conn)
@@ -151,9 +156,9 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 			return err
 		}
 		if !first.Valid || first.Int64 > f.refused {
-			f.broker.isOver()
+			f.broker.end()
 		}
-		// Each turn of an instance with a broken publisher would hold up the others.
+		// Each lease of an instance with a broken publisher would hold up the others.
 		standsBy := f.failure != nil && first.Int64 != f.seen
 		if standsBy && f.seen == f.refused {
 			f.logger.Info("idempotency: outbox stands by while other instances publish", watermill.LogFields{"table": f.table, "failure": f.failure})
@@ -167,14 +172,15 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 	return next, err
 }
 
-// hold changes when the turn ends that began with the message. If that fails, other instances may publish the same messages.
-func (f *forwarder) hold(ctx context.Context, first stored, d time.Duration) {
+// setLease makes the lease on the batch that begins with first expire after d. If that fails, other instances may publish the same
+// messages.
+func (f *forwarder) setLease(ctx context.Context, first stored, d time.Duration) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lease/3)
 	defer cancel()
-	_ = f.inTx(ctx, func(conn *sql.Conn) error { return f.dialect.hold(ctx, conn, first.offset, d) })
+	_ = f.inTx(ctx, func(conn *sql.Conn) error { return f.dialect.setLease(ctx, conn, first.offset, d) })
 }
 
-// delete deletes what is published. It goes on until it succeeds, because the next turn would publish the same messages.
+// delete deletes what is published. It goes on until it succeeds, because the next batch would publish the same messages.
 func (f *forwarder) delete(ctx context.Context, published []int64) {
 	for {
 		longer, cancel := outlive(ctx)
@@ -183,14 +189,14 @@ func (f *forwarder) delete(ctx context.Context, published []int64) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		f.database.lasts(err)
+		f.database.note(err)
 		pause(ctx, retryInterval)
 	}
 }
 
-// publish publishes a message. If that takes long, it renews the lease on the first message of the turn, and later ends
-// the turn. It still waits for the publisher, because a time limit would keep a slow message from ever going out.
-func (f *forwarder) publish(ctx context.Context, s, first stored, endTurn func()) error {
+// publish publishes a message. If that takes long, it renews the lease on the first message of the batch, and later releases
+// it. It still waits for the publisher, because a time limit would keep a slow message from ever going out.
+func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease func()) error {
 	topic, msg, err := unwrap(s.envelope)
 	if err != nil {
 		return fmt.Errorf("message with offset %d: %w", s.offset, err)
@@ -222,13 +228,13 @@ func (f *forwarder) publish(ctx context.Context, s, first stored, endTurn func()
 		case <-renewal.C:
 			switch {
 			case renewals < maxRenewals:
-				f.hold(ctx, first, lease)
+				f.setLease(ctx, first, lease)
 			case renewals == maxRenewals:
-				endTurn()
+				releaseLease()
 			case f.isGone(ctx, s):
 				withdraw()
 			}
-			f.broker.lasts(fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic))
+			f.broker.note(fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic))
 			continue
 		}
 		if err != nil {
@@ -272,24 +278,25 @@ func pause(ctx context.Context, d time.Duration) {
 
 // trouble is logged once if it lasts, and once when it is over.
 type trouble struct {
-	logger   watermill.LoggerAdapter
-	table    string
-	text     string
-	since    time.Time // zero if there is none
+	logger watermill.LoggerAdapter
+	table  string
+	text   string
+	// since is zero while all is well.
+	since    time.Time
 	isLogged bool
 }
 
-func (t *trouble) lasts(err error) {
+func (t *trouble) note(err error) {
 	if t.since.IsZero() {
 		t.since = time.Now()
 	}
-	if !t.isLogged && time.Since(t.since) >= silence {
+	if !t.isLogged && time.Since(t.since) >= logAfter {
 		t.isLogged = true
 		t.logger.Error("idempotency: "+t.text, err, watermill.LogFields{"table": t.table})
 	}
 }
 
-func (t *trouble) isOver() {
+func (t *trouble) end() {
 	if t.isLogged {
 		t.logger.Info("idempotency: outbox goes on", watermill.LogFields{"table": t.table, "after": time.Since(t.since).Round(time.Second)})
 	}

@@ -19,9 +19,12 @@ import (
 // mySQL is the [dialect] on MySQL and MariaDB. Its statements have no arguments, because drivers convert texts to a character set that
 // a handler may have changed.
 type mySQL struct {
-	schema    string // quoted, with a dot
-	table     string // with the schema
-	maxLength int    // of a statement; the server closes the connection if it gets a longer one
+	// schema is quoted and ends with a dot.
+	schema string
+	// table includes the schema.
+	table string
+	// maxLength bounds a statement, because the server closes the connection if it gets a longer one.
+	maxLength int
 }
 
 func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
@@ -38,7 +41,8 @@ func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
 		return m, err
 	}
 	m.table = m.schema + c.table()
-	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength) // a packet has another byte for the command
+	// A packet also needs room for the byte of the command.
+	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength)
 	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
 		err = nil
 	}
@@ -80,7 +84,7 @@ func (m mySQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 	if _, err := m.take(ctx, tx); err != nil {
 		return err
 	}
-	if err := m.hold(ctx, tx, 0, 0); err != nil {
+	if err := m.setLease(ctx, tx, 0, 0); err != nil {
 		return err
 	}
 	return execute(ctx, tx, m.text("delete from {table} where id = 0"))
@@ -137,7 +141,7 @@ func (m mySQL) take(ctx context.Context, on querier) ([]stored, error) {
 	return readStored(on.QueryContext(ctx, m.text("select id, envelope from {table} where id in (%s) order by id", strings.Join(ids, ", "))))
 }
 
-// next returns the messages of a turn.
+// next rebatchs the messages of a batch.
 func (m mySQL) next(ctx context.Context, on querier) (ids []string, err error) {
 	rows, err := on.QueryContext(ctx, m.text("select id, size from {table} order by id limit %d", maxMessages))
 	if err != nil {
@@ -157,7 +161,7 @@ func (m mySQL) next(ctx context.Context, on querier) (ids []string, err error) {
 	return ids, rows.Err()
 }
 
-func (m mySQL) hold(ctx context.Context, on querier, first int64, d time.Duration) error {
+func (m mySQL) setLease(ctx context.Context, on querier, first int64, d time.Duration) error {
 	return execute(ctx, on, m.text("update {table}_lease set held_until = utc_timestamp(6) + interval %d second where id = 1 and message_id = %d",
 		d/time.Second, first))
 }
@@ -174,7 +178,7 @@ func (m mySQL) delete(ctx context.Context, on querier, published []int64) error 
 	if err != nil {
 		return err
 	}
-	return m.hold(ctx, on, published[0], 0)
+	return m.setLease(ctx, on, published[0], 0)
 }
 
 func (m mySQL) backlog(ctx context.Context, on querier) (messages int, seconds float64, err error) {

@@ -24,8 +24,8 @@ const mysqlTables = `create table {table} (
 	) engine = InnoDB;
 	insert into {table}_lease values (1, 0, utc_timestamp(6))`
 
-// MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds of
-// columns, so this step may fail. It does before MySQL 8.0.13.
+// MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds
+// of columns, so this step may fail. It always fails before MySQL 8.0.13.
 const plainSize = "alter table {table} modify size integer default (length(envelope))"
 
 // Handlers cannot publish while the server copies the table, and a backup may keep it from beginning for hours.

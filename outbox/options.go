@@ -36,7 +36,8 @@ func newConfig(opts []Option) (c config, err error) {
 	return c, err
 }
 
-// table has the name in its middle. At the end, names such as "lease" and "pkey" would collide with parts of another outbox.
+// table returns the table's name, with the outbox's name in the middle. At the end, names such as "lease" and "pkey" would
+// collide with parts of another outbox.
 func (c config) table() string {
 	if c.name == "" {
 		return "idempotency_outbox"

@@ -17,14 +17,15 @@ import (
 type Outbox struct {
 	db      *sql.DB
 	dialect dialect
-	table   string // with the schema
+	// table includes the schema.
+	table   string
 	place   atomic.Pointer[place]
-	checked *sync.Map // See [Outbox.checkPlace].
+	checked *sync.Map
 }
 
 var _ message.Publisher = (*Outbox)(nil)
 
-// dialect is what PostgreSQL and MySQL differ in.
+// dialect holds the differences between PostgreSQL and MySQL.
 type dialect interface {
 	// insert stores messages in a transaction of the user, and returns where that is.
 	insert(ctx context.Context, tx any, envelopes [][]byte) (place, error)
@@ -39,11 +40,11 @@ type dialect interface {
 
 	// first returns the offset of the first message.
 	first(ctx context.Context, on querier) (sql.NullInt64, error)
-	// take begins a turn and returns its messages, or none if another instance has the turn.
+	// take leases the next batch and returns its messages, or none if another instance has the lease.
 	take(ctx context.Context, on querier) ([]stored, error)
-	// hold changes when the turn ends that began with the message.
-	hold(ctx context.Context, on querier, first int64, d time.Duration) error
-	// delete deletes messages, beginning with the first one of the turn, and ends the turn.
+	// setLease makes the lease on the batch that begins with first expire after d.
+	setLease(ctx context.Context, on querier, first int64, d time.Duration) error
+	// delete deletes messages, beginning with the first one of the batch, and releases the lease.
 	delete(ctx context.Context, on querier, published []int64) error
 	backlog(ctx context.Context, on querier) (messages int, seconds float64, err error)
 }

@@ -24,7 +24,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 		_, err := db.ExecContext(ctx, p.text(statement), args...)
 		require.NoError(t, err)
 	}
-	turn := func() (read int) {
+	batch := func() (read int) {
 		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2"
 		require.NoError(t, box.inTx(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
@@ -33,7 +33,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 			next, err := p.take(ctx, conn)
 			require.NoError(t, err)
 			require.NotEmpty(t, next)
-			require.NoError(t, p.hold(ctx, conn, first.Int64, lease))
+			require.NoError(t, p.setLease(ctx, conn, first.Int64, lease))
 			require.NoError(t, p.delete(ctx, conn, []int64{first.Int64}))
 			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
 		}))
@@ -45,12 +45,12 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	exec("vacuum analyze {table}")
 	for range 10 {
 		exec(insert, 1)
-		turn()
+		batch()
 	}
 
 	exec(insert, 30_000)
 
-	require.Less(t, turn(), 1000, "with the old plans")
+	require.Less(t, batch(), 1000, "with the old plans")
 	exec("analyze {table}")
-	require.Less(t, turn(), 1000, "with new plans")
+	require.Less(t, batch(), 1000, "with new plans")
 }

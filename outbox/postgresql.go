@@ -15,7 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// postgreSQL is the [dialect] with the table of that name.
+// postgreSQL is the [dialect] on PostgreSQL.
 type postgreSQL struct{ table, database string }
 
 // createQuery makes the same table as watermill-sql, which older versions use. Sessions differ in their time zones.
@@ -95,9 +95,9 @@ func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 	return err
 }
 
-// beginQuery overrides the settings of the session that could keep messages from going out. A large message may take longer than the
-// role's time-out. A locked table is an error, so that Forward logs it. With the statistics of an almost empty table, each
-// turn would scan the whole backlog. Plans that must scan or sort then look so costly that JIT would compile them.
+// beginQuery overrides the settings of the session that could keep messages from going out. A large message may take longer
+// than the role's time-out. A locked table is an error, so that Forward logs it. With the statistics of an almost empty table,
+// each batch would scan the whole backlog. Plans that must scan or sort then look so costly that JIT would compile them.
 const beginQuery = `begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
 	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
@@ -108,7 +108,7 @@ func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// commit waits for the synchronous standbys. Otherwise, a turn could publish messages of a transaction that a failover loses.
+// commit waits for the synchronous standbys. Otherwise, Forward could publish messages of a transaction that a failover loses.
 func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
 	began := time.Now()
 	if _, err := conn.ExecContext(ctx, "commit"); err != nil {
@@ -133,16 +133,16 @@ func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64,
 }
 
 const (
-	// The lease is in the metadata of the first message of a turn.
+	// The lease is in the metadata of the first message of a batch.
 	leased   = `json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)`
 	isLeased = `coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())`
 )
 
-// lockQuery comes before takeQuery, which would otherwise not see what the last holder of the lock has committed. Instances of older
-// versions hold this lock and locks on rows during their turns.
+// lockQuery comes before takeQuery, which would otherwise not see what the last holder of the lock has committed. Instances of
+// older versions hold this lock and locks on rows while they publish.
 const lockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
 
-// takeQuery begins a turn, unless another instance has one.
+// takeQuery leases the next batch, unless another instance has the lease.
 const takeQuery = `with next as (
 		select "offset", payload, ` + isLeased + ` as is_leased, sum(octet_length(payload)) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first
@@ -164,7 +164,7 @@ func (p postgreSQL) take(ctx context.Context, on querier) ([]stored, error) {
 	return readStored(on.QueryContext(ctx, p.text(takeQuery), p.takeArgs()...))
 }
 
-func (p postgreSQL) hold(ctx context.Context, on querier, first int64, d time.Duration) error {
+func (p postgreSQL) setLease(ctx context.Context, on querier, first int64, d time.Duration) error {
 	_, err := on.ExecContext(ctx, p.text(`update {table} set metadata = `+leased+` where "offset" = $2`), d.Seconds(), first)
 	return err
 }

@@ -103,12 +103,14 @@ func wrap(topic string, msg *message.Message) ([]byte, error) {
 	if msg.UUID == "" {
 		msg.UUID = watermill.NewUUID()
 	}
-	if !utf8.ValidString(fmt.Sprint(topic, msg.UUID, msg.Metadata)) { // JSON would replace the invalid bytes
+	// JSON would replace the invalid bytes.
+	if !utf8.ValidString(fmt.Sprint(topic, msg.UUID, msg.Metadata)) {
 		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 	e := envelope{topic, msg.UUID, msg.Payload, msg.Metadata}
 	if e.Metadata == nil {
-		e.Metadata = message.Metadata{} // publishers may write to it
+		// Publishers may write to the metadata.
+		e.Metadata = message.Metadata{}
 	}
 	return json.Marshal(e)
 }

@@ -16,8 +16,9 @@ import (
 
 // place distinguishes tables of the same name. It may change with a restart or a failover of the server.
 type place struct {
-	server   string
-	database string // On MySQL, the database is part of the table's name instead.
+	server string
+	// On MySQL, the database is part of the table's name instead.
+	database string
 }
 
 // running has the calls of Forward in this process. Its checks only log, because two publishers may lead to the same broker, and
@@ -68,8 +69,8 @@ func (o *Outbox) checkPlace(ctx context.Context, p place) {
 	}()
 }
 
-// isCovered reports whether p is the place of this outbox or of one that is being forwarded. The error has those that it could
-// not ask.
+// isCovered reports whether p is the place of this outbox or of one that is being forwarded. The error covers the outboxes that
+// it could not ask.
 func (o *Outbox) isCovered(ctx context.Context, p place) (_ bool, err error) {
 	boxes := []*Outbox{o}
 	running.Lock()

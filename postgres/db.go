@@ -36,42 +36,42 @@ type querier interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// at returns where a statement belongs. A message of another database does not concern this pool.
-func (db *DB) at(ctx context.Context) querier {
+// querierFor returns where a statement belongs. A message of another database does not concern this pool.
+func (db *DB) querierFor(ctx context.Context) querier {
 	message, err := idempotency.TxFromContext[handlerTx](ctx)
 	switch {
 	case errors.Is(err, idempotency.ErrTxEnded):
-		return joined{claim: &tx{Event: &nested.Event{Session: session.Refusing(err)}}}
-	case err != nil || message.claim.store.pool != db.pool:
+		return joined{eventTx: &tx{Event: &nested.Event{Session: session.Refusing(err)}}}
+	case err != nil || message.eventTx.store.pool != db.pool:
 		return db.pool
 	}
-	return joined{Tx: message.Tx, claim: message.claim}
+	return joined{Tx: message.Tx, eventTx: message.eventTx}
 }
 
 // Exec executes a statement.
 func (db *DB) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	return db.at(ctx).Exec(ctx, sql, args...)
+	return db.querierFor(ctx).Exec(ctx, sql, args...)
 }
 
 // Query executes a statement that returns rows. In a message's transaction it reads them all before it returns.
 func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return db.at(ctx).Query(ctx, sql, args...)
+	return db.querierFor(ctx).Query(ctx, sql, args...)
 }
 
 // QueryRow executes a statement that returns one row.
 func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return db.at(ctx).QueryRow(ctx, sql, args...)
+	return db.querierFor(ctx).QueryRow(ctx, sql, args...)
 }
 
 // CopyFrom copies rows into a table. In a message's transaction, source must not execute statements, because they would wait for
 // the copy.
 func (db *DB) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error) {
-	return db.at(ctx).CopyFrom(ctx, table, columns, source)
+	return db.querierFor(ctx).CopyFrom(ctx, table, columns, source)
 }
 
 // SendBatch sends several statements at once. In a message's transaction it reads all results before it returns.
 func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	return db.at(ctx).SendBatch(ctx, b)
+	return db.querierFor(ctx).SendBatch(ctx, b)
 }
 
 // Begin begins a transaction, or a savepoint in a message's transaction.
@@ -79,12 +79,12 @@ func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.BeginTx(ctx
 
 // BeginTx is Begin with options. In a message's transaction, only IsoLevel and AccessMode count.
 func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err error) {
-	j, isJoined := db.at(ctx).(joined)
+	j, isJoined := db.querierFor(ctx).(joined)
 	if !isJoined {
 		return db.pool.BeginTx(ctx, options)
 	}
 	// In pgx, the end of a context does not roll a transaction back.
-	j.source.Savepoint, err = j.claim.Begin(context.WithoutCancel(ctx),
+	j.source.Savepoint, err = j.eventTx.Begin(context.WithoutCancel(ctx),
 		sql.TxOptions{Isolation: nested.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})
 	if err != nil {
 		return nil, err

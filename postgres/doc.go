@@ -18,7 +18,7 @@
 // more. Watermill's Kafka consumer has one message in flight for each partition, and its AMQP consumer one for each subscription.
 // Parallel of packages kafkamessage and amqpmessage takes the number.
 //
-// Claims leave the last connection of the pool to others, such as handlers that also use the pool. If others use all connections
+// The store leaves the last connection of the pool to others, such as handlers that also use the pool. If others use all connections
 // for 10 seconds, the middleware logs that the pool is too small, and tries again. It also logs a handler that waits on a second
 // connection for a lock of its own transaction.
 //

@@ -17,7 +17,7 @@ import (
 // handlerTx is the [pgx.Tx] that handlers get.
 type handlerTx struct{ joined }
 
-// String returns what users know it as.
+// String returns the type's name as users know it.
 func (handlerTx) String() string { return "pgx.Tx" }
 
 // Commit is refused.
@@ -49,12 +49,12 @@ func asPool(err error) error {
 // transaction goes on, and would commit what the savepoint should undo.
 type joined struct {
 	pgx.Tx
-	claim  *tx
-	source nested.Source
+	eventTx *tx
+	source  nested.Source
 }
 
 func (j joined) run(ctx context.Context, text string, execute func() error) error {
-	err := j.claim.Run(ctx, j.source, text, nil, func() (bool, error) { return false, execute() })
+	err := j.eventTx.Run(ctx, j.source, text, nil, func() (bool, error) { return false, execute() })
 	if errors.Is(err, sql.ErrTxDone) {
 		return pgx.ErrTxClosed
 	}
@@ -62,12 +62,12 @@ func (j joined) run(ctx context.Context, text string, execute func() error) erro
 }
 
 func (j joined) Conn() *pgx.Conn {
-	j.claim.Expose()
+	j.eventTx.Expose()
 	return j.Tx.Conn()
 }
 
 func (j joined) LargeObjects() pgx.LargeObjects {
-	j.claim.Expose()
+	j.eventTx.Expose()
 	return j.Tx.LargeObjects()
 }
 
@@ -79,17 +79,17 @@ func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return joined{savepoint, j.claim, j.source}, nil
+	return joined{savepoint, j.eventTx, j.source}, nil
 }
 
 func (j joined) Commit(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	return j.claim.Do(ctx, func() error { return j.Tx.Commit(ctx) })
+	return j.eventTx.Do(ctx, func() error { return j.Tx.Commit(ctx) })
 }
 
 func (j joined) Rollback(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	return j.claim.Do(ctx, func() error { return j.Tx.Rollback(ctx) })
+	return j.eventTx.Do(ctx, func() error { return j.Tx.Rollback(ctx) })
 }
 
 func (j joined) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
@@ -114,7 +114,8 @@ func (j joined) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, e
 }
 
 func (j joined) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	rows, _ := j.Query(ctx, sql, args...) // Scan returns the error
+	// Scan returns the error.
+	rows, _ := j.Query(ctx, sql, args...)
 	return readRow{rows}
 }
 
@@ -142,7 +143,7 @@ func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.Ba
 }
 
 func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgconn.StatementDescription, err error) {
-	err = j.claim.Do(ctx, func() error {
+	err = j.eventTx.Do(ctx, func() error {
 		statement, err = j.Tx.Prepare(ctx, name, sql)
 		return err
 	})

@@ -15,7 +15,7 @@ import (
 )
 
 // Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
-// up to date are only read, so a role without the privilege to create is enough then. Claims go on meanwhile.
+// up to date are only read, so a role without the privilege to create is enough then. Consumers go on meanwhile.
 //
 // If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
 // up after half of the time that ctx has left. See [RequireLatest].

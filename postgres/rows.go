@@ -29,12 +29,14 @@ func readAll(rows pgx.Rows) *readRows {
 	for rows.Next() {
 		row := slices.Clone(rows.RawValues())
 		for i, value := range row {
-			row[i] = slices.Clone(value) // the connection reuses the memory
+			// The connection reuses the memory.
+			row[i] = slices.Clone(value)
 		}
 		r.next = append(r.next, row)
 	}
 	rows.Close()
-	r.TypeMap().TypeForValue(nil) // fills the map, which Scan reads while other goroutines use the connection
+	// This call fills the type map now, because Scan reads it while other goroutines use the connection.
+	r.TypeMap().TypeForValue(nil)
 	r.tag, r.err = rows.CommandTag(), rows.Err()
 	return r
 }
@@ -103,12 +105,15 @@ func (r readRow) Scan(dest ...any) error {
 
 // readResults are the results of a batch that have been read.
 type readResults struct {
-	pgx.BatchResults // for Tx
+	// The embedded results only provide the method Tx.
+	pgx.BatchResults
 
-	functions []func(pgx.BatchResults) error // of the queries
+	// functions are the callbacks of the queued queries.
+	functions []func(pgx.BatchResults) error
 	results   []*readRows
-	n         int // how many of them the handler has
-	err       error
+	// n is how many results the handler has taken.
+	n   int
+	err error
 }
 
 // readBatch sends a batch and reads its results. An error is the last result. Functions of the batch run later, because they may
@@ -119,7 +124,8 @@ func readBatch(ctx context.Context, tx pgx.Tx, batch *pgx.Batch) (r *readResults
 		r.functions = append(r.functions, query.Fn)
 		query.Fn = nil
 	}
-	r.functions = append(r.functions, nil) // for an error after the last result
+	// An error after the last result needs an entry of its own.
+	r.functions = append(r.functions, nil)
 	from := tx.SendBatch(ctx, batch)
 	r.BatchResults = from
 	for range batch.QueuedQueries {
@@ -153,7 +159,8 @@ func (r *readResults) Query() (pgx.Rows, error) {
 }
 
 func (r *readResults) QueryRow() pgx.Row {
-	rows, _ := r.Query() // Scan returns the error
+	// Scan returns the error.
+	rows, _ := r.Query()
 	return readRow{rows}
 }
 

@@ -92,7 +92,8 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 		err = tables.AwaitStandbys(ctx, t.exec)
 	}
 	if err != nil {
-		_ = conn.Conn().Close(ctx) // a handler may have changed the session, for example by SET ROLE
+		// A handler may have changed the session, for example by SET ROLE.
+		_ = conn.Conn().Close(ctx)
 	}
 	_ = t.end(ctx)
 	if err != nil {

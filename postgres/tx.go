@@ -19,14 +19,17 @@ import (
 // tx is a transaction that holds a claim.
 type tx struct {
 	*nested.Event
-	store     *Store
-	key       idempotency.Key
-	conn      *pgxpool.Conn // nil when the transaction is over
-	tx        pgx.Tx
-	mark      string // of the claim, see [tables.Statements]
+	store *Store
+	key   idempotency.Key
+	// conn is nil when the transaction is over.
+	conn *pgxpool.Conn
+	tx   pgx.Tx
+	// mark identifies the transaction that inserted the claim. See [tables.Statements].
+	mark      string
 	claimedAt time.Time
 
-	isUsed bool // by a handler that has not succeeded, and may have left locks on the session
+	// isUsed says that a handler has run and not succeeded, so it may have left locks on the session.
+	isUsed bool
 }
 
 // Raw implements [idempotency.Tx].
@@ -52,12 +55,12 @@ func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
 	return record, err
 }
 
-// SelfWait returns what keeps the handler waiting if only its own end can end that. The middleware calls it.
+// SelfWait returns an error if the handler waits for something that is not freed until it returns. The middleware calls it.
 func (t *tx) SelfWait(ctx context.Context) error {
 	return t.store.tables.SelfWait(ctx, t.mark, t.store.usage)
 }
 
-// ClaimedAt returns what the record will say. After an unknown COMMIT, it shows the middleware whose record it finds.
+// ClaimedAt returns the time of the claim. After an unanswered COMMIT, the middleware recognises its own claim by it.
 func (t *tx) ClaimedAt() time.Time { return t.claimedAt }
 
 // Commit implements [idempotency.Tx]. It takes one round trip.
@@ -72,7 +75,8 @@ func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
 	case err == nil:
 	case errors.Is(err, session.ErrEnded):
 		err = errors.Join(err, t.storeProduced(ctx, produced))
-	case wasClosed || !t.conn.Conn().IsClosed(): // COMMIT was not sent, or the server has refused it and goes on
+	case wasClosed || !t.conn.Conn().IsClosed():
+		// COMMIT was not sent, or the server has refused it and still answers.
 		err = t.RolledBack(err)
 	}
 	if err == nil {
@@ -108,7 +112,8 @@ func (t *tx) queueProduced(batch *pgx.Batch, produced []*message.Message) {
 // storeProduced stores messages after the handler has ended the transaction. If it has committed the claim, the redelivery
 // is a duplicate and needs them.
 func (t *tx) storeProduced(ctx context.Context, produced []*message.Message) error {
-	if err := t.tx.Rollback(ctx); err != nil { // the handler may have begun another one
+	// The handler may have begun another transaction.
+	if err := t.tx.Rollback(ctx); err != nil {
 		return err
 	}
 	batch := &pgx.Batch{}
@@ -143,7 +148,8 @@ func (t *tx) end(ctx context.Context) error {
 	if !t.isUsed && conn.Conn().PgConn().TxStatus() == 'I' {
 		return nil
 	}
-	isBusy := conn.Conn().PgConn().IsBusy() // the handler has left rows of Conn() open
+	// The connection is busy if the handler has left rows of Conn() open.
+	isBusy := conn.Conn().PgConn().IsBusy()
 	_, err := conn.Exec(ctx, tables.PostgreSQL{}.Rollback())
 	if err != nil && !isBusy {
 		t.Lost()

@@ -16,16 +16,17 @@ type conn struct {
 	store      *Store
 	openedWith context.Context //nolint:containedctx // Raw has no context of its own.
 
-	claim  *tx
-	source nested.Source
+	eventTx *tx
+	source  nested.Source
 
-	own       *sql.Conn
-	isHealthy bool // database/sql would keep a connection of a driver.
+	own *sql.Conn
+	// isHealthy says that database/sql has not discarded this connection.
+	isHealthy bool
 }
 
-// join finds the message that ctx belongs to. One of another database does not concern this pool.
+// join finds the message that ctx belongs to. A message of another database does not concern this pool.
 func (c *conn) join(ctx context.Context) error {
-	if c.claim != nil || c.own != nil {
+	if c.eventTx != nil || c.own != nil {
 		return nil
 	}
 	handlerTx, err := idempotency.TxFromContext[*sql.Tx](ctx)
@@ -33,8 +34,8 @@ func (c *conn) join(ctx context.Context) error {
 		return err
 	}
 	found, _ := handlerTxs.Load(handlerTx)
-	if claim, ok := found.(*tx); ok && claim.store.db == c.store.db {
-		c.claim = claim
+	if eventTx, ok := found.(*tx); ok && eventTx.store.db == c.store.db {
+		c.eventTx = eventTx
 	} else if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrTxEnded) {
 		// The handler has returned in the meantime, and its goroutine must not write on the pool.
 		return err
@@ -47,8 +48,8 @@ func (c *conn) run(ctx context.Context, text string, args []any, execute func(on
 	if err := c.join(ctx); err != nil {
 		return err
 	}
-	if c.claim != nil {
-		return c.claim.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.claim.conn.Conn) })
+	if c.eventTx != nil {
+		return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.eventTx.conn.Conn) })
 	}
 	return c.onPool(ctx, func(on *sql.Conn) error {
 		_, err := execute(on)
@@ -93,14 +94,14 @@ func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (begun driver.Tx
 		return nil, err
 	}
 	options := sql.TxOptions{Isolation: sql.IsolationLevel(o.Isolation), ReadOnly: o.ReadOnly}
-	if c.claim == nil {
+	if c.eventTx == nil {
 		err = c.onPool(ctx, func(on *sql.Conn) error {
 			begun, err = on.BeginTx(ctx, &options)
 			return err
 		})
 		return begun, err
 	}
-	s, err := c.claim.Begin(ctx, options)
+	s, err := c.eventTx.Begin(ctx, options)
 	if err != nil {
 		return nil, err
 	}
@@ -142,9 +143,9 @@ func (c *conn) Raw(use func(driverConn any) error) (err error) {
 	if err := c.join(c.openedWith); err != nil {
 		return err
 	}
-	if c.claim != nil {
+	if c.eventTx != nil {
 		// The text stands for the worst that use may do: read, write and end the transaction.
-		return c.claim.Run(c.openedWith, c.source, "call; end", nil, func() (bool, error) { return false, c.claim.conn.Raw(use) })
+		return c.eventTx.Run(c.openedWith, c.source, "call; end", nil, func() (bool, error) { return false, c.eventTx.conn.Raw(use) })
 	}
 	if c.own == nil {
 		if c.own, err = c.store.db.Conn(context.WithoutCancel(c.openedWith)); err != nil {
@@ -156,8 +157,8 @@ func (c *conn) Raw(use func(driverConn any) error) (err error) {
 
 // Ping implements [driver.Pinger]. It takes no second connection, which the pool may not have.
 func (c *conn) Ping(ctx context.Context) error {
-	if c.join(ctx) == nil && c.claim != nil {
-		return c.claim.Do(ctx, func() error { return c.claim.conn.PingContext(ctx) })
+	if c.join(ctx) == nil && c.eventTx != nil {
+		return c.eventTx.Do(ctx, func() error { return c.eventTx.conn.PingContext(ctx) })
 	}
 	if c.own != nil {
 		return c.own.PingContext(ctx)

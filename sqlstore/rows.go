@@ -58,7 +58,8 @@ func (r *rows) Close() error { return r.lower.Close() }
 type readRows struct {
 	resultSet
 	later []resultSet
-	err   error // It follows the last row, and is nil once the handler has it.
+	// err follows the last row, and is nil once the handler has it.
+	err error
 }
 
 type resultSet struct {

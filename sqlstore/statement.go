@@ -58,7 +58,7 @@ func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue)
 		if err != nil {
 			return false, err
 		}
-		if streamed, err = newRows(lower); err != nil || s.conn.claim == nil {
+		if streamed, err = newRows(lower); err != nil || s.conn.eventTx == nil {
 			return false, err
 		}
 		read = readAll(streamed)
@@ -76,8 +76,8 @@ func (s *statement) prepare(ctx context.Context, on *sql.Conn) bool {
 	if s.mustPrepare && s.preparedOn != on {
 		s.prepared, _ = on.PrepareContext(ctx, s.text)
 		s.preparedOn = on
-		if s.prepared != nil && s.conn.claim != nil {
-			s.conn.claim.prepared = append(s.conn.claim.prepared, s.prepared)
+		if s.prepared != nil && s.conn.eventTx != nil {
+			s.conn.eventTx.prepared = append(s.conn.eventTx.prepared, s.prepared)
 		}
 	}
 	return s.prepared != nil
@@ -85,14 +85,14 @@ func (s *statement) prepare(ctx context.Context, on *sql.Conn) bool {
 
 // Close implements [driver.Stmt].
 func (s *statement) Close() error {
-	switch claim := s.conn.claim; {
+	switch eventTx := s.conn.eventTx; {
 	case s.prepared == nil:
 		return nil
-	case claim == nil:
+	case eventTx == nil:
 		return s.prepared.Close()
 	default:
-		return claim.Do(context.Background(), func() error {
-			claim.prepared = slices.DeleteFunc(claim.prepared, func(p *sql.Stmt) bool { return p == s.prepared })
+		return eventTx.Do(context.Background(), func() error {
+			eventTx.prepared = slices.DeleteFunc(eventTx.prepared, func(p *sql.Stmt) bool { return p == s.prepared })
 			return s.prepared.Close()
 		})
 	}

@@ -56,7 +56,8 @@ func main() {
 		return
 	}
 	fmt.Fprintln(os.Stderr, "idempotency:", strings.Replace(err.Error(), "run Migrate", "run idempotency migrate", 1))
-	if isInterrupted { // a shell ends its loop only if the signal has ended the command
+	// A shell ends its loop only if the signal has ended the command.
+	if isInterrupted {
 		if self, err := os.FindProcess(os.Getpid()); err == nil && self.Signal(os.Interrupt) == nil {
 			select {}
 		}
@@ -74,7 +75,8 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 	}
 	isMigration := len(args) == 1 && args[0] == "migrate"
 	opening, cancel := ctx, func() {}
-	if !isMigration { // which may take its time
+	// A migration may take long, so it has no timeout.
+	if !isMigration {
 		opening, cancel = context.WithTimeout(ctx, openTimeout)
 	}
 	defer cancel()
@@ -124,7 +126,8 @@ func open(ctx context.Context, address, schema string, migrate bool) (operator.S
 func openPostgreSQL(ctx context.Context, address, schema string, migrate bool) (operator.Store, func(), error) {
 	pool, err := pgxpool.New(ctx, address)
 	if err != nil {
-		return nil, nil, errors.Join(errAddress, errors.Unwrap(err)) // err may contain the password
+		// The outer error may contain the password.
+		return nil, nil, errors.Join(errAddress, errors.Unwrap(err))
 	}
 	if migrate {
 		err = postgres.Migrate(ctx, pool, postgres.WithSchema(schema), postgres.RequireLatest())

@@ -21,8 +21,10 @@ func parseMySQL(address string) (*mysql.Config, error) {
 		return mysql.ParseDSN(address)
 	}
 	u, err := url.Parse(address)
-	if err != nil || u.User == nil && strings.Contains(address, "@") { // as after a password with a slash
-		return nil, errAddress // err may contain the password
+	// A slash in the password makes the parser miss the user.
+	if err != nil || u.User == nil && strings.Contains(address, "@") {
+		// The outer error may contain the password.
+		return nil, errAddress
 	}
 	host := net.JoinHostPort(cmp.Or(u.Hostname(), "localhost"), cmp.Or(u.Port(), "3306"))
 	config, err := mysql.ParseDSN("tcp(" + host + ")/?" + tlsOptions.Replace(u.Query().Encode()))

@@ -1,4 +1,4 @@
-// Package conns shares the connections of a pool between claims and the rest of the program.
+// Package conns shares the connections of a pool between the transactions of events and the rest of the program.
 package conns
 
 import (
@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	// maxWait is how long others may use all connections. Some brokers want a message back after 30 seconds, and the reason
-	// should be logged before.
+	// maxWait is how long a caller waits for a full pool. Some brokers want a message back after 30 seconds, and the reason
+	// should be logged before that.
 	maxWait = 10 * time.Second
 
 	// connectTimeout bounds opening a connection, for which a paused database may need to start.
 	connectTimeout = 30 * time.Second
 )
 
-// Limit bounds how many connections of a pool claims hold at once. Nil does not bound them.
+// Limit bounds how many connections of a pool the transactions of events hold at once. A nil Limit sets no bound.
 type Limit chan struct{}
 
-// limits are those of all pools.
+// limits maps a weak pointer to each pool to its Limit. An entry is deleted when its pool is garbage collected.
 var limits sync.Map
 
 // LimitOf returns the limit of a pool that opens at most size connections, or any number if size is 0. All stores on the
@@ -55,8 +55,8 @@ func Acquire[Conn any](ctx context.Context, l Limit, connect func(ctx context.Co
 	return AcquireSoon(ctx, l, nil, connect)
 }
 
-// AcquireSoon is [Acquire], but fails with [idempotency.ErrSetup] if others use all connections for too long. It does not if usage
-// is nil.
+// AcquireSoon is [Acquire], but fails with [idempotency.ErrSetup] if others use all connections for too long. A nil usage turns
+// that check off.
 func AcquireSoon[Conn any](ctx context.Context, l Limit, usage Usage, connect func(ctx context.Context) (Conn, error)) (conn Conn, err error) {
 	if err := l.take(ctx, usage); err != nil {
 		return conn, err
@@ -83,7 +83,7 @@ func AcquireSoon[Conn any](ctx context.Context, l Limit, usage Usage, connect fu
 	return conn, nil
 }
 
-// take waits until fewer claims hold connections than the limit allows.
+// take waits until the limit allows another connection.
 func (l Limit) take(ctx context.Context, usage Usage) error {
 	if l == nil {
 		return nil
@@ -108,7 +108,7 @@ func errFull(size int) error {
 		idempotency.ErrSetup, maxWait, size)
 }
 
-// Release lets another claim take a connection.
+// Release lets another transaction take a connection.
 func (l Limit) Release() {
 	if l != nil {
 		<-l

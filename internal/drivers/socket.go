@@ -8,10 +8,11 @@ import (
 	"weak"
 )
 
-// timeout is how long the other host may leave something unconfirmed.
+// timeout is how long the server's host may leave a packet unacknowledged.
 const timeout = 25 * time.Second
 
-// watched are the connections that have their options, because system calls at each claim would take time.
+// watched has the sockets whose options are set, which saves system calls for each event. An entry is deleted when its socket
+// is garbage collected.
 var watched sync.Map
 
 // WatchSocket makes a TCP connection fail 25 seconds after the server's host has vanished, where Linux would wait for 15 minutes.
@@ -30,7 +31,7 @@ func WatchSocket(conn net.Conn) {
 		return
 	}
 	runtime.AddCleanup(tcp, func(key weak.Pointer[net.TCPConn]) { watched.Delete(key) }, key)
-	if limit(tcp) {
+	if setUserTimeout(tcp) {
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3})
 	}
 }

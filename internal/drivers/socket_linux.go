@@ -5,10 +5,11 @@ import (
 	"syscall"
 )
 
-const tcpUserTimeout = 18 // TCP_USER_TIMEOUT, which package syscall lacks
+// tcpUserTimeout is TCP_USER_TIMEOUT, which package syscall lacks.
+const tcpUserTimeout = 18
 
-// limit sets the timeout and reports whether the connection had none.
-func limit(conn *net.TCPConn) (isNew bool) {
+// setUserTimeout sets the timeout and reports whether the connection had none.
+func setUserTimeout(conn *net.TCPConn) (isNew bool) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return false

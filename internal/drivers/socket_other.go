@@ -4,5 +4,5 @@ package drivers
 
 import "net"
 
-// limit leaves it to the keepalives, which do not notice a host that vanishes during a request.
-func limit(*net.TCPConn) bool { return true }
+// setUserTimeout does nothing, because only Linux has the option. Keepalives alone do not notice a host that vanishes during a request.
+func setUserTimeout(*net.TCPConn) bool { return true }

@@ -15,7 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-// Conn is the connection that holds an event's claim.
+// Conn is the connection of an event's transaction.
 type Conn interface {
 	// Control executes statements without arguments. A semicolon at the end of a line separates them.
 	Control(ctx context.Context, statements string) error
@@ -45,13 +45,15 @@ type Event struct {
 	hasEnded     bool
 	isExposed    atomic.Bool
 
-	begun      int
-	open       []*Savepoint
-	hasDropped bool  // A rollback has undone an inner transaction that the pool would have kept.
-	broken     error // This error keeps the handler from going on, and the event from committing.
+	begun int
+	open  []*Savepoint
+	// hasDropped says that a rollback has undone an inner transaction that the pool would have kept.
+	hasDropped bool
+	// broken keeps the handler from going on, and the event from committing.
+	broken error
 }
 
-// Source says through what a handler executes a statement.
+// Source says which handle a handler has used for a statement.
 type Source struct {
 	// Savepoint is nil outside of a repository's transaction.
 	Savepoint *Savepoint
@@ -174,15 +176,15 @@ func (e *Event) Settle(ctx context.Context) error {
 
 // Withdraw deletes the claim if a handler has committed it and then failed. Otherwise, the event would count as processed.
 // The error then wraps [idempotency.ErrTxEnded]. Stores call it once the connection is back in the pool.
-func (e *Event) Withdraw(ctx context.Context, claims idempotency.Operator) error {
+func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error {
 	if !e.mayHaveEnded.Swap(false) {
 		return nil
 	}
-	record, err := claims.Lookup(ctx, e.key)
+	record, err := store.Lookup(ctx, e.key)
 	if err != nil || !e.owns(record) {
 		return err
 	}
-	if _, err := claims.Forget(ctx, e.key); err != nil {
+	if _, err := store.Forget(ctx, e.key); err != nil {
 		return fmt.Errorf("%w: the event counts as processed; forget it before a replay: %w", idempotency.ErrTxEnded, err)
 	}
 	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)

@@ -19,11 +19,13 @@ type Savepoint struct {
 	name    string
 	options sql.TxOptions
 
-	writers   map[Source]bool
-	hasRead   bool
-	hasCalled bool // A function may have written in it.
+	writers map[Source]bool
+	hasRead bool
+	// hasCalled says that a statement may have called a function, which may have written.
+	hasCalled bool
 	isUndone  bool
-	err       error // Statements and Commit return it.
+	// err is what later statements and Commit return.
+	err error
 }
 
 var (
@@ -117,7 +119,7 @@ func (s *Savepoint) undo(ctx context.Context) error {
 		statements += ";\nsavepoint " + later.name
 		clear(later.writers)
 		if later.hasRead {
-			// The rollback frees its locks.
+			// The rollback has freed the locks of the later savepoint.
 			later.err = errOverlap
 		}
 	}

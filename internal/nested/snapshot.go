@@ -16,8 +16,10 @@ type snapshot struct {
 	isTaken bool
 	takenIn *Savepoint
 
-	queries map[uint64]bool // Hashes keep the memory small.
-	missed  string          // This is the verb of the last write if that changed nothing.
+	// queries holds hashes, which take less memory than texts.
+	queries map[uint64]bool
+	// missed is the verb of the last write if that changed nothing.
+	missed string
 }
 
 func (e *Event) hasSnapshot() bool {

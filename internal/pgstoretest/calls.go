@@ -34,7 +34,8 @@ func testCalls(t *testing.T, open Open) {
 
 		c := idempotency.CallIntent{CallID: idempotency.CallID{Name: "Gebühr", Key: statement}}
 		record, err := ledger.BeginCall(t.Context(), c)
-		if err != nil { // the middleware tries again
+		// The middleware tries again.
+		if err != nil {
 			record, err = ledger.BeginCall(t.Context(), c)
 		}
 		require.NoError(t, err, statement)

@@ -94,7 +94,7 @@ func (s suite) requireNew(t *testing.T, eventID string) idempotency.Tx {
 	tx, record, err := s.Claim(t.Context(), claimOf(eventID))
 	require.NoError(t, err)
 	require.Nil(t, record)
-	t.Cleanup(func() { _ = tx.Rollback(context.Background()) }) // if the test fails
+	t.Cleanup(func() { _ = tx.Rollback(context.Background()) })
 	return tx
 }
 
@@ -102,7 +102,8 @@ func (s suite) requireNew(t *testing.T, eventID string) idempotency.Tx {
 func testSessionState(t *testing.T, open Open) {
 	for name, test := range map[string]struct {
 		statement string
-		mayFail   bool // once, because the connection is closed then
+		// mayFail allows one failure, after which the store replaces the connection.
+		mayFail bool
 	}{
 		"SearchPath":         {statement: "set search_path to elsewhere"},
 		"TemporaryTable":     {statement: "create temporary table idempotency_claim (subscriber_id text, event_id text, topic text, fingerprint bytea, primary key (subscriber_id, event_id))"},
@@ -187,7 +188,8 @@ func testSynchronousCommit(t *testing.T, open Open) {
 }
 
 func testDeferredError(t *testing.T, open Open) {
-	for _, code := range []string{"23503", "22012"} { // the store's own check fails with 22012
+	// The store's own check fails with 22012.
+	for _, code := range []string{"23503", "22012"} {
 		s := setup(t, open, pgtest.Config(t, 1))
 		s.execute(t, `create table {schema}.label ();
 			create function {schema}.fail() returns trigger language plpgsql as $$ begin raise exception 'deferred' using errcode = '`+code+`'; end $$;
@@ -220,7 +222,8 @@ func testLostCommit(t *testing.T, open Open) {
 		require.Error(t, err)
 		require.NotErrorIs(t, err, idempotency.ErrRolledBack)
 		require.Equal(t, idempotency.FaultDatabase, tx.Fault(err))
-		again, record, err := s.Claim(t.Context(), claimOf("1")) // waits until the server has noticed
+		// Claim waits until the server has noticed the lost connection.
+		again, record, err := s.Claim(t.Context(), claimOf("1"))
 		require.NoError(t, err)
 		require.Equal(t, isApplied, record != nil)
 		if isApplied {
@@ -284,7 +287,8 @@ func testFault(t *testing.T, open Open) {
 			require.Equal(t, test.want, tx.Fault(errHidden))
 		})
 	}
-	t.Run("OwnDeadline", func(t *testing.T) { // for which drivers close the connection
+	// Drivers close the connection when the deadline of a statement passes.
+	t.Run("OwnDeadline", func(t *testing.T) {
 		t.Parallel()
 		s := setup(t, open, pgtest.Config(t, 1))
 		sleep := func(tx idempotency.Tx) error {
@@ -300,7 +304,8 @@ func testFault(t *testing.T, open Open) {
 
 		tx = s.requireNew(t, "1")
 		require.Error(t, sleep(tx))
-		err := tx.Commit(t.Context(), nil) // the handler ignores the error
+		// This commit stands for a handler that ignores the error.
+		err := tx.Commit(t.Context(), nil)
 		require.ErrorIs(t, err, idempotency.ErrRolledBack)
 		require.Equal(t, idempotency.FaultUnclear, tx.Fault(err))
 	})
@@ -339,7 +344,8 @@ func testDeadlock(t *testing.T, open Open) {
 	}
 	both.Wait()
 
-	victim := 0 // the server chooses
+	// The server chooses.
+	victim := 0
 	if errs[0] == nil {
 		victim = 1
 	}
@@ -413,7 +419,8 @@ func testSecondConnection(t *testing.T, open Open) {
 		open3 = append(open3, <-claims)
 	}
 
-	_, err := s.Store.Store.(idempotency.Operator).Lookup(ctx, claimOf("1").Key) // on a connection of the pool
+	// Lookup needs another connection of the pool.
+	_, err := s.Store.Store.(idempotency.Operator).Lookup(ctx, claimOf("1").Key)
 	require.NoError(t, err)
 
 	for _, tx := range open3 {

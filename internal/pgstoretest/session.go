@@ -151,7 +151,8 @@ func testSelfWait(t *testing.T, open Open) {
 		}, 10*time.Second, 5*time.Millisecond)
 	}
 	go func() {
-		_, _, _ = s.Claim(ctx, claimOf("1")) // a redelivery
+		// A redelivery waits for the same transaction, but is not part of the handler.
+		_, _, _ = s.Claim(ctx, claimOf("1"))
 		ended <- struct{}{}
 	}()
 	awaitLock("%" + s.Schema + ".idempotency_claim%")

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The variables that name the servers: the main one and the newest version that is tested.
+// These environment variables name the main server and the newest version that is tested.
 const (
 	URLVariable   = "IDEMPOTENCY_POSTGRES_URL"
 	URL18Variable = "IDEMPOTENCY_POSTGRES18_URL"

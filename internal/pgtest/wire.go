@@ -18,7 +18,8 @@ type Wire struct {
 	cut       atomic.Pointer[bool]
 	losesNext atomic.Bool
 
-	commit atomic.Pointer[string] // the name of a prepared COMMIT
+	// commit is the name of a prepared COMMIT.
+	commit atomic.Pointer[string]
 }
 
 // Config returns a pool configuration for the main server whose connections go over the wire.
@@ -53,8 +54,11 @@ func (w *Wire) LoseNext() { w.losesNext.Store(true) }
 type wireConn struct {
 	net.Conn
 	wire *Wire
-	sent atomic.Bool                        // and nothing read since; pgx reads in the background while a write is slow
-	lost atomic.Pointer[context.CancelFunc] // takes the answer that must not arrive
+	// sent says that nothing was read since the last write. It is atomic because pgx reads in the background during slow
+	// writes.
+	sent atomic.Bool
+	// lost is called in place of delivering the next answer.
+	lost atomic.Pointer[context.CancelFunc]
 }
 
 func (c *wireConn) Write(data []byte) (int, error) {
@@ -78,7 +82,8 @@ func (w *Wire) commits(data []byte) bool {
 		return true
 	}
 	if before, _, prepares := bytes.Cut(data, []byte("\x00commit\x00")); prepares {
-		name := string(before[bytes.LastIndexByte(before, 0)+2:]) // what precedes it is the last byte of the message's length
+		// The last byte of the message's length precedes the name.
+		name := string(before[bytes.LastIndexByte(before, 0)+2:])
 		w.commit.Store(&name)
 		return false
 	}
@@ -99,8 +104,10 @@ func (c *wireConn) lose(data []byte, applied bool) (int, error) {
 	if _, err := c.Conn.Write(data); err != nil {
 		return 0, err
 	}
-	go func() { _, _ = c.Read(make([]byte, 1)) }() // unless pgx reads already
-	<-answered.Done()                              // so the server has committed
+	// The answer needs a reader, and pgx may not be reading yet.
+	go func() { _, _ = c.Read(make([]byte, 1)) }()
+	// Only the answer proves that the server has committed.
+	<-answered.Done()
 	return len(data), nil
 }
 

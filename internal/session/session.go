@@ -22,17 +22,21 @@ var (
 	errOver = fmt.Errorf("%w: the handler has returned", idempotency.ErrTxEnded)
 )
 
-// Session is the handler's side of a claim's transaction.
+// Session is the handler's side of an event's transaction.
 type Session struct {
 	// Judge returns who caused the error of a statement.
 	Judge func(err error) idempotency.Fault
 
-	mu      sync.Mutex // held while a statement runs
-	refusal error      // of statements
-	failure error      // of the last statement that failed
-	restart error      // see [Session.Restart]
+	// mu is held while a statement runs.
+	mu sync.Mutex
+	// refusal is what all further statements return.
+	refusal error
+	// failure is the error of the last statement that failed.
+	failure error
+	restart error
 	fault   idempotency.Fault
-	expired bool // a statement's context has ended, and drivers close the connection then
+	// expired says that a statement's context has ended, which makes drivers close the connection.
+	expired bool
 
 	isLost, hasDeadlocked bool
 }
@@ -49,7 +53,8 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 		return err
 	}
 	err := statement()
-	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction { // which only follows another error
+	// InFailedTransaction only follows another error, and must not hide it.
+	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction {
 		s.failure = err
 		s.expired = s.expired || ctx.Err() != nil
 		s.note(err)
@@ -87,7 +92,7 @@ func (s *Session) End() {
 
 // IsSuspect reports whether a statement failed because an earlier handler may have changed the session. The next attempt needs
 // another one.
-func (s *Session) IsSuspect() bool { return sqlstate.MayBeSessions(s.failure) }
+func (s *Session) IsSuspect() bool { return sqlstate.SuggestsDirtySession(s.failure) }
 
 // Lost notes that the connection is lost.
 func (s *Session) Lost() {

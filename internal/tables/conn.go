@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 )
 
-// Conn executes [Statements] on a connection. Those of handlers go to the [sql.Conn] in it.
+// Conn executes [Statements] on a connection. The statements of handlers go straight to the embedded [sql.Conn].
 type Conn struct {
 	*sql.Conn
 	dialect Dialect
@@ -55,7 +55,7 @@ type Claimed struct {
 
 // InsertClaim begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
 func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
-	claimed, err := t.claim(ctx, conn, t.Claim, ClaimArgs(c), isSerializable)
+	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, ClaimArgs(c), isSerializable)
 	if t.IsDuplicate(err) {
 		err = sql.ErrNoRows
 	}
@@ -93,7 +93,8 @@ func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error
 
 // Rollback undoes the transaction on conn, if there is one, even if ctx has ended. If it fails, the pool closes the connection.
 func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
-	if ctx.Err() != nil || d.IsEmbedded() { // a server may not answer, and then ctx ends the wait
+	// A live context stays in force for a server, which may never answer.
+	if ctx.Err() != nil || d.IsEmbedded() {
 		ctx = context.WithoutCancel(ctx)
 	}
 	_, err := Conn{conn, d}.ExecContext(ctx, d.Rollback())

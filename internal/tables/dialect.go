@@ -9,17 +9,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 )
 
-// Dialect is what kinds of databases differ in.
+// Dialect holds the differences between PostgreSQL, MySQL and SQLite.
 type Dialect interface {
 	versioned
 
-	// statements returns the texts for these tables. It passes those with "{schema}" through in, which replaces that.
+	// statements returns the texts for these tables. The function in replaces "{schema}" in a text.
 	statements(in func(text string) string) Statements
 	// prepare returns a text and its arguments as drivers take them. It executes all statements of the text but the last one if
 	// they cannot be sent at once.
 	prepare(ctx context.Context, conn *sql.Conn, text string, args []any) (string, []any, error)
-	// claim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
-	claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error)
+	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
+	beginWithClaim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error)
 
 	// Begin begins a transaction for the store itself.
 	Begin(ctx context.Context, conn *sql.Conn) error
@@ -47,11 +47,11 @@ type Dialect interface {
 
 	// Migrate brings the tables to the latest version, or creates them. schema is "" for the default.
 	Migrate(ctx context.Context, db *sql.DB, schema string) error
-	// inspect returns what the server understands, the quoted schema, with a dot, and the identity of the tables. It fails if claims
-	// would not last.
+	// inspect returns the dialect as this server understands it, the quoted schema, with a dot, and the identity of the tables.
+	// It fails if claims would not last.
 	inspect(ctx context.Context, db *sql.DB, schema string) (d Dialect, quoted, identity string, err error)
 }
 
-// Exec executes a statement on the connection of a claim and returns the number of rows. After a failover, another connection may
-// lead to a server that never had the claim.
+// Exec executes a statement on the connection that wrote or read a claim, and returns the number of rows. After a failover,
+// another connection may lead to a server that never had the claim.
 type Exec func(ctx context.Context, statement string) (rows int64, err error)

@@ -24,7 +24,8 @@ func (t *Tables) SaveFailure(ctx context.Context, e idempotency.FailedEvent) err
 		_, err := conn.ExecContext(ctx, t.saveFailure, e.SubscriberID, e.EventID, e.Topic, e.Outcome.String(), e.Error)
 		return err
 	})
-	if err == nil { // in one transaction, events that fail at once would be a deadlock
+	// Trimming needs its own transaction, or events that fail at the same time would deadlock.
+	if err == nil {
 		err = t.write(ctx, func(conn Conn) error {
 			_, err := conn.ExecContext(ctx, t.trimFailures, e.SubscriberID)
 			return err

@@ -19,9 +19,11 @@ type mysqlState struct {
 	identity string
 
 	readOnly, engineReadOnly, autocommit string
-	isLogLate                            bool // the binary log, without which the server drops a commit after a crash
-	flush, otherEngines                  int
-	maxPacket                            int
+	// isLogLate says that the binary log is not synced at each commit. After a crash, the server drops commits that the log
+	// lacks.
+	isLogLate           bool
+	flush, otherEngines int
+	maxPacket           int
 }
 
 // isOn reports whether a variable of the server is on. MariaDB 12 answers with a word, such as OFF or NO_LOCK, and others with a number.
@@ -102,16 +104,20 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 		return nil, "", "", err
 	}
 	defer func() { _ = conn.Close() }()
-	_, isSingle := conn.ExecContext(ctx, "do 1; do 1")
-	d = MySQL{isMulti: isSingle == nil, maxLength: s.maxPacket - 2} // a packet has another byte for the command
-	err = InTx(ctx, d, conn, func() error {                         // EXPLAIN does not show that binlog_format = STATEMENT forbids READ COMMITTED
+	_, multiErr := conn.ExecContext(ctx, "do 1; do 1")
+	// A packet also needs room for the byte of the command.
+	d = MySQL{isMulti: multiErr == nil, maxLength: s.maxPacket - 2}
+	// The statement must really run, because EXPLAIN does not show that binlog_format = STATEMENT forbids READ COMMITTED.
+	err = InTx(ctx, d, conn, func() error {
 		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", quoted))
 		return err
 	})
 	switch number, _ := drivers.MySQLCode(err); {
-	case number == sqlstate.Denied: // Operators need not delete, so they may use a reader.
+	// Operators need not delete, so they may use a reader.
+	case number == sqlstate.Denied:
 		err = nil
-	case isOn(s.engineReadOnly): // The readers of Aurora do not set read_only.
+	// The readers of Aurora do not set read_only.
+	case isOn(s.engineReadOnly):
 		err = errReadOnly
 	case number == sqlstate.CannotLog:
 		err = fmt.Errorf("%w: the server cannot log deletions; set binlog_format to ROW or MIXED: %w", idempotency.ErrSetup, err)
@@ -130,7 +136,8 @@ func (d MySQL) Migrate(ctx context.Context, db *sql.DB, schema string) error {
 	if err != nil || version >= d.latest() {
 		return err
 	}
-	return MigrateMySQL(ctx, db, quoted, Steps("mysql", quoted)[max(0, version-2):]) // the first one makes version 3
+	// MySQL's first step makes version 3.
+	return MigrateMySQL(ctx, db, quoted, Steps("mysql", quoted)[max(0, version-2):])
 }
 
 // MigrateMySQL executes the steps, whose statements end with a semicolon and a new line. schema is quoted, with a dot.
@@ -140,8 +147,9 @@ func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	defer drivers.Discard(conn) // with its timeout
-	// Claims queue behind a statement that waits for its lock, so it gives up soon and tries again later.
+	// The pool must not reuse a session with the short timeout below.
+	defer drivers.Discard(conn)
+	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
 	if _, err := conn.ExecContext(ctx, "set session lock_wait_timeout = 1"); err != nil {
 		return err
 	}

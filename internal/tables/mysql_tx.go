@@ -15,7 +15,7 @@ import (
 
 // Begin implements [Dialect].
 func (d MySQL) Begin(ctx context.Context, conn *sql.Conn) error {
-	// REPEATABLE READ would lock gaps in which others insert. A handler may have set the session's clock, or that COMMIT begins
+	// REPEATABLE READ would lock gaps in which others insert. A handler may have set the session's clock, or made COMMIT begin
 	// another transaction.
 	_, err := Conn{conn, d}.ExecContext(ctx, d.hideSet("set timestamp = default, completion_type = default, autocommit = 1;\nset transaction isolation level read committed;\nstart transaction read write"))
 	return err
@@ -29,7 +29,7 @@ func (d MySQL) hideSet(text string) string {
 	return text
 }
 
-// Check implements [Dialect]. Commit does it, in the same round trip.
+// Check implements [Dialect]. Commit does the check, in the same round trip.
 func (MySQL) Check(context.Context, *sql.Conn, string) error { return nil }
 
 // Commit implements [Dialect]. Statements such as CREATE TABLE end the transaction and its savepoint. A handler may have set
@@ -42,10 +42,12 @@ func (d MySQL) Commit(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// IsGone implements [Dialect]. A deadlock rolls back everything, and a lock timeout what the server's settings say.
+// IsGone implements [Dialect]. A deadlock rolls back the whole transaction. After a lock timeout, a setting of the server
+// decides.
 func (MySQL) IsGone(ctx context.Context, conn *sql.Conn) bool {
-	_, inTx := conn.ExecContext(context.WithoutCancel(ctx), "set transaction read write") // which fails in a transaction
-	return inTx == nil
+	// This statement fails inside a transaction.
+	_, err := conn.ExecContext(context.WithoutCancel(ctx), "set transaction read write")
+	return err == nil
 }
 
 // Rollback implements [Dialect].
@@ -54,8 +56,8 @@ func (MySQL) Rollback() string { return "rollback and no chain no release;\ndo r
 // IsEnded implements [Dialect]. ROLLBACK always succeeds.
 func (MySQL) IsEnded(error) bool { return false }
 
-// claim implements [Dialect].
-func (d MySQL) claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (c Claimed, err error) {
+// beginWithClaim implements [Dialect].
+func (d MySQL) beginWithClaim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (c Claimed, err error) {
 	if isSerializable {
 		text = d.hideSet("set transaction isolation level serializable;\n" + text)
 	}
@@ -82,11 +84,11 @@ func (MySQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
 	var variable, name string
 	err := db.QueryRowContext(ctx, "show variables where variable_name in ('transaction_isolation', 'tx_isolation')").Scan(&variable, &name)
 	levels := &nested.Levels{Syntax: sqltext.MySQL, Default: nested.ParseLevel(name)}
-	unknown := db.QueryRowContext(ctx, `select
+	routinesErr := db.QueryRowContext(ctx, `select
 		exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call') or
 		exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION'
 			and lower(coalesce(routine_definition, 'select')) regexp 'select|call')`).Scan(&levels.RoutinesRead)
-	levels.RoutinesRead = levels.RoutinesRead || unknown != nil
+	levels.RoutinesRead = levels.RoutinesRead || routinesErr != nil
 	return levels, err
 }
 

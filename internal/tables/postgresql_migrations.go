@@ -119,11 +119,14 @@ const claimTable = "idempotency_claim"
 
 // state is what the catalogue says about the tables.
 type state struct {
-	schema                string // quoted, with a dot
-	schemaExists, exists  bool
-	version               int // in a comment, which needs no table of its own; 0 for tables older than versions
+	// schema is quoted and ends with a dot.
+	schema               string
+	schemaExists, exists bool
+	// version comes from the table's comment, so it needs no table of its own. It is 0 for tables that predate versions.
+	version               int
 	isUnlogged, isStandby bool
-	invalidIndex          string // of an interrupted build, if the role can repair it
+	// invalidIndex names what an interrupted build has left, if the role can repair it.
+	invalidIndex string
 }
 
 func (s state) isUpToDate(version int) bool {
@@ -195,7 +198,8 @@ func MigrateTable(ctx context.Context, db *sql.DB, schema, table string, version
 	}
 }
 
-// takeStep takes the next step while claims are made. Each step must raise the version. Only index builds need a second connection.
+// takeStep runs the next migration while consumers keep working. Each step must raise the version. Only index builds need a
+// second connection.
 func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []string) error {
 	// The lock must outlive a long index build. Besides, the last query keeps its snapshot until there is another statement.
 	if _, err := lock.ExecContext(ctx, disableTimeouts); err != nil {
@@ -209,7 +213,7 @@ func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []st
 	case strings.Contains(steps[s.version], "NO TRANSACTION"):
 		return buildIndexes(ctx, db, steps[s.version])
 	}
-	// Claims queue behind a statement that waits for its lock, so it gives up soon and tries again later.
+	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
 	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+steps[s.version]); err != nil {
 		return err
 	}
@@ -269,7 +273,8 @@ func lockMigration(ctx context.Context, db *sql.DB, schema string) (*sql.Tx, err
 
 // create takes all steps in one transaction. Nobody uses the tables yet, so indexes need no concurrent build.
 func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
-	if !s.schemaExists { // even "if not exists" needs the privilege to create
+	// Even "if not exists" needs the privilege to create.
+	if !s.schemaExists {
 		if _, err := tx.ExecContext(ctx, "create schema "+withoutDot(s.schema)); err != nil {
 			return err
 		}
@@ -282,7 +287,7 @@ func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
 	return tx.Commit()
 }
 
-// buildIndexes executes statements that cannot be in a transaction. They wait without blocking claims.
+// buildIndexes executes statements that cannot be in a transaction. They wait without blocking consumers.
 func buildIndexes(ctx context.Context, db *sql.DB, step string) error {
 	return withoutTimeouts(ctx, db, func(conn *sql.Conn) error {
 		for statement := range strings.SplitSeq(strings.TrimSpace(step), ";\n") {

@@ -20,12 +20,15 @@ type place struct {
 
 // candidate is a schema of the search path, or public as the last resort.
 type candidate struct {
-	name                  string
-	isInPath, isRoles     bool // The path calls the role's schema "$user".
+	name string
+	// isOfRole says that this is the role's own schema, which the path calls "$user".
+	isInPath, isOfRole    bool
 	isUsable, isCreatable bool
 	hasTable, hasAnyTable bool
-	isGranted             bool   // The table belongs to the role or is granted to it by name.
-	notes                 string // See [place.note].
+	// isGranted says that the table belongs to the role or is granted to it by name.
+	isGranted bool
+	// notes holds what [place.note] has written.
+	notes string
 }
 
 // choose returns the place of a table. schema is "" for the default, which is the first usable schema of the search path.
@@ -44,9 +47,9 @@ func choose(ctx context.Context, db *sql.DB, schema, table string) (p place, err
 	first := path[i]
 	p.candidate = first
 	for _, c := range path[i:] {
-		if c.hasTable && (c == first || strings.Contains(c.notes, noteFor(first.name)) || first.isRoles && c.isInPath && c.isGranted) {
+		if c.hasTable && (c == first || strings.Contains(c.notes, noteFor(first.name)) || first.isOfRole && c.isInPath && c.isGranted) {
 			p = place{candidate: c}
-			if c != first && !first.isRoles {
+			if c != first && !first.isOfRole {
 				p.awaited = []string{first.name}
 			}
 			break
@@ -56,7 +59,7 @@ func choose(ctx context.Context, db *sql.DB, schema, table string) (p place, err
 		}
 	}
 	for _, c := range path[:i] {
-		if c.isRoles || c.name == p.name {
+		if c.isOfRole || c.name == p.name {
 			continue
 		}
 		// Without tables to keep, Migrate creates the schema that the path asks for.
@@ -93,7 +96,7 @@ func readPath(ctx context.Context, db *sql.DB, table string) (path []candidate, 
 	defer func() { _ = rows.Close() }()
 	for rows.Next() {
 		var c candidate
-		err := rows.Scan(&c.name, &c.isInPath, &c.isRoles, &c.isUsable, &c.isCreatable, &c.hasTable, &c.hasAnyTable, &c.isGranted, &c.notes)
+		err := rows.Scan(&c.name, &c.isInPath, &c.isOfRole, &c.isUsable, &c.isCreatable, &c.hasTable, &c.hasAnyTable, &c.isGranted, &c.notes)
 		if err != nil {
 			return nil, err
 		}
@@ -133,7 +136,7 @@ func (p place) note(ctx context.Context, db *sql.DB, quotedTable string) error {
 		return err
 	}
 	defer func() { _ = tx.Rollback() }()
-	// Claims do not wait for this lock. Without it, two services could overwrite each other's note.
+	// Consumers do not wait for this lock. Without it, two services could overwrite each other's note.
 	_, err = tx.ExecContext(ctx, "set local lock_timeout = '2s'; lock table "+quotedTable+" in share update exclusive mode")
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-func (PostgreSQL) claim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error) {
+func (PostgreSQL) beginWithClaim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error) {
 	begin := "begin"
 	if isSerializable {
 		begin += " isolation level serializable"
@@ -85,7 +85,7 @@ func (PostgreSQL) IsGone(context.Context, *sql.Conn) bool { return false }
 // them.
 func (PostgreSQL) Rollback() string { return "rollback; select pg_advisory_unlock_all()" }
 
-// IsEnded implements [Dialect]. The server only warns.
+// IsEnded implements [Dialect]. The server only warns about a ROLLBACK without a transaction.
 func (PostgreSQL) IsEnded(error) bool { return false }
 
 // slowCommit is how long a COMMIT takes that may have been cut short by pg_cancel_backend. The server reports that as a warning,
@@ -103,7 +103,8 @@ func (PostgreSQL) Committed(ctx context.Context, began time.Time, exec Exec) err
 
 // AwaitStandbys returns when the synchronous standbys have all that is visible on a connection.
 func AwaitStandbys(ctx context.Context, exec Exec) error {
-	for range 5 { // these waits may be cut short, too
+	// The wait is repeated because it can be cut short like that of COMMIT.
+	for range 5 {
 		began := time.Now()
 		// The empty message goes to the WAL, which needs no privilege. Its COMMIT waits for all that was written before.
 		standbys, err := exec(ctx, `select pg_logical_emit_message(true, 'idempotency', ''),

@@ -10,7 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/conns"
 )
 
-// SelfWait returns what keeps the handler of a running transaction waiting if only its own end can end that, or nil.
+// SelfWait returns an error if the handler waits for a lock or a connection that is not freed until the handler returns.
 func (t *Tables) SelfWait(ctx context.Context, mark string, usage conns.Usage) error {
 	var waiting, own string
 	err := t.access(func(db *sql.DB) error {

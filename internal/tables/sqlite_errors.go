@@ -16,10 +16,10 @@ func (SQLite) Judge(err error) idempotency.Fault {
 	return idempotency.FaultHandler
 }
 
-// Primary result codes of SQLite. An error is the database's if the same transaction may succeed later. All codes that are
-// not here are the handler's.
+// These are primary result codes of SQLite. An error is the database's if the same transaction may succeed later. All codes
+// that are not here are the handler's.
 const (
-	codeError     = 1 // for example, there is no such savepoint
+	codeError     = 1
 	codeBusy      = 5
 	codeLocked    = 6
 	codeNoMemory  = 7

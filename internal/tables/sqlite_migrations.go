@@ -40,7 +40,8 @@ func sqliteVersion(ctx context.Context, db queryer) (version int, err error) {
 	err = untilFree(ctx, func() error {
 		return db.QueryRowContext(ctx, "select max(version) from main.idempotency_schema").Scan(&version)
 	})
-	if drivers.SQLiteCode(err) == codeError { // there is no such table
+	// SQLite reports a missing table with its generic code.
+	if drivers.SQLiteCode(err) == codeError {
 		return 0, nil
 	}
 	return version, err
@@ -56,9 +57,11 @@ func (d SQLite) Migrate(ctx context.Context, db *sql.DB, _ string) error {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	return untilFree(ctx, func() error { // COMMIT waits for readers
+	// COMMIT waits for readers.
+	return untilFree(ctx, func() error {
 		return InTx(ctx, d, conn, func() error {
-			version, err := sqliteVersion(ctx, conn) // another instance may have been faster
+			// Another instance may have been faster.
+			version, err := sqliteVersion(ctx, conn)
 			if err != nil {
 				return err
 			}

@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
-func (d SQLite) claim(ctx context.Context, conn Conn, text string, args []any, _ bool) (Claimed, error) {
+func (d SQLite) beginWithClaim(ctx context.Context, conn Conn, text string, args []any, _ bool) (Claimed, error) {
 	if err := d.Begin(ctx, conn.Conn); err != nil {
 		return Claimed{}, err
 	}
@@ -69,8 +69,9 @@ func (SQLite) IsEnded(err error) bool { return drivers.SQLiteCode(err) == codeEr
 // IsGone implements [Dialect]. Some errors roll back everything, for example a full disk, INSERT OR ROLLBACK and a context that ends
 // during a write.
 func (SQLite) IsGone(ctx context.Context, conn *sql.Conn) bool {
-	_, inTx := conn.ExecContext(context.WithoutCancel(ctx), "begin") // which fails in a transaction
-	return inTx == nil
+	// This statement fails inside a transaction.
+	_, err := conn.ExecContext(context.WithoutCancel(ctx), "begin")
+	return err == nil
 }
 
 // Rollback implements [Dialect].

@@ -11,29 +11,35 @@ type Statements struct {
 	Record       string
 	RecordEndsTx bool
 	// Produce takes what [Tables.ProducedArgs] returns. It inserts nothing if the marked transaction was rolled back.
-	Produce     string
-	produceSize int // how many messages it inserts at once
+	Produce string
+	// produceSize is how many messages Produce inserts at once.
+	produceSize int
 
-	deleteProduced              string // takes a keyList
+	// deleteProduced takes a keyList.
+	deleteProduced              string
 	forgetProduced, forgetClaim string
 	unpublished                 string
 	stats                       string
-	statsLimit                  int64 // from which on stats has not counted all claims of a subscriber; 0 for none
+	// statsLimit is the number at which stats stops counting the claims of a subscriber. It is 0 if there is no limit.
+	statsLimit int64
 
 	// oldest returns when the last claim of the next batch was made, and purge deletes up to there. The next batch begins there,
 	// so that none reads again what the others have left or deleted.
 	oldest, purge string
 
-	subscribersOf string // an event ID
-	parts         string // takes a boundList. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
+	// subscribersOf takes an event ID.
+	subscribersOf string
+	// parts takes a boundList. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
+	parts string
 
-	beginCall []string // of which each is for the case that the one before has changed no row
+	// The statements of beginCall run in order until one changes a row.
+	beginCall []string
 
 	answerCall, callNotExecuted, readCall, exampleAnswer, openCalls, answerCallByHand, forgetCall string
 
 	saveFailure, trimFailures, failed, forgetFailure, purgeFailures string
 
-	// selfWait finds a session that waits for a lock of an idle transaction, which holds the claim with the mark. Empty where that
-	// cannot be.
+	// selfWait finds a session that waits for a lock of an idle transaction, which holds the claim with the mark. It is empty
+	// if the dialect has no such query.
 	selfWait string
 }

@@ -13,9 +13,10 @@ import (
 
 // These are versions of the tables. The code runs on all from the oldest on, including those that it does not know yet.
 const (
-	oldestVersion    = 3
-	failuresVersion  = 4
-	openCallsVersion = 5 // Only MySQL needs this step.
+	oldestVersion   = 3
+	failuresVersion = 4
+	// Only MySQL needs this step.
+	openCallsVersion = 5
 )
 
 // features says what is off before each version.

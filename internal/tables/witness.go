@@ -16,8 +16,8 @@ const (
 	witnessInterval = 100 * time.Millisecond
 )
 
-// Witness keeps a second connection busy until ctx ends. The returned function reports whether the connection still answers. It is
-// nil if no connection is free. The connection counts as a claim in limit, so that it never takes the last one from a handler.
+// Witness keeps a second connection busy until ctx ends. The returned function reports whether the connection still answers. It
+// is nil if no connection is free. The connection counts against limit, so that it never takes the last one from a handler.
 func (t *Tables) Witness(ctx context.Context, limit conns.Limit) (isAlive func() bool) {
 	if cap(limit) < 2 {
 		return nil

@@ -60,7 +60,8 @@ func dashboard() string {
 			"targets":     []object{{"refId": "A", "expr": p.query, "datasource": source}},
 		}
 	}
-	text, _ := json.MarshalIndent(object{ // which cannot fail for these types
+	// Marshaling cannot fail for these types.
+	text, _ := json.MarshalIndent(object{
 		"uid": "watermill-idempotency", "title": "Idempotent consumers", "tags": []string{"watermill"}, "schemaVersion": 39,
 		"annotations": object{}, "refresh": "1m", "time": object{"from": "now-6h", "to": "now"},
 		"templating": object{"list": []object{{"name": "source", "type": "datasource", "query": "prometheus", "label": "Prometheus"}}},

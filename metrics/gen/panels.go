@@ -6,16 +6,21 @@ import "strings"
 type panel struct {
 	title, unit string
 	query       string
-	about       string // what the graph shows
+	// about says what the graph shows.
+	about string
 
-	alert    string
-	when     string // follows the query
+	alert string
+	// when is the alert's condition, which is appended to the query.
+	when     string
 	period   string
 	severity string
-	summary  string // names the service, and what else is known
+	// summary names the service and the other known labels.
+	summary  string
 	happened string
-	affected string   // and how badly
-	steps    []string // to take now
+	// affected says who is affected, and how badly.
+	affected string
+	// steps are what the person on call does now.
+	steps []string
 }
 
 // serviceLabels distinguish services. Missing ones have no effect.

@@ -40,7 +40,7 @@ func TestErrorsWithoutState(t *testing.T) {
 		}
 	}
 	_, err = db.ExecContext(ctx, "delete from nothing")
-	require.True(t, sqlstate.MayBeSessions(err))
+	require.True(t, sqlstate.SuggestsDirtySession(err))
 
 	tx, _, err := b.Claim(ctx, claim)
 	require.NoError(t, err)
