@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
 	"weak"
@@ -35,7 +36,11 @@ func LimitOf[Pool any](pool *Pool, size int) Limit {
 	if size == 0 {
 		size = 1 << 20
 	}
-	l, _ := limits.LoadOrStore(weak.Make(pool), make(Limit, max(1, size-1)))
+	key := weak.Make(pool)
+	l, isKnown := limits.LoadOrStore(key, make(Limit, max(1, size-1)))
+	if !isKnown {
+		runtime.AddCleanup(pool, limits.Delete, any(key))
+	}
 	return l.(Limit) //nolint:forcetypeassert // nothing else is stored
 }
 
