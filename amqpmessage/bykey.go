@@ -50,16 +50,18 @@ func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string,
 
 // Subscriber is what [ParallelByKey] returns. It is safe for concurrent use.
 type Subscriber struct {
-	config     amqp.Config
-	key        func(*message.Message) string
-	n          int
-	shared     chan struct{} // has an element for each message that a handler has beside its first
+	config amqp.Config
+	key    func(*message.Message) string
+	n      int
+	// shared has an element for each message that a handler has beside its first.
+	shared     chan struct{}
 	logger     watermill.LoggerAdapter
 	connection connection
 
-	closing       context.Context //nolint:containedctx // ends with Close
-	cancel        context.CancelFunc
-	starting      sync.Mutex // guards the start of a subscription against Close
+	closing context.Context //nolint:containedctx // ends with Close
+	cancel  context.CancelFunc
+	// starting guards the start of a subscription against Close.
+	starting      sync.Mutex
 	subscriptions sync.WaitGroup
 }
 

@@ -36,7 +36,8 @@ func (c *connection) channel() (*amqp091.Channel, error) {
 	return c.open.Channel()
 }
 
-// inspect returns the numbers of a queue, or zeros if RabbitMQ refuses. It uses its own channel, because a refusal closes that.
+// inspect returns how many messages and consumers a queue has, or zeros if RabbitMQ refuses. It uses its own channel, because a
+// refusal closes that.
 func (c *connection) inspect(queue string) amqp091.Queue {
 	channel, err := c.channel()
 	if err != nil {

@@ -34,16 +34,20 @@ const (
 // staying narrow is the last resort.
 type consumer struct {
 	*subscription
-	channel  *amqp091.Channel
-	closed   chan *amqp091.Error
-	warning  sync.Once
-	narrowed time.Time         // is zero if the consumer started wide
-	first    *amqp091.Delivery // is what probe has received
+	channel *amqp091.Channel
+	closed  chan *amqp091.Error
+	warning sync.Once
+	// narrowed is zero if the consumer started wide.
+	narrowed time.Time
+	// first is the delivery that probe has received.
+	first *amqp091.Delivery
 
-	mu         sync.Mutex // guards the rest, and calls on the channel that wait for an answer
+	// mu guards the fields below, and calls on the channel that wait for an answer.
+	mu         sync.Mutex
 	deliveries <-chan amqp091.Delivery
 	prefetch   int
-	held       map[uint64]bool // has the tags of the deliveries that are not settled
+	// held has the tags of the deliveries that are not settled.
+	held map[uint64]bool
 }
 
 func (s *subscription) consume() (*consumer, error) {
@@ -123,7 +127,7 @@ func (c *consumer) isEarly() bool {
 	return c.isSingleActive() && !c.narrowed.IsZero() && c.connection.inspect(c.queue).Consumers > 1
 }
 
-func (c *consumer) awaitTurn(ctx context.Context) {
+func (c *consumer) waitWhileEarly(ctx context.Context) {
 	for !c.channel.IsClosed() && c.isEarly() {
 		if !pause(ctx, resendPause) {
 			return
@@ -253,7 +257,8 @@ func (c *consumer) isInDanger(delivery amqp091.Delivery) bool {
 	return 2*failures(delivery) >= max(1, c.deliveryLimit())
 }
 
-// failures ignores the header on a first delivery, because a replayed dead letter may still have its old one.
+// failures returns how many deliveries of the message have failed. It ignores the header on a first delivery, because a
+// replayed dead letter may still have its old one.
 func failures(delivery amqp091.Delivery) int64 {
 	if count, ok := delivery.Headers["x-delivery-count"].(int64); ok && delivery.Redelivered {
 		return count

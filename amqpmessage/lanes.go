@@ -6,8 +6,9 @@ import "sync"
 type lanes struct {
 	sync.WaitGroup
 
-	mu   sync.Mutex
-	last map[string]chan struct{} // is closed when the last job of the key is finished
+	mu sync.Mutex
+	// last has a channel for each key, which is closed when the key's last job is finished.
+	last map[string]chan struct{}
 }
 
 func (l *lanes) enqueue(key string, job func()) {

@@ -101,7 +101,8 @@ func text(value any) string {
 	if encoded, err := json.Marshal(value); err == nil {
 		return string(encoded)
 	}
-	return fmt.Sprint(value) // JSON has no infinity
+	// JSON has no infinity.
+	return fmt.Sprint(value)
 }
 
 // Marshal returns a persistent message. It fails if a name in the metadata or all metadata together is too long for AMQP, because
@@ -112,7 +113,7 @@ func (m Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 		if len(name) > maxShortString {
 			return amqp091.Publishing{}, fmt.Errorf("amqpmessage: metadata name %.40q... has %d bytes; shorten it to %d", name, len(name), maxShortString)
 		}
-		if !isBrokers(name) {
+		if !isBrokerHeader(name) {
 			headers[name] = value
 		}
 	}
@@ -125,7 +126,8 @@ func (m Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 		}
 		return ""
 	}
-	sent, _ := time.Parse(time.RFC3339, msg.Metadata["timestamp"]) // the zero time is not sent
+	// An invalid timestamp becomes the zero time, which is not sent.
+	sent, _ := time.Parse(time.RFC3339, msg.Metadata["timestamp"])
 	publishing := amqp091.Publishing{
 		Headers:         headers,
 		MessageId:       property("message_id"),
@@ -156,7 +158,8 @@ func (m Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 func size(p amqp091.Publishing) int {
 	bytes := 0
 	for name, value := range p.Headers {
-		text, _ := value.(string) // Marshal sets only strings
+		// Marshal sets only strings.
+		text, _ := value.(string)
 		bytes += len(name) + len(text) + 6
 	}
 	for _, property := range []string{p.MessageId, p.CorrelationId, p.Type, p.AppId, p.ContentType, p.ContentEncoding, p.ReplyTo} {
@@ -193,9 +196,9 @@ const directReplyTo = "amq.rabbitmq.reply-to"
 // redelivered is the metadata by which version 3 of watermill-amqp marks a message that was delivered before.
 const redelivered = "_watermill_amqp_redelivered"
 
-// isBrokers reports whether the header belongs to a delivery, or RabbitMQ acts on it. It closes the channel if CC or BCC is a
-// string. If x-death is one, it mistakes the first death of the message for the last.
-func isBrokers(name string) bool {
+// isBrokerHeader reports whether the header belongs to a delivery, or RabbitMQ acts on it. RabbitMQ closes the channel if CC or BCC
+// is a string. If x-death is one, it mistakes the first death of the message for the last.
+func isBrokerHeader(name string) bool {
 	switch name {
 	case "x-death", "x-delivery-count", "x-acquired-count", "x-stream-offset", "x-received-from", "CC", "BCC", redelivered:
 		return true

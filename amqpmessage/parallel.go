@@ -63,7 +63,7 @@ func (p parallel) Subscribe(ctx context.Context, topic string) (<-chan *message.
 	return out, nil
 }
 
-// handOver ends with the subscription. A message that nobody takes goes back to the broker.
+// handOver passes messages on until the subscription ends. A message that nobody takes goes back to the broker.
 func handOver(in <-chan *message.Message, out chan<- *message.Message) {
 	for msg := range in {
 		select {

@@ -46,7 +46,8 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 	s.decoding.Lock()
 	defer s.decoding.Unlock()
 	if ctx.Err() != nil || c.channel.IsClosed() {
-		return nil // RabbitMQ redelivers the message.
+		// RabbitMQ redelivers the message.
+		return nil
 	}
 	defer func() {
 		if cause := recover(); cause != nil {
@@ -79,10 +80,10 @@ func (s *subscription) headerKey(delivery amqp091.Delivery) string {
 // while a PoisonQueue would marshal them a second time.
 func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091.Delivery, err error, deadline time.Time) {
 	fields := s.fields.Add(watermill.LogFields{"message_uuid": text(delivery.Headers[uuidHeader]), "message_id": delivery.MessageId})
-	if s.mayPass(err) {
+	if s.mayBeTemporary(err) {
 		s.logger.Error("Cannot read message; trying again for a minute", err, fields)
 	}
-	for err != nil && s.mayPass(err) && time.Now().Before(deadline) {
+	for err != nil && s.mayBeTemporary(err) && time.Now().Before(deadline) {
 		pause(ctx, rereadPause)
 		err = s.dispatch(ctx, c, delivery)
 	}
@@ -101,8 +102,8 @@ func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091
 	}
 }
 
-// mayPass reports whether the marshaler may succeed at another attempt.
-func (s *subscription) mayPass(err error) bool {
+// mayBeTemporary reports whether the marshaler may succeed at another attempt.
+func (s *subscription) mayBeTemporary(err error) bool {
 	_, isDefault := s.config.Marshaler.(amqp.DefaultMarshaler)
 	return !isDefault && !errors.Is(err, ErrMalformed)
 }

@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// suspicious is after how many failed deliveries a message has to wait for its turn. One lost connection slows nothing down.
+	// suspicious is after how many failed deliveries a message waits for other suspicious ones. One lost connection slows
+	// nothing down.
 	suspicious = 2
-	// longestTurn keeps a suspicious message that hangs from stopping the others.
-	longestTurn = 5 * time.Second
+	// maxSuspectTime keeps a suspicious message that hangs from stopping the others.
+	maxSuspectTime = 5 * time.Second
 	// resendPause keeps a message that always fails from using a whole core.
 	resendPause = 100 * time.Millisecond
 	// reconnectPause is the time between two attempts to subscribe again.
@@ -38,11 +39,14 @@ type subscription struct {
 	topic, queue string
 	fields       watermill.LogFields
 	out          chan *message.Message
-	own          chan struct{} // is the slot that no other topic can take
-	rereading    lanes
-	handling     lanes
-	decoding     sync.Mutex // spares the marshaler and the key function concurrent calls
-	suspect      sync.Mutex // is held while the handler has a message that may crash the service
+	// own is the slot that no other topic can take.
+	own       chan struct{}
+	rereading lanes
+	handling  lanes
+	// decoding protects the marshaler and the key function from concurrent calls.
+	decoding sync.Mutex
+	// suspect is held while the handler has a message that may crash the service.
+	suspect sync.Mutex
 }
 
 // run ends with the context. It subscribes again when RabbitMQ closes the channel or cancels the consumer.
@@ -79,7 +83,7 @@ func (s *subscription) wait() {
 func (s *subscription) receive(ctx context.Context, c *consumer) {
 	if c.first != nil {
 		if len(c.held) == 0 {
-			c.awaitTurn(ctx)
+			c.waitWhileEarly(ctx)
 			c.hold(*c.first)
 		}
 		s.read(ctx, c, *c.first)
@@ -95,7 +99,7 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 			if isOpen {
 				if deliveries != active {
 					active = deliveries
-					c.awaitTurn(ctx)
+					c.waitWhileEarly(ctx)
 				}
 				c.hold(delivery)
 				s.read(ctx, c, delivery)
@@ -120,18 +124,18 @@ func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091
 	}
 }
 
-// try reports whether RabbitMQ has the answer of the handler.
-//
-// Messages that may be to blame for a crash take turns in random order. Half of the other keys go on before the next crash.
+// try reports whether RabbitMQ has the answer of the handler.  Messages that may be to blame for a crash run one at a time, in
+// random order. Half of the other keys go on before the next crash.
 func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message) bool {
 	if failures(delivery) >= suspicious {
 		pause(ctx, rand.N(resendPause)) //nolint:gosec // not a secret
 		s.suspect.Lock()
-		endTurn := sync.OnceFunc(s.suspect.Unlock)
-		defer endTurn()
-		defer time.AfterFunc(longestTurn, endTurn).Stop()
+		admitNext := sync.OnceFunc(s.suspect.Unlock)
+		defer admitNext()
+		defer time.AfterFunc(maxSuspectTime, admitNext).Stop()
 	}
-	attempt := msg.Copy() // handlers may change theirs
+	// Each attempt gets a copy, because handlers may change their message.
+	attempt := msg.Copy()
 	attempt.Payload = bytes.Clone(msg.Payload)
 	var isKept atomic.Bool
 	acked := s.attempt(context.WithValue(ctx, keepKey{}, func() { isKept.Store(true) }), c, attempt)
@@ -176,7 +180,7 @@ func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Me
 	}
 }
 
-// pause reports whether the context has not ended.
+// pause waits for d, and reports whether ctx is still alive.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):

@@ -18,9 +18,11 @@ const (
 // checkpoint is what the group commits for a partition. An offset alone would redeliver the finished events behind a slow one. Dead
 // letters among them have no claim, so they would run again, after later events of their keys.
 type checkpoint struct {
-	origin   origin
-	offset   int64   // of the first event that is not finished; negative if the group has none
-	finished big.Int // has bit i set if the event at offset+i is finished
+	origin origin
+	// offset is that of the first unfinished event. It is negative if the group has no offset.
+	offset int64
+	// finished has bit i set if the event at offset+i is finished.
+	finished big.Int
 }
 
 // parseCheckpoint ignores the metadata of other programs, and metadata that a tool has copied to another offset.

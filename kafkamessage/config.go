@@ -27,7 +27,8 @@ func withDefaults(config kafka.SubscriberConfig, logger watermill.LoggerAdapter)
 	own := config.OverwriteSaramaConfig
 	if own == nil {
 		own = kafka.DefaultSaramaSubscriberConfig()
-		own.Version = sarama.V2_1_0_0 // the oldest that Kafka 4 supports
+		// This is the oldest version that Kafka 4 supports.
+		own.Version = sarama.V2_1_0_0
 		own.Consumer.Offsets.Initial = sarama.OffsetOldest
 	}
 	changed := *own

@@ -11,7 +11,8 @@ import (
 type eventContext struct {
 	context.Context //nolint:containedctx // this is a context
 	event           *sarama.ConsumerMessage
-	key             []byte // as the Unmarshaler left it
+	// key is the event's key as the Unmarshaler left it.
+	key []byte
 }
 
 // eventKey finds the event as Kafka delivered it.

@@ -15,10 +15,14 @@ import (
 
 // Dead letters have this metadata.
 const (
-	unreadable  = "kafka_unreadable"       // It holds the Unmarshaler's error.
-	refused     = "idempotency_unreadable" // It holds that error under the name that all brokers share.
-	hidden      = unreadable + "."         // It precedes the names of an unreadable event's headers.
-	keyHeader   = "kafka_key"              // Its value is percent-encoded, because other brokers take only text.
+	// unreadable holds the Unmarshaler's error.
+	unreadable = "kafka_unreadable"
+	// refused holds that error under the name that all brokers share.
+	refused = "idempotency_unreadable"
+	// hidden precedes the names of an unreadable event's headers.
+	hidden = unreadable + "."
+	// keyHeader has a percent-encoded value, because other brokers take only text.
+	keyHeader   = "kafka_key"
 	topicHeader = "kafka_topic"
 )
 

@@ -31,14 +31,17 @@ const (
 // decoder runs the Unmarshaler for a topic, and distinguishes its outages from broken events.
 type decoder struct {
 	unmarshaler kafka.Unmarshaler
-	sample      atomic.Pointer[sarama.ConsumerMessage] // the first event with a value that was decoded
-	failed      atomic.Int64                           // events
+	// sample is the first decoded event that has a value.
+	sample atomic.Pointer[sarama.ConsumerMessage]
+	// failed counts the events that could not be decoded.
+	failed atomic.Int64
 }
 
 // decoded is a message for a handler.
 type decoded struct {
 	msg *message.Message
-	key []byte // as the Unmarshaler left it
+	// key is the event's key as the Unmarshaler left it.
+	key []byte
 }
 
 // read decodes the event, or returns it as a message that the middleware refuses. It returns nil if ctx ends before.

@@ -19,9 +19,11 @@ type member struct {
 	client sarama.Client
 
 	// These belong to the current session.
-	endSession  context.CancelFunc
-	checkpoints map[int32]*checkpoint // by partition
-	expelled    chan struct{}         // closed if Kafka gave the partitions away before the session ended
+	endSession context.CancelFunc
+	// checkpoints has an entry for each partition.
+	checkpoints map[int32]*checkpoint
+	// expelled is closed if Kafka gave the partitions away before the session ended.
+	expelled chan struct{}
 }
 
 func (s *subscription) connect() (*member, error) {
@@ -67,7 +69,8 @@ func (m *member) consume() error {
 		if err != nil {
 			return err
 		}
-		sleep(m.ctx, m.config.ReconnectRetrySleep-time.Since(began)) // a partition that cannot be read ends each session at once
+		// A partition that cannot be read ends each session at once.
+		sleep(m.ctx, m.config.ReconnectRetrySleep-time.Since(began))
 	}
 	return nil
 }

@@ -60,35 +60,35 @@ func (m *member) mark(session sarama.ConsumerGroupSession, partition int32, c *c
 
 // begin commits where the partition begins, if the group has no valid offset. Otherwise, an offset beyond the end would become valid
 // as the partition grows, and a restart would skip the events before it.
-func (c *claim) begin() error {
-	saved := c.events.checkpoint
-	if offset := c.InitialOffset(); offset >= 0 {
+func (a *assignment) begin() error {
+	saved := a.events.checkpoint
+	if offset := a.InitialOffset(); offset >= 0 {
 		if offset != saved.offset {
 			return fmt.Errorf("another consumer has committed offset %d; joining again", saved.offset)
 		}
 		return nil
 	}
-	first, err := c.client.GetOffset(c.Topic(), c.Partition(), sarama.OffsetOldest)
+	first, err := a.client.GetOffset(a.Topic(), a.Partition(), sarama.OffsetOldest)
 	if err != nil {
 		return fmt.Errorf("find the first event: %w", err)
 	}
 	fields := watermill.LogFields{"offset": first}
 	switch {
 	case saved.offset < 0:
-		c.logger.Info("kafkamessage: the group has no valid offset; beginning with the oldest event", fields)
+		a.logger.Info("kafkamessage: the group has no valid offset; beginning with the oldest event", fields)
 	case saved.offset < first:
 		fields["events"] = saved.unfinishedBefore(first)
-		c.logger.Error("kafkamessage: Kafka deleted events before they were processed; publish them again and raise the topic's retention", nil, fields)
+		a.logger.Error("kafkamessage: Kafka deleted events before they were processed; publish them again and raise the topic's retention", nil, fields)
 	default:
 		fields["committed"] = saved.offset
-		c.logger.Error("kafkamessage: the partition ends before the group's offset; beginning with the oldest event", nil, fields)
+		a.logger.Error("kafkamessage: the partition ends before the group's offset; beginning with the oldest event", nil, fields)
 		*saved = checkpoint{origin: saved.origin}
 	}
 	saved.advance(first)
-	c.save()
-	c.session.Commit()
+	a.save()
+	a.session.Commit()
 	return nil
 }
 
 // save marks the partition's checkpoint.
-func (c *claim) save() { c.mark(c.session, c.Partition(), c.events.checkpoint) }
+func (a *assignment) save() { a.mark(a.session, a.Partition(), a.events.checkpoint) }

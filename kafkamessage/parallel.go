@@ -13,15 +13,18 @@ import (
 
 // Subscriber is what [Parallel] returns. It is safe for concurrent use.
 type Subscriber struct {
-	config   kafka.SubscriberConfig
-	n        int
-	slots    slots // unused if n is 1
-	logger   watermill.LoggerAdapter
-	original *kafka.Subscriber // manages topics and consumes nothing
+	config kafka.SubscriberConfig
+	n      int
+	// slots is unused if n is 1.
+	slots  slots
+	logger watermill.LoggerAdapter
+	// original manages topics and consumes nothing.
+	original *kafka.Subscriber
 
-	closing       context.Context //nolint:containedctx // ends with Close
-	close         context.CancelFunc
-	mu            sync.Mutex // guards the start of a subscription against Close
+	closing context.Context //nolint:containedctx // ends with Close
+	close   context.CancelFunc
+	// mu guards the start of a subscription against Close.
+	mu            sync.Mutex
 	subscriptions sync.WaitGroup
 }
 

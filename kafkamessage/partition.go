@@ -18,33 +18,45 @@ const (
 	// maxUnfinished counts events from the first one that is not finished.
 	maxUnfinished = 10_000
 
-	// maxDelay is how long others go on behind one event. Those are redelivered, and must then find their claims, which expire.
+	// maxDelay is how long later events go on behind an unfinished one. They may be redelivered, and must then find their
+	// claims, which expire.
 	maxDelay = time.Hour
 )
 
 // partition decides which events may run at once, and which offset may be committed. It is not safe for concurrent use.
 type partition struct {
-	n          int                 // events that handlers get at once
-	started    int                 // bytes of the events in progress
-	limit      int                 // events in progress; more than handlers get at once, because events that fail pause
-	inProgress map[string][]*event // by key: the events that wait for the one in progress
-	waiting    int                 // bytes of them
-	unfinished []*event            // from the first that is not finished, in order; there may be gaps between offsets
-	since      time.Time           // when the first of unfinished became the first
-	last       int64               // offset that was added
+	// n is how many events handlers get at once.
+	n int
+	// startedBytes is the size of the events in progress.
+	startedBytes int
+	// limit bounds the events in progress. It may exceed n, because failing events pause between attempts.
+	limit int
+	// inProgress maps the key of each event in progress to the events that wait for it.
+	inProgress map[string][]*event
+	// waitingBytes is the size of the events that wait for their key.
+	waitingBytes int
+	// unfinished has all events from the first unfinished one on, in order. Their offsets may have gaps.
+	unfinished []*event
+	// since is when the first unfinished event became the first.
+	since time.Time
+	// last is the offset that was added last.
+	last       int64
 	checkpoint *checkpoint
 }
 
 type event struct {
-	*sarama.ConsumerMessage // nil when it is finished
-	key                     string
-	offset                  int64
-	size                    int
-	first                   *decoded // for the first attempt, if the event is already decoded
+	// The message is nil once the event is finished.
+	*sarama.ConsumerMessage
+	key    string
+	offset int64
+	size   int
+	// first serves the first attempt if the event is already decoded.
+	first *decoded
 }
 
 func newPartition(n int, saved *checkpoint) *partition {
-	limit := 1 // keeps the order of the partition
+	// A limit of 1 keeps the order of the partition.
+	limit := 1
 	if n > 1 {
 		limit = 4 * n
 	}
@@ -54,7 +66,7 @@ func newPartition(n int, saved *checkpoint) *partition {
 // hasRoom reports whether to add another event.
 func (p *partition) hasRoom() bool {
 	_, delay := p.first()
-	fitsMemory := p.waiting < maxWaiting && (p.started < maxStarted || len(p.inProgress) <= p.n)
+	fitsMemory := p.waitingBytes < maxWaiting && (p.startedBytes < maxStarted || len(p.inProgress) <= p.n)
 	fitsCheckpoint := p.last < p.checkpoint.offset+maxSpan
 	return len(p.inProgress) < p.limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
 }
@@ -89,25 +101,25 @@ func (p *partition) add(e *event) *event {
 	queue, isBusy := p.inProgress[e.key]
 	if !isBusy {
 		p.inProgress[e.key] = nil
-		p.started += e.size
+		p.startedBytes += e.size
 		return e
 	}
 	e.ConsumerMessage = detach(e.ConsumerMessage)
-	p.waiting += e.size
+	p.waitingBytes += e.size
 	p.inProgress[e.key] = append(queue, e)
 	return nil
 }
 
 // end returns the next event with the same key, which may start now.
 func (p *partition) end(e *event, succeeded bool) (next *event) {
-	p.started -= e.size
+	p.startedBytes -= e.size
 	queue := p.inProgress[e.key]
 	if len(queue) == 0 {
 		delete(p.inProgress, e.key)
 	} else {
 		next, p.inProgress[e.key] = queue[0], queue[1:]
-		p.waiting -= next.size
-		p.started += next.size
+		p.waitingBytes -= next.size
+		p.startedBytes += next.size
 	}
 	if !succeeded {
 		return next

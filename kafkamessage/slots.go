@@ -11,7 +11,8 @@ const maxStall = 3 * time.Second
 
 // slots limits the events that the handlers of a subscriber have at once.
 type slots struct {
-	taken         chan struct{} // has an element for each event and each reserved slot
+	// taken has an element for each event and each reserved slot.
+	taken         chan struct{}
 	lastTaken     atomic.Pointer[time.Time]
 	subscriptions atomic.Int64
 }
@@ -39,10 +40,13 @@ func (s *slots) areStalled() bool {
 // share is a partition's access to the slots. While other partitions stall them, it has a spare slot. So it goes on with one event
 // at a time, as it would with watermill-kafka.
 type share struct {
-	slots    *slots
-	held     atomic.Int32  // slots, without the spare
-	hasSpare atomic.Bool   // in use or free
-	spare    chan struct{} // has an element while the spare is free
+	slots *slots
+	// held counts the partition's slots, without the spare.
+	held atomic.Int32
+	// hasSpare says that the spare is granted, whether it is in use or free.
+	hasSpare atomic.Bool
+	// spare has an element while the spare slot is free.
+	spare chan struct{}
 }
 
 func newShare(s *slots) *share { return &share{slots: s, spare: make(chan struct{}, 1)} }

@@ -17,11 +17,13 @@ type subscription struct {
 	logger   watermill.LoggerAdapter
 	ctx      context.Context //nolint:containedctx // ends with the subscription
 	messages chan *message.Message
-	handlers sync.WaitGroup // that have an event, perhaps one of an earlier session
+	// handlers counts the goroutines that have an event, including those of earlier sessions.
+	handlers sync.WaitGroup
 	seat     seat
 	decoder  decoder
 
-	metadataRefused atomic.Bool // by a server with a low offset.metadata.max.bytes
+	// metadataRefused says that the server has refused a checkpoint, because its offset.metadata.max.bytes is low.
+	metadataRefused atomic.Bool
 	warnKeyless     sync.Once
 	warnNoOrigin    sync.Once
 }
@@ -43,10 +45,11 @@ func (s *subscription) run(m *member) {
 	}
 }
 
-// sleep reports whether ctx has not ended.
+// sleep waits for d, and reports whether ctx is still alive.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
-	case <-time.After(d): // at once if d is kafka.NoSleep, which is negative
+	case <-time.After(d):
+		// kafka.NoSleep is negative, so its timer fires at once.
 		return ctx.Err() == nil
 	case <-ctx.Done():
 		return false

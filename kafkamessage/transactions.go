@@ -10,38 +10,38 @@ import (
 
 // passMarkers moves the offset of an idle partition over transaction markers and aborted events, so that the group's lag reaches 0.
 // Sarama hides them and its own position. Only a look at the records proves that no event is on its way.
-func (c *claim) passMarkers() {
-	saved := c.events.checkpoint
-	isIdle := len(c.events.unfinished) == 0 && c.keyed == nil && saved.offset == c.idleAt
-	if isIdle && saved.offset < c.HighWaterMarkOffset() {
-		block, err := c.fetch(saved.offset)
+func (a *assignment) passMarkers() {
+	saved := a.events.checkpoint
+	isIdle := len(a.events.unfinished) == 0 && a.keyed == nil && saved.offset == a.idleAt
+	if isIdle && saved.offset < a.HighWaterMarkOffset() {
+		block, err := a.fetch(saved.offset)
 		if err != nil {
-			c.logger.Debug("kafkamessage: cannot look for transaction markers; trying again", watermill.LogFields{"err": err.Error()})
+			a.logger.Debug("kafkamessage: cannot look for transaction markers; trying again", watermill.LogFields{"err": err.Error()})
 			return
 		}
 		saved.advance(endOfHidden(block))
-		c.save()
+		a.save()
 	}
-	c.idleAt = saved.offset
+	a.idleAt = saved.offset
 }
 
-func (c *claim) fetch(offset int64) (*sarama.FetchResponseBlock, error) {
-	leader, epoch, err := c.client.LeaderAndEpoch(c.Topic(), c.Partition())
+func (a *assignment) fetch(offset int64) (*sarama.FetchResponseBlock, error) {
+	leader, epoch, err := a.client.LeaderAndEpoch(a.Topic(), a.Partition())
 	if err != nil {
 		return nil, err
 	}
 	// Version 4 is the first with transactions, and version 10 the first with Zstandard.
-	config := c.client.Config()
+	config := a.client.Config()
 	request := &sarama.FetchRequest{Version: 4, MaxBytes: config.Consumer.Fetch.Default, Isolation: sarama.ReadCommitted, SessionEpoch: -1}
 	if config.Version.IsAtLeast(sarama.V2_1_0_0) {
 		request.Version = 10
 	}
-	request.AddBlock(c.Topic(), c.Partition(), offset, request.MaxBytes, epoch)
+	request.AddBlock(a.Topic(), a.Partition(), offset, request.MaxBytes, epoch)
 	response, err := leader.Fetch(request)
 	if err != nil {
 		return nil, err
 	}
-	block := response.GetBlock(c.Topic(), c.Partition())
+	block := response.GetBlock(a.Topic(), a.Partition())
 	if block == nil {
 		return nil, sarama.ErrIncompleteResponse
 	}

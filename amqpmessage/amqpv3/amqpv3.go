@@ -76,8 +76,9 @@ func (m marshaler) Unmarshal(delivery amqp091.Delivery) (*message.Message, error
 
 // topology calls the builder of version 3.
 type topology struct {
-	amqp2.TopologyBuilder // is nil, because amqpmessage calls BuildTopic in place of BuildTopology
-	config                amqp.Config
+	// The embedded builder is nil, because amqpmessage calls BuildTopic in place of BuildTopology.
+	amqp2.TopologyBuilder
+	config amqp.Config
 }
 
 // BuildTopic declares and binds the queue of a topic.

@@ -14,19 +14,22 @@ import (
 // consumer group waits, so it is short.
 const grace = time.Second
 
-// claim is a partition that the member has in a session.
-type claim struct {
+// assignment is a partition that the member has in a session.
+type assignment struct {
 	*member
 	sarama.ConsumerGroupClaim
-	session  sarama.ConsumerGroupSession
-	expelled chan struct{} // see [member]
+	session sarama.ConsumerGroupSession
+	// expelled is the member's channel for this session.
+	expelled chan struct{}
 	logger   watermill.LoggerAdapter
 	owned    context.Context //nolint:containedctx // ends when the partition may belong to another consumer
 	events   *partition
 	share    *share
 	finished chan result
-	keyed    chan *event // not nil while an event waits for the Unmarshaler to find its key
-	idleAt   int64       // the checkpoint's offset a second ago
+	// keyed is not nil while an event waits for the Unmarshaler to find its key.
+	keyed chan *event
+	// idleAt is the checkpoint's offset of a second ago.
+	idleAt int64
 }
 
 // result is an event whose processing has ended.
@@ -39,114 +42,117 @@ type result struct {
 // Then Sarama commits the marked offsets.
 func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sarama.ConsumerGroupClaim) error {
 	defer m.handlers.Go(func() {
-		for range partition.Messages() { // the OpenTelemetry tracer waits until somebody takes its last event
+		// The OpenTelemetry tracer waits until somebody takes its last event.
+		for range partition.Messages() {
 		}
 	})
 	owned, release := context.WithCancel(session.Context())
 	defer release()
 	events := newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}))
-	c := &claim{
+	a := &assignment{
 		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, events: events,
-		share:    newShare(&m.slots),
-		logger:   m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
-		finished: make(chan result, events.limit), // has room for all, because nobody may read it in the end
+		share:  newShare(&m.slots),
+		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
+		// The channel has room for all results, because it has no reader after the session.
+		finished: make(chan result, events.limit),
 	}
-	if err := c.begin(); err != nil {
+	if err := a.begin(); err != nil {
 		return err
 	}
-	if err := c.consume(); err != nil {
+	if err := a.consume(); err != nil {
 		return err
 	}
-	c.leave()
+	a.leave()
 	return nil
 }
 
 // consume starts events and marks finished ones until the session ends.
-func (c *claim) consume() error {
+func (a *assignment) consume() error {
 	second, seconds := time.NewTicker(time.Second), 0
 	defer second.Stop()
 	for {
-		incoming := c.Messages()
-		if !c.events.hasRoom() || c.keyed != nil {
+		incoming := a.Messages()
+		if !a.events.hasRoom() || a.keyed != nil {
 			incoming = nil
 		}
 		select {
-		case <-c.owned.Done():
+		case <-a.owned.Done():
 			return nil
 		case message, isOpen := <-incoming:
 			switch {
 			case isOpen:
-				c.accept(restore(message))
-			case c.session.Context().Err() == nil: // do not mark: the topic may be a new one with the same name
-				return fmt.Errorf("cannot read on after offset %d; joining again", c.events.last)
+				a.accept(restore(message))
+			case a.session.Context().Err() == nil:
+				// No further offset may be marked, because the topic may be a new one with the same name.
+				return fmt.Errorf("cannot read on after offset %d; joining again", a.events.last)
 			default:
 				return nil
 			}
-		case r := <-c.finished:
-			c.start(c.settle(r))
-		case e := <-c.keyed:
-			c.keyed = nil
-			c.start(c.events.add(e))
+		case r := <-a.finished:
+			a.start(a.settle(r))
+		case e := <-a.keyed:
+			a.keyed = nil
+			a.start(a.events.add(e))
 		case <-second.C:
-			c.share.review()
-			c.passMarkers()
+			a.share.review()
+			a.passMarkers()
 			// Sarama would repeat the refused commit until the next event finishes.
-			if c.metadataRefused.Load() {
-				c.save()
+			if a.metadataRefused.Load() {
+				a.save()
 			}
 			if seconds++; seconds%60 == 0 {
-				c.reportDelay()
+				a.reportDelay()
 			}
 		}
 	}
 }
 
 // accept adds an event under the key that keeps it in order.
-func (c *claim) accept(message *sarama.ConsumerMessage) {
+func (a *assignment) accept(message *sarama.ConsumerMessage) {
 	switch {
-	case c.events.skip(message.Offset):
-		c.save()
-	case c.n == 1:
-		c.start(c.events.add(&event{ConsumerMessage: message}))
+	case a.events.skip(message.Offset):
+		a.save()
+	case a.n == 1:
+		a.start(a.events.add(&event{ConsumerMessage: message}))
 	case len(message.Key) > 0:
-		c.start(c.events.add(&event{ConsumerMessage: message, key: string(message.Key)}))
+		a.start(a.events.add(&event{ConsumerMessage: message, key: string(message.Key)}))
 	default:
-		c.acceptKeyless(message)
+		a.acceptKeyless(message)
 	}
 }
 
 // acceptKeyless lets the Unmarshaler set the key. While that fails, later events wait, because they may have the same key.
-func (c *claim) acceptKeyless(message *sarama.ConsumerMessage) {
-	attempt, err := c.decoder.decode(message)
+func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
+	attempt, err := a.decoder.decode(message)
 	if err != nil {
 		keyed := make(chan *event, 1)
-		c.keyed = keyed
-		c.handlers.Go(func() {
-			if first := c.decoder.read(c.owned, message, c.logger); first != nil {
+		a.keyed = keyed
+		a.handlers.Go(func() {
+			if first := a.decoder.read(a.owned, message, a.logger); first != nil {
 				keyed <- &event{ConsumerMessage: message, key: string(first.key), first: first}
 			}
 		})
 		return
 	}
 	if len(attempt.key) == 0 {
-		c.warnKeyless.Do(func() {
-			c.logger.Info("kafkamessage: events without a key are processed one by one; set keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
+		a.warnKeyless.Do(func() {
+			a.logger.Info("kafkamessage: events without a key are processed one by one; set keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
-	c.start(c.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))
+	a.start(a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))
 }
 
 // start processes an event in the background, unless it is nil.
-func (c *claim) start(e *event) {
+func (a *assignment) start(e *event) {
 	if e != nil {
-		c.handlers.Go(func() { c.finished <- result{e, c.process(e)} })
+		a.handlers.Go(func() { a.finished <- result{e, a.process(e)} })
 	}
 }
 
 // settle marks what is finished. It returns the next event with the same key.
-func (c *claim) settle(r result) (next *event) {
-	next = c.events.end(r.event, r.succeeded)
-	c.save()
+func (a *assignment) settle(r result) (next *event) {
+	next = a.events.end(r.event, r.succeeded)
+	a.save()
 	return next
 }
 
@@ -155,26 +161,26 @@ const (
 	stands = "kafkamessage: the partition stands still behind an event that fails or runs; let a PoisonQueue take events that fail"
 )
 
-func (c *claim) reportDelay() {
-	first, since := c.events.first()
+func (a *assignment) reportDelay() {
+	first, since := a.events.first()
 	if since < time.Minute {
 		return
 	}
 	text := waits
-	if !c.events.hasRoom() {
+	if !a.events.hasRoom() {
 		text = stands
 	}
-	c.logger.Error(text, nil, watermill.LogFields{"offset": first, "since": since.Round(time.Second).String()})
+	a.logger.Error(text, nil, watermill.LogFields{"offset": first, "since": since.Round(time.Second).String()})
 }
 
 // leave waits for handlers that finish soon.
-func (c *claim) leave() {
-	c.events.stop()
+func (a *assignment) leave() {
+	a.events.stop()
 	timeout := time.After(grace)
-	for len(c.events.inProgress) > 0 {
+	for len(a.events.inProgress) > 0 {
 		select {
-		case r := <-c.finished:
-			c.settle(r)
+		case r := <-a.finished:
+			a.settle(r)
 		case <-timeout:
 			return
 		}
