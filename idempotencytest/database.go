@@ -41,15 +41,11 @@ type table struct {
 // claims counts the events that are processed.
 func (c content) claims() (n int) {
 	for name, t := range c {
-		if strings.HasSuffix(name, "idempotency_claim") {
+		if withoutSchema(name) == "idempotency_claim" {
 			n += strings.Count(t.rows, "\n")
 		}
 	}
 	return n
-}
-
-func isOwnTable(name string) bool {
-	return strings.HasPrefix(name[strings.LastIndex(name, ".")+1:], "idempotency_")
 }
 
 // names is a set of tables, and of columns as "table.column".
@@ -64,7 +60,7 @@ type difference struct {
 // differ compares what is not ignored.
 func (ignored names) differ(want, got content) (all []difference) {
 	for _, name := range slices.Sorted(maps.Keys(got)) {
-		if ignored[name] || isOwnTable(name) || want[name].rows == got[name].rows {
+		if ignored[name] || libraryTable.MatchString(name) || want[name].rows == got[name].rows {
 			continue
 		}
 		counts := make(map[string]int)
@@ -133,7 +129,7 @@ func columnsThatDiffer(a, b content) func(yield func(table, column string) bool)
 	return func(yield func(table, column string) bool) {
 		for _, name := range slices.Sorted(maps.Keys(a)) {
 			t := a[name]
-			if isOwnTable(name) || t.rows == b[name].rows || strings.Count(t.rows, "\n") != strings.Count(b[name].rows, "\n") {
+			if libraryTable.MatchString(name) || t.rows == b[name].rows || strings.Count(t.rows, "\n") != strings.Count(b[name].rows, "\n") {
 				continue
 			}
 			for i, column := range t.columns {

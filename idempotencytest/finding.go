@@ -90,9 +90,14 @@ func (p *proof) judge(r *run) *finding {
 	}
 	// Times in whole seconds were the same in the first two runs.
 	p.isSure = true
-	time.Sleep(time.Until(p.calmAt.Add(1100 * time.Millisecond))) //nolint:forbidigo // for another second on the clock
+	awaitNextSecond(p.calmAt)
 	p.ignored.learn(p.calm.content, p.play(disturbance{}).content)
 	return p.compare(r)
+}
+
+// awaitNextSecond returns when a time in whole seconds differs from t.
+func awaitNextSecond(t time.Time) {
+	time.Sleep(time.Until(t.Add(1100 * time.Millisecond))) //nolint:forbidigo // The clock itself must advance.
 }
 
 func (p *proof) compare(r *run) *finding {
@@ -167,7 +172,7 @@ func topics(messages []published) (topics []string) {
 
 // cause finds the statement that wrote to the tables without the protection of the claim.
 func (p *proof) cause(r *run, rows []difference) string {
-	if r.isClosing {
+	if r.closesAt > 0 {
 		return "the handler returned nil although its context had ended; return the context's error"
 	}
 	if r.ignored != nil {
@@ -185,25 +190,11 @@ func (p *proof) cause(r *run, rows []difference) string {
 	return memory
 }
 
-// writesOutside reports whether the statement may write apart from the claim.
-func (s statement) writesOutside() bool {
-	return !s.inEvent && !isPlain.MatchString(s.text) && !isRead.MatchString(s.text)
-}
-
-func (s statement) mentions(table string) bool {
-	return strings.Contains(s.text, table[strings.LastIndex(table, ".")+1:])
-}
-
-// isCrashPoint reports whether a crash after the statement may leave something else than one before it.
-func (s statement) isCrashPoint() bool {
-	return !isPlain.MatchString(s.text) || isCommit.MatchString(s.text) && (s.inHandler || s.endedEvent)
-}
-
 // short returns the text for a finding.
 func (s statement) short() string {
 	const limit = 100
 	switch {
-	case isCommit.MatchString(s.text):
+	case commitSQL.MatchString(s.text):
 		return "COMMIT"
 	case len(s.text) <= limit:
 		return s.text

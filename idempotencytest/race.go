@@ -10,83 +10,182 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// findRace holds an event before each statement but the first, while the service processes a similar event.
-func (p *proof) findRace() *finding {
-	var points []int
-	for i, st := range p.calm.statements {
-		if st.isCrashPoint() {
-			points = append(points, i)
+// race is an event and its rival, which has the same content and another ID.
+type race struct {
+	*proof
+	// index is the place of the event among those of Run. The earlier ones are delivered before the race.
+	index        int
+	event, rival *message.Message
+}
+
+// sequence is the result of two events, one after the other.
+type sequence struct {
+	// content is nil unless both were acked.
+	content content
+	// sharedID is the ID of the first event if a handler did not get the second as a new one.
+	sharedID string
+	// isNew is true if any handler got the second event.
+	isNew    bool
+	began    time.Time
+	duration time.Duration
+}
+
+// findRace holds an event before each of its statements but the first, while the service processes a rival.
+func (p *proof) findRace(index int) *finding {
+	points := slices.DeleteFunc(p.calm.crashPoints(), func(st statement) bool {
+		return st.point.event != index || !st.inHandler && !st.inEvent
+	})
+	// One write and its COMMIT leave no gap for a rival.
+	if len(points) < 2 || len(points) == 2 && !readingSQL.MatchString(points[0].text) {
+		return nil
+	}
+	event := p.events[index]
+	rivals := []*message.Message{rivalOf(event)}
+	hasReachedAll, hasFailed := false, false
+	for i := 0; i < len(rivals); i++ {
+		r := race{p, index, event, rivals[i]}
+		inOrder := r.playInOrder(event, r.rival)
+		if i == 0 && inOrder.sharedID != "" {
+			rivals = append(rivals, guessRivals(event, inOrder.sharedID)...)
 		}
-	}
-	if len(points) < 3 { // at most one statement, and COMMIT
-		return nil
-	}
-	a, b := p.events[0], similar(p.events[0])
-	ab := p.playBoth(a, b, fault{})
-	if ab == nil {
-		p.Log("idempotencytest: a second event with the same content fails, so two events at once were not tried")
-		return nil
-	}
-	for _, at := range points[1:] {
-		both := p.playBoth(a, b, fault{at: at, trouble: hold, reached: make(chan struct{}), release: make(chan struct{})})
-		if both == nil || len(p.ignored.differ(ab, both)) == 0 {
+		if !inOrder.isNew {
 			continue
 		}
-		ba := p.playBoth(b, a, fault{})
-		if rows := p.ignored.differ(ba, both); ba != nil && len(rows) > 0 {
-			return &finding{
-				promise: "two events at once leave what they never leave one after the other",
-				rows:    rows,
-				cause: fmt.Sprintf("another event came before %q and changed what the handler had read; lock the row with \"for update\", or let the database calculate",
-					p.calm.statements[at].short()),
+		if inOrder.content == nil {
+			hasFailed = true
+			continue
+		}
+		if f := r.try(points[1:], inOrder); f != nil {
+			return f
+		}
+		hasReachedAll = hasReachedAll || inOrder.sharedID == ""
+	}
+	switch scenario := fmt.Sprintf("two events at once with event %d", index+1); {
+	case hasFailed:
+		p.untried(scenario, "a second event with the same content fails")
+	case !hasReachedAll:
+		p.untried(scenario, "Run cannot give a copy another event ID")
+	}
+	return nil
+}
+
+// try requires that the two events at once leave the same as in one of the two orders.
+func (r race) try(points []statement, inOrder sequence) *finding {
+	for _, st := range points {
+		atOnce, obstacle := r.playAtOnce(st.point, inOrder.duration)
+		if obstacle == "" {
+			var rows []difference
+			if rows, obstacle = r.unexplained(atOnce, inOrder); len(rows) > 0 {
+				return &finding{
+					promise: "two events at once leave what they never leave one after the other",
+					rows:    rows,
+					cause: fmt.Sprintf("another event came before %q and changed what the handler had read; "+
+						`lock the row with "for update", or let the database calculate`, st.short()),
+				}
 			}
+		}
+		if obstacle != "" {
+			r.untried(fmt.Sprintf("two events at once before %q", st.short()), obstacle)
 		}
 	}
 	return nil
 }
 
-// similar returns another event with the same content.
-func similar(event *message.Message) *message.Message {
-	other := event.Copy()
-	other.UUID += "-2"
-	if id, ok := other.Metadata[idempotency.EventIDMetadata]; ok {
-		other.Metadata.Set(idempotency.EventIDMetadata, id+"-2")
+// unexplained returns the rows that neither order of the events leaves, or why it cannot compare them.
+func (r race) unexplained(atOnce content, inOrder sequence) (rows []difference, obstacle string) {
+	if len(r.ignored.differ(inOrder.content, atOnce)) == 0 {
+		return nil, ""
 	}
-	return other
+	reversed := r.playInOrder(r.rival, r.event).content
+	if reversed == nil {
+		return nil, "the events fail in the opposite order"
+	}
+	if len(r.ignored.differ(reversed, atOnce)) == 0 {
+		return nil, ""
+	}
+	// Only a second event may write a time or a random value, such as updated_at.
+	awaitNextSecond(inOrder.began.Add(inOrder.duration))
+	r.ignored.learn(inOrder.content, r.playInOrder(r.event, r.rival).content)
+	if len(r.ignored.differ(inOrder.content, atOnce)) == 0 {
+		return nil, ""
+	}
+	return r.ignored.differ(reversed, atOnce), ""
 }
 
-// playBoth delivers two events, the second while the first is held, or after it. It returns nil if one is not processed.
-func (p *proof) playBoth(first, second *message.Message, f fault) content {
-	p.check(p.db.restore(false))
-	s := p.startService(newRun())
+// prepare starts the service and delivers the earlier events.
+func (r race) prepare(f fault) *Service {
+	r.check(r.db.restore(false))
+	s := r.startService(newRun())
+	for _, event := range r.events[:r.index] {
+		s.deliverUntilAcked(event)
+	}
+	s.statements.record(r.index, f)
+	return s
+}
+
+func (r race) playInOrder(first, second *message.Message) (result sequence) {
+	s := r.prepare(fault{})
 	defer s.stop()
-	s.statements.record(f)
-	replies := make(chan reply, 2)
-	if f.trouble == hold {
-		go func() { replies <- s.deliver(first) }()
-		select {
-		case <-f.reached:
-		case <-time.After(time.Second): // the handler took another way
+	result.began = time.Now()
+	earlier := len(s.run.handledKeys())
+	if s.deliver(first) != acked {
+		return result
+	}
+	firstKeys := s.run.handledKeys()[earlier:]
+	reply := s.deliver(second)
+	result.duration = time.Since(result.began)
+	secondKeys := s.run.handledKeys()[earlier+len(firstKeys):]
+	for _, key := range firstKeys {
+		if !slices.ContainsFunc(secondKeys, func(k idempotency.Key) bool { return k.SubscriberID == key.SubscriberID }) {
+			result.sharedID = key.EventID
 		}
-		go func() { replies <- s.deliver(second) }()
-		p.waitForSecond(replies)
-		close(f.release)
-	} else {
-		replies <- s.deliver(first)
-		replies <- s.deliver(second)
 	}
-	if got := []reply{<-replies, <-replies}; slices.ContainsFunc(got, func(r reply) bool { return r != acked }) {
-		return nil
+	result.isNew = len(secondKeys) > 0
+	if reply == acked {
+		s.statements.settle(r.quiet)
+		result.content = r.read()
 	}
-	s.statements.settle(p.quiet)
-	return p.read()
+	return result
 }
 
-// waitForSecond waits until the second event is processed, or seems to wait for the first.
-func (p *proof) waitForSecond(replies <-chan reply) {
-	ticker, timeout := time.NewTicker(2*time.Millisecond), time.After(300*time.Millisecond)
+// playAtOnce delivers the rival while the event is held. It returns the tables, or why the events did not meet.
+func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacle string) {
+	f := fault{at: at, trouble: hold, reached: make(chan struct{}), release: make(chan struct{})}
+	s := r.prepare(f)
+	defer s.stop()
+	replies := make(chan reply, 2)
+	go func() { replies <- s.deliverUntilAcked(r.event) }()
+	select {
+	case <-f.reached:
+	case <-replies:
+		close(f.release)
+		return nil, notRepeated
+	}
+	handled := len(s.run.handledKeys())
+	hasBegun := func() bool { return len(s.run.handledKeys()) > handled }
+	isOver := func() bool { return len(replies) > 0 || r.db.isWaiting() }
+	go func() { replies <- s.deliverUntilAcked(r.rival) }()
+	poll(patience/5, func() bool { return hasBegun() || isOver() })
+	// A wait for a mutex or for a lock of MySQL is invisible. The rival counts as waiting once it takes much longer than usual.
+	poll(min(300*time.Millisecond+2*usual, patience/2), isOver)
+	haveMet := hasBegun()
+	close(f.release)
+
+	switch one, other := <-replies, <-replies; {
+	case !haveMet:
+		return nil, "the second handler did not start; allow two connections and two events at a time"
+	case one != acked || other != acked:
+		return nil, "one of them was not processed; see the log of the service"
+	}
+	s.statements.settle(r.quiet)
+	return r.read(), ""
+}
+
+// poll returns when the condition holds or the time is up.
+func poll(limit time.Duration, condition func() bool) {
+	ticker, timeout := time.NewTicker(2*time.Millisecond), time.After(limit)
 	defer ticker.Stop()
-	for len(replies) == 0 && !p.db.isWaiting() {
+	for !condition() {
 		select {
 		case <-ticker.C:
 		case <-timeout:

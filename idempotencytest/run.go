@@ -3,12 +3,15 @@ package idempotencytest
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
 )
 
 // Run proves that a service processes events once, whatever fails. It starts the service on a database of its own and
@@ -21,6 +24,8 @@ import (
 //
 // Each time, it compares all tables, the published messages and the effects that [Service.Effect] has recorded. If they differ
 // from those of the undisturbed run, the test fails. The failure names the statement that caused it.
+//
+// Run checks that each scenario happened. If one did not, it logs "not tried" with the reason, and the test does not fail.
 //
 // server is one of these:
 //
@@ -104,55 +109,97 @@ func (p *proof) find() *finding {
 		return f
 	}
 
-	for i, st := range p.calm.statements {
-		if !st.isCrashPoint() {
-			continue
+	if f := p.findCrash(); f != nil {
+		return f
+	}
+	if f := p.findShutdown(); f != nil || p.db.takesTurns() {
+		return f
+	}
+	for i := range p.events {
+		if f := p.findRace(i); f != nil {
+			return f
 		}
+	}
+	return nil
+}
+
+// findCrash ends the process after each statement, and lets each statement fail.
+func (p *proof) findCrash() *finding {
+	if !slices.ContainsFunc(p.calm.statements, func(st statement) bool { return st.inEvent }) {
+		p.untried("crashes and SQL errors", "Run does not see the event's transaction; open the database with s.Driver and s.DSN")
+	}
+	for _, st := range p.calm.crashPoints() {
 		for _, trouble := range []trouble{crashAfter, sqlError} {
-			if f := p.judge(p.play(disturbance{fault: fault{at: i, trouble: trouble}})); f != nil {
+			r := p.play(disturbance{fault: fault{at: st.point, trouble: trouble}})
+			if f := p.judge(r); f != nil {
 				return f
+			}
+			if !slices.ContainsFunc(r.statements, func(st statement) bool { return st.fault == trouble }) {
+				p.untried(fmt.Sprintf("a failure at %q", st.short()), notRepeated)
 			}
 		}
 	}
-	if f := p.judge(p.play(disturbance{isClosing: true})); f != nil {
-		return f
+	return nil
+}
+
+// findShutdown ends the message's context once for each event and handler.
+func (p *proof) findShutdown() *finding {
+	for i, key := range p.calm.handledKeys() {
+		r := p.play(disturbance{closesAt: i + 1})
+		if f := p.judge(r); f != nil {
+			return f
+		}
+		if len(r.handledKeys()) < r.closesAt {
+			p.untried(fmt.Sprintf("a shutdown during event %q", key.EventID), "its handler did not run again")
+		}
 	}
-	if p.db.takesTurns() {
-		return nil
-	}
-	return p.findRace()
+	return nil
+}
+
+const notRepeated = "the service sent fewer statements than in its first run"
+
+// untried logs a scenario that did not happen. The test does not fail, because the service may be correct.
+func (p *proof) untried(scenario, reason string) {
+	p.Logf("idempotencytest: not tried: %s; %s", scenario, reason)
 }
 
 // disturbance is what happens in a run.
 type disturbance struct {
-	fault       fault
-	isClosing   bool // when the first handler begins
+	fault fault
+	// closesAt is the number of the handled key, from 1, at which the service shuts down.
+	closesAt    int
 	advancesIDs bool
 }
 
 // run is what the outside world sees of all starts of the service, from the first delivery to the last.
 type run struct {
 	disturbance
-	stages     []content // before the first event, and after each
-	content    content   // in the end
-	remains    content   // after a crash and before the redelivery, unless the event was processed by then
-	before     content   // that event
-	leftovers  []string
-	statements []statement // of the first start
-	reply      reply       // to the last delivery
+	// stages has the tables before the first event and after each. The last stage is also in content.
+	stages  []content
+	content content
+	// remains has the tables after a crash that rolled an event back, and before has them before that event.
+	remains, before content
+	leftovers       []string
+	// statements are those of the first start.
+	statements []statement
+	// reply answers the last delivery.
+	reply      reply
 	ackedEarly bool
 
 	mu            sync.Mutex
 	published     []published
 	effects       []string
-	keys          map[string]bool
+	effectKeys    map[string]bool
+	handled       []idempotency.Key
 	isUnprotected bool
-	hasClosed     bool
-	returned      int           // number of handlers, and of events in a PoisonQueue
-	errors        []string      // of the handler
-	ignored       *statement    // that failed, and the handler returned nil
-	isAborted     bool          // by that
-	hopeless      chan struct{} // closed if the handler fails again and again
+	// returned counts the handlers that returned and the events that a PoisonQueue took.
+	returned int
+	errors   []string
+	// ignored is a statement that failed although its handler returned nil. isAborted is true if it aborted the transaction.
+	ignored   *statement
+	isAborted bool
+	// hopeless is closed if the handler keeps failing.
+	hopeless chan struct{}
 }
 
 type published struct {
@@ -160,15 +207,29 @@ type published struct {
 	isEarly     bool // before the commit
 }
 
-func newRun() *run { return &run{keys: make(map[string]bool), hopeless: make(chan struct{})} }
+func newRun() *run { return &run{effectKeys: make(map[string]bool), hopeless: make(chan struct{})} }
 
 // enter notes that a handler begins. It reports whether the service shuts down at this moment.
-func (r *run) enter(isProtected bool) (closes bool) {
+func (r *run) enter(key idempotency.Key, isProtected bool) (closes bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.isUnprotected = r.isUnprotected || !isProtected
-	closes, r.hasClosed = r.isClosing && !r.hasClosed, true
-	return closes
+	if slices.Contains(r.handled, key) {
+		return false
+	}
+	r.handled = append(r.handled, key)
+	return len(r.handled) == r.closesAt
+}
+
+// handledKeys returns the keys for which a handler has begun, in order and each once.
+func (r *run) handledKeys() []idempotency.Key {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.handled)
+}
+
+func (r *run) crashPoints() []statement {
+	return slices.DeleteFunc(slices.Clone(r.statements), func(st statement) bool { return st.point.number == 0 })
 }
 
 // leave notes what a handler has returned, and which statement had failed.
@@ -217,9 +278,9 @@ func (p *proof) play(d disturbance) *run {
 	r.disturbance, r.stages = d, []content{p.before}
 	s := p.startService(r)
 	defer func() { s.stop() }()
-	s.statements.record(d.fault)
 	first := s.statements
 	for i, event := range p.events {
+		first.record(i, d.fault)
 		for range maxDeliveries {
 			r.reply = s.deliver(event)
 			if r.reply == acked {
@@ -229,7 +290,7 @@ func (p *proof) play(d disturbance) *run {
 				s = p.restart(s, i)
 				continue
 			}
-			if r.reply != nacked || d.fault.trouble == none && !d.isClosing {
+			if r.reply != nacked || d.fault.trouble == none && d.closesAt == 0 {
 				break
 			}
 		}

@@ -83,10 +83,10 @@ func (s *Service) Cleanup(fn func()) { s.cleanups = append(s.cleanups, fn) }
 func (s *Service) Effect(key, effect string) {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
-	if s.hasCrashed() || key != "" && s.run.keys[key] {
+	if s.hasCrashed() || key != "" && s.run.effectKeys[key] {
 		return
 	}
-	s.run.keys[key] = true
+	s.run.effectKeys[key] = true
 	s.run.effects = append(s.run.effects, effect)
 }
 
@@ -161,8 +161,8 @@ func (s *Service) hasCrashed() bool { return isClosed(s.crashed) }
 // watch is the innermost middleware.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
-		_, isProtected := idempotency.KeyFromContext(msg.Context())
-		if s.run.enter(isProtected) {
+		key, isProtected := idempotency.KeyFromContext(msg.Context())
+		if s.run.enter(key, isProtected) {
 			s.mu.Lock()
 			s.closing()
 			s.mu.Unlock()
@@ -256,6 +256,16 @@ const (
 )
 
 const patience = 10 * time.Second
+
+// deliverUntilAcked redelivers the event after a nack, as a broker does.
+func (s *Service) deliverUntilAcked(event *message.Message) reply {
+	for range maxDeliveries {
+		if r := s.deliver(event); r != nacked {
+			return r
+		}
+	}
+	return nacked
+}
 
 // deliver gives the event to all subscriptions and waits for the reply.
 func (s *Service) deliver(event *message.Message) reply {

@@ -2,7 +2,6 @@ package idempotencytest
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -13,31 +12,54 @@ import (
 type statements struct {
 	crash func()
 
-	mu       sync.Mutex
-	isOn     bool
-	all      []*statement
-	conns    map[int]*connection
-	handlers int // that are running
-	fault    fault
-	failed   *statement           // the first one of the handler, in the event's transaction
-	settings map[string][2]string // at first and now, by connection and name
+	mu              sync.Mutex
+	isRecording     bool
+	all             []*statement
+	conns           map[int]*connection
+	runningHandlers int
+	event           int
+	counts          map[series]int
+	fault           fault
+	// failed is the handler's first statement that failed in the event's transaction.
+	failed *statement
+	// settings has the first and the latest value, by connection and name.
+	settings map[string][2]string
 }
 
 // statement is what a service sends in one round trip.
 type statement struct {
-	conn       int
-	text       string
-	inHandler  bool   // sent while the handler was running
-	inEvent    bool   // sent in the transaction that holds the claim
-	endedEvent bool   // ended that transaction
-	err        string // of the database
-	fault      trouble
+	conn int
+	text string
+	// inHandler is true if a handler was running.
+	inHandler bool
+	// inEvent is true in the transaction that holds the claim, and endedEvent if the statement ended it.
+	inEvent, endedEvent bool
+	// point is zero if a crash after the statement leaves the same as one before it.
+	point crashPoint
+	err   string
+	fault trouble
+}
+
+// crashPoint finds a statement again in another run. Its text may have random values. Its index among all statements varies,
+// because the library repeats slow claims and works in the background.
+type crashPoint struct {
+	series
+	// number counts from 1.
+	number int
+}
+
+// series is a group of statements that are counted together.
+type series struct {
+	event             int
+	inEvent, isCommit bool
 }
 
 type connection struct {
-	status   byte // as PostgreSQL reports it: I, T or E for idle, in a transaction, or in a failed one
-	isBusy   bool
-	hasClaim bool
+	// status is I, T or E, as in PostgreSQL's protocol: idle, in a transaction, or in a failed one.
+	status byte
+	isBusy bool
+	// hasClaim and hasWork describe the open transaction.
+	hasClaim, hasWork bool
 }
 
 type trouble int
@@ -51,7 +73,7 @@ const (
 
 // fault is the trouble that a statement meets. For hold, reached is closed when it waits, and it goes on when release is.
 type fault struct {
-	at               int // index of the statement
+	at               crashPoint
 	trouble          trouble
 	reached, release chan struct{}
 }
@@ -60,11 +82,11 @@ func newStatements(crash func()) *statements {
 	return &statements{crash: crash, conns: make(map[int]*connection), settings: make(map[string][2]string)}
 }
 
-// record begins to count.
-func (s *statements) record(f fault) {
+// record assigns the following statements to the event with that index.
+func (s *statements) record(event int, f fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.isOn, s.fault, s.all = true, f, nil
+	s.isRecording, s.event, s.fault, s.counts = true, event, f, make(map[series]int)
 }
 
 func (s *statements) opened(conn int) {
@@ -87,22 +109,27 @@ func (s *statements) begin(conn int, text string) *statement {
 	}
 	s.mu.Lock()
 	c := s.conns[conn]
-	if !s.isOn || c == nil {
+	if !s.isRecording || c == nil {
 		s.mu.Unlock()
 		return nil
 	}
 	c.isBusy = true
-	st := &statement{conn: conn, text: text, inHandler: s.handlers > 0, inEvent: c.hasClaim}
+	st := &statement{conn: conn, text: text, inHandler: s.runningHandlers > 0, inEvent: c.hasClaim}
 	s.all = append(s.all, st)
+	isWork, isCommit := st.isWork(), commitSQL.MatchString(text)
+	c.hasWork = c.hasWork || isWork
 	f := s.fault
-	isHit := f.trouble != none && f.at == len(s.all)-1
+	if isWork || isCommit && (c.hasClaim || c.hasWork && st.inHandler) {
+		in := series{s.event, st.inEvent, isCommit}
+		s.counts[in]++
+		if st.point = (crashPoint{in, s.counts[in]}); st.point == f.at {
+			st.fault = f.trouble
+		}
+	}
 	s.mu.Unlock()
-	switch {
-	case isHit && f.trouble == hold:
+	if st.fault == hold {
 		close(f.reached)
 		<-f.release
-	case isHit:
-		st.fault = f.trouble
 	}
 	return st
 }
@@ -125,20 +152,11 @@ func (s *statements) end(conn int, st *statement, status byte, err string) {
 	}
 	switch {
 	case status == 'I':
-		st.endedEvent, c.hasClaim = c.hasClaim, false
-	case isClaim.MatchString(st.text):
+		st.endedEvent, c.hasClaim, c.hasWork = c.hasClaim, false, false
+	case claimSQL.MatchString(st.text):
 		c.hasClaim = true
 	}
 }
-
-var (
-	isClaim = regexp.MustCompile(`(?i)\binsert into \S*idempotency_claim\b`)
-
-	// isPlain matches what neither reads nor writes rows of the service.
-	isPlain  = regexp.MustCompile(`(?i)^(begin|start|commit|end|rollback|savepoint|release|pragma|set|do)\b|idempotency[._]`)
-	isCommit = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
-	isRead   = regexp.MustCompile(`(?i)^select\b`)
-)
 
 // set notes a setting of a session that the database reports.
 func (s *statements) set(conn int, name, value string) {
@@ -171,7 +189,7 @@ func (s *statements) leftovers() (found []string) {
 func (s *statements) enter() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.handlers++
+	s.runningHandlers++
 	s.failed = nil
 }
 
@@ -180,7 +198,7 @@ func (s *statements) enter() {
 func (s *statements) leave() (failed *statement, isAborted bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.handlers--
+	s.runningHandlers--
 	if s.failed != nil {
 		c := s.conns[s.failed.conn]
 		isAborted = c != nil && c.status == 'E'
