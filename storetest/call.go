@@ -29,9 +29,11 @@ type ledger interface {
 
 func withLedger(run func(t *testing.T, l ledger)) func(t *testing.T, s *suite) {
 	return func(t *testing.T, s *suite) {
-		if l, ok := s.Store.(ledger); ok {
-			run(t, l)
+		l, ok := s.Store.(ledger)
+		if !ok {
+			t.Skip("the store does not implement both idempotency.CallLedger and idempotency.Operator")
 		}
+		run(t, l)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 func testFailures(t *testing.T, s *suite, o idempotency.Operator) {
 	log, ok := o.(idempotency.FailureLog)
 	if !ok {
-		return
+		t.Skip("the store does not implement idempotency.FailureLog")
 	}
 	fail := func(c idempotency.Claim, outcome idempotency.Outcome, text string) {
 		t.Helper()

@@ -26,9 +26,11 @@ var operatorTests = []test{
 
 func withOperator(run func(t *testing.T, s *suite, o idempotency.Operator)) func(t *testing.T, s *suite) {
 	return func(t *testing.T, s *suite) {
-		if o, ok := s.Store.(idempotency.Operator); ok {
-			run(t, s, o)
+		o, ok := s.Store.(idempotency.Operator)
+		if !ok {
+			t.Skip("the store does not implement idempotency.Operator")
 		}
+		run(t, s, o)
 	}
 }
 

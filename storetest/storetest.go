@@ -23,10 +23,10 @@ import (
 )
 
 // Backend is a store under test, with what the suite needs to look behind it and to break it. Leave a function nil if the
-// engine lacks the feature; its tests are then left out.
+// engine lacks the feature; its tests are then skipped.
 type Backend struct {
-	// Store is empty and can hold 15 transactions at once. The suite also tests [idempotency.Operator] and
-	// [idempotency.CallLedger] if it implements them.
+	// Store is empty and can hold 15 transactions at once. The suite skips the tests of [idempotency.Operator],
+	// [idempotency.CallLedger] and [idempotency.FailureLog] unless the store implements them.
 	Store idempotency.Store
 	// Write records an effect in a transaction that [idempotency.Tx.Raw] returned. Required.
 	Write func(ctx context.Context, tx any, effect string) error

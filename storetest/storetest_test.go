@@ -28,8 +28,12 @@ func TestBrokenStore(t *testing.T) {
 	bug := os.Getenv(bugVariable)
 	storetest.Run(t, func(*testing.T) storetest.Backend {
 		store := idempotencytest.NewMemStore()
+		var tested idempotency.Store = broken{store, bug}
+		if bug == "has no optional interfaces" {
+			tested = struct{ idempotency.Store }{store}
+		}
 		return storetest.Backend{
-			Store:     broken{store, bug},
+			Store:     tested,
 			OneWriter: bug == "ignores the subscriber", // else that claim waits
 			Write: func(_ context.Context, tx any, effect string) error {
 				return tx.(*idempotencytest.MemTx).Write(effect)
@@ -78,6 +82,18 @@ func TestSuiteFindsBugs(t *testing.T) {
 			require.Contains(t, string(out), "--- FAIL: TestBrokenStore/"+test)
 		})
 	}
+}
+
+func TestSuiteSkipsWhatAStoreLacks(t *testing.T) {
+	t.Parallel()
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run=^TestBrokenStore$/^(Operator|Call)$")
+	cmd.Env = append(os.Environ(), bugVariable+"=has no optional interfaces")
+
+	out, err := cmd.CombinedOutput()
+
+	require.NoError(t, err)
+	require.Contains(t, string(out), "--- SKIP: TestBrokenStore/Operator/Lookup")
+	require.NotRegexp(t, `--- PASS: TestBrokenStore/\w+/`, string(out))
 }
 
 // broken is a store with a bug.

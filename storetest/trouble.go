@@ -46,7 +46,7 @@ func testHandlerErrors(t *testing.T, s *suite) {
 
 func testAborted(t *testing.T, s *suite) {
 	if s.Abort == nil {
-		return // the engine has no aborted transactions
+		t.Skip("Backend.Abort is nil")
 	}
 	tx := s.requireNew(t, claimOf("1"))
 	s.write(t, tx, "label")
@@ -61,6 +61,9 @@ func testAborted(t *testing.T, s *suite) {
 }
 
 func testEndedByHand(t *testing.T, s *suite) {
+	if len(s.EndByHand) == 0 {
+		t.Skip("Backend.EndByHand is empty")
+	}
 	for how, end := range s.EndByHand {
 		c := claimOf(how)
 		tx := s.requireNew(t, c)
@@ -90,7 +93,7 @@ func testEndedByHand(t *testing.T, s *suite) {
 
 func testDisconnected(t *testing.T, s *suite) {
 	if s.Disconnect == nil {
-		return // the engine has no connections
+		t.Skip("Backend.Disconnect is nil")
 	}
 	cause := errors.New("an error that hides the cause")
 
