@@ -24,8 +24,8 @@ type database interface {
 	leftovers() ([]string, error)
 	// isWaiting reports whether a statement waits for a lock.
 	isWaiting() bool
-	// takesTurns reports whether the claims of two events exclude each other.
-	takesTurns() bool
+	// hasOneWriter reports whether the claims of two events exclude each other.
+	hasOneWriter() bool
 	close() error
 }
 
@@ -51,7 +51,7 @@ func (c content) claims() (n int) {
 // names is a set of tables, and of columns as "table.column".
 type names map[string]bool
 
-// difference is what one table has too much and too little.
+// difference has the missing and the extra rows of a table.
 type difference struct {
 	table       string
 	lacks, adds []string

@@ -13,8 +13,9 @@ import (
 // the methods with a context.
 type proxy struct {
 	driver.Driver
-	split  splitDSN
-	starts sync.Map // of a start's ID to *driverStart
+	split splitDSN
+	// starts maps the ID of a start to its *driverStart.
+	starts sync.Map
 }
 
 // splitDSN returns the ID of the start that a DSN is for, and the DSN for the real driver.
@@ -43,7 +44,7 @@ func proxyFor(driver string, split splitDSN) (*proxy, error) {
 	return p, db.Close()
 }
 
-// start lets a service connect. busy is what a statement returns that fails, and gone what all return after a crash.
+// start lets a service connect. A statement that should fail returns busy. After a crash, all statements return gone.
 func (p *proxy) start(id string, st *statements, busy, gone error) *driverStart {
 	s := &driverStart{statements: st, busy: busy, gone: gone, conns: make(map[*driverConn]bool)}
 	p.starts.Store(id, s)
@@ -107,7 +108,8 @@ type driverConn struct {
 	start *driverStart
 	n     int
 
-	mu     sync.Mutex // held while a statement runs
+	// mu is held while a statement runs.
+	mu     sync.Mutex
 	isGone bool
 	status byte
 }
@@ -121,7 +123,8 @@ func (c *driverConn) Close() error {
 	}
 	c.isGone = true
 	c.start.statements.closed(c.n)
-	_, _ = c.Conn.(driver.ExecerContext).ExecContext(context.Background(), "rollback", nil) // unread rows would keep the transaction open
+	// Unread rows would keep the transaction open.
+	_, _ = c.Conn.(driver.ExecerContext).ExecContext(context.Background(), "rollback", nil)
 	return c.Conn.Close()
 }
 

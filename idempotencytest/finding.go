@@ -11,7 +11,8 @@ import (
 type finding struct {
 	promise string
 	rows    []difference
-	cause   string // and the fix
+	// cause ends with the fix.
+	cause string
 }
 
 func (f *finding) String() string {
@@ -26,9 +27,9 @@ func (f *finding) String() string {
 
 const memory = "the handler did something else the second time; let it decide by the database, not by variables or by what it did outside"
 
-// judgeCalm judges the first run. A test proves nothing if the service does not process the event by itself.
-func (p *proof) judgeCalm() *finding {
-	r := p.calm
+// judgeBaseline judges the first run. A test proves nothing if the service does not process the event by itself.
+func (p *proof) judgeBaseline() *finding {
+	r := p.baseline
 	why := r.lastError()
 	switch {
 	case r.reply == unsent:
@@ -66,8 +67,9 @@ func (p *proof) judgeCalm() *finding {
 
 // judgeRepetition compares two undisturbed runs, to find out what differs by itself.
 func (p *proof) judgeRepetition(again *run) *finding {
-	if column, from, to := p.ignored.counted(p.calm.content, again.content); column != "" {
-		third := p.play(disturbance{}) // random numbers do not grow evenly
+	if column, from, to := p.ignored.counted(p.baseline.content, again.content); column != "" {
+		// A third run distinguishes a counter from random numbers, which do not grow evenly.
+		third := p.play(disturbance{})
 		if _, _, next := p.ignored.counted(again.content, third.content); next-to == to-from {
 			return &finding{
 				promise: fmt.Sprintf("%s was %d, %d and then %d, and the database does not count it", column, from, to, next),
@@ -75,8 +77,8 @@ func (p *proof) judgeRepetition(again *run) *finding {
 			}
 		}
 	}
-	p.ignored.learn(p.calm.content, again.content)
-	if rows := p.ignored.differ(p.calm.content, again.content); len(rows) > 0 {
+	p.ignored.learn(p.baseline.content, again.content)
+	if rows := p.ignored.differ(p.baseline.content, again.content); len(rows) > 0 {
 		return &finding{promise: "the same event left something else after a new start", rows: rows, cause: p.cause(again, rows)}
 	}
 	return nil
@@ -85,13 +87,13 @@ func (p *proof) judgeRepetition(again *run) *finding {
 // judge compares a disturbed run with the undisturbed one.
 func (p *proof) judge(r *run) *finding {
 	f := p.compare(r)
-	if f == nil || len(f.rows) == 0 || p.isSure {
+	if f == nil || len(f.rows) == 0 || p.hasLearnedSeconds {
 		return f
 	}
 	// Times in whole seconds were the same in the first two runs.
-	p.isSure = true
-	awaitNextSecond(p.calmAt)
-	p.ignored.learn(p.calm.content, p.play(disturbance{}).content)
+	p.hasLearnedSeconds = true
+	awaitNextSecond(p.baselineAt)
+	p.ignored.learn(p.baseline.content, p.play(disturbance{}).content)
 	return p.compare(r)
 }
 
@@ -115,21 +117,21 @@ func (p *proof) compare(r *run) *finding {
 			return &finding{promise: "the transaction was rolled back, and this remains", rows: rows, cause: p.cause(r, rows)}
 		}
 	}
-	if rows := p.ignored.differ(p.calm.content, r.content); len(rows) > 0 {
+	if rows := p.ignored.differ(p.baseline.content, r.content); len(rows) > 0 {
 		return &finding{promise: "after one failure, the tables differ from those of an undisturbed run", rows: rows, cause: p.cause(r, rows)}
 	}
 	if r.isAborted {
 		return &finding{promise: "the handler returned nil although its transaction had failed", cause: ignoredError(r.ignored)}
 	}
-	if want, got := topics(p.calm.published), topics(r.published); !slices.Equal(want, got) {
+	if want, got := topics(p.baseline.published), topics(r.published); !slices.Equal(want, got) {
 		return &finding{promise: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want), cause: memory}
 	}
-	if !slices.Equal(p.calm.effects, r.effects) {
+	if !slices.Equal(p.baseline.effects, r.effects) {
 		cause := "a crash before the commit repeats it; make the call with Call.Once, or give the service an idempotency key that is the same for each delivery"
-		if len(r.effects) < len(p.calm.effects) {
+		if len(r.effects) < len(p.baseline.effects) {
 			cause = memory
 		}
-		return &finding{promise: fmt.Sprintf("after one failure, the effects were %q instead of %q", r.effects, p.calm.effects), cause: cause}
+		return &finding{promise: fmt.Sprintf("after one failure, the effects were %q instead of %q", r.effects, p.baseline.effects), cause: cause}
 	}
 	return nil
 }
@@ -178,7 +180,7 @@ func (p *proof) cause(r *run, rows []difference) string {
 	if r.ignored != nil {
 		return ignoredError(r.ignored)
 	}
-	for _, st := range slices.Concat(p.calm.statements, r.statements) {
+	for _, st := range slices.Concat(p.baseline.statements, r.statements) {
 		if !st.writesOutside() || !slices.ContainsFunc(rows, func(d difference) bool { return st.mentions(d.table) }) {
 			continue
 		}

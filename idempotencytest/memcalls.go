@@ -14,7 +14,7 @@ import (
 
 var _ idempotency.CallLedger = (*MemStore)(nil)
 
-// memCall is a record and who may call until when.
+// memCall is a record with its holder and the end of the hold.
 type memCall struct {
 	record    idempotency.CallRecord
 	holder    string

@@ -8,7 +8,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-const maxFailures = 1000 // of a subscriber
+// maxFailures is the limit for each subscriber.
+const maxFailures = 1000
 
 var _ idempotency.FailureLog = (*MemStore)(nil)
 
@@ -18,7 +19,8 @@ func (s *MemStore) SaveFailure(_ context.Context, e idempotency.FailedEvent) err
 	defer s.mu.Unlock()
 	e.FailedAt, e.Times = time.Now(), 1
 	kept := 1
-	failures := []idempotency.FailedEvent{e} // newest first
+	// The newest failure comes first.
+	failures := []idempotency.FailedEvent{e}
 	for _, old := range s.failures {
 		if old.Key == e.Key {
 			failures[0].Times += old.Times

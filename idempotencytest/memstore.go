@@ -44,9 +44,10 @@ type memClaim struct {
 
 // MemTx is the transaction that handlers get. It is used by one goroutine at a time.
 type MemTx struct {
-	store     *MemStore
-	key       idempotency.Key
-	done      chan struct{} // closed when the transaction ends
+	store *MemStore
+	key   idempotency.Key
+	// done is closed when the transaction ends.
+	done      chan struct{}
 	claimedAt time.Time
 	effects   []string
 	failed    error
@@ -275,7 +276,7 @@ type memTx struct{ tx *MemTx }
 // Raw implements [idempotency.Tx].
 func (t memTx) Raw() any { return t.tx }
 
-// ClaimedAt returns what the record will say.
+// ClaimedAt returns the time that the committed record will have.
 func (t memTx) ClaimedAt() time.Time { return t.tx.claimedAt }
 
 // Commit implements [idempotency.Tx].
@@ -313,7 +314,7 @@ func (t memTx) Rollback(context.Context) error {
 // Fault implements [idempotency.Tx]. Memory has no trouble of its own.
 func (memTx) Fault(error) idempotency.Fault { return idempotency.FaultHandler }
 
-// copyMessages returns fresh messages: what a store holds and what it hands out is nobody else's.
+// copyMessages returns deep copies, so that the store shares no message with its callers.
 func copyMessages(messages []*message.Message) []*message.Message {
 	if len(messages) == 0 {
 		return nil

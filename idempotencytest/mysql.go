@@ -12,9 +12,11 @@ import (
 
 // mysql is a database on the user's server. It stays there for the next test. The test imports the driver.
 type mysql struct {
-	ctx             context.Context //nolint:containedctx // of one test
-	db              *sql.DB         // with one connection, whose session has the database
-	server, options string          // of the user's address
+	ctx context.Context //nolint:containedctx // The value lives for one test.
+	// db has one connection, whose session reserves the database.
+	db *sql.DB
+	// server and options are parts of the user's address.
+	server, options string
 	name            string
 	tables          []mysqlTable
 	saved           content
@@ -28,7 +30,7 @@ var mysqlAddress = regexp.MustCompile(`^((?:.*@)?(?:tcp|unix)\(.*?\)/)([^?]*)\??
 func openMySQL(ctx context.Context, address string) (m *mysql, err error) {
 	parts := mysqlAddress.FindStringSubmatch(address)
 	m = &mysql{ctx: ctx, server: parts[1], options: parts[3]}
-	// It restores rows whatever they refer to, and zeros as they are.
+	// These settings let restore insert rows in any order, and keep IDs that are zero.
 	m.db, err = sql.Open("mysql", m.server+"?"+m.options+"&foreign_key_checks=0&group_concat_max_len=1000000&sql_mode='NO_AUTO_VALUE_ON_ZERO'")
 	if err != nil {
 		return nil, err
@@ -48,7 +50,8 @@ func (m *mysql) take() error {
 	}
 	for _, m.name = range append(names, "idempotencytest_"+strings.ToLower(rand.Text())) {
 		var isFree bool
-		if err := m.db.QueryRowContext(m.ctx, "select get_lock(?, 0)", m.name).Scan(&isFree); err != nil { // until the connection is closed
+		// The lock lasts until the connection closes.
+		if err := m.db.QueryRowContext(m.ctx, "select get_lock(?, 0)", m.name).Scan(&isFree); err != nil {
 			return err
 		}
 		if isFree {
@@ -101,7 +104,8 @@ func (m *mysql) open(s *statements) (dsn, driver string, closeAll func(), err er
 		return "", "", nil, err
 	}
 	id := rand.Text()
-	start := p.start(id, s, mysqlError{Number: 1205}, mysqlError{Number: 1927}) // a lock timeout, and a killed connection
+	// Error 1205 is a lock timeout, and 1927 is a killed connection.
+	start := p.start(id, s, mysqlError{Number: 1205}, mysqlError{Number: 1927})
 	return m.server + m.name + "?" + m.options + startOption + id, driverPrefix + "mysql", start.close, nil
 }
 
@@ -131,7 +135,8 @@ func (m *mysql) restore(advance bool) error {
 	if err := errors.Join(m.disconnect(), m.exec("begin")); err != nil {
 		return err
 	}
-	for range 10 { // triggers may change other tables
+	// Triggers may change tables that were already restored.
+	for range 10 {
 		now, err := m.read()
 		if err != nil {
 			return err
@@ -162,7 +167,8 @@ func (m *mysql) count(advance bool) error {
 		}
 		last, err := m.list(fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, 2000, 0) from `%s`", t.counter, advance, t.name))
 		if err == nil {
-			err = m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, last[0])) // or the next number that is free
+			// If that number is taken, the server uses the next free one.
+			err = m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, last[0]))
 		}
 		if err != nil {
 			return err
@@ -179,7 +185,8 @@ func (m *mysql) disconnect() error {
 			return err
 		}
 		for _, id := range sessions {
-			_ = m.exec("kill " + id) // it may have ended
+			// The session may have ended by itself.
+			_ = m.exec("kill " + id)
 		}
 	}
 }
@@ -201,4 +208,4 @@ func (m *mysql) read() (content, error) {
 
 func (m *mysql) leftovers() ([]string, error) { return nil, nil }
 func (m *mysql) isWaiting() bool              { return false }
-func (m *mysql) takesTurns() bool             { return false }
+func (m *mysql) hasOneWriter() bool           { return false }

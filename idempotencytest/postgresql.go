@@ -16,16 +16,21 @@ import (
 
 // postgresql is a database on the user's server. It stays there for the next test.
 type postgresql struct {
-	ctx    context.Context   //nolint:containedctx // of one test
-	config *pgconn.Config    // for connections of the service
-	params map[string]string // of the user's connection string
+	ctx context.Context //nolint:containedctx // The value lives for one test.
+	// config is for the connections of the service.
+	config *pgconn.Config
+	// params come from the user's connection string.
+	params map[string]string
 	conn   *pgx.Conn
 
-	saved           content
-	sums            []string // of the saved tables
-	tables          []pgTable
-	sequences       string // sets them to the saved values, plus {step}
-	lift, reinstate string // constraints and triggers, while rows are restored
+	saved content
+	// sums has the checksums of the saved tables.
+	sums   []string
+	tables []pgTable
+	// sequences is SQL that sets each sequence to its saved value plus {step}.
+	sequences string
+	// lift and reinstate are SQL that turns constraints and triggers off and on.
+	lift, reinstate string
 }
 
 type pgTable struct {
@@ -45,7 +50,8 @@ func openPostgreSQL(ctx context.Context, address string) (p *postgresql, err err
 		return nil, err
 	}
 	config.Config = *p.config.Copy()
-	config.RuntimeParams["synchronous_commit"] = "off" // nothing here must survive the server
+	// Test data need not survive a crash of the server.
+	config.RuntimeParams["synchronous_commit"] = "off"
 	server, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, err
@@ -78,7 +84,8 @@ func (p *postgresql) take(config *pgx.ConnConfig) bool {
 		return false
 	}
 	var isFree bool
-	err = conn.QueryRow(p.ctx, "select pg_try_advisory_lock(0)").Scan(&isFree) // until the connection is closed
+	// The lock lasts until the connection closes.
+	err = conn.QueryRow(p.ctx, "select pg_try_advisory_lock(0)").Scan(&isFree)
 	if err == nil && isFree {
 		_, err = conn.Exec(p.ctx, `do $$ declare name text; begin
 			for name in select nspname from pg_namespace where nspname not like 'pg\_%' and nspname <> 'information_schema' loop
@@ -237,4 +244,4 @@ func (p *postgresql) isWaiting() (is bool) {
 	return is
 }
 
-func (p *postgresql) takesTurns() bool { return false }
+func (p *postgresql) hasOneWriter() bool { return false }

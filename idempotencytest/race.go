@@ -32,7 +32,7 @@ type sequence struct {
 
 // findRace holds an event before each of its statements but the first, while the service processes a rival.
 func (p *proof) findRace(index int) *finding {
-	points := slices.DeleteFunc(p.calm.crashPoints(), func(st statement) bool {
+	points := slices.DeleteFunc(p.baseline.crashPoints(), func(st statement) bool {
 		return st.point.event != index || !st.inHandler && !st.inEvent
 	})
 	// One write and its COMMIT leave no gap for a rival.

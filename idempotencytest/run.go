@@ -67,12 +67,15 @@ type proof struct {
 	start   func(s *Service) *message.Router
 	events  []*message.Message
 	ignored names
-	quiet   time.Duration // how long a service is quiet when it has done all
+	// quiet is the time without statements after which a service counts as finished.
+	quiet time.Duration
 
-	before content // all events
-	calm   *run    // undisturbed
-	calmAt time.Time
-	isSure bool // that no value differs by itself
+	// before has the tables before the first event.
+	before content
+	// baseline is the first undisturbed run. All others are compared with it.
+	baseline          *run
+	baselineAt        time.Time
+	hasLearnedSeconds bool
 }
 
 func (p *proof) check(err error) {
@@ -92,16 +95,17 @@ func (p *proof) read() content {
 
 // find returns the first broken promise, or nil.
 func (p *proof) find() *finding {
-	p.startService(newRun()).stop() // it migrates
+	// The first start only migrates the database.
+	p.startService(newRun()).stop()
 	p.check(p.db.save())
 	p.before = p.read()
 
-	p.calmAt = time.Now()
-	p.calm = p.play(disturbance{})
-	if f := p.judgeCalm(); f != nil {
+	p.baselineAt = time.Now()
+	p.baseline = p.play(disturbance{})
+	if f := p.judgeBaseline(); f != nil {
 		return f
 	}
-	if !slices.ContainsFunc(p.calm.statements, statement.writesOutside) {
+	if !slices.ContainsFunc(p.baseline.statements, statement.writesOutside) {
 		p.quiet = 3 * time.Millisecond
 	}
 	again := p.play(disturbance{advancesIDs: true})
@@ -112,7 +116,7 @@ func (p *proof) find() *finding {
 	if f := p.findCrash(); f != nil {
 		return f
 	}
-	if f := p.findShutdown(); f != nil || p.db.takesTurns() {
+	if f := p.findShutdown(); f != nil || p.db.hasOneWriter() {
 		return f
 	}
 	for i := range p.events {
@@ -125,10 +129,10 @@ func (p *proof) find() *finding {
 
 // findCrash ends the process after each statement, and lets each statement fail.
 func (p *proof) findCrash() *finding {
-	if !slices.ContainsFunc(p.calm.statements, func(st statement) bool { return st.inEvent }) {
+	if !slices.ContainsFunc(p.baseline.statements, func(st statement) bool { return st.inEvent }) {
 		p.untried("crashes and SQL errors", "Run does not see the event's transaction; open the database with s.Driver and s.DSN")
 	}
-	for _, st := range p.calm.crashPoints() {
+	for _, st := range p.baseline.crashPoints() {
 		for _, trouble := range []trouble{crashAfter, sqlError} {
 			r := p.play(disturbance{fault: fault{at: st.point, trouble: trouble}})
 			if f := p.judge(r); f != nil {
@@ -144,7 +148,7 @@ func (p *proof) findCrash() *finding {
 
 // findShutdown ends the message's context once for each event and handler.
 func (p *proof) findShutdown() *finding {
-	for i, key := range p.calm.handledKeys() {
+	for i, key := range p.baseline.handledKeys() {
 		r := p.play(disturbance{closesAt: i + 1})
 		if f := p.judge(r); f != nil {
 			return f
@@ -204,7 +208,8 @@ type run struct {
 
 type published struct {
 	topic, uuid string
-	isEarly     bool // before the commit
+	// isEarly is true if the event's transaction was still open.
+	isEarly bool
 }
 
 func newRun() *run { return &run{effectKeys: make(map[string]bool), hopeless: make(chan struct{})} }
@@ -295,7 +300,8 @@ func (p *proof) play(d disturbance) *run {
 			}
 		}
 		s.statements.settle(p.quiet)
-		if s.hasCrashed() { // after the ack, so there is no redelivery
+		// No redelivery follows a crash after the ack.
+		if s.hasCrashed() {
 			s = p.restart(s, i)
 		}
 		r.content = p.read()
@@ -315,7 +321,7 @@ func (p *proof) play(d disturbance) *run {
 // restart replaces a service that has crashed while it had an event.
 func (p *proof) restart(s *Service, event int) *Service {
 	s.stop()
-	remains, before := p.read(), p.calm.stages[event]
+	remains, before := p.read(), p.baseline.stages[event]
 	if s.run.remains == nil && remains.claims() == before.claims() {
 		s.run.remains, s.run.before = remains, before
 	}

@@ -36,12 +36,14 @@ type Service struct {
 	statements *statements
 	closeDB    func()
 	router     *message.Router
-	stopped    chan error // gets the result of router.Run
-	cleanups   []func()
+	// stopped receives the result of router.Run.
+	stopped  chan error
+	cleanups []func()
 
 	mu            sync.Mutex
 	subscriptions []subscription
-	closing       context.CancelFunc // ends the context of the message that the service has
+	// cancelMessage ends the context of the latest message.
+	cancelMessage context.CancelFunc
 	crashed       chan struct{}
 	crashOnce     sync.Once
 }
@@ -107,7 +109,7 @@ func (s *Service) MayDiffer(names ...string) {
 
 // startService starts the user's service.
 func (p *proof) startService(r *run) *Service {
-	s := &Service{TB: p.TB, proof: p, run: r, crashed: make(chan struct{}), stopped: make(chan error, 1), closing: func() {}}
+	s := &Service{TB: p.TB, proof: p, run: r, crashed: make(chan struct{}), stopped: make(chan error, 1), cancelMessage: func() {}}
 	s.statements = newStatements(s.crash)
 	var err error
 	if s.DSN, s.Driver, s.closeDB, err = p.db.open(s.statements); err != nil {
@@ -115,12 +117,14 @@ func (p *proof) startService(r *run) *Service {
 	}
 	s.Broker = broker{s}
 	defer func() {
-		if s.router == nil { // start has ended the test
+		// The router is nil if start has failed the test.
+		if s.router == nil {
 			s.closeDB()
 		}
 	}()
 	s.router = p.start(s)
-	s.router.AddPlugin(func(router *message.Router) error { // after all others, so this middleware is the innermost
+	// Plugins run after the service has added its middleware, so this one is the innermost.
+	s.router.AddPlugin(func(router *message.Router) error {
 		router.AddMiddleware(s.watch)
 		return nil
 	})
@@ -145,14 +149,14 @@ func (s *Service) stop() {
 	s.closeDB()
 }
 
-// crash ends the process, as everybody else sees it. Its goroutines go on, but nobody hears them.
+// crash cuts the service off from its database and broker. Its goroutines go on, but have no effect.
 func (s *Service) crash() {
 	s.crashOnce.Do(func() {
 		close(s.crashed)
 		s.closeDB()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.closing()
+		s.cancelMessage()
 	})
 }
 
@@ -164,11 +168,12 @@ func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 		key, isProtected := idempotency.KeyFromContext(msg.Context())
 		if s.run.enter(key, isProtected) {
 			s.mu.Lock()
-			s.closing()
+			s.cancelMessage()
 			s.mu.Unlock()
 			outer := msg.Context()
 			defer msg.SetContext(outer)
-			ctx, cancel := context.WithCancel(outer) // the middleware ends the handler's context only when the router closes
+			// The middleware would end the handler's context only if the router closed.
+			ctx, cancel := context.WithCancel(outer)
 			cancel()
 			msg.SetContext(ctx)
 		}
@@ -192,7 +197,7 @@ var errPanicked = errors.New("the handler panicked; see the log of the service")
 type broker struct{ s *Service }
 
 type subscription struct {
-	ctx    context.Context //nolint:containedctx // of Subscribe
+	ctx    context.Context //nolint:containedctx // It ends the subscription.
 	topic  string
 	events chan *message.Message
 }
@@ -231,7 +236,8 @@ func (b broker) Publish(topic string, messages ...*message.Message) error {
 	b.s.run.mu.Lock()
 	defer b.s.run.mu.Unlock()
 	for _, msg := range messages {
-		if reason := msg.Metadata.Get("reason_poisoned"); reason != "" { // set by Watermill's PoisonQueue
+		// Watermill's PoisonQueue sets this metadata.
+		if reason := msg.Metadata.Get("reason_poisoned"); reason != "" {
 			b.s.run.returned++
 			b.s.run.errors = append(b.s.run.errors, reason)
 		}
@@ -240,19 +246,21 @@ func (b broker) Publish(topic string, messages ...*message.Message) error {
 	return nil
 }
 
-// Close implements both. The context of Subscribe ends subscriptions.
+// Close implements [message.Publisher] and [message.Subscriber]. The context of Subscribe ends subscriptions.
 func (b broker) Close() error { return nil }
 
 // reply is what a broker learns about a message.
 type reply string
 
 const (
-	acked    reply = "acked"
-	nacked   reply = "nacked"
-	crashed  reply = "crashed"
-	hopeless reply = "hopeless" // the handler fails again and again
+	acked   reply = "acked"
+	nacked  reply = "nacked"
+	crashed reply = "crashed"
+	// hopeless means that the handler keeps failing.
+	hopeless reply = "hopeless"
 	noReply  reply = "no reply"
-	unsent   reply = "unsent" // no handler subscribes to the topic
+	// unsent means that no handler subscribes to the topic.
+	unsent reply = "unsent"
 )
 
 const patience = 10 * time.Second
@@ -282,7 +290,7 @@ func (s *Service) deliver(event *message.Message) reply {
 		defer cancel()
 		msg.SetContext(ctx)
 		s.mu.Lock()
-		s.closing = cancel
+		s.cancelMessage = cancel
 		s.mu.Unlock()
 		select {
 		case sub.events <- msg:

@@ -12,12 +12,16 @@ import (
 
 // sqlite is a file. Each start of the service gets a copy, as after a crash.
 type sqlite struct {
-	name     string // of the driver
-	dir      string
-	starts   int
-	saved    string // path
-	now      string // path of the last start
-	advances bool   // the next start has higher IDs
+	// name is the name of the driver.
+	name   string
+	dir    string
+	starts int
+	// saved is the file that each run begins with.
+	saved string
+	// now is the file of the latest start.
+	now string
+	// advances gives the next start higher generated IDs.
+	advances bool
 }
 
 func openSQLite(name, dir string) (*sqlite, error) {
@@ -38,9 +42,9 @@ func (s *sqlite) open(st *statements) (dsn, driver string, closeAll func(), err 
 	s.starts++
 	path := filepath.Join(s.dir, fmt.Sprint(s.starts)+".db")
 	for _, suffix := range []string{"", "-wal"} {
-		data, err := os.ReadFile(s.now + suffix) //nolint:gosec // in a folder of this test
+		data, err := os.ReadFile(s.now + suffix) //nolint:gosec // The folder belongs to this test.
 		if err == nil {
-			err = os.WriteFile(path+suffix, data, 0o600) //nolint:gosec // see above
+			err = os.WriteFile(path+suffix, data, 0o600) //nolint:gosec // The folder belongs to this test.
 		}
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return "", "", nil, err
@@ -50,7 +54,8 @@ func (s *sqlite) open(st *statements) (dsn, driver string, closeAll func(), err 
 	if s.advances {
 		s.advances = false
 		err := s.use(func(db *sql.DB) error {
-			_, _ = db.Exec("update sqlite_sequence set seq = seq + 1000000") // the table exists for autoincrement only
+			// The table exists only if a column has AUTOINCREMENT.
+			_, _ = db.Exec("update sqlite_sequence set seq = seq + 1000000")
 			return nil
 		})
 		if err != nil {
@@ -65,7 +70,8 @@ type sqliteError int
 
 const (
 	errBusy sqliteError = 5
-	errGone sqliteError = 10 // not driver.ErrBadConn, which makes a sql.Conn in a transaction wait for itself
+	// errGone replaces driver.ErrBadConn, which makes a sql.Conn in a transaction wait for itself.
+	errGone sqliteError = 10
 )
 
 func (e sqliteError) Error() string {
@@ -165,4 +171,4 @@ func text(value any) string {
 
 func (s *sqlite) leftovers() ([]string, error) { return nil, nil }
 func (s *sqlite) isWaiting() bool              { return false }
-func (s *sqlite) takesTurns() bool             { return true }
+func (s *sqlite) hasOneWriter() bool           { return true }

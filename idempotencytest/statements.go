@@ -65,10 +65,13 @@ type connection struct {
 type trouble int
 
 const (
-	none       trouble = iota
-	crashAfter         // the process dies when the database has executed the statement
-	sqlError           // the database returns an error instead
-	hold               // the statement waits
+	none trouble = iota
+	// crashAfter ends the process once the database has executed the statement.
+	crashAfter
+	// sqlError returns an error instead of executing the statement.
+	sqlError
+	// hold delays the statement.
+	hold
 )
 
 // fault is the trouble that a statement meets. For hold, reached is closed when it waits, and it goes on when release is.
@@ -101,10 +104,11 @@ func (s *statements) closed(conn int) {
 	delete(s.conns, conn)
 }
 
-// begin returns the statement with the trouble that it meets, or nil if nobody counts.
+// begin returns the statement with the trouble that it meets, or nil if it is not recorded.
 func (s *statements) begin(conn int, text string) *statement {
 	text = strings.Join(strings.Fields(text), " ")
-	if text == "" || text == ";" || text == "-- ping" { // the driver prepares a statement, or checks the connection
+	// Drivers send these to prepare a statement or to check the connection.
+	if text == "" || text == ";" || text == "-- ping" {
 		return nil
 	}
 	s.mu.Lock()

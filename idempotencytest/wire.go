@@ -17,7 +17,7 @@ type wire struct {
 	listener   net.Listener
 	config     *pgconn.Config
 	statements *statements
-	ctx        context.Context //nolint:containedctx // ends all connections
+	ctx        context.Context //nolint:containedctx // It ends all connections.
 	cancel     context.CancelFunc
 	conns      sync.WaitGroup
 }
@@ -51,7 +51,8 @@ func (w *wire) close() {
 func (w *wire) serve(n int, client net.Conn) {
 	defer func() { _ = client.Close() }()
 	defer context.AfterFunc(w.ctx, func() { _ = client.Close() })()
-	w.statements.opened(n) // the login keeps it busy
+	// The connection counts as busy during the login.
+	w.statements.opened(n)
 	defer w.statements.closed(n)
 	backend := pgproto3.NewBackend(client, client)
 	first, err := backend.ReceiveStartupMessage()
@@ -59,7 +60,8 @@ func (w *wire) serve(n int, client net.Conn) {
 		return
 	}
 	startup, ok := first.(*pgproto3.StartupMessage)
-	if !ok { // a request to cancel, after which the client closes its connection
+	// Any other message is a cancel request, after which the client closes its connection.
+	if !ok {
 		return
 	}
 	server, err := w.connect(n, backend, startup.Parameters)
@@ -120,15 +122,17 @@ type wireConn struct {
 	n              int
 	client, server net.Conn
 
-	mu      sync.Mutex
-	pending []*statement // whose answers are not complete; nil for what does not count
+	mu sync.Mutex
+	// pending has the statements that await their answers. Unrecorded ones are nil.
+	pending []*statement
 }
 
-// instead is executed in the place of a statement that fails. Its code is that of a lock timeout.
-const instead = `do $$ begin raise exception 'a fault of this test' using errcode = 'lock_not_available'; end $$`
+// failingSQL is executed in the place of a statement that fails. Its code is that of a lock timeout.
+const failingSQL = `do $$ begin raise exception 'a fault of this test' using errcode = 'lock_not_available'; end $$`
 
 func (c *wireConn) passRequests(backend *pgproto3.Backend) {
-	var request []byte // up to Sync or Query, which the server answers with ReadyForQuery
+	// A request ends with Sync or Query, which the server answers with ReadyForQuery.
+	var request []byte
 	var texts []string
 	prepared, portals := make(map[string]string), make(map[string]string)
 	for {
@@ -162,7 +166,7 @@ func (c *wireConn) passRequests(backend *pgproto3.Backend) {
 			c.pending = append(c.pending, st)
 			c.mu.Unlock()
 			if st != nil && st.fault == sqlError {
-				if request, err = (&pgproto3.Query{String: instead}).Encode(nil); err != nil {
+				if request, err = (&pgproto3.Query{String: failingSQL}).Encode(nil); err != nil {
 					return
 				}
 			}
@@ -203,7 +207,8 @@ func (c *wireConn) passAnswers() {
 		if answer, err = msg.Encode(answer); err != nil {
 			return
 		}
-		if frontend.ReadBufferLen() > 0 { // the next message is here
+		// Messages that arrived together go out in one write.
+		if frontend.ReadBufferLen() > 0 {
 			continue
 		}
 		if _, err := c.client.Write(answer); err != nil {

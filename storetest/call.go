@@ -117,9 +117,11 @@ func testCallHolder(t *testing.T, l ledger) {
 	other := first
 	other.Holder = "other"
 	require.True(t, requireForbidden(t, l, other).IsUnderWay)
-	requireBegun(t, l, first) // the holder may repeat the call at once
+	// The holder may repeat the call at once.
+	requireBegun(t, l, first)
 
-	first.Timeout = 0 // and ends its time by that
+	// A repetition without a timeout ends the holder's time.
+	first.Timeout = 0
 	requireBegun(t, l, first)
 	requireBegun(t, l, other)
 	require.Equal(t, 4, requireForbidden(t, l, first).Attempts)
@@ -192,7 +194,8 @@ func testOpenCalls(t *testing.T, l ledger) {
 	}
 	for _, key := range []string{"answered", "1", "2"} {
 		requireBegun(t, l, intentOf(key))
-		for began := time.Now(); !time.Now().After(began.Add(2 * time.Millisecond)); { // some clocks are coarse
+		// A coarse clock needs a moment to advance.
+		for began := time.Now(); !time.Now().After(began.Add(2 * time.Millisecond)); {
 		}
 	}
 	requireAnswer(t, l, intentOf("answered"), `1`, `1`)
@@ -220,7 +223,8 @@ func testCallSettled(t *testing.T, l ledger) {
 	forget(false)
 	answer(`1`, false)
 	requireBegun(t, l, c)
-	forget(false) // it is under way
+	// A call that is under way cannot be forgotten.
+	forget(false)
 
 	answer(`1`, true)
 	require.Equal(t, `1`, string(requireForbidden(t, l, c).Answer))

@@ -35,7 +35,8 @@ func testCommit(t *testing.T, s *suite) {
 	require.NotNil(t, tx.Raw())
 	s.write(t, tx, "label")
 	if !s.OneWriter {
-		s.requireEffects(t) // not before the commit
+		// The effect must be invisible before the commit.
+		s.requireEffects(t)
 	}
 
 	require.NoError(t, tx.Commit(bounded(t), nil))
@@ -83,7 +84,8 @@ func testIndependence(t *testing.T, s *suite) {
 			require.NoError(t, tx.Commit(bounded(t), nil))
 			continue
 		}
-		open = append(open, tx) // all at once, so that they would wait for each other
+		// The transactions stay open, so claims that wrongly conflict would block.
+		open = append(open, tx)
 	}
 	for _, tx := range open {
 		require.NoError(t, tx.Commit(bounded(t), nil))
@@ -180,7 +182,7 @@ func testManyDeliveries(t *testing.T, s *suite) {
 			_ = r.tx.Rollback(ctx)
 			return err
 		}
-		if mayFail && rand.N(2) == 0 { //nolint:gosec // not a secret
+		if mayFail && rand.N(2) == 0 { //nolint:gosec // The number is not a secret.
 			return r.tx.Rollback(ctx)
 		}
 		return r.tx.Commit(ctx, nil)
@@ -232,7 +234,8 @@ func testContextOutlived(t *testing.T, s *suite) {
 	cancel()
 
 	var effects []string
-	for i := range 50 { // time enough for a rollback in the background
+	// The writes leave time for a rollback in the background.
+	for i := range 50 {
 		effects = append(effects, fmt.Sprint(i))
 		s.write(t, r.tx, fmt.Sprint(i))
 	}

@@ -81,7 +81,8 @@ func testUnpublished(t *testing.T, s *suite, o idempotency.Operator) {
 	s.process(t, billing("2"))
 	first := s.requireDuplicate(t, billing("1")).ClaimedAt
 	s.process(t, claimOf("1"), newMessages(1)...)
-	for !s.requireDuplicate(t, claimOf("1")).ClaimedAt.After(first) { // some clocks are coarse
+	// A coarse clock needs a moment to advance.
+	for !s.requireDuplicate(t, claimOf("1")).ClaimedAt.After(first) {
 		_, err := o.Forget(bounded(t), claimOf("1").Key)
 		require.NoError(t, err)
 		s.process(t, claimOf("1"), newMessages(1)...)

@@ -58,7 +58,8 @@ func testProduced(t *testing.T, s *suite) {
 		newMessage("same", []byte("twice"), nil),
 		newMessage("same", []byte("twice"), nil),
 		newMessage("binary", []byte("\x00\xff\xfe'\\"), message.Metadata{"": "", "a": "\x00\xff", "\xff\x00": "b", "<&>": "\u2028", "quote\"": `\`}),
-		newMessage("large", bytes.Repeat([]byte("0123456789abcdef"), 1<<16), nil), // 1 MiB
+		// This payload has 1 MiB.
+		newMessage("large", bytes.Repeat([]byte("0123456789abcdef"), 1<<16), nil),
 	}
 
 	s.process(t, claimOf("1"), produced...)
@@ -120,7 +121,8 @@ func testDeleteProduced(t *testing.T, s *suite) {
 	keys := []idempotency.Key{claimOf("never claimed").Key}
 	for i := range 20 {
 		c := claimOf(fmt.Sprintf(`%d <&> "\ é`, i))
-		keys = append(keys, c.Key, c.Key) // a key may come twice
+		// A key may occur twice.
+		keys = append(keys, c.Key, c.Key)
 		s.process(t, c, newMessage("a", nil, nil), newMessage("b", nil, nil))
 	}
 	s.process(t, claimOf("kept"), newMessage("c", nil, nil))

@@ -33,8 +33,9 @@ func TestBrokenStore(t *testing.T) {
 			tested = struct{ idempotency.Store }{store}
 		}
 		return storetest.Backend{
-			Store:     tested,
-			OneWriter: bug == "ignores the subscriber", // else that claim waits
+			Store: tested,
+			// With this bug, the second claim would wait for the first.
+			OneWriter: bug == "ignores the subscriber",
 			Write: func(_ context.Context, tx any, effect string) error {
 				return tx.(*idempotencytest.MemTx).Write(effect)
 			},
@@ -112,7 +113,7 @@ func (s broken) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	tx, record, err := s.MemStore.Claim(ctx, c)
 	switch {
 	case s.bug == "takes an error for a duplicate" && err != nil:
-		return nil, &idempotency.Record{Claim: c}, nil //nolint:nilerr // the bug
+		return nil, &idempotency.Record{Claim: c}, nil //nolint:nilerr // This is the bug.
 	case s.bug == "reverses produced" && record != nil:
 		slices.Reverse(record.Produced)
 	case tx != nil:
