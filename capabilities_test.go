@@ -56,7 +56,7 @@ func TestWrappers(t *testing.T) {
 
 	inBubble(t, "OfATxAreFollowed", func(t *testing.T) {
 		store, runs := setup(t).store, 0
-		handler := func(msg *message.Message) ([]*message.Message, error) {
+		var handler message.HandlerFunc = func(msg *message.Message) ([]*message.Message, error) {
 			return nil, idempotency.AfterCommit(msg.Context(), func(context.Context) error { runs++; return nil })
 		}
 		overtake := func() { wait(time.Second); deliver(t, store, handler) }

@@ -66,7 +66,7 @@ const ackDeadline = "the ack deadline: AckDeadline of watermill-sql, AckWaitTime
 
 // outlastBroker waits until the handler has returned, the router closes or the handler has had [WithMaxHold].
 func (d *delivery) outlastBroker(handling context.Context) {
-	if isRevoked(d.arrival.ctx) {
+	if isRevoked(d.arrival.ctx) { //nolint:contextcheck // Only the broker's context has the cause.
 		return
 	}
 	// The log line waits a moment, because a closing router may end the message's context first.

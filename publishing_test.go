@@ -397,6 +397,11 @@ func TestPublishing(t *testing.T) {
 		require.Equal(t, []string{"1"}, mails.uuids())
 		wait(time.Minute)
 		require.Equal(t, 1, unpublished(t, b))
+
+		mails.publish = func(*message.Message) error { <-time.After(2 * time.Minute); return nil }
+		r.publish(t, "orders", order("2"))
+		wait(3 * time.Minute)
+		require.NotContains(t, fmt.Sprint(b.logs.all()), "wait for a publisher", "the consumer's publisher is not that of the event")
 	})
 
 	// In real time, because synctest's clock stands still while a goroutine waits for a lock of the router.
