@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 )
 
 // application is the shape of a real service in small.
@@ -179,7 +180,7 @@ func (s *shop) crash(t *testing.T, application string, at crash) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestBrokers$")
-	cmd.Env = append(os.Environ(), crashVariable+"="+string(spec))
+	cmd.Env = append(os.Environ(), proctest.HaltOnRace, crashVariable+"="+string(spec))
 	var output bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &output, &output
 

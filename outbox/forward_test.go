@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -24,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -518,9 +518,7 @@ func TestForwardRepeatsWithTheSameUUIDs(t *testing.T) {
 	s := setup(t)
 	want := s.publish(t, "1", "2", "3", "4")
 	broker := newBroker()
-	process := exec.CommandContext(t.Context(), os.Args[0])
-	process.Env = append(os.Environ(), forwarderSchema+"="+s.schema)
-	process.Stderr = os.Stderr
+	process := proctest.Command(forwarderSchema + "=" + s.schema)
 	stdout, err := process.StdoutPipe()
 	require.NoError(t, err)
 
@@ -529,8 +527,7 @@ func TestForwardRepeatsWithTheSameUUIDs(t *testing.T) {
 	for lines := bufio.NewScanner(stdout); len(got) < survivors && lines.Scan(); {
 		got = append(got, lines.Text())
 	}
-	require.NoError(t, process.Process.Kill())
-	require.Error(t, process.Wait())
+	require.NoError(t, proctest.Kill(process))
 	s.forward(t, broker)
 
 	require.Equal(t, want[:survivors], got)

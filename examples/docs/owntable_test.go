@@ -27,6 +27,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -144,15 +145,10 @@ func (s *shop) run(t *testing.T, versions []string, do func()) {
 
 	consumers := make([]*exec.Cmd, len(versions))
 	start := func(i int) {
-		consumers[i] = exec.Command(os.Args[0])
-		consumers[i].Env = append(os.Environ(), versionVariable+"="+versions[i], "DATABASE_URL="+s.url+"&pool_max_conns=5", "QUEUE="+s.queue)
-		consumers[i].Stderr = os.Stderr
+		consumers[i] = proctest.Command(versionVariable+"="+versions[i], "DATABASE_URL="+s.url+"&pool_max_conns=5", "QUEUE="+s.queue)
 		require.NoError(t, consumers[i].Start())
 	}
-	kill := func(i int) {
-		_ = consumers[i].Process.Kill()
-		_ = consumers[i].Wait()
-	}
+	kill := func(i int) { require.NoError(t, proctest.Kill(consumers[i])) }
 	for i := range consumers {
 		start(i)
 		defer func() { kill(i) }()

@@ -20,10 +20,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
 	amqp091 "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -63,7 +65,7 @@ func setup(t *testing.T, p *provider, c consumer) *world {
 	w.connect(t)
 	t.Cleanup(func() {
 		for pid := range w.running() {
-			w.kill(pid)
+			w.kill(t, pid)
 		}
 	})
 	return w
@@ -117,9 +119,7 @@ func (w *world) start(t *testing.T) {
 	t.Helper()
 	encoded, err := json.Marshal(w.consumer)
 	require.NoError(t, err)
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), consumerVariable+"="+string(encoded))
-	cmd.Stderr = os.Stderr
+	cmd := proctest.Command(consumerVariable + "=" + string(encoded))
 	require.NoError(t, cmd.Start())
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -127,14 +127,14 @@ func (w *world) start(t *testing.T) {
 }
 
 // kill sends SIGKILL to a consumer and waits for its end.
-func (w *world) kill(pid int) {
+func (w *world) kill(t *testing.T, pid int) {
+	t.Helper()
 	w.mu.Lock()
 	cmd := w.consumers[pid]
 	delete(w.consumers, pid)
 	w.mu.Unlock()
 	if cmd != nil {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		assert.NoError(t, proctest.Kill(cmd))
 	}
 }
 
@@ -250,7 +250,7 @@ func TestCrashPoints(t *testing.T) {
 			killed := make(chan struct{}, len(points))
 			for i, point := range points {
 				w.at(point, strconv.Itoa(i), func(pid int) {
-					w.kill(pid)
+					w.kill(t, pid)
 					killed <- struct{}{}
 				})
 				w.publish(t, fmt.Sprint(i, "/placed"))
@@ -339,7 +339,7 @@ func TestKills(t *testing.T) {
 
 			for i := range kills { // evenly, until all events are processed
 				await(t, func() bool { return len(w.events)-len(w.open(t)) >= i*len(w.events)/kills })
-				w.kill(slices.Collect(maps.Keys(w.running()))[rand.IntN(3)])
+				w.kill(t, slices.Collect(maps.Keys(w.running()))[rand.IntN(3)])
 				w.start(t)
 			}
 			await(t, func() bool { return len(w.open(t)) == 0 })

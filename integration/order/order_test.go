@@ -18,9 +18,11 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -60,7 +62,7 @@ func TestKills(t *testing.T) {
 	}
 	defer func() {
 		for _, c := range consumers {
-			kill(c)
+			assert.NoError(t, proctest.Kill(c))
 		}
 	}()
 
@@ -68,7 +70,7 @@ func TestKills(t *testing.T) {
 	for n := range kills { // evenly, until all events are processed
 		await(t, pool, n*eventsAKill)
 		i := rand.IntN(len(consumers))
-		kill(consumers[i])
+		require.NoError(t, proctest.Kill(consumers[i]))
 		consumers[i] = start(t, schema)
 		if n%4 == 3 {
 			paused := consumers[(i+1)%len(consumers)].Process
@@ -148,16 +150,9 @@ func brokers() []string { return strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROK
 
 func start(t *testing.T, schema string) *exec.Cmd {
 	t.Helper()
-	consumer := exec.Command(os.Args[0])
-	consumer.Env = append(os.Environ(), schemaVariable+"="+schema)
-	consumer.Stderr = os.Stderr
+	consumer := proctest.Command(schemaVariable + "=" + schema)
 	require.NoError(t, consumer.Start())
 	return consumer
-}
-
-func kill(consumer *exec.Cmd) {
-	_ = consumer.Process.Kill()
-	_ = consumer.Wait()
 }
 
 // await waits until so many events have taken effect.

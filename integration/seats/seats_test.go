@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,6 +26,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 )
 
 const (
@@ -139,15 +139,13 @@ func publishRequests(t *testing.T, channel *amqp091.Channel, queue string, showI
 // startInstance returns a function that sends SIGKILL. It fails the test if the instance has ended before, as it does after a data race.
 func startInstance(t *testing.T, address, queue string) (kill func()) {
 	t.Helper()
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), os.Args[0])
-	cmd.Env = append(os.Environ(), addressVariable+"="+address, queueVariable+"="+queue, "GORACE=halt_on_error=1")
+	cmd := proctest.Command(addressVariable+"="+address, queueVariable+"="+queue)
 	var output bytes.Buffer
 	cmd.Stderr = &output
 	require.NoError(t, cmd.Start())
 	kill = sync.OnceFunc(func() {
-		_ = cmd.Process.Kill()
-		if err := cmd.Wait(); cmd.ProcessState.Exited() || t.Failed() {
-			t.Errorf("an instance has ended with %v:\n%s", err, &output)
+		if err := proctest.Kill(cmd); err != nil || t.Failed() {
+			t.Errorf("an instance has ended with %v:\n%s", cmd.ProcessState, &output)
 		}
 	})
 	t.Cleanup(kill)
