@@ -6,19 +6,21 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"strconv"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -38,65 +40,90 @@ func TestKills(t *testing.T) {
 	for name, start := range map[string]func(t *testing.T) []*node{"MariaDB": startMariaDB, "MySQL": startMySQL, "Galera": startCluster} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			testKills(t, start(t), kills)
+			nodes := start(t)
+			var addresses []string
+			for _, node := range nodes {
+				addresses = append(addresses, node.address())
+			}
+			testKills(t, addresses, nodes, kills)
 		})
 	}
 }
 
-func testKills(t *testing.T, nodes []*node, kills int) {
+// TestMySQLKilledConsumers leaves the server alone, so its result does not depend on how the server recovers from a crash.
+func TestMySQLKilledConsumers(t *testing.T) {
+	t.Parallel()
+	testKills(t, []string{mySQL(t, "").FormatDSN()}, nil, 6)
+}
+
+// testKills takes the addresses of one database, and the servers that it may kill.
+func testKills(t *testing.T, addresses []string, nodes []*node, kills int) {
 	t.Helper()
-	db := nodes[0].connect(t, "shop")
+	db := openDB(t, "mysql", addresses[0], 1)
+	db.SetMaxIdleConns(0)
 	require.NoError(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL()))
 	_, err := db.ExecContext(t.Context(), "create table effect (id bigint auto_increment primary key, name varchar(20) not null)")
 	require.NoError(t, err)
 
 	consumers := make([]*consumerProcess, 3)
-	errs := make(chan error, len(consumers)+1)
+	group, ctx := errgroup.WithContext(t.Context())
 	for i := range consumers {
-		c := &consumerProcess{address: nodes[i%len(nodes)].address(), events: make(chan string), kill: make(chan struct{})}
+		c := &consumerProcess{address: addresses[i%len(addresses)], events: make(chan string), kill: make(chan struct{})}
 		consumers[i] = c
-		go func() { errs <- c.run() }()
+		group.Go(func() error { return c.run(ctx) })
 	}
-	over := make(chan struct{})
-	go func() {
-		defer close(over)
-		errs <- killAtRandom(nodes, consumers, kills)
-	}()
+	killing, stop := context.WithCancel(ctx)
+	group.Go(func() error {
+		defer stop()
+		return killAtRandom(ctx, nodes, consumers, kills)
+	})
 	events := 0
-	for isOver := false; !isOver; events++ {
+	for ; killing.Err() == nil; events++ {
 		for _, c := range consumers {
-			c.events <- strconv.Itoa(events)
-		}
-		select {
-		case <-over:
-			isOver = true
-		default:
+			select {
+			case c.events <- strconv.Itoa(events):
+			case <-ctx.Done():
+			}
 		}
 	}
 	for _, c := range consumers {
 		close(c.events)
 	}
-	for range cap(errs) {
-		require.NoError(t, <-errs)
-	}
+	require.NoError(t, group.Wait())
 
-	for i, node := range nodes {
+	for i, address := range addresses {
+		db := openDB(t, "mysql", address, 1)
+		checkTables(t, db)
 		var effects, processed, claims int
-		// Kills may damage an index of MariaDB 10.11, which "check table" shows. Then it returns a row twice, with the same ID.
-		require.NoError(t, node.connect(t, "shop").QueryRowContext(t.Context(),
-			"select count(distinct concat(id, ' ', name)), count(distinct name), (select count(*) from idempotency_claim) from effect").Scan(&effects, &processed, &claims))
+		require.NoError(t, db.QueryRowContext(t.Context(),
+			"select count(*), count(distinct name), (select count(*) from idempotency_claim) from effect").Scan(&effects, &processed, &claims))
 		t.Logf("node %d: %d events, %d kills, %d lost, %d doubled", i, events, kills, events-processed, effects-processed)
 		require.Equal(t, []int{events, events, events}, []int{effects, processed, claims})
 	}
 }
 
+// checkTables tells a fault of the server from one of the library. A damaged index may return a row twice, or admit a second claim.
+func checkTables(t *testing.T, db *sql.DB) {
+	t.Helper()
+	for _, table := range []string{"effect", "idempotency_claim"} {
+		// The first row is the first complaint, if there is one.
+		var result string
+		require.NoError(t, db.QueryRowContext(t.Context(), "check table "+table).Scan(new(string), new(string), new(string), &result))
+		assert.Equal(t, "OK", result, "the server has damaged the table %s", table)
+	}
+}
+
 // killAtRandom kills consumers and servers in turns.
-func killAtRandom(nodes []*node, consumers []*consumerProcess, kills int) error {
+func killAtRandom(ctx context.Context, nodes []*node, consumers []*consumerProcess, kills int) error {
 	for i := range kills {
 		<-time.After(rand.N(time.Second)) // any moment
-		if i%2 == 0 {
-			consumers[rand.N(len(consumers))].kill <- struct{}{}
-			continue
+		if i%2 == 0 || len(nodes) == 0 {
+			select {
+			case consumers[rand.N(len(consumers))].kill <- struct{}{}:
+				continue
+			case <-ctx.Done():
+				return ctx.Err()
+			}
 		}
 		node := nodes[rand.N(len(nodes))]
 		node.kill()
@@ -114,11 +141,11 @@ type consumerProcess struct {
 	kill    chan struct{}
 }
 
-func (c *consumerProcess) run() error {
+// run fails if a process ends by itself.
+func (c *consumerProcess) run(ctx context.Context) error {
 	unacked := make(map[string]bool)
-	for events := c.events; events != nil || len(unacked) > 0; {
-		process := exec.Command(os.Args[0], "-test.run=^TestConsumer$") //nolint:noctx // it ends with its input
-		process.Env = append(os.Environ(), consumerVariable+"="+c.address)
+	for events := c.events; ctx.Err() == nil && (events != nil || len(unacked) > 0); {
+		process := proctest.Command(consumerVariable + "=" + c.address)
 		input, err := process.StdinPipe()
 		if err != nil {
 			return err
@@ -134,9 +161,12 @@ func (c *consumerProcess) run() error {
 				acks <- lines.Text()
 			}
 		}()
+		// A write fails only if the process has ended, which Kill reports below.
 		for eventID := range unacked {
-			_, _ = fmt.Fprintln(input, eventID) // a process that has ended is replaced
+			_, _ = fmt.Fprintln(input, eventID)
 		}
+		// A kill waits for the first ack, so that it hits a process at work.
+		var kill chan struct{}
 		for isRunning := true; isRunning; {
 			next := events
 			if len(unacked) >= 4 {
@@ -152,62 +182,66 @@ func (c *consumerProcess) run() error {
 				_, _ = fmt.Fprintln(input, eventID)
 			case eventID, isOpen := <-acks:
 				delete(unacked, eventID)
-				isRunning = isOpen
-			case <-c.kill:
+				isRunning, kill = isOpen, c.kill
+			case <-ctx.Done():
+				_ = process.Process.Kill()
+			case <-kill:
 				_ = process.Process.Kill()
 			}
 			if events == nil && len(unacked) == 0 {
-				_ = input.Close()
+				_ = process.Process.Kill()
 			}
 		}
-		_ = process.Wait()
+		if err := proctest.Kill(process); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// TestConsumer is the process of a consumer. It reads event IDs and prints those that it acks.
-func TestConsumer(t *testing.T) {
-	t.Parallel()
-	address := os.Getenv(consumerVariable)
-	if address == "" {
-		t.Skip("runs in TestKills")
+// consume is the process of a consumer. It reads event IDs and prints those that it acks.
+func consume(address string) error {
+	db, err := sql.Open("mysql", address)
+	if err != nil {
+		return err
 	}
-	db := openDB(t, "mysql", address, 8)
-	var store *sqlstore.Store
-	require.Eventually(t, func() (isUp bool) {
-		var err error
-		store, err = sqlstore.New(t.Context(), db, sqlstore.MySQL())
-		return err == nil
-	}, 2*time.Minute, 100*time.Millisecond)
+	db.SetMaxOpenConns(8)
+	db.SetMaxIdleConns(8)
+	// The server may be down.
+	store, err := sqlstore.New(context.Background(), db, sqlstore.MySQL())
+	for deadline := time.Now().Add(2 * time.Minute); err != nil; store, err = sqlstore.New(context.Background(), db, sqlstore.MySQL()) {
+		if time.Now().After(deadline) {
+			return err
+		}
+		<-time.After(100 * time.Millisecond)
+	}
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(watermill.NopLogger{}))
-	require.NoError(t, err)
+	if err != nil {
+		return err
+	}
 	handle := idem.Middleware(idempotency.Handler(func(ctx context.Context, tx *sql.Tx, msg *message.Message) ([]*message.Message, error) {
 		_, err := tx.ExecContext(ctx, "insert into effect (name) values (?)", msg.UUID)
 		return nil, err
 	}))
-	var handling sync.WaitGroup
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		eventID := lines.Text()
-		handling.Go(func() {
-			redeliver(t, handle, eventID)
-			fmt.Println(eventID) // an ack
-		})
+		go deliverUntilAcked(handle, lines.Text())
 	}
-	handling.Wait()
+	return errors.New("the test has ended without killing its consumer")
 }
 
-// redeliver sends an event until the middleware accepts it, as a broker does.
-func redeliver(t *testing.T, handle message.HandlerFunc, eventID string) {
-	t.Helper()
-	for t.Context().Err() == nil {
+// deliverUntilAcked sends an event again after each nack, as a broker does. All events are healthy, so an error ends the process:
+// a PoisonQueue would have made the event a dead letter.
+func deliverUntilAcked(handle message.HandlerFunc, eventID string) {
+	for {
 		msg := message.NewMessage(eventID, nil)
-		_, err := handle(msg)
+		if _, err := handle(msg); err != nil {
+			log.Fatalf("the healthy event %s has failed: %v", eventID, err)
+		}
 		select {
 		case <-msg.Nacked():
 		default:
-			if err == nil {
-				return
-			}
+			fmt.Println(eventID)
+			return
 		}
 	}
 }

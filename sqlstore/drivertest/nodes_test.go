@@ -8,7 +8,9 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -27,9 +29,17 @@ type node struct {
 func newNode(t *testing.T, program string, args ...string) *node {
 	t.Helper()
 	n := &node{program: program, dir: filepath.Join(t.TempDir(), "data")}
-	require.NoError(t, os.Chmod(filepath.Dir(filepath.Dir(n.dir)), 0o755)) // root starts the servers as the user mysql
-	n.args = append([]string{"--no-defaults", "--user=mysql", "--datadir=" + n.dir, "--socket=socket", "--skip-networking"}, args...)
-	install := exec.CommandContext(t.Context(), "mariadb-install-db", append(n.args[:3:3], "--auth-root-authentication-method=normal")...)
+	// Only the packages for a cluster add the user mysql. That user must be able to enter the folder.
+	account := "mysql"
+	if _, err := user.Lookup(account); err != nil {
+		account = strconv.Itoa(os.Getuid())
+	}
+	require.NoError(t, os.Chmod(filepath.Dir(filepath.Dir(n.dir)), 0o755))
+	// A server that starts deletes all temporary tables in its tmpdir, also those of other servers.
+	tmp := t.TempDir()
+	require.NoError(t, os.Chmod(tmp, 0o777))
+	n.args = append([]string{"--no-defaults", "--user=" + account, "--datadir=" + n.dir, "--tmpdir=" + tmp, "--socket=socket", "--skip-networking"}, args...)
+	install := exec.CommandContext(t.Context(), "mariadb-install-db", append(n.args[:4:4], "--auth-root-authentication-method=normal")...)
 	if program != "mariadbd" {
 		install = exec.CommandContext(t.Context(), program, append(n.args, "--initialize-insecure")...)
 	}

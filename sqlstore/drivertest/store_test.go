@@ -3,6 +3,8 @@ package drivertest
 
 import (
 	"database/sql"
+	"log"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -18,7 +20,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/storetest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if address := os.Getenv(consumerVariable); address != "" {
+		log.Fatal(consume(address))
+	}
+	goleak.VerifyTestMain(m)
+}
 
 func openDB(t *testing.T, driver, source string, size int) *sql.DB {
 	t.Helper()
