@@ -19,7 +19,17 @@ func TestOperate(t *testing.T) {
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
-	go func() { stopped <- run(ctx, listener, filepath.Join(t.TempDir(), "shop.db")) }()
+	go func() {
+		stopped <- run(ctx, listener, filepath.Join(t.TempDir(), "shop.db"))
+		_ = listener.Close()
+	}()
+	// This request waits until the shop has written its history, which is slow with the race detector on a busy machine.
+	response, err := http.Get("http://" + listener.Addr().String())
+	if err != nil {
+		cancel()
+		t.Fatal("the shop does not start:", err, <-stopped)
+	}
+	require.NoError(t, response.Body.Close())
 
 	for path, want := range map[string]string{"/idempotency/": "payment.capture/O-48102", "/metrics": `idempotency_attempts_total{outcome="processed"`} {
 		require.Eventually(t, func() bool {
