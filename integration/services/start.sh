@@ -3,7 +3,7 @@
 #
 #	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis]
 #
-# Without a name it starts all of these. It leaves running servers alone; stop.sh stops them.
+# Without a name it starts all of these, and installs a browser and Prometheus. It leaves running servers alone; stop.sh stops them.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -49,16 +49,18 @@ install_packages() {
 	# Tests start these.
 	need pgbouncer pgbouncer
 	need default-mysql-client mysqldump
-	need prometheus prometheus
 	need postgresql "$(postgres_bin)/initdb"
-	command -v google-chrome >/dev/null || need chromium chromium
+	if [ "${names[*]}" = "${all[*]}" ]; then
+		need prometheus prometheus
+		command -v google-chrome >/dev/null || need chromium chromium
+	fi
 	if [ "$kind" = native ]; then
 		[ "$(uname -s)" = Linux ] || die 'no Docker engine answers; start one'
 		need locales locale-gen
 		need patchelf patchelf
 		need mariadb-client-core my_print_defaults
 		need mariadb-server-core mariadbd
-		need redis-server redis-server
+		[[ ${names[*]} != *redis* ]] || need redis-server redis-server
 		need default-jre-headless java
 		need maven mvn
 		need unzip unzip
@@ -311,10 +313,11 @@ start_nats() {
 }
 
 # mariadbd and mysqld run as root only if --user names it.
+# Each server needs its own --tmpdir, because it deletes all temporary tables there when it starts.
 start_mariadb() {
 	if [ ! -d "$1/data" ]; then
 		rm -rf "$1/new"
-		mariadb-install-db --no-defaults --datadir="$1/new" --user="$(id -un)" --skip-test-db >"$1/log" 2>&1 9>&- || fail mariadb
+		mariadb-install-db --no-defaults --datadir="$1/new" --tmpdir="$1" --user="$(id -un)" --skip-test-db >"$1/log" 2>&1 9>&- || fail mariadb
 		mv "$1/new" "$1/data"
 	fi
 	PATH=$PATH:/usr/sbin run_mysql "$@" mariadbd --log-bin=binlog --sync-binlog=1
@@ -339,7 +342,7 @@ start_mysql80() {
 run_mysqld() {
 	if [ ! -d "$1/data" ]; then
 		rm -rf "$1/new"
-		"$3" --no-defaults --initialize-insecure --datadir="$1/new" --user="$(id -un)" >"$1/log" 2>&1 9>&- || fail "${1##*/}"
+		"$3" --no-defaults --initialize-insecure --datadir="$1/new" --tmpdir="$1" --user="$(id -un)" >"$1/log" 2>&1 9>&- || fail "${1##*/}"
 		mv "$1/new" "$1/data"
 	fi
 	run_mysql "$@" --loose-mysqlx=OFF --secure-file-priv=
@@ -352,7 +355,7 @@ run_mysql() {
 		create user if not exists idempotency@'%' identified by 'idempotency';
 		grant all on *.* to idempotency@'%' with grant option;
 	EOF
-	background "$1" "$3" --no-defaults --datadir="$1/data" --init-file="$1/init.sql" --user="$(id -un)" \
+	background "$1" "$3" --no-defaults --datadir="$1/data" --tmpdir="$1" --init-file="$1/init.sql" --user="$(id -un)" \
 		--bind-address=127.0.0.1 --port="$2" --socket=socket --max-connections=300 "${@:4}"
 }
 
