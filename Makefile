@@ -39,23 +39,44 @@ operate: ## Run a shop with the operator page and metrics; needs no server.
 
 # ---------------------------------------------------------------- tests
 
-# $(call go-test,FLAGS) tests the packages of all modules in parallel, which needs go.work. It leaves vet to "make lint".
+# $(call go-test,ARGUMENTS) tests packages of several modules in parallel, which needs go.work. It leaves vet to "make lint".
+# Tests mostly wait, and share the connections of the servers, so their number does not follow that of the processors.
 # GORACE stops programs with the race detector from sleeping for a second before they exit.
 define go-test
 export GORACE=atexit_sleep_ms=0; \
 $(GOTESTSUM) --format pkgname-and-test-fails --format-hide-empty-pkg \
 	--post-run-command 'sh -c "passed=$$((TESTS_TOTAL - TESTS_FAILED - TESTS_SKIPPED)); \
 		echo; echo $$((passed > 0 ? passed : 0)) passed, $$((TESTS_FAILED + TESTS_ERRORS)) failed, $$TESTS_SKIPPED skipped"' \
-	-- -race -count=1 -vet=off -timeout 30m $(1) $(TESTFLAGS) work
+	-- -count=1 -vet=off -timeout 30m -p 4 -parallel 4 $(1) $(TESTFLAGS)
 endef
 
+# These packages and tests are slow, or need more programs. "make test-rest" runs them, and "make test" runs all others.
+REST_PACKAGES := /examples/(docs|nats|redis)$$|/integration/(availability|bench|calls|chaos|install|order|parity|seats)$$
+REST_TESTS    := Test(Brokers|NATS|Redis|PageInBrowser|Prometheus|Rules|OldMySQLDriver)
+
+TEST_SERVERS := rabbitmq kafka postgres postgres18 mariadb
+
+# In reverse order, the slow tests of the stores start first.
 .PHONY: test
-test: services ## Start the servers and run all tests with the race detector.
-	@. $(SERVICES)/env; $(call go-test)
+test: ## Test each package on PostgreSQL, MariaDB, SQLite, Kafka and RabbitMQ, with the race detector.
+	@integration/services/start.sh $(TEST_SERVERS)
+	@. $(SERVICES)/env; packages=$$(go list work | grep -Ev '$(REST_PACKAGES)' | sort -r); \
+	$(call go-test,-race -skip '^$(REST_TESTS)' $$packages)
+
+.PHONY: test-rest
+test-rest: services ## Run what "make test" leaves out: installs, docs, the browser, Prometheus, kills and the comparisons of brokers.
+	@. $(SERVICES)/env; packages=$$(go list work | grep -E '$(REST_PACKAGES)'); \
+	$(call go-test,-race $$packages)
+	@. $(SERVICES)/env; packages=$$(go list work | grep -Ev '$(REST_PACKAGES)'); \
+	$(call go-test,-race -run '^$(REST_TESTS)' $$packages)
+	@. $(SERVICES)/env; $(call go-test,-run TestBrokers//WithoutRace ./integration)
+
+.PHONY: test-all
+test-all: test test-rest test-modules test-versions ## Run test, test-rest, test-modules and test-versions.
 
 .PHONY: test-short
 test-short: ## Run the tests that need no server.
-	@$(call go-test,-short)
+	@$(call go-test,-race -short work)
 
 .PHONY: test-modules
 test-modules: ## Run the tests that need no server in each released module, with the versions that it requires.
@@ -64,19 +85,24 @@ test-modules: ## Run the tests that need no server in each released module, with
 # Optional servers of integration/services/start.sh. Each one takes the place of MariaDB or PostgreSQL.
 SERVERS ?= mysql80 mysql84 postgres13 rabbitmq313 rabbitmq42
 
-# All tests of drivertest run, because a pattern would miss those that use MySQL without naming it.
+# These tests of drivertest do not use the server that is replaced. The patterns say what to leave out, so a new test runs by default.
+ON_SQLITE    := ^Test(Durability|IdentityOfAFile|UnversionedTables)$$|/^(SQLite|sqlite|modernc|mattn)
+NOT_MYSQL    := $(ON_SQLITE)|^Test(Settings|MySQLThatMayLoseCommits)$$|/^(PostgreSQL|pgx$$|pq$$|lib$$)
+NOT_POSTGRES := $(ON_SQLITE)|MySQL|^TestOutbox$$|/^(MySQL|PostgreSQL18)
+
 .PHONY: test-versions
-test-versions: services ## Run the tests of the stores, the outbox and amqpmessage on other SERVERS. Needs Docker or micromamba.
+test-versions: ## Run the tests of the stores, the outbox and amqpmessage on other SERVERS. Needs Docker or micromamba.
+	@integration/services/start.sh $(TEST_SERVERS)
 	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/versions GORACE=atexit_sleep_ms=0; \
-	run() { go test -race -count=1 -vet=off -timeout 30m "$$@" $(TESTFLAGS); }; \
+	run() { go test -race -count=1 -vet=off -timeout 30m -parallel 4 "$$@" $(TESTFLAGS); }; \
 	for server in $(SERVERS); do ( \
 		trap 'integration/services/stop.sh --purge' EXIT; \
 		integration/services/stop.sh --purge; integration/services/start.sh $$server; \
 		. $(SERVICES)/env; . $(SERVICES)/versions/env; \
 		case $$server in \
 		rabbitmq*) run -parallel 8 ./amqpmessage/... ./examples/amqp ;; \
-		mysql*) run ./sqlstore/drivertest ./integration/seats; run -run MySQL ./cmd/idempotency ./integration/handlers ;; \
-		*) run ./sqlstore/drivertest ./sqlstore ./postgres ./outbox ./internal/tables ;; \
+		mysql*) run -skip '$(NOT_MYSQL)' ./sqlstore/drivertest ./integration/seats; run -run MySQL ./cmd/idempotency ./integration/handlers ;; \
+		*) run -skip '$(NOT_POSTGRES)' ./sqlstore/drivertest; run ./sqlstore ./postgres ./outbox ./internal/tables ;; \
 		esac \
 	); done
 
@@ -89,7 +115,7 @@ test-large: services ## Measure the operator page and the metrics with 20 millio
 	@. $(SERVICES)/env; cd cmd/idempotency && IDEMPOTENCY_TEST_LARGE=1 go test -count=1 -v -timeout 1h -run TestLarge $(TESTFLAGS) .
 
 .PHONY: services
-services: ## Install and start PostgreSQL and the brokers.
+services: ## Start all databases and brokers, and install a browser and Prometheus.
 	@integration/services/start.sh
 
 .PHONY: services-down

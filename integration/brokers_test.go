@@ -106,20 +106,29 @@ var scenarios = []scenario{
 // restart needs a server of its own, see [testRestarts].
 const restart = "Restart"
 
-// isLeftOut reports whether a broker cannot have a scenario. The race detector finds faults of two adapters, so run the tests without
-// it as well.
+// isLeftOut reports whether a broker cannot have a scenario. GoChannel's events end with the process, and it redelivers only after a nack.
 func isLeftOut(scenario, broker string) bool {
-	info, _ := debug.ReadBuildInfo()
-	hasRaceDetector := slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-	switch broker {
-	case goChannel: // its events end with the process, and it redelivers only after a nack
-		return slices.Contains([]string{"SlowHandler", "Kill", restart}, scenario)
-	case rabbitMQ, rabbitMQ3: // watermill-amqp has a data race when it reconnects
-		return hasRaceDetector && scenario == restart
-	case natsName: // watermill-nats has one when an event arrives while it closes
-		return hasRaceDetector && scenario == "Shutdown"
+	return broker == goChannel && slices.Contains([]string{"SlowHandler", "Kill", restart}, scenario)
+}
+
+// withoutRace ends the names of the tests that the Makefile runs without the race detector.
+const withoutRace = "WithoutRace"
+
+// raceSuffix returns [withoutRace] if the adapter has a data race of its own in a scenario. watermill-amqp has one when it reconnects,
+// and watermill-nats when an event arrives while it closes.
+func raceSuffix(scenario, broker string) string {
+	if scenario == restart && (broker == rabbitMQ || broker == rabbitMQ3) || scenario == "Shutdown" && broker == natsName {
+		return withoutRace
 	}
-	return false
+	return ""
+}
+
+func skipRaceOfAdapter(t *testing.T) {
+	t.Helper()
+	info, _ := debug.ReadBuildInfo()
+	if strings.HasSuffix(t.Name(), withoutRace) && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		t.Skip("the adapter has a data race: make test-rest runs this test without the race detector")
+	}
 }
 
 func setShortDeadline(p *place) { p.AckDeadline = time.Second }
@@ -143,8 +152,9 @@ func TestBrokers(t *testing.T) {
 				if isLeftOut(scenario.name, broker) {
 					continue
 				}
-				t.Run(broker, func(t *testing.T) {
+				t.Run(broker+raceSuffix(scenario.name, broker), func(t *testing.T) {
 					t.Parallel()
+					skipRaceOfAdapter(t)
 					r.note(t, scenario.name, broker)
 					scenario.run(t, setup(t, broker, scenario.change))
 				})

@@ -85,15 +85,17 @@ func testRestarts(t *testing.T, r *results) {
 	users := map[string][]string{"postgres": {rabbitMQQuorum}}
 	for broker, adapter := range brokers {
 		if !isLeftOut(restart, broker) {
-			users[adapter.server] = append(users[adapter.server], broker)
+			name := adapter.server + raceSuffix(restart, broker)
+			users[name] = append(users[name], broker)
 		}
 	}
 	for name, users := range users {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := newServer(t, name)
+			skipRaceOfAdapter(t)
+			server := newServer(t, strings.TrimSuffix(name, withoutRace))
 			for _, broker := range users {
-				if brokers[broker].server == name {
+				if brokers[broker].server == server.name {
 					r.note(t, restart, broker)
 				}
 			}
