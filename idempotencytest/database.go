@@ -22,8 +22,8 @@ type database interface {
 	read() (content, error)
 	// leftovers describes what the last handler has left in its session.
 	leftovers() ([]string, error)
-	// isWaiting reports whether a statement waits for a lock.
-	isWaiting() bool
+	// isWaiting reports whether a statement waits for a lock. isSlow is the only sign of that if the server hides its waits.
+	isWaiting(isSlow bool) bool
 	// hasOneWriter reports whether the claims of two events exclude each other.
 	hasOneWriter() bool
 	close() error

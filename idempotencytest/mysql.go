@@ -207,5 +207,5 @@ func (m *mysql) read() (content, error) {
 // The server shows the locks of sessions and who waits only to roles with more privileges.
 
 func (m *mysql) leftovers() ([]string, error) { return nil, nil }
-func (m *mysql) isWaiting() bool              { return false }
+func (m *mysql) isWaiting(isSlow bool) bool   { return isSlow }
 func (m *mysql) hasOneWriter() bool           { return false }

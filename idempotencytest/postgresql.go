@@ -239,7 +239,7 @@ func (p *postgresql) leftovers() ([]string, error) {
 	return found, err
 }
 
-func (p *postgresql) isWaiting() (is bool) {
+func (p *postgresql) isWaiting(bool) (is bool) {
 	_ = p.conn.QueryRow(p.ctx, "select exists (select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock')").Scan(&is)
 	return is
 }

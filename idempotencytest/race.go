@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -73,9 +74,10 @@ func (p *proof) findRace(index int) *finding {
 func (r race) try(points []statement, inOrder sequence) *finding {
 	for _, st := range points {
 		atOnce, obstacle := r.playAtOnce(st.point, inOrder.duration)
-		if obstacle == "" {
-			var rows []difference
-			if rows, obstacle = r.unexplained(atOnce, inOrder); len(rows) > 0 {
+		if atOnce != nil {
+			rows, why := r.unexplained(atOnce, inOrder)
+			obstacle = cmp.Or(obstacle, why)
+			if len(rows) > 0 {
 				return &finding{
 					promise: "two events at once leave what they never leave one after the other",
 					rows:    rows,
@@ -148,7 +150,8 @@ func (r race) playInOrder(first, second *message.Message) (result sequence) {
 	return result
 }
 
-// playAtOnce delivers the rival while the event is held. It returns the tables, or why the events did not meet.
+// playAtOnce delivers the rival while the event is held. It returns the tables if both were processed, and an obstacle
+// unless the rival got as far as the database allowed.
 func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacle string) {
 	f := fault{at: at, trouble: hold, reached: make(chan struct{}), release: make(chan struct{})}
 	s := r.prepare(f)
@@ -162,13 +165,11 @@ func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacl
 		return nil, notRepeated
 	}
 	handled := len(s.run.handledKeys())
-	hasBegun := func() bool { return len(s.run.handledKeys()) > handled }
-	isOver := func() bool { return len(replies) > 0 || r.db.isWaiting() }
 	go func() { replies <- s.deliverUntilAcked(r.rival) }()
-	poll(patience/5, func() bool { return hasBegun() || isOver() })
-	// A wait for a mutex or for a lock of MySQL is invisible. The rival counts as waiting once it takes much longer than usual.
-	poll(min(300*time.Millisecond+2*usual, patience/2), isOver)
-	haveMet := hasBegun()
+	isDoneOrBlocked := poll(min(2*time.Second+4*usual, patience/2), func() bool {
+		return len(replies) > 0 || r.db.isWaiting(s.statements.isSlow(300*time.Millisecond+2*usual))
+	})
+	haveMet := len(s.run.handledKeys()) > handled
 	close(f.release)
 
 	switch one, other := <-replies, <-replies; {
@@ -178,18 +179,22 @@ func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacl
 		return nil, "one of them was not processed; see the log of the service"
 	}
 	s.statements.settle(r.quiet)
-	return r.read(), ""
+	if !isDoneOrBlocked {
+		obstacle = "the second handler neither finished nor waited for the database"
+	}
+	return r.read(), obstacle
 }
 
-// poll returns when the condition holds or the time is up.
-func poll(limit time.Duration, condition func() bool) {
+// poll reports whether the condition comes to hold within the limit.
+func poll(limit time.Duration, condition func() bool) bool {
 	ticker, timeout := time.NewTicker(2*time.Millisecond), time.After(limit)
 	defer ticker.Stop()
 	for !condition() {
 		select {
 		case <-ticker.C:
 		case <-timeout:
-			return
+			return false
 		}
 	}
+	return true
 }

@@ -170,5 +170,5 @@ func text(value any) string {
 // One transaction writes at a time, and it is gone with its connection.
 
 func (s *sqlite) leftovers() ([]string, error) { return nil, nil }
-func (s *sqlite) isWaiting() bool              { return false }
+func (s *sqlite) isWaiting(bool) bool          { return false }
 func (s *sqlite) hasOneWriter() bool           { return true }

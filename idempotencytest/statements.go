@@ -60,6 +60,8 @@ type connection struct {
 	isBusy bool
 	// hasClaim and hasWork describe the open transaction.
 	hasClaim, hasWork bool
+	// workSince is when the server got the work that it is executing, or zero.
+	workSince time.Time
 }
 
 type trouble int
@@ -130,6 +132,9 @@ func (s *statements) begin(conn int, text string) *statement {
 			st.fault = f.trouble
 		}
 	}
+	if isWork && st.fault != hold {
+		c.workSince = time.Now()
+	}
 	s.mu.Unlock()
 	if st.fault == hold {
 		close(f.reached)
@@ -146,7 +151,7 @@ func (s *statements) end(conn int, st *statement, status byte, err string) {
 	if c == nil {
 		return
 	}
-	c.status, c.isBusy = status, false
+	c.status, c.isBusy, c.workSince = status, false, time.Time{}
 	if st == nil {
 		return
 	}
@@ -216,6 +221,18 @@ func (s *statements) inEvent() bool {
 	defer s.mu.Unlock()
 	for _, c := range s.conns {
 		if c.hasClaim {
+			return true
+		}
+	}
+	return false
+}
+
+// isSlow reports whether the server has been executing a statement of the service for longer than the limit.
+func (s *statements) isSlow(limit time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.conns {
+		if !c.workSince.IsZero() && time.Since(c.workSince) > limit {
 			return true
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"database/sql"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -117,6 +118,7 @@ func logOf(t *testing.T, server string, service start) string {
 func TestUntriedScenarioIsLogged(t *testing.T) {
 	t.Parallel()
 	var isCached atomic.Bool
+	var mu sync.Mutex
 	for _, c := range []struct {
 		name, server, want string
 		service            start
@@ -126,6 +128,14 @@ func TestUntriedScenarioIsLogged(t *testing.T) {
 		})},
 		{"one connection", server(t) + "&pool_max_conns=1", "the second handler did not start", losingUpdates(idempotency.UUIDKey)},
 		{"unique key", server(t), "a second event with the same content fails", executing("invoice (n int unique)", "insert into invoice select 1")},
+		{"stalled rival", server(t), "the second handler", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if err := createLabel(ctx, tx, msg); err != nil {
+				return err
+			}
+			return createLabel(ctx, tx, msg)
+		})},
 		{"cache", server(t), `a failure at "select 1"`, plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			if err := createLabel(ctx, tx, msg); err != nil || isCached.Swap(true) {
 				return err
