@@ -148,7 +148,12 @@ func (c *conn) Raw(use func(driverConn any) error) (err error) {
 		return c.eventTx.Run(c.openedWith, c.source, "call; end", nil, func() (bool, error) { return false, c.eventTx.conn.Raw(use) })
 	}
 	if c.own == nil {
-		if c.own, err = c.store.db.Conn(context.WithoutCancel(c.openedWith)); err != nil {
+		// The context of Conn bounds the wait for the pool, unless the caller is done with it.
+		ctx := c.openedWith
+		if ctx.Err() != nil {
+			ctx = context.WithoutCancel(ctx)
+		}
+		if c.own, err = c.store.db.Conn(ctx); err != nil {
 			return err
 		}
 	}
