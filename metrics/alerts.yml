@@ -92,7 +92,7 @@ groups:
         Affected: The services that read these messages. None is lost, because the database stores them.
 
         1. Open the operator page, which lists the messages. Search the log of the service for `messages wait for a publisher` and `left behind`.
-        2. If the broker was down, repair it. The messages follow the next message that this handler returns.
+        2. If the broker was down, repair it. The handler tries again each minute, once it has received an event.
         3. If the broker refuses them, raise its limit and restart the service.
         4. If the handler was removed, start it again.
         5. Discard messages on the page only if nobody needs them.

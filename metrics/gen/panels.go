@@ -133,7 +133,7 @@ var panels = []panel{
 		affected: "The services that read these messages. None is lost, because the database stores them.",
 		steps: []string{
 			"Open the operator page, which lists the messages. Search the log of the service for `messages wait for a publisher` and `left behind`.",
-			"If the broker was down, repair it. The messages follow the next message that this handler returns.",
+			"If the broker was down, repair it. The handler tries again each minute, once it has received an event.",
 			"If the broker refuses them, raise its limit and restart the service.",
 			"If the handler was removed, start it again.",
 			"Discard messages on the page only if nobody needs them.",
