@@ -51,7 +51,7 @@ $(GOTESTSUM) --format pkgname-and-test-fails --format-hide-empty-pkg \
 endef
 
 # These packages and tests are slow, or need more programs. "make test-rest" runs them, and "make test" runs all others.
-REST_PACKAGES := /examples/(docs|nats|redis)$$|/integration/(availability|bench|calls|chaos|install|order|parity|seats)$$
+REST_PACKAGES := /examples/(docs|nats|redis)$$|/integration/(availability|bench|calls|chaos|install|order|parity|seats)$$|/ncruces$$
 REST_TESTS    := Test(Brokers|NATS|Redis|PageInBrowser|Prometheus|Rules|OldMySQLDriver)
 
 TEST_SERVERS := rabbitmq kafka postgres postgres18 mariadb
