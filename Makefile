@@ -86,9 +86,10 @@ test-modules: ## Run the tests that need no server in each released module, with
 SERVERS ?= mysql80 mysql84 postgres13 rabbitmq313 rabbitmq42
 
 # These tests of drivertest do not use the server that is replaced. The patterns say what to leave out, so a new test runs by default.
+# The first alternative that matches decides, so those for subtests come last.
 ON_SQLITE    := ^Test(Durability|IdentityOfAFile|UnversionedTables)$$|/^(SQLite|sqlite|modernc|mattn)
-NOT_MYSQL    := $(ON_SQLITE)|^Test(Settings|MySQLThatMayLoseCommits)$$|/^(PostgreSQL|pgx$$|pq$$|lib$$)
-NOT_POSTGRES := $(ON_SQLITE)|MySQL|^TestOutbox$$|/^(MySQL|PostgreSQL18)
+NOT_MYSQL    := ^Test(Settings|MySQLThatMayLoseCommits)$$|$(ON_SQLITE)|/^(PostgreSQL|pgx$$|pq$$|lib$$)
+NOT_POSTGRES := MySQL|^TestOutbox$$|$(ON_SQLITE)|/^(MySQL|PostgreSQL18)
 
 .PHONY: test-versions
 test-versions: ## Run the tests of the stores, the outbox and amqpmessage on other SERVERS. Needs Docker or micromamba.

@@ -20,7 +20,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
 	amqp091 "github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -133,8 +132,11 @@ func (w *world) kill(t *testing.T, pid int) {
 	cmd := w.consumers[pid]
 	delete(w.consumers, pid)
 	w.mu.Unlock()
-	if cmd != nil {
-		assert.NoError(t, proctest.Kill(cmd))
+	if cmd == nil {
+		return
+	}
+	if err := proctest.Kill(cmd); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -18,7 +18,6 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
@@ -62,7 +61,9 @@ func TestKills(t *testing.T) {
 	}
 	defer func() {
 		for _, c := range consumers {
-			assert.NoError(t, proctest.Kill(c))
+			if err := proctest.Kill(c); err != nil {
+				t.Error(err)
+			}
 		}
 	}()
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
@@ -102,14 +101,14 @@ func testKills(t *testing.T, addresses []string, nodes []*node, kills int) {
 	}
 }
 
-// checkTables tells a fault of the server from one of the library. A damaged index may return a row twice, or admit a second claim.
+// checkTables separates a fault of the server from one of the library. A damaged index may return a row twice, or admit a second claim.
 func checkTables(t *testing.T, db *sql.DB) {
 	t.Helper()
 	for _, table := range []string{"effect", "idempotency_claim"} {
 		// The first row is the first complaint, if there is one.
 		var result string
 		require.NoError(t, db.QueryRowContext(t.Context(), "check table "+table).Scan(new(string), new(string), new(string), &result))
-		assert.Equal(t, "OK", result, "the server has damaged the table %s", table)
+		require.Equal(t, "OK", result, "the server has damaged the table %s", table)
 	}
 }
 
