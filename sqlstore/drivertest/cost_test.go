@@ -208,3 +208,14 @@ func unsent(statements tables.Statements, texts []string) (names []string) {
 	}
 	return names
 }
+
+// The planner's guess for Stats depends on the size of the catalog, so TestCost meets its threshold only by chance.
+func TestStatsAreNeverCompiled(t *testing.T) {
+	t.Parallel()
+	m := meterPostgreSQL(t, pgtest.URLVariable)
+	m.Exec(t, "set jit_above_cost = 0")
+
+	_, err := m.Stats(t.Context())
+
+	require.NoError(t, err)
+}
