@@ -83,7 +83,7 @@ func (s *Service) Start(publisher message.Publisher, deadLetters string) {
 // Await waits until a handler has committed n payloads or more, and returns them in their order.
 func (s *Service) Await(handler string, n int) (payloads []string) {
 	s.t.Helper()
-	for deadline := time.Now().Add(patience); len(payloads) < n; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(patience); len(payloads) < n; <-time.After(20 * time.Millisecond) {
 		require.True(s.t, time.Now().Before(deadline), "%s has committed only %q", handler, payloads)
 		row := s.Pool.QueryRow(s.t.Context(), "select array_agg(payload order by n) from effect where handler = $1", handler)
 		require.NoError(s.t, row.Scan(&payloads))
