@@ -136,13 +136,17 @@ func TestDB(t *testing.T) {
 		b := open(t, pgtest.Config(t, 2))
 
 		err := b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
-			short, cancel := context.WithCancel(ctx)
-			err := pgx.BeginFunc(short, b.DB(), func(savepoint pgx.Tx) error {
-				require.NoError(t, b.write(short, savepoint, "undone"))
-				cancel() // between two statements, for example during a request
-				return short.Err()
-			})
-			require.ErrorIs(t, err, context.Canceled)
+			for _, on := range []interface {
+				Begin(context.Context) (pgx.Tx, error)
+			}{b.DB(), tx} {
+				short, cancel := context.WithCancel(ctx)
+				err := pgx.BeginFunc(short, on, func(savepoint pgx.Tx) error {
+					require.NoError(t, b.write(short, savepoint, "undone"))
+					cancel() // between two statements, for example during a request
+					return short.Err()
+				})
+				require.ErrorIs(t, err, context.Canceled)
+			}
 			return b.write(ctx, tx, "label")
 		})
 

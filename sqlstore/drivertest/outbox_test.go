@@ -480,6 +480,8 @@ func (c *vanishingConn) Write(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Write(p)
 	if bytes.Contains(p, []byte("for update")) && c.host.vanishes.CompareAndSwap(true, false) {
+		// The answer shows that the server has taken the lock.
+		_, _ = c.Conn.Read(make([]byte, 1))
 		c.isGone.Store(true)
 		close(c.host.gone)
 	}
