@@ -53,11 +53,11 @@ func TestPrometheus(t *testing.T) {
 	s := startService(t, network)
 	p := startPrometheus(t, s.metrics)
 
-	s.publish(t, "1", "content")
 	s.exec(t, `insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic) values
 		('shipping', 'old', now() - interval '20 days', 'orders'), ('shipping', 'unpublished', now() - interval '1 hour', 'refunds')`)
-	s.exec(t, `insert into idempotency_produced_message values ('shipping', 'unpublished', 1, '', '{}', '')`)
+	s.exec(t, `insert into idempotency_produced_message values ('shipping', 'unpublished', 1, 'refused', '{}', '')`)
 	s.exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until) values ('payment', '1', '{}', now() - interval '1 hour', '', now())`)
+	s.publish(t, "1", "content")
 	s.publish(t, "1", "content")
 	s.publish(t, "1", "other content")
 	s.publish(t, "old", "content")
@@ -167,11 +167,17 @@ func (s *service) publish(t *testing.T, id, content string) {
 	}
 }
 
-// lostPublisher stands for a broker.
+// lostPublisher stands for a broker. It refuses one message, which the middleware would otherwise recover.
 type lostPublisher struct{}
 
-func (lostPublisher) Publish(string, ...*message.Message) error { return nil }
-func (lostPublisher) Close() error                              { return nil }
+func (lostPublisher) Publish(_ string, messages ...*message.Message) error {
+	if messages[0].UUID == "refused" {
+		return errors.New("the message is too large")
+	}
+	return nil
+}
+
+func (lostPublisher) Close() error { return nil }
 
 // network leads to the database, unless it is down.
 type network struct {
