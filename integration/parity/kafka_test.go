@@ -1,6 +1,7 @@
 package parity_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -20,14 +21,16 @@ var kafkaBroker = broker{
 	name:     "Kafka",
 	restarts: 2,
 	watermills: func(t *testing.T, c client) (subscriber, error) {
-		return kafka.NewSubscriber(kafkaConfig(t, c), nil)
+		s, err := kafka.NewSubscriber(kafkaConfig(t, c), nil)
+		return awaitsLeaders{s, kafkaAddresses(t)}, err
 	},
 	ours: func(t *testing.T, c client) (subscriber, error) {
-		return kafkamessage.Parallel(kafkaConfig(t, c), atOnce, c.log)
+		s, err := kafkamessage.Parallel(kafkaConfig(t, c), atOnce, c.log)
+		return awaitsLeaders{s, kafkaAddresses(t)}, err
 	},
 	publisher: func(t *testing.T) message.Publisher {
 		config := saramaConfig()
-		// A new topic may be unknown or have no leader yet.
+		// A topic that the publisher creates has no leader at first.
 		config.Metadata.Retry.Max, config.Producer.Retry.Max = 200, 500
 		publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
 			Brokers: kafkaAddresses(t), Marshaler: kafkaMarshaler{}, OverwriteSaramaConfig: config,
@@ -42,6 +45,30 @@ var kafkaBroker = broker{
 		_ = admin.DeleteTopic(topic)
 		require.NoError(t, admin.Close())
 	},
+}
+
+// awaitsLeaders is a subscriber whose new topics can be used at once. Retries of the publisher are not enough, because Sarama gives
+// them up when it looks for several topics at a time.
+type awaitsLeaders struct {
+	subscriber
+	addresses []string
+}
+
+func (s awaitsLeaders) SubscribeInitialize(topic string) error {
+	if err := s.subscriber.SubscribeInitialize(topic); err != nil {
+		return err
+	}
+	client, err := sarama.NewClient(s.addresses, saramaConfig())
+	if err != nil {
+		return err
+	}
+	deadline := time.Now().Add(patience)
+	for partition := int32(0); partition < partitions && time.Now().Before(deadline); time.Sleep(poll) {
+		if _, err = client.GetOffset(topic, partition, sarama.OffsetNewest); err == nil {
+			partition++
+		}
+	}
+	return errors.Join(err, client.Close())
 }
 
 func kafkaAddresses(t *testing.T) []string {
