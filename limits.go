@@ -29,6 +29,8 @@ const (
 	firstHandlerPause = 100 * time.Millisecond
 	// longestPause bounds how late a consumer notices the end of an outage.
 	longestPause = 5 * time.Second
+	// maxRetryAfter keeps a wrong Retry-After from stopping a key for days. Most rate limits begin again within an hour.
+	maxRetryAfter = time.Hour
 )
 
 const (
