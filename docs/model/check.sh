@@ -15,6 +15,7 @@ sound=(
 	'call-with-keys calls    -DKEYS                   -DSAFETY'
 	'call-mail      calls    -DMAIL                   -DSAFETY'
 	'standby        standby  -DFAULTS=4               -DSAFETY'
+	'parking        parking  -DFAULTS=3               -DSAFETY'
 )
 changes=(
 	PUBLISH_BEFORE_COMMIT ACK_BEFORE_COMMIT ACK_ON_ERROR COMMIT_ON_ERROR
@@ -31,6 +32,10 @@ changes_of_calls=(
 )
 changes_with_keys=(REPEAT_FOREVER REPEAT_TO_THE_END FORGOTTEN_WITH_REPEATS KEY_OF_THE_DELIVERY)
 changes_of_standby=(DUPLICATE_BEFORE_STANDBY CANCELLED_AS_SUCCESS WAIT_ELSEWHERE)
+changes_of_parking=(
+	NO_GATE GATE_BEFORE_CLAIM ACK_BEFORE_PARKING ROW_NOT_DURABLE PARKED_WITHOUT_WAITING PARKED_DESPITE_CLAIM COPY_GOES_LAST
+	ANY_ROW_IS_NEXT LEASE_AS_CLAIM DELETED_BEFORE_COMMIT ROW_ID_REUSED DISCARD_WITHOUT_CLAIM
+)
 
 command -v spin >/dev/null && command -v gcc >/dev/null || {
 	echo 'check.sh needs spin and gcc: on Debian and Ubuntu, apt-get install spin gcc libc6-dev' >&2
@@ -70,6 +75,7 @@ trap 'rm -rf "$dir"' EXIT
 	for change in "${changes_of_calls[@]}"; do echo "$change calls -D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_with_keys[@]}"; do echo "$change calls -DKEYS,-D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_of_standby[@]}"; do echo "$change standby -D$change -DSAFETY,-DBFS"; done
+	for change in "${changes_of_parking[@]}"; do echo "$change parking -D$change -DSAFETY,-DBFS,-O0"; done
 } | xargs -P "$(nproc)" -L 1 ./check.sh check "$dir"
 
 failed=0
@@ -96,7 +102,9 @@ row() {
 
 printf '%-24s %9s %8s  %s\n' '' states time verdict
 for run in "${sound[@]}"; do row "${run%% *}" holds; done
-for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}"; do row "$change" refuted; done
+for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}" "${changes_of_parking[@]}"; do
+	row "$change" refuted
+done
 
 # unreached NAME prints the statements that no run of the checker reached, but the ends of processes that have none.
 unreached() { sed -n '/"-end-"/d; s/^\t[a-z]*.pml:\([0-9]*\), state [0-9]*, \(".*"\)$/line \1: \2/p' "$dir/$1/out" | sort -u; }
@@ -104,6 +112,7 @@ dead=$(
 	comm -12 <(unreached one-event) <(unreached two-events)
 	comm -12 <(unreached call-no-keys) <(unreached call-with-keys)
 	unreached standby
+	unreached parking
 )
 if [ -n "$dead" ]; then
 	printf '\nNo run reaches these statements of the model:\n%s\n' "$dead"

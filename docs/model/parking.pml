@@ -1,0 +1,201 @@
+/*
+ * Package parking, for the model checker spin. README.md says what is checked, and what is left out.
+ * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ *
+ * Three events have one key. Each of two instances has a consumer, which reads from the broker, and a worker, which reads from the table.
+ * Both consumers may have the partition at once, as after a rebalance. Both workers may have a row at once, as after its lease has expired.
+ */
+
+#define EVENTS 3
+
+#ifndef FAULTS
+#define FAULTS 3	/* failed attempts, crashes and discards in one run */
+#endif
+
+byte faults = FAULTS;
+#define FAULT	faults > 0 -> faults--
+
+/* The broker delivers from this event on. A late ack moves it back. */
+byte offset;
+
+/* The database. */
+mtype = { none, processed, discarded };
+mtype claim[EVENTS] = none;
+bit locked[EVENTS];	/* an open transaction has inserted the claim */
+byte row[EVENTS];	/* the ID of the event's row, or 0 */
+byte last_id;
+
+/* Only the assertions use these. */
+bit given_up[EVENTS];	/* a person has discarded the event */
+byte next_effect;	/* no earlier event may take effect */
+
+#define is_closed	(row[0] || row[1] || row[2])
+#define is_before(a, b)	(row[a] && row[a] < row[b])
+#define is_settled(e)	(claim[e] == processed || given_up[e])
+#ifdef ANY_ROW_IS_NEXT
+#define is_first(e)	row[e]
+#else
+#define is_first(e)	(row[e] && !is_before(0, e) && !is_before(1, e) && !is_before(2, e))
+#endif
+
+inline commit(e)
+{
+	assert(e >= next_effect);	/* nothing is doubled or late */
+	assert((e < 1 || is_settled(0)) && (e < 2 || is_settled(1)));	/* nothing overtakes */
+	assert(!given_up[e]);
+	claim[e] = processed; locked[e] = 0; next_effect = e + 1
+}
+
+inline insert(e)
+{
+#ifdef ROW_ID_REUSED
+	last_id = (is_closed -> last_id : 0);
+#endif
+	if
+#ifndef COPY_GOES_LAST
+	:: row[e]
+#endif
+	:: else -> last_id++; row[e] = last_id
+	fi
+}
+
+inline delete(id)
+{
+	if
+	:: row[0] == id -> row[0] = 0
+	:: row[1] == id -> row[1] = 0
+	:: row[2] == id -> row[2] = 0
+	:: else
+	fi
+}
+
+active [2] proctype Consumer()
+{
+	byte e;
+	bit is_behind;
+end_idle:
+	atomic { offset < EVENTS -> e = offset };
+deliver:
+#ifdef GATE_BEFORE_CLAIM
+	is_behind = is_closed;
+#endif
+	atomic {
+		!locked[e] ->
+		if
+		:: claim[e] != none -> goto ack
+		:: else -> locked[e] = 1
+		fi
+	};
+#if !defined(GATE_BEFORE_CLAIM) && !defined(NO_GATE)
+	is_behind = is_closed;
+#endif
+
+	/* The handler commits, or the transaction is rolled back. */
+	atomic {
+		if
+		:: !is_behind -> commit(e); assert(!row[e]); goto ack	/* no key is closed behind a processed event */
+		:: !is_behind && FAULT; locked[e] = 0
+		:: is_behind -> locked[e] = 0; is_behind = 0
+		fi
+	};
+#ifdef ACK_BEFORE_PARKING
+	offset = e + 1;
+#endif
+
+	/* A second transaction parks the event. It inserts the claim to wait for other deliveries, and deletes it again. */
+	atomic {
+		if
+		:: FAULT; goto crash
+#ifdef PARKED_WITHOUT_WAITING
+		:: claim[e] == none -> insert(e)
+#else
+		:: !locked[e] && claim[e] == none -> insert(e)
+#endif
+		:: claim[e] != none ->
+#ifdef PARKED_DESPITE_CLAIM
+			insert(e); assert(claim[e] == none);
+#endif
+			goto deliver
+		fi
+	};
+ack:
+	atomic {
+		if
+		:: offset = e + 1
+		:: FAULT; goto crash
+		fi;
+		e++;
+		if
+		:: e < EVENTS -> goto deliver
+		:: else
+		fi
+	};
+crash:
+	atomic { e = 0; goto end_idle }
+}
+
+active [2] proctype Worker()
+{
+	byte e, id;
+end_idle:
+	atomic {
+		if
+		:: is_first(0) -> e = 0
+		:: is_first(1) -> e = 1
+		:: is_first(2) -> e = 2
+		fi;
+		id = row[e]
+	};
+#ifdef DELETED_BEFORE_COMMIT
+	atomic { delete(id) };
+#endif
+
+	/* Others cannot tell a failure or a crash from a worker that has not begun, so the transaction is one step. */
+	atomic {
+		if
+#ifdef LEASE_AS_CLAIM
+		:: commit(e)
+#else
+		:: !locked[e] && claim[e] == none -> commit(e)
+#endif
+		:: claim[e] != none
+		:: FAULT; goto done
+		fi
+	};
+	atomic {
+		if
+		:: delete(id)
+		:: FAULT
+		fi;
+done:		e = 0; id = 0; goto end_idle
+	}
+}
+
+inline discard(e)
+{
+	row[e] && !locked[e] && FAULT; row[e] = 0; given_up[e] = 1;
+#ifndef DISCARD_WITHOUT_CLAIM
+	claim[e] = (claim[e] == none -> discarded : claim[e])
+#endif
+}
+
+/* A person may discard any row at any time. */
+active proctype World()
+{
+end_world:
+	do
+	:: d_step { discard(0) }
+	:: d_step { discard(1) }
+	:: d_step { discard(2) }
+#ifdef ROW_NOT_DURABLE
+	:: d_step { is_closed && FAULT; delete(last_id) }
+#endif
+	od
+}
+
+/* In the end, no event is lost and the table is empty. */
+active proctype End()
+{
+	timeout ->
+	assert(is_settled(0) && is_settled(1) && is_settled(2) && !is_closed)
+}
