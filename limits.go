@@ -81,6 +81,18 @@ const (
 	maxSaving = 32
 )
 
+// manyFailures is how many events of a handler fail in a row before that looks like an outage. Broken events rarely come together.
+const manyFailures = 10
+
+// New calls pause when several in a row are uncertain.
+const (
+	// uncertainBeforePause is more than a healthy service loses in a row.
+	uncertainBeforePause = 3
+	// The pause doubles, because each call that ends one may be uncertain again. An outage of an hour leaves 19 calls to settle.
+	firstCallPause   = 5 * time.Second
+	longestCallPause = 5 * time.Minute
+)
+
 // maxSuspectRuns is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
 // calls in random order needs about 200 runs.
 const maxSuspectRuns = 1000

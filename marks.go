@@ -2,7 +2,11 @@ package idempotency
 
 import (
 	"errors"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
 )
 
 // These errors are the marks that a handler can put on its own errors. Use them with errors.Is.
@@ -71,4 +75,46 @@ func retryAfter(err error) (wait time.Duration) {
 		}
 	}
 	return wait
+}
+
+// isNested reports whether a running handler has called this one and gets its error. An in-memory broker may pass on a handler's
+// context too, but then a dead-letter queue would get the error.
+func (d *delivery) isNested() bool {
+	outer := txContextFrom(d.msg.Context())
+	return outer != nil && outer.isRunning() && outer.handler == d.handler && outer.Value(arrivalKey{}) == d.msg.Context().Value(arrivalKey{})
+}
+
+// finalError returns the error that an outer Retry gets again without another attempt, or nil.
+func (d *delivery) finalError() error {
+	if d.arrival.permanent != nil {
+		// Outer middleware may split a message into several events.
+		if id, _ := eventID(d.m.key, d.msg); id == d.arrival.permanentID {
+			return d.arrival.permanent
+		}
+	}
+	return d.arrival.halfDone
+}
+
+// failureSeries counts the events of a handler that have failed with unmarked errors since its last success.
+type failureSeries struct {
+	// eventIDs keeps redeliveries from counting.
+	eventIDs sync.Map
+	length   atomic.Int32
+}
+
+// suggestMarks logs once for each long series of failures, because that is how an unmarked outage looks.
+func (d *delivery) suggestMarks(outcome Outcome, err error) {
+	if d.registration == nil {
+		return
+	}
+	switch s := &d.registration.failures; {
+	case outcome == Processed && s.length.Load() > 0:
+		s.eventIDs.Clear()
+		s.length.Store(0)
+	case outcome == Failed && s.length.Load() < manyFailures && !errors.Is(err, ErrPermanent):
+		if _, isKnown := s.eventIDs.LoadOrStore(d.claim.EventID, nil); !isKnown && s.length.Add(1) == manyFailures {
+			d.m.logger.Error("idempotency: many events fail in a row; return idempotency.Unavailable(err) if another service is down, "+
+				"or idempotency.Permanent(err) if no retry can help", nil, watermill.LogFields{"handler": d.handler, "subscriber": d.claim.SubscriberID})
+		}
+	}
 }

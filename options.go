@@ -77,11 +77,13 @@ func WithReplayHorizon(d time.Duration, at TimeFunc) Option {
 }
 
 // WithRetries sets how often the middleware calls a handler again after an error. The pause begins at 100 ms and doubles
-// up to 5 s. Errors of the database do not count. The default is 3.
+// up to 5 s. Errors of the database and [Unavailable] ones do not count, and [Permanent] ones get no retry. The default is 3.
 func WithRetries(n int) Option { return func(c *config) { c.retries = n } }
 
-// WithMaxHold sets how long the middleware holds a message while the database is not available. Then the message goes back to
-// the broker. The same limit applies when it tries to publish the messages that a handler returned. Keep both together below
+// WithMaxHold sets how long the middleware holds a message while the database or an [Unavailable] service is down. Then the
+// message goes back to the broker.
+//
+// The same limit applies when it tries to publish the messages that a handler returned. Keep both together below
 // the broker's own limit, which is 30 minutes on RabbitMQ. The default is 15 minutes.
 func WithMaxHold(d time.Duration) Option { return func(c *config) { c.maxHold = d } }
 

@@ -43,6 +43,7 @@ type registration struct {
 	owner string
 	// retryCheck runs [txContext.warnOfInnerRetry] once, because reading the stack is slow.
 	retryCheck sync.Once
+	failures   failureSeries
 }
 
 // newRoster returns a roster that is released at the latest when its holder is garbage collected.

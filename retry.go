@@ -19,6 +19,8 @@ const (
 	faultMessage Fault = iota + 100
 	// faultSetup means that no message can succeed until somebody changes the program or the database.
 	faultSetup
+	// faultService means that the handler needs a service that is down, see [Unavailable].
+	faultService
 )
 
 // retryState is what a delivery remembers of its failed attempts.
@@ -43,6 +45,8 @@ func (d *delivery) waitToRetry(fault Fault, err error) bool {
 	switch {
 	case d.ctx.Err() != nil, isClosed(d.msg.Nacked()), fault == faultMessage:
 		return false
+	case fault == faultService, fault == FaultDatabase && retryAfter(err) > 0:
+		return d.waitForService(err)
 	case fault != FaultHandler:
 		if d.result.IsDeadlock {
 			d.deadlocks++
@@ -54,7 +58,7 @@ func (d *delivery) waitToRetry(fault Fault, err error) bool {
 		if !d.hold(reason, d.failedSince, err) {
 			return false
 		}
-	case d.retries == d.m.retries:
+	case d.retries == d.m.retries, errors.Is(err, ErrPermanent):
 		return false
 	default:
 		d.retries++
@@ -66,6 +70,20 @@ func (d *delivery) waitToRetry(fault Fault, err error) bool {
 	}
 	d.report(Retried, err)
 	return true
+}
+
+// waitForService waits as long as err asks for, and then for the backoff. It reports whether the message may still be held.
+func (d *delivery) waitForService(err error) bool {
+	if !d.hold(aService, d.failedSince, err) {
+		return false
+	}
+	// The wait may be long, so log and metrics show it from its start.
+	wait, left := retryAfter(err), d.m.maxHold-time.Since(d.failedSince)
+	if wait >= noticeable {
+		d.waitFor(aService, err)
+	}
+	d.report(Retried, err)
+	return sleep(d.ctx, min(wait, left)) && wait < left && pause(d.ctx, firstHandlerPause, d.result.Attempt)
 }
 
 // hold reports whether the message may wait any longer, see [WithMaxHold]. A wrong setup is logged at once.
@@ -93,6 +111,9 @@ func (d *delivery) blame(fault Fault, err error) Fault {
 			d.streak = streak{}
 		}
 		return fault
+	case isUnavailable(err):
+		d.streak = streak{}
+		return faultService
 	// A rollback caused by an inner Retry counts as unclear, so it uses up no retry.
 	case fault != FaultUnclear && !errors.Is(err, errRepeated):
 		return fault

@@ -17,6 +17,7 @@ type stallReason string
 
 const (
 	anotherSystem stallReason = "the database or another service"
+	aService      stallReason = "an unavailable service"
 	correctSetup  stallReason = "a correct setup"
 	aPublisher    stallReason = "a publisher"
 	theClaim      stallReason = "another delivery of the same event, or for a connection"

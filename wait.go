@@ -12,7 +12,12 @@ func pause(ctx context.Context, first time.Duration, n int) bool {
 		return ctx.Err() == nil
 	}
 	d := min(first<<min(n-1, 20), longestPause)
-	timer := time.NewTimer(d/2 + rand.N(d/2)) //nolint:gosec // Jitter needs no secure source.
+	return sleep(ctx, d/2+rand.N(d/2)) //nolint:gosec // Jitter needs no secure source.
+}
+
+// sleep waits for d and reports whether ctx is still alive.
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:

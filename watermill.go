@@ -121,6 +121,9 @@ type arrival struct {
 
 	// halfDone is the answer to an outer Retry after [errHalfDone]. Another attempt would repeat its writes or be a duplicate.
 	halfDone error
+	// permanent is the answer to an outer Retry after a [Permanent] error of the event permanentID.
+	permanent   error
+	permanentID string
 }
 
 type arrivalKey struct{}

@@ -1,0 +1,65 @@
+package idempotency_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+)
+
+// The event outlasts an outage although it has only one retry.
+func ExampleUnavailable() {
+	printAttempts(func(attempt int) error {
+		if attempt <= 2 {
+			return idempotency.Unavailable(errors.New("503 Service Unavailable"))
+		}
+		return nil
+	})
+	// Output:
+	// retried 503 Service Unavailable
+	// retried 503 Service Unavailable
+	// processed <nil>
+}
+
+// The other service has answered with the header "Retry-After: 1".
+func ExampleUnavailableFor() {
+	printAttempts(func(attempt int) error {
+		if attempt == 1 {
+			return idempotency.UnavailableFor(errors.New("429 Too Many Requests"), time.Second)
+		}
+		return nil
+	})
+	// Output:
+	// retried 429 Too Many Requests
+	// processed <nil>
+}
+
+// The event fails without a retry.
+func ExamplePermanent() {
+	printAttempts(func(int) error {
+		return idempotency.Permanent(errors.New("the order has no address"))
+	})
+	// Output: failed the order has no address
+}
+
+// printAttempts delivers one event to handle, with one retry.
+func printAttempts(handle func(attempt int) error) {
+	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithSubscriberID("shipping"),
+		idempotency.WithRetries(1), idempotency.WithLogger(watermill.NopLogger{}),
+		idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { fmt.Println(r.Outcome, r.Err) }))
+	if err != nil {
+		log.Fatal(err)
+	}
+	attempt := 0
+	_, _ = idem.Middleware(func(*message.Message) ([]*message.Message, error) {
+		attempt++
+		return nil, handle(attempt)
+	})(message.NewMessage("order-placed", nil))
+}
