@@ -1,0 +1,141 @@
+// Package parked connects package parking with the middleware and the stores, without exported API.
+package parked
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// These are the errors with which [Table.Park] declines an event.
+var (
+	ErrFull     = errors.New("parking is full")
+	ErrTooLarge = errors.New("the message is too large to be parked")
+	ErrClaimed  = errors.New("another delivery has processed the event")
+)
+
+// Store is a store that can park events.
+type Store interface {
+	ParkingTable() Table
+}
+
+// Table holds the parked events of one store. All methods are safe for concurrent use, and use the database's clock. A name is a
+// valid subscriber ID.
+type Table interface {
+	Operator
+
+	// Migrate creates the table.
+	Migrate(ctx context.Context) error
+	// Check fails if consumers cannot use the table.
+	Check(ctx context.Context) error
+	// Serve leaves a sign of life. Each running subscriber calls it at its start, and then at each [ServeInterval].
+	Serve(ctx context.Context, name string) error
+
+	// Park returns nil if the event or a copy of it is stored durably. It waits for a transaction that holds the event's claim, so
+	// roll back first. If the key has rows, the event is [Behind] them, whatever its failure says.
+	Park(ctx context.Context, e Event, f Failure, limits Limits) error
+	// Lease takes up to limit events that are [Retrying] and due, the longest due first. Each is the first of its key.
+	Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]Leased, error)
+	// Probe takes one event that is [Unavailable] and due, or returns nil. Groups take turns if afterGroup is the group of the last
+	// probe. Within a group, it takes the event that has been due the longest.
+	Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*Leased, error)
+	// Wake changes the [Unavailable] events of a group to [Retrying], and keeps their delays. An empty group stands for all.
+	Wake(ctx context.Context, name, group string) error
+	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
+	Hold(ctx context.Context, e Leased, d time.Duration) error
+	// Reschedule saves another failure and ends the lease. It also saves the event's subscriber ID, for a later discard.
+	Reschedule(ctx context.Context, e Leased, f Failure) error
+	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it.
+	Finish(ctx context.Context, e Leased, lease time.Duration) (next *Leased, err error)
+}
+
+const (
+	// ServeInterval is the time between two signs of life.
+	ServeInterval = 10 * time.Second
+	// ServeTimeout is how long a sign of life counts.
+	ServeTimeout = time.Minute
+)
+
+// State says what an event waits for. The values are stored.
+type State string
+
+// These are all states.
+const (
+	// Retrying waits for its next attempt.
+	Retrying State = "retrying"
+	// Unavailable waits for another service.
+	Unavailable State = "unavailable"
+	// Stuck waits for a person.
+	Stuck State = "stuck"
+	// Behind waits for an earlier event with its key.
+	Behind State = "behind"
+)
+
+// Event is a message as it arrived, with what the middleware has found out about it.
+type Event struct {
+	Name string
+	// Key may hold any bytes. If it is empty, only messages with the same event ID wait for this one.
+	Key string
+	// EventID is empty if the message has no valid one.
+	SubscriberID, EventID string
+	Fingerprint           []byte
+	Topic                 string
+	Message               *message.Message
+	// Context holds encoded values of the message's context.
+	Context []byte
+}
+
+// Failure says why an event is parked, and how it goes on.
+type Failure struct {
+	// State is [Behind] if the gate was closed. If the key has drained since, the event is due at once.
+	State State
+	Error string
+	// Delay is the time until the event is due.
+	Delay time.Duration
+	// Attempts counts all failed attempts so far, and Failures those that used up a retry.
+	Attempts, Failures int
+	// IsAside says that no event waits for this one, as after a conflict. That lasts as long as the event is parked.
+	IsAside bool
+	// DespiteClaim parks an event even if it has a committed claim, as a conflict has.
+	DespiteClaim bool
+}
+
+// Leased is an event that was taken for an attempt.
+type Leased struct {
+	Event
+	ID                 int64
+	Group              string
+	Attempts, Failures int
+	IsAside            bool
+	// Waited is the time since the event was parked.
+	Waited time.Duration
+}
+
+// Limits bound the events of one name, and of each of its keys. Zero sets no bound.
+type Limits struct {
+	Events, Bytes, KeyEvents, KeyBytes int64
+}
+
+// Gate asks a store's Claim whether the key or the event ID has a parked event. The store answers if it returns a transaction.
+type Gate struct {
+	// Table is where the event would be parked. A store on other tables does not answer.
+	Table     Table
+	Name, Key string
+
+	IsAnswered, IsClosed bool
+}
+
+type gateKey struct{}
+
+// WithGate returns a context for Claim. A nil gate hides an outer one.
+func WithGate(ctx context.Context, g *Gate) context.Context {
+	return context.WithValue(ctx, gateKey{}, g)
+}
+
+// GateFrom returns nil if the claim has no gate.
+func GateFrom(ctx context.Context) *Gate {
+	g, _ := ctx.Value(gateKey{}).(*Gate)
+	return g
+}
