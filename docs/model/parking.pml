@@ -24,6 +24,8 @@ mtype claim[EVENTS] = none;
 bit locked[EVENTS];	/* an open transaction has inserted the claim */
 byte row[EVENTS];	/* the ID of the event's row, or 0 */
 byte last_id;
+bit behind[EVENTS];	/* the row waits until the one before it is deleted */
+bit is_writing;		/* writers of the table take turns */
 
 /* Only the assertions use these. */
 bit given_up[EVENTS];	/* a person has discarded the event */
@@ -32,10 +34,11 @@ byte next_effect;	/* no earlier event may take effect */
 #define is_closed	(row[0] || row[1] || row[2])
 #define is_before(a, b)	(row[a] && row[a] < row[b])
 #define is_settled(e)	(claim[e] == processed || given_up[e])
+#define has_earlier(e)	(is_before(0, e) || is_before(1, e) || is_before(2, e))
 #ifdef ANY_ROW_IS_NEXT
 #define is_first(e)	row[e]
 #else
-#define is_first(e)	(row[e] && !is_before(0, e) && !is_before(1, e) && !is_before(2, e))
+#define is_first(e)	(row[e] && !behind[e])
 #endif
 
 inline commit(e)
@@ -55,9 +58,11 @@ inline insert(e)
 #ifndef COPY_GOES_LAST
 	:: row[e]
 #endif
-	:: else -> last_id++; row[e] = last_id
+	:: else -> last_id++; row[e] = last_id; behind[e] = is_behind
 	fi
 }
+
+inline wake() { behind[0] = has_earlier(0); behind[1] = has_earlier(1); behind[2] = has_earlier(2) }
 
 inline delete(id)
 {
@@ -66,7 +71,8 @@ inline delete(id)
 	:: row[1] == id -> row[1] = 0
 	:: row[2] == id -> row[2] = 0
 	:: else
-	fi
+	fi;
+	wake()
 }
 
 active [2] proctype Consumer()
@@ -107,17 +113,22 @@ deliver:
 		if
 		:: FAULT; goto crash
 #ifdef PARKED_WITHOUT_WAITING
-		:: claim[e] == none -> insert(e)
+		:: !is_writing && claim[e] == none
 #else
-		:: !locked[e] && claim[e] == none -> insert(e)
+		:: !is_writing && !locked[e] && claim[e] == none -> locked[e] = 1
 #endif
-		:: claim[e] != none ->
 #ifdef PARKED_DESPITE_CLAIM
-			insert(e); assert(claim[e] == none);
+		:: !is_writing && claim[e] != none
+#else
+		:: claim[e] != none -> goto deliver
 #endif
-			goto deliver
-		fi
+		fi;
+#ifndef WRITERS_AT_ONCE
+		is_writing = 1;
+#endif
+		is_behind = is_closed
 	};
+	atomic { assert(claim[e] == none); insert(e); is_behind = 0; is_writing = 0; locked[e] = 0 };
 ack:
 	atomic {
 		if
@@ -164,7 +175,7 @@ end_idle:
 	};
 	atomic {
 		if
-		:: delete(id)
+		:: !is_writing -> delete(id)
 		:: FAULT
 		fi;
 done:		e = 0; id = 0; goto end_idle
@@ -173,7 +184,7 @@ done:		e = 0; id = 0; goto end_idle
 
 inline discard(e)
 {
-	row[e] && !locked[e] && FAULT; row[e] = 0; given_up[e] = 1;
+	row[e] && !locked[e] && !is_writing && FAULT; row[e] = 0; wake(); given_up[e] = 1;
 #ifndef DISCARD_WITHOUT_CLAIM
 	claim[e] = (claim[e] == none -> discarded : claim[e])
 #endif
