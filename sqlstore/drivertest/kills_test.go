@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/mysqlserver"
 	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -36,13 +37,15 @@ func TestKills(t *testing.T) {
 	if kills == 0 {
 		t.Skip("takes minutes; run: make mysql or make cluster")
 	}
-	for name, start := range map[string]func(t *testing.T) []*node{"MariaDB": startMariaDB, "MySQL": startMySQL, "Galera": startCluster} {
+	for name, start := range map[string]func(t *testing.T) []*mysqlserver.Node{
+		"MariaDB": mysqlserver.StartMariaDB, "MySQL": mysqlserver.StartMySQL, "Galera": mysqlserver.StartCluster,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			nodes := start(t)
 			var addresses []string
 			for _, node := range nodes {
-				addresses = append(addresses, node.address())
+				addresses = append(addresses, node.Address())
 			}
 			testKills(t, addresses, nodes, kills)
 		})
@@ -56,7 +59,7 @@ func TestMySQLKilledConsumers(t *testing.T) {
 }
 
 // testKills takes the addresses of one database, and the servers that it may kill.
-func testKills(t *testing.T, addresses []string, nodes []*node, kills int) {
+func testKills(t *testing.T, addresses []string, nodes []*mysqlserver.Node, kills int) {
 	t.Helper()
 	db := openDB(t, "mysql", addresses[0], 1)
 	db.SetMaxIdleConns(0)
@@ -113,7 +116,7 @@ func checkTables(t *testing.T, db *sql.DB) {
 }
 
 // killAtRandom kills consumers and servers in turns.
-func killAtRandom(ctx context.Context, nodes []*node, consumers []*consumerProcess, kills int) error {
+func killAtRandom(ctx context.Context, nodes []*mysqlserver.Node, consumers []*consumerProcess, kills int) error {
 	for i := range kills {
 		<-time.After(rand.N(time.Second)) // any moment
 		if i%2 == 0 || len(nodes) == 0 {
@@ -125,8 +128,8 @@ func killAtRandom(ctx context.Context, nodes []*node, consumers []*consumerProce
 			}
 		}
 		node := nodes[rand.N(len(nodes))]
-		node.kill()
-		if err := node.start(); err != nil {
+		node.Kill()
+		if err := node.Start(); err != nil {
 			return err
 		}
 	}

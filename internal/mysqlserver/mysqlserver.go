@@ -1,4 +1,5 @@
-package drivertest
+// Package mysqlserver runs MySQL and MariaDB servers for tests that kill them. The test imports the driver.
+package mysqlserver
 
 import (
 	"bytes"
@@ -18,17 +19,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// node is a server that may be killed, alone or in a cluster.
-type node struct {
+// Node is a server that may be killed, alone or in a cluster.
+type Node struct {
 	program, dir string
 	args         []string
 	server       *exec.Cmd
 	ended        chan struct{}
 }
 
-func newNode(t *testing.T, program string, args ...string) *node {
+func newNode(t *testing.T, program string, args ...string) *Node {
 	t.Helper()
-	n := &node{program: program, dir: filepath.Join(t.TempDir(), "data")}
+	n := &Node{program: program, dir: filepath.Join(t.TempDir(), "data")}
 	// Only the packages for a cluster add the user mysql. That user must be able to enter the folder.
 	account := "mysql"
 	if _, err := user.Lookup(account); err != nil {
@@ -49,38 +50,32 @@ func newNode(t *testing.T, program string, args ...string) *node {
 }
 
 // open starts a new server and makes the database.
-func (n *node) open(t *testing.T, args ...string) *node {
+func (n *Node) open(t *testing.T, args ...string) *Node {
 	t.Helper()
-	t.Cleanup(n.kill)
-	require.NoError(t, n.start(args...))
-	_, err := n.connect(t, "").ExecContext(t.Context(), "create database if not exists shop")
+	t.Cleanup(n.Kill)
+	require.NoError(t, n.Start(args...))
+	db, err := sql.Open("mysql", n.root())
 	require.NoError(t, err)
+	_, err = db.ExecContext(t.Context(), "create database if not exists shop")
+	require.NoError(t, errors.Join(err, db.Close()))
 	return n
 }
 
-// connect returns a pool that keeps no connection, because the server may be killed.
-func (n *node) connect(t *testing.T, database string) *sql.DB {
-	t.Helper()
-	db := openDB(t, "mysql", n.root()+database, 1)
-	db.SetMaxIdleConns(0)
-	return db
-}
+func (n *Node) root() string { return "root@unix(" + filepath.Join(n.dir, "socket") + ")/" }
 
-func (n *node) root() string { return "root@unix(" + filepath.Join(n.dir, "socket") + ")/" }
-
-// address has the setting that makes a node of a cluster wait for what others have committed, so that handlers read no old rows.
-func (n *node) address() string {
+// Address has the setting that makes a node of a cluster wait for what others have committed, so that handlers read no old rows.
+func (n *Node) Address() string {
 	if n.isInCluster() {
 		return n.root() + "shop?wsrep_sync_wait=1"
 	}
 	return n.root() + "shop"
 }
 
-func (n *node) isInCluster() bool { return strings.Contains(strings.Join(n.args, " "), "--wsrep-on") }
+func (n *Node) isInCluster() bool { return strings.Contains(strings.Join(n.args, " "), "--wsrep-on") }
 
-// start returns when the server answers and is in sync.
-func (n *node) start(args ...string) error {
-	n.server = exec.Command(n.program, append(n.args, args...)...) //nolint:noctx // kill ends it
+// Start returns when the server answers and is in sync.
+func (n *Node) Start(args ...string) error {
+	n.server = exec.Command(n.program, append(n.args, args...)...) //nolint:noctx // Kill ends it
 	var log bytes.Buffer
 	n.server.Stderr = &log
 	if err := n.server.Start(); err != nil {
@@ -107,33 +102,36 @@ func (n *node) start(args ...string) error {
 			continue
 		case <-n.ended:
 		case <-deadline:
-			n.kill()
+			n.Kill()
 		}
 		return fmt.Errorf("%s does not start: %w: %s", n.program, err, log.Bytes())
 	}
 }
 
-func (n *node) kill() {
+// Kill sends SIGKILL and waits.
+func (n *Node) Kill() {
 	_ = n.server.Process.Kill()
 	<-n.ended
 }
 
-func startMariaDB(t *testing.T) []*node {
+// StartMariaDB returns one node.
+func StartMariaDB(t *testing.T) []*Node {
 	t.Helper()
-	return []*node{newNode(t, "mariadbd").open(t)}
+	return []*Node{newNode(t, "mariadbd").open(t)}
 }
 
-func startMySQL(t *testing.T) []*node {
+// StartMySQL returns one node, which runs the program that IDEMPOTENCY_MYSQLD names.
+func StartMySQL(t *testing.T) []*Node {
 	t.Helper()
 	program := os.Getenv("IDEMPOTENCY_MYSQLD")
 	require.NotEmpty(t, program, "IDEMPOTENCY_MYSQLD is not set; run: make mysql")
-	return []*node{newNode(t, program, "--loose-mysqlx=OFF", "--secure-file-priv=").open(t)}
+	return []*Node{newNode(t, program, "--loose-mysqlx=OFF", "--secure-file-priv=").open(t)}
 }
 
-// startCluster returns three nodes that are in sync.
-func startCluster(t *testing.T) []*node {
+// StartCluster returns three nodes that are in sync.
+func StartCluster(t *testing.T) []*Node {
 	t.Helper()
-	nodes := make([]*node, 3)
+	nodes := make([]*Node, 3)
 	ports := freePorts(t, 3*len(nodes))
 	var peers []string
 	for i := range nodes {
