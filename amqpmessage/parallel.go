@@ -40,6 +40,7 @@ func (p parallel) SubscribeInitialize(topic string) error {
 
 // Subscribe implements [message.Subscriber]. It subscribes n times or not at all.
 func (p parallel) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	announceParallel(ctx, p.n)
 	ctx, cancel := context.WithCancel(ctx)
 	out := make(chan *message.Message)
 	var subscriptions sync.WaitGroup

@@ -61,7 +61,8 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 	if msg == nil {
 		return errors.New("the marshaler returned neither a message nor an error")
 	}
-	s.handling.enqueue(s.key(msg), func() { s.handle(ctx, c, delivery, msg) })
+	key := s.key(msg)
+	s.handling.enqueue(key, func() { s.handle(context.WithValue(ctx, orderKey{}, key), c, delivery, msg) })
 	return nil
 }
 

@@ -22,6 +22,14 @@ type eventKey struct{}
 // the other.
 const positionKey = "idempotency.position"
 
+// Package parking uses these context keys, whose types are unnamed for the same reason.
+type (
+	// sampleKey finds a context key of watermill-kafka, from which package parking derives the others.
+	sampleKey = struct{ IdempotencyKafka bool }
+	// parallelKey finds a func() in the context of Subscribe, which lets retries run beside other events.
+	parallelKey = struct{ IdempotencyParallel bool }
+)
+
 // Value implements [context.Context].
 func (c eventContext) Value(key any) any {
 	switch key {
@@ -37,6 +45,8 @@ func (c eventContext) Value(key any) any {
 		return c.event
 	case positionKey:
 		return position(c.event)
+	case sampleKey{}:
+		return keyKey
 	}
 	return c.Context.Value(key)
 }

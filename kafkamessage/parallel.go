@@ -72,6 +72,9 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	if s.closing.Err() != nil {
 		return nil, errors.New("kafkamessage: the subscriber is closed; make a new one")
 	}
+	if announce, ok := ctx.Value(parallelKey{}).(func()); ok && s.n > 1 {
+		announce()
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	sub := &subscription{
 		Subscriber: s, topic: topic, ctx: ctx, messages: make(chan *message.Message),
