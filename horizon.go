@@ -51,8 +51,9 @@ func EventTime(msg *message.Message, eventID string) (time.Time, error) {
 	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
 }
 
-// checkHorizon refuses a new event that is so old that its claim may have been purged.
-func (c *config) checkHorizon(msg *message.Message, eventID string) error {
+// checkHorizon refuses a new event that is so old that its claim may have been purged. An event that has waited in the
+// parking lot had no claim when it was parked, so that time does not count.
+func (c *config) checkHorizon(msg *message.Message, eventID string, waited time.Duration) error {
 	if c.horizon == nil {
 		return nil
 	}
@@ -64,7 +65,7 @@ func (c *config) checkHorizon(msg *message.Message, eventID string) error {
 	if err != nil {
 		return fmt.Errorf("%w: its time is unknown: %w", ErrTooOld, err)
 	}
-	if age := time.Since(at); age > *c.horizon {
+	if age := time.Since(at); age-waited > *c.horizon {
 		return fmt.Errorf("%w: it happened %v ago; the limit is %v", ErrTooOld, age.Round(time.Second), *c.horizon)
 	}
 	return nil

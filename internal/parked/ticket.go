@@ -1,0 +1,42 @@
+package parked
+
+import (
+	"context"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// TicketKey is the context key of a message's [Ticket].
+type TicketKey struct{}
+
+// Ticket lets the middleware park one message. Its methods are listed in the order of their calls.
+type Ticket interface {
+	// Begin reports whether the ticket belongs to msg, which must be the first to ask. Contexts can reach other handlers.
+	Begin(msg *message.Message) bool
+	// Retry returns the stored event, or nil if the message comes from the broker.
+	Retry() *Leased
+	// Turn waits until an attempt may run. The caller must call done, even after an error.
+	Turn(ctx context.Context) (done func(), err error)
+	// Gate returns a new gate for a claim.
+	Gate() *Gate
+	// WasConflict reports whether the event was parked because a claim had its ID.
+	WasConflict() bool
+	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.
+	Park(ctx context.Context, v Verdict) (State, error)
+	// End says that the middleware returns. isProcessed is true if the event has a committed claim and needs no further attempt.
+	End(isProcessed bool)
+}
+
+// Verdict is what the middleware has found out about an event that it parks.
+type Verdict struct {
+	SubscriberID, EventID string
+	Fingerprint           []byte
+
+	// State becomes [Stuck] if it is [Retrying] and no retry is left.
+	State      State
+	Err        error
+	RetryAfter time.Duration
+	// IsAside and DespiteClaim are those of [Failure].
+	IsAside, DespiteClaim bool
+}

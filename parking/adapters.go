@@ -1,0 +1,124 @@
+package parking
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"strings"
+	"time"
+)
+
+// This file has all that the package knows of other subscribers. It imports none, so that a service compiles only its own.
+
+// Packages kafkamessage and amqpmessage use these context keys, whose types are unnamed for that reason.
+type (
+	// orderKey finds the string by which the subscriber keeps a message in order.
+	orderKey = struct{ IdempotencyOrder bool }
+	// kafkaKey finds one of the context keys of watermill-kafka.
+	kafkaKey = struct{ IdempotencyKafka bool }
+	// parallelKey finds a func() in the context of Subscribe. A subscriber calls it if it delivers several messages at once.
+	parallelKey = struct{ IdempotencyParallel bool }
+)
+
+// These are the values of the context keys of watermill-kafka, whose type is not exported.
+const (
+	kafkaPartition = iota + 1
+	kafkaOffset
+	kafkaTimestamp
+	kafkaRecordKey
+)
+
+// maxContexts ends the search in a context that refers to itself.
+const maxContexts = 100
+
+// kafkaRecord has what kafka.MessageKeyFromCtx and the like return. It is stored with the event.
+type kafkaRecord struct {
+	Partition int32 `json:"partition"`
+	Offset    int64 `json:"offset"`
+	// Timestamp is in milliseconds, because JSON has no text for some times that Kafka allows.
+	Timestamp int64  `json:"timestamp"`
+	Key       []byte `json:"key"`
+}
+
+// kafkaRecordOf returns nil if the message is not from Kafka.
+func kafkaRecordOf(ctx context.Context) *kafkaRecord {
+	keyType := kafkaKeyType(ctx)
+	if keyType == nil {
+		return nil
+	}
+	value := func(key int) any { return ctx.Value(reflect.ValueOf(key).Convert(keyType).Interface()) }
+	partition, _ := value(kafkaPartition).(int32)
+	offset, _ := value(kafkaOffset).(int64)
+	timestamp, _ := value(kafkaTimestamp).(time.Time)
+	key, ok := value(kafkaRecordKey).([]byte)
+	if !ok {
+		return nil
+	}
+	return &kafkaRecord{partition, offset, timestamp.UnixMilli(), key}
+}
+
+// kafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
+func kafkaKeyType(ctx context.Context) reflect.Type {
+	if keyType := reflect.TypeOf(ctx.Value(kafkaKey{})); isKafkaKey(keyType) {
+		return keyType
+	}
+	current := reflect.ValueOf(ctx)
+	for range maxContexts {
+		if current = reflect.Indirect(current); current.Kind() != reflect.Struct || current.NumField() == 0 {
+			break
+		}
+		if current.Type().String() == "context.valueCtx" {
+			if key := current.FieldByName("key"); key.Kind() == reflect.Interface && isKafkaKey(key.Elem().Type()) {
+				return key.Elem().Type()
+			}
+		}
+		// The first field of a context leads to its parent.
+		if current = current.Field(0); current.Kind() == reflect.Interface {
+			current = current.Elem()
+		}
+	}
+	return nil
+}
+
+func isKafkaKey(keyType reflect.Type) bool {
+	return belongsTo(keyType, "watermill-kafka") && keyType.Kind() == reflect.Int
+}
+
+func belongsTo(keyType reflect.Type, adapter string) bool {
+	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/"+adapter+"/")
+}
+
+// order returns the key that the record is parked with. Kafka keeps records without one in the order of their partition.
+func (r *kafkaRecord) order() string {
+	if len(r.Key) == 0 {
+		return fmt.Sprint("partition ", r.Partition)
+	}
+	return string(r.Key)
+}
+
+// retryContext stands in for the context that the subscriber gave to a message.
+type retryContext struct {
+	context.Context //nolint:containedctx // It is a context itself.
+	record          *kafkaRecord
+	log             *sparseLog
+}
+
+// Value implements context.Context.
+func (c retryContext) Value(key any) any {
+	if c.record != nil && isKafkaKey(reflect.TypeOf(key)) {
+		switch reflect.ValueOf(key).Int() {
+		case kafkaPartition:
+			return c.record.Partition
+		case kafkaOffset:
+			return c.record.Offset
+		case kafkaTimestamp:
+			return time.UnixMilli(c.record.Timestamp)
+		case kafkaRecordKey:
+			return c.record.Key
+		}
+	}
+	if belongsTo(reflect.TypeOf(key), "watermill-sql") {
+		c.log.error("parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext", nil)
+	}
+	return c.Context.Value(key)
+}

@@ -1,0 +1,60 @@
+package parking
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// Breaker keeps new events from calling a service that is down. Without one, each event calls once before it is parked, because
+// only its handler knows whether it needs the service.
+//
+// Use one Breaker for each service. The zero value is ready, and it is safe for concurrent use.
+type Breaker struct {
+	mu       sync.Mutex
+	failures int
+	lastErr  error
+	lastCall time.Time
+}
+
+// Do returns the result of call. ctx is the message's context or made from it.
+//
+// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns such an error at once. Only probes
+// and one other call a second get through, until one of them has another result.
+func (b *Breaker) Do(ctx context.Context, call func() error) error {
+	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
+	isProbe := ok && t.isProbe
+	if !isProbe {
+		if err := b.admit(); err != nil {
+			return err
+		}
+	}
+	err := call()
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case !errors.Is(err, idempotency.ErrUnavailable), errors.Is(err, idempotency.ErrPermanent):
+		b.failures = 0
+	// Probes do not count, because one event that is always unavailable would stop all others.
+	case !isProbe:
+		b.failures, b.lastErr, b.lastCall = b.failures+1, err, time.Now()
+	}
+	return err
+}
+
+func (b *Breaker) admit() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.failures >= breakAfter && time.Since(b.lastCall) < pollInterval {
+		// The other event's error may carry refusals that do not apply to this one, so only its text is used.
+		return idempotency.Unavailable(fmt.Errorf("not called, because earlier calls failed: %s", b.lastErr.Error()))
+	}
+	b.lastCall = time.Now()
+	return nil
+}

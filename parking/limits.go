@@ -1,0 +1,35 @@
+package parking
+
+import "time"
+
+// This file has the times and limits of subscribers, each with its reason.
+
+const (
+	// pollInterval bounds how late a retry is.
+	pollInterval = time.Second
+	// workers is how many parked events a subscription delivers at once. Each needs a connection.
+	workers = 4
+	// maxInARow is how many events of one key a worker delivers before other keys get their turn.
+	maxInARow = 1000
+	// lease is how long the events of a dead instance wait. If it ends too early, the claim keeps an event from running twice.
+	lease = 10 * time.Second
+	// statementTimeout keeps a lost connection from stopping all retries.
+	statementTimeout = 30 * time.Second
+	// closeTimeout is how long a shutdown waits for retries that are running. Routers have 30 seconds to close.
+	closeTimeout = 2 * time.Second
+	// earlyAckWait is how long an acked message may take to reach the middleware, behind middleware.InstantAck.
+	earlyAckWait = 5 * time.Second
+	// logInterval keeps lasting trouble in recent logs without filling them.
+	logInterval = 10 * time.Minute
+)
+
+const (
+	// probesPerSuccess lets the events of a service follow at full speed, unless two thirds of them still fail.
+	probesPerSuccess = 3
+	// maxProbes bounds the calls to a service that goes down again.
+	maxProbes = 16
+	// probeWait is how long a probe that hangs delays the next one.
+	probeWait = time.Minute
+	// breakAfter is how many calls in a row open a [Breaker]. A service that works seldom fails so often by chance.
+	breakAfter = 5
+)

@@ -1,0 +1,151 @@
+package parking
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// This file follows a parked event from its lease to its deletion.
+
+var (
+	errBypassed = errors.New("the message was settled before it reached the idempotency middleware; " +
+		"install that on the handler, and check outer middleware")
+	errReturned = errors.New("the retry was not completed; see the log for errors of outer middleware, the publisher or the database")
+)
+
+// drain retries an event and those behind it, until one fails.
+func (s *subscription) drain(ctx context.Context, e *parked.Leased) {
+	for n := 1; e != nil; n++ {
+		e = s.deliver(ctx, s.retryTicket(e), n < maxInARow)
+	}
+}
+
+// probe retries an event, and reports whether its service has answered.
+func (s *subscription) probe(ctx context.Context, e *parked.Leased) bool {
+	t := s.retryTicket(e)
+	t.isProbe = true
+	s.deliver(ctx, t, false)
+	state, _ := t.outcome()
+	return state != parked.Unavailable
+}
+
+func (s *subscription) retryTicket(e *parked.Leased) *ticket {
+	t := newTicket(s)
+	t.event, t.retry = e.Event, e
+	if err := json.Unmarshal(e.Context, &t.notes); err != nil && len(e.Context) > 0 {
+		s.log.error("parking: cannot read the stored context of an event; retrying without it", err)
+	}
+	return t
+}
+
+// deliver gives the event to the router and saves the result. It may return the next event of the key, with a lease.
+func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (next *parked.Leased) {
+	// A retry that ends during a shutdown is still saved, so that its key need not wait for the lease.
+	closing, cancel := outlast(ctx, closeTimeout)
+	defer cancel()
+	isAcked := s.send(ctx, closing, t)
+
+	s.use(closing, func(timed context.Context) (err error) {
+		switch state, isProcessed := t.outcome(); {
+		case state != "":
+			// The middleware has parked the event again.
+		// The ack shows that the handler's messages are published. It is not enough, because outer middleware may ack as well.
+		case isProcessed && isAcked:
+			var nextLease time.Duration
+			if wantsNext && ctx.Err() == nil {
+				nextLease = lease
+			}
+			next, err = s.table.Finish(timed, *t.retry, nextLease)
+		case ctx.Err() != nil:
+			err = s.table.Hold(timed, *t.retry, 0)
+		default:
+			err = s.parkAgain(timed, t, isAcked)
+		}
+		return err
+	})
+	return next
+}
+
+// send waits until the message is settled and the middleware has returned, or closing ends.
+func (s *subscription) send(ctx, closing context.Context, t *ticket) (isAcked bool) {
+	if ctx.Err() != nil {
+		return false
+	}
+	var renewal sync.WaitGroup
+	defer renewal.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	renewal.Go(func() { s.renew(ctx, *t.retry) })
+
+	msg := message.NewMessage(t.event.Message.UUID, t.event.Message.Payload)
+	maps.Copy(msg.Metadata, t.event.Message.Metadata)
+	msg.SetContext(context.WithValue(retryContext{ctx, t.notes.Kafka, s.log}, parked.TicketKey{}, t))
+	select {
+	case s.out <- msg:
+	case <-ctx.Done():
+		return false
+	}
+	select {
+	case <-msg.Acked():
+		early, stop := context.WithTimeout(closing, earlyAckWait)
+		defer stop()
+		await(early, t.begun)
+	case <-msg.Nacked():
+	case <-closing.Done():
+	}
+	if isClosed(t.begun) {
+		await(closing, t.ended)
+	}
+	return isClosed(msg.Acked())
+}
+
+// renew keeps the lease until ctx ends. A failure is harmless, and usual on SQLite, where the handler has the only write lock.
+func (s *subscription) renew(ctx context.Context, e parked.Leased) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(lease / 3):
+		}
+		if err := s.table.Hold(ctx, e, lease); err != nil {
+			s.log.logger.Debug("parking: cannot renew a lease", watermill.LogFields{"err": err.Error()})
+		}
+	}
+}
+
+// parkAgain keeps an event whose retry ended outside of the middleware.
+func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) error {
+	v := parked.Verdict{SubscriberID: t.event.SubscriberID, State: parked.Retrying, Err: errReturned, DespiteClaim: true}
+	// The handler may have run without a claim, so only a person may repeat that.
+	if isAcked && !isClosed(t.begun) {
+		v.State, v.Err = parked.Stuck, errBypassed
+	}
+	state, err := t.Park(ctx, v)
+	if state == parked.Stuck {
+		s.log.logger.Error("parking: event waits for a person; retry or discard it", v.Err, watermill.LogFields{"event_id": t.event.EventID})
+	}
+	return err
+}
+
+// outlast returns a context that ends d after ctx.
+func outlast(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(d, cancel) })
+	return longer, func() { stop(); cancel() }
+}
+
+func await(ctx context.Context, ch <-chan struct{}) {
+	select {
+	case <-ch:
+	case <-ctx.Done():
+	}
+}
