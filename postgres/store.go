@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/conns"
 	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/session"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -62,6 +63,9 @@ func (s *Store) usage() (inUse, size int) {
 
 // Identity implements [idempotency.Store].
 func (s *Store) Identity() string { return s.tables.Identity }
+
+// ParkingTable connects the store with package parking. Use parking.TableOf instead.
+func (s *Store) ParkingTable() parked.Table { return s.tables.Parking }
 
 // DeleteProduced implements [idempotency.Store].
 func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
@@ -119,6 +123,13 @@ func (t *tx) begin(ctx context.Context, c idempotency.Claim) (isNew bool, err er
 		isNew = err == nil
 		return err
 	})
+	if gate := t.store.tables.Parking.GateFrom(ctx); gate != nil {
+		// As a statement of its own, the gate sees what was parked while the claim waited.
+		batch.Queue(t.store.tables.Parking.Gate, tables.GateArgs(gate, c.EventID)...).QueryRow(func(row pgx.Row) error {
+			gate.IsAnswered = true
+			return row.Scan(&gate.IsClosed)
+		})
+	}
 	results := t.conn.SendBatch(ctx, batch)
 	t.tx = results.Tx()
 	err = results.Close()

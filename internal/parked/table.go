@@ -41,8 +41,6 @@ type Table interface {
 	// Probe takes one event that is [Unavailable] and due, or returns nil. Groups take turns if afterGroup is the group of the last
 	// probe. Within a group, it takes the event that has been due the longest.
 	Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*Leased, error)
-	// Wake changes the [Unavailable] events of a group to [Retrying], and keeps their delays. An empty group stands for all.
-	Wake(ctx context.Context, name, group string) error
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 	// Reschedule saves another failure and ends the lease. It also saves the event's subscriber ID, for a later discard.

@@ -12,6 +12,7 @@ import (
 // Dialect holds the differences between PostgreSQL, MySQL and SQLite.
 type Dialect interface {
 	versioned
+	parkingDialect
 
 	// statements returns the texts for these tables. The function in replaces "{schema}" in a text.
 	statements(in func(text string) string) Statements

@@ -40,15 +40,17 @@ const KeepAlive = `case when current_setting('tcp_user_timeout') = '0' and versi
 
 // Begin implements [Dialect].
 func (PostgreSQL) Begin(ctx context.Context, conn *sql.Conn) error {
-	// A handler may have left the session read-only, or with "synchronous_commit = off".
-	//
-	// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
-	// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
-	// the server would compile it each time.
-	_, err := conn.ExecContext(ctx, `begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;
-			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`)
+	_, err := conn.ExecContext(ctx, beginOwn)
 	return err
 }
+
+// beginOwn begins a transaction of the store. A handler may have left the session read-only, or with "synchronous_commit = off".
+//
+// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
+// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
+// the server would compile it each time.
+const beginOwn = `begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;
+			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`
 
 // Check takes the mark that Claim returned. It fails unless the current transaction is the one that holds the claim: a
 // handler may have executed ROLLBACK AND CHAIN. It also undoes two settings of handlers. With "synchronous_commit = off" or

@@ -1,0 +1,18 @@
+package parked
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"regexp"
+	"strings"
+)
+
+// variable matches what tells errors of one kind apart: mail addresses, words with a digit, and long IDs that have none by chance.
+var variable = regexp.MustCompile(`[\w.+-]+@[\w.-]+|[\w-]*\d[\wµ-]*(?:[.:]\d[\wµ-]*)*|\b(?:[a-f]{6,}|[A-Za-z]{22}|[A-Z]{26})\b`)
+
+// GroupOf returns the same ID for errors that differ only in IDs and numbers. It reads only the first line, because a stack may follow.
+func GroupOf(errorText string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(errorText), "\n")
+	sum := sha256.Sum256([]byte(variable.ReplaceAllString(line, "0")))
+	return hex.EncodeToString(sum[:8])
+}
