@@ -6,10 +6,8 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/failures"
 )
-
-// maxFailures is the limit for each subscriber.
-const maxFailures = 1000
 
 var _ idempotency.FailureLog = (*MemStore)(nil)
 
@@ -17,36 +15,34 @@ var _ idempotency.FailureLog = (*MemStore)(nil)
 func (s *MemStore) SaveFailure(_ context.Context, e idempotency.FailedEvent) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e.FailedAt, e.Times = time.Now(), 1
-	kept := 1
-	// The newest failure comes first.
-	failures := []idempotency.FailedEvent{e}
-	for _, old := range s.failures {
-		if old.Key == e.Key {
-			failures[0].Times += old.Times
-			continue
-		}
-		if old.SubscriberID == e.SubscriberID {
-			if kept == maxFailures {
+	s.deleteFailures(s.isSettled)
+	s.upsertFailure(e)
+	for {
+		count, oldest := 0, 0
+		for i, f := range s.failures {
+			if f.SubscriberID != e.SubscriberID {
 				continue
 			}
-			kept++
+			if count++; f.EventID != failures.OverflowID {
+				oldest = i
+			}
 		}
-		failures = append(failures, old)
+		if count <= failures.Max {
+			return nil
+		}
+		s.failures = slices.Delete(s.failures, oldest, oldest+1)
+		s.upsertFailure(failures.Overflow(e.SubscriberID))
 	}
-	s.failures = failures
-	return nil
 }
 
 // Failed implements [idempotency.FailureLog].
 func (s *MemStore) Failed(_ context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.deleteFailures(s.isSettled)
 	var events []idempotency.FailedEvent
 	for _, e := range s.failures {
-		claim := s.claims[e.Key]
-		isOpen := e.Outcome == idempotency.Conflict || claim == nil || claim.tx != nil
-		if isOpen && (eventID == "" || e.EventID == eventID) && len(events) < limit {
+		if (eventID == "" || e.EventID == eventID) && len(events) < limit {
 			events = append(events, e)
 		}
 	}
@@ -64,4 +60,20 @@ func (s *MemStore) deleteFailures(isOver func(e idempotency.FailedEvent) bool) (
 	before := len(s.failures)
 	s.failures = slices.DeleteFunc(s.failures, isOver)
 	return len(s.failures) < before
+}
+
+// upsertFailure puts the newest failure first.
+func (s *MemStore) upsertFailure(e idempotency.FailedEvent) {
+	e.FailedAt, e.Times = time.Now(), 1
+	if i := slices.IndexFunc(s.failures, func(old idempotency.FailedEvent) bool { return old.Key == e.Key }); i >= 0 {
+		e.Times += s.failures[i].Times
+		s.failures = slices.Delete(s.failures, i, i+1)
+	}
+	s.failures = slices.Insert(s.failures, 0, e)
+}
+
+// isSettled reports whether the event was processed after all.
+func (s *MemStore) isSettled(e idempotency.FailedEvent) bool {
+	claim := s.claims[e.Key]
+	return e.Outcome != idempotency.Conflict && claim != nil && claim.tx == nil
 }

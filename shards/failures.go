@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/failures"
 )
 
 // SaveFailure implements [idempotency.FailureLog]. The first shard by name keeps the failures of messages without an event ID.
@@ -28,8 +29,8 @@ func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempo
 
 // ForgetFailure implements [idempotency.FailureLog].
 func (s *Store) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	// Another shard may have been the first when the failure was saved.
-	if key.EventID == "" {
+	// Another shard may have been the first when the failure was saved. Each shard counts its own overflow.
+	if key.EventID == "" || key.EventID == failures.OverflowID {
 		found, err := gather(s, func(shard Shard) ([]bool, error) {
 			existed, err := shard.ForgetFailure(ctx, key)
 			return []bool{existed}, err

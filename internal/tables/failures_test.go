@@ -2,17 +2,20 @@ package tables
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/failures"
 )
 
 func TestFailuresAreBounded(t *testing.T) {
 	t.Parallel()
 	db, tables := migrated(t)
 	db.exec(t, `insert into {schema}.idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at)
-		select 'shipping', n, '', 'failed', '', now() - interval '1 minute' - n * interval '1 second' from generate_series(1, 1200) n`)
+		select 'shipping', n, '', 'failed', '', now() - interval '1 minute' - n * interval '1 second' from generate_series(1, 1010) n`)
+	db.exec(t, `insert into {schema}.idempotency_claim values ('shipping', '1005', now(), '')`)
 	db.exec(t, `insert into {schema}.idempotency_failure (subscriber_id, event_id, topic, outcome, error) values ('billing', '1', '', 'failed', '')`)
 
 	require.NoError(t, tables.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "shipping", EventID: "new"}}))
@@ -20,8 +23,25 @@ func TestFailuresAreBounded(t *testing.T) {
 	events, err := tables.Failed(t.Context(), "", 10_000)
 	require.NoError(t, err)
 	require.Len(t, events, 1001)
-	require.Equal(t, "new", events[0].EventID)
-	require.Equal(t, "999", events[1000].EventID)
+	require.Equal(t, failures.OverflowID, events[0].EventID)
+	require.Equal(t, 11, events[0].Times, "of 12 dropped events, one is processed")
+	require.Equal(t, "new", events[1].EventID)
+	require.Equal(t, "998", events[1000].EventID)
+}
+
+func TestErrorsOfProcessedEventsAreDeleted(t *testing.T) {
+	t.Parallel()
+	db, tables := migrated(t)
+	db.exec(t, `insert into {schema}.idempotency_failure (subscriber_id, event_id, topic, outcome, error)
+		values ('shipping', '1', '', 'failed', ''), ('shipping', '2', '', 'conflict', ''), ('billing', '1', '', 'failed', '')`)
+	db.exec(t, `insert into {schema}.idempotency_claim values ('shipping', '1', now(), ''), ('shipping', '2', now(), '')`)
+
+	require.Eventually(t, func() bool {
+		events, _ := tables.Failed(t.Context(), "", 10)
+		var kept int
+		err := db.QueryRowContext(t.Context(), "select count(*) from "+db.schema+".idempotency_failure").Scan(&kept)
+		return err == nil && kept == 2 && len(events) == 2
+	}, time.Minute, 10*time.Millisecond)
 }
 
 // TestPrivilegesForFailures migrates tables of version 3, on which a service has only the privileges that it needed then.

@@ -37,7 +37,7 @@ type Statements struct {
 
 	answerCall, callNotExecuted, readCall, exampleAnswer, openCalls, answerCallByHand, forgetCall string
 
-	saveFailure, trimFailures, failed, forgetFailure, purgeFailures string
+	saveFailure, failed, forgetFailure, purgeFailures string
 
 	// selfWait finds a session that waits for a lock of an idle transaction, which holds the claim with the mark. It is empty
 	// if the dialect has no such query.

@@ -120,7 +120,7 @@ func (m *meter) operations(ctx context.Context) []operation {
 		{"SaveFailure", 5 * backlog, func() error {
 			return m.SaveFailure(ctx, idempotency.FailedEvent{Key: key, Outcome: idempotency.Failed})
 		}},
-		{"Failed", 10 * backlog, func() error { return errorOf(m.Failed(ctx, "", 10)) }},
+		{"Failed, which deletes the errors of processed events", 25 * backlog, func() error { return errorOf(m.Failed(ctx, "", 10)) }},
 		{"ForgetFailure", few, func() error { return errorOf(m.ForgetFailure(ctx, key)) }},
 		{"Forget", few, func() error { return errorOf(m.Forget(ctx, key)) }},
 		{"Purge of some", 3 * backlog, func() error { return purge("shipping", 24*time.Hour) }},
