@@ -9,8 +9,10 @@ package otel
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"go.opentelemetry.io/otel"
@@ -41,7 +43,8 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 			attribute.String("messaging.message.id", msg.UUID),
 		))
 		defer span.End()
-		msg.SetContext(ctx)
+		var last atomic.Pointer[idempotency.Result]
+		msg.SetContext(context.WithValue(ctx, lastResult{}, &last))
 		defer func() {
 			// The idempotency middleware frees a failed message from its timeout, so that its dead letter can be published.
 			if msg.Context().Done() == nil && outer.Done() != nil {
@@ -52,14 +55,29 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 
 		produced, err := next(msg)
 		if err != nil {
-			span.SetStatus(codes.Error, err.Error())
-			span.SetAttributes(attribute.String("error.type", fmt.Sprintf("%T", err)))
+			setError(span, err)
+		} else if r := last.Load(); r != nil && hasFailed(r) {
+			setError(span, r.Err)
 		}
 		for _, m := range produced {
 			inject(ctx, m)
 		}
 		return produced, err
 	}
+}
+
+// lastResult is the context key under which [Observe] leaves its result. Only the last one sets the status, because an outer Retry
+// may succeed, and a span cannot take an error back.
+type lastResult struct{}
+
+// hasFailed leaves out events that only wait behind a parked one, or go back to the broker at a shutdown.
+func hasFailed(r *idempotency.Result) bool {
+	return r.Err != nil && (r.Outcome != idempotency.Returned || errors.Is(r.Err, idempotency.ErrUnavailable))
+}
+
+func setError(span trace.Span, err error) {
+	span.SetStatus(codes.Error, err.Error())
+	span.SetAttributes(attribute.String("error.type", fmt.Sprintf("%T", err)))
 }
 
 // inject adds the trace to a copy of the metadata, because handlers may share one map between messages.
@@ -72,16 +90,22 @@ func inject(ctx context.Context, msg *message.Message) {
 
 // Observe adds the event ID and the outcome to the span of [Middleware], and an event for each retry. Pass it to
 // [idempotency.WithObserver]. To export metrics as well, call both functions in one of your own.
+//
+// The span of a failed event gets the status Error, even if PoisonQueue or parking hides the error.
 func Observe(ctx context.Context, r idempotency.Result) {
 	span := trace.SpanFromContext(ctx)
 	if r.Outcome == idempotency.Retried {
 		span.AddEvent("retry", trace.WithAttributes(attribute.Int("idempotency.attempt", r.Attempt), attribute.String("error", r.Err.Error())))
 		return
 	}
+	if last, ok := ctx.Value(lastResult{}).(*atomic.Pointer[idempotency.Result]); ok {
+		last.Store(&r)
+	}
 	span.SetAttributes(
 		attribute.String("idempotency.event_id", r.Key.EventID),
 		attribute.String("idempotency.subscriber_id", r.Key.SubscriberID),
 		attribute.String("idempotency.outcome", r.Outcome.String()),
+		attribute.Bool("idempotency.parked", r.IsParked),
 		attribute.Int("idempotency.attempt", r.Attempt),
 	)
 }
