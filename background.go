@@ -19,6 +19,7 @@ import (
 //	purge       Middleware.purge              after an event, or by clock  after one pass
 //	recovery    recovery.publishLeftovers     at a handler's first event   with the handler
 //	idle check  installation.logIdle          with the router              with the router
+//	sweep       Middleware.sweepErrors        with the router              with the router
 //	save        FailureLog.SaveFailure        after a failed event         after one pass
 //
 // Without Install, the middleware has no lifetime, so only deletion, purge and save run.
@@ -37,6 +38,13 @@ type background struct {
 // startForRouter starts the jobs that must run although no event arrives.
 func (b *background) startForRouter(in *installation) (stop context.CancelFunc) {
 	ctx, stop := context.WithCancel(context.Background())
+	if b.m.failures != nil {
+		go every(ctx, leftoversInterval, func() {
+			if b.m.savedErrors.isSweepDue.Swap(false) {
+				b.m.sweepErrors(ctx, "")
+			}
+		})
+	}
 	if b.m.operator == nil {
 		return stop
 	}
@@ -160,6 +168,7 @@ func (b *background) saveFailure(d *delivery, e FailedEvent) {
 		b.m.logger.Error(notSaved, errSlowSave, fields)
 		return
 	}
+	b.m.savedErrors.add(e.Key)
 	saved := make(chan struct{})
 	go func() {
 		defer func() { <-b.saving; close(saved) }()
