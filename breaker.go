@@ -29,7 +29,7 @@ func (bs *breakers) admit(call *pendingCall) error {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
 	b := bs.failing[call.Name]
-	if b == nil || b.pause == 0 {
+	if b == nil || b.pause == 0 || b.probe == call {
 		return nil
 	}
 	if wait := time.Until(b.until); wait > 0 || b.probe != nil {

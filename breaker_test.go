@@ -72,6 +72,17 @@ func TestUncertainCallsPause(t *testing.T) {
 			require.Len(t, s.store.Effects(), 40-open)
 		})
 	}
+	runOnFakeClock(t, "CallsThatWaitForAConnection", func(t *testing.T) {
+		s, pool := openShop(t), make(chan struct{}, 1)
+		s.ledger.begin = func() error { pool <- struct{}{}; <-time.After(time.Millisecond); <-pool; return nil }
+		began := time.Now()
+		s.answer = func(context.Context, int) error {
+			return map[bool]error{true: errCarrier}[time.Since(began) < time.Second]
+		}
+
+		require.Equal(t, 3, s.payAll(t, 40, 1))
+		require.Len(t, s.store.Effects(), 37)
+	})
 	runOnFakeClock(t, "NeitherSettledCallsNorOtherNames", func(t *testing.T) {
 		s := openShop(t)
 		s.failFor(3500*time.Millisecond, errCarrier)
