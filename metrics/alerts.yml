@@ -5,16 +5,18 @@ groups:
   - alert: IdempotencyDeadLetter
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
-        idempotency_attempts_total{outcome=~"failed|refused"} unless last_over_time(idempotency_attempts_total{outcome=~"failed|refused"}[15m] offset 15m)
-        or increase(idempotency_attempts_total{outcome=~"failed|refused"}[15m])
+        (
+          last_over_time(idempotency_attempts_total{outcome=~"failed|refused"}[15m]) unless last_over_time(idempotency_attempts_total{outcome=~"failed|refused"}[15m] offset 15m)
+          or increase(idempotency_attempts_total{outcome=~"failed|refused"}[15m])
+        ) unless ignoring (outcome) last_over_time(idempotency_failures_healed[15m]) == 1
       ) > 0
-    for: 0m
+    for: 2m
     labels:
       severity: critical
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.subscriber }} gave up an event from topic {{ $labels.topic }}"
       description: |-
-        The handler failed on all its attempts, or the message has no valid event ID.
+        The handler failed on all its attempts, or the message has no valid event ID. No redelivery has succeeded within 2 minutes.
 
         Affected: One event, which has had no effect. It is in the dead-letter queue. Without a `PoisonQueue`, the broker redelivers it until it succeeds.
 
@@ -22,6 +24,70 @@ groups:
         2. Fix the cause.
         3. Move the message from the dead-letter queue back to its topic. The alert ends after 15 minutes, even if you do not.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencydeadletter
+  - alert: IdempotencyParkedLong
+    expr: |-
+      time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) > 1800
+    for: 0m
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}"
+      description: |-
+        For 30 minutes, no retry of an event has succeeded, or another service has been down.
+
+        Affected: This event and later ones with its key. They are late, but not lost.
+
+        1. Open the operator page, which groups parked events by their error.
+        2. Fix the cause. The events go on at their next retry, or when you retry them on the page.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedlong
+  - alert: IdempotencyParkedStuck
+    expr: |-
+      max by (cluster, namespace, job, name) (idempotency_parked_events{waits_for="person"}) > 0
+    for: 0m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that wait for a person: {{ $value }}"
+      description: |-
+        An event has used up its retries, its error is permanent, or its message was refused.
+
+        Affected: These events, and usually later ones with their keys. They wait until you act.
+
+        1. Open the operator page, which shows error and payload of parked events.
+        2. Fix the cause and retry the events. Discard one only if nobody needs it.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedstuck
+  - alert: IdempotencyParkedUnserved
+    expr: |-
+      max by (cluster, namespace, job, name) (sum without (waits_for) (idempotency_parked_events) * (1 - idempotency_parking_served)) > 0
+    for: 15m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that no subscriber retries: {{ $value }}"
+      description: |-
+        For 15 minutes, no subscriber with this name has run. It was stopped or renamed, or runs without parking.
+
+        Affected: All parked events of this name. If the handler still runs, later events overtake them.
+
+        1. Start the service with this name in `lot.Subscriber`.
+        2. If nobody needs the events, discard them on the operator page.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedunserved
+  - alert: IdempotencyParkingFull
+    expr: |-
+      max by (cluster, namespace, job, name) (idempotency_parking_full) > 0
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more"
+      description: |-
+        For 5 minutes, the parked events have been at a limit, in all or for one key.
+
+        Affected: The held messages and those behind them at the broker, even with other keys. None is lost.
+
+        1. Open the operator page. Fix the cause of the largest group of parked events, and retry it.
+        2. If that takes long, raise the limits of `parking.New`.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkingfull
   - alert: IdempotencyConflict
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -36,7 +102,7 @@ groups:
       description: |-
         A producer gave one ID to two events, or sent one event again in another form.
 
-        Affected: The second event, which has had no effect and is in the dead-letter queue. The first one is processed.
+        Affected: The second event, which has had no effect and is parked or in the dead-letter queue. The first one is processed.
 
         1. Open the operator page, which shows both events.
         2. If the events are different, fix the producer, and publish the second one with an ID of its own.
@@ -108,11 +174,11 @@ groups:
       description: |-
         Another service did not answer, and a second call might charge a customer twice. So the middleware does not repeat it.
 
-        Affected: The customers of these calls. The events that need the answers are in the dead-letter queue.
+        Affected: The customers of these calls. The events that need the answers are parked or in the dead-letter queue.
 
         1. Open the operator page, which lists the calls.
         2. Look up each call at the other service, and enter on the page what you find.
-        3. Move the event from the dead-letter queue back to its topic.
+        3. Retry the parked event, or move it from the dead-letter queue back to its topic.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyuncertaincall
   - alert: IdempotencyNotPurged
     expr: |-

@@ -5,7 +5,7 @@
 //	idem, err := idempotency.New(store, idempotency.WithRetention(retention), idempotency.WithObserver(m.Observe))
 //
 // Give the metrics a store on a pool of their own, with two connections. On the consumers' pool, a scrape waits for messages
-// in flight.
+// in flight. If the store has a table of package parking, the metrics include its events.
 //
 // The folder contains a dashboard for Grafana and alerts for Prometheus. They come from the same list as the guide "Operate".
 package metrics
@@ -14,6 +14,7 @@ package metrics
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,7 +52,7 @@ type Metrics struct {
 	// series maps each origin to its *series.
 	series sync.Map
 
-	// waiting maps an idempotency.Key to the time.Time at which its event began to wait.
+	// waiting maps an idempotency.Key to its waitingEvent.
 	waiting      sync.Map
 	waitingCount atomic.Int64
 
@@ -100,12 +101,27 @@ type series struct {
 	outcomes                           [idempotency.Conflict + 1]prometheus.Counter
 	claim, handler, commit, duplicates prometheus.Observer
 	deadlocks                          prometheus.Counter
+	failures                           failures
+}
+
+type waitingEvent struct {
+	since         time.Time
+	isUnavailable bool
 }
 
 // Observe counts a result. Pass it to [idempotency.WithObserver].
 func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	s := m.seriesOf(origin{r.Key.SubscriberID, r.Topic})
-	s.outcomes[r.Outcome].Inc()
+	switch {
+	// Parked events have their own outcome, so that they raise no alert of dead letters.
+	case r.IsParked && r.Outcome != idempotency.Conflict:
+		m.attempts.WithLabelValues(r.Key.SubscriberID, r.Topic, "parked").Inc()
+	case r.Outcome == idempotency.Failed, r.Outcome == idempotency.Refused:
+		s.failures.add(r)
+		fallthrough
+	default:
+		s.outcomes[r.Outcome].Inc()
+	}
 	observe(s.claim, r.ClaimDuration)
 	observe(s.handler, r.HandlerDuration)
 	observe(s.commit, r.CommitDuration)
@@ -117,7 +133,7 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	}
 	switch {
 	case r.Outcome == idempotency.Retried:
-		if _, known := m.waiting.LoadOrStore(r.Key, r.ReceivedAt); !known {
+		if _, known := m.waiting.Swap(r.Key, waitingEvent{r.ReceivedAt, errors.Is(r.Err, idempotency.ErrUnavailable)}); !known {
 			m.waitingCount.Add(1)
 		}
 	case m.waitingCount.Load() > 0:
@@ -144,12 +160,17 @@ func (m *Metrics) seriesOf(o origin) *series {
 		commit:     m.phases.WithLabelValues(o.subscriber, "commit"),
 		duplicates: m.duplicateAges.WithLabelValues(o.subscriber),
 		deadlocks:  m.deadlocks.WithLabelValues(o.subscriber),
+		failures:   failures{failedAt: make(map[string]time.Time)},
 	}
 	for outcome := idempotency.Processed; outcome <= idempotency.Conflict; outcome++ {
 		s.outcomes[outcome] = m.attempts.WithLabelValues(o.subscriber, o.topic, outcome.String())
 	}
-	m.series.Store(o, s)
-	return s
+	first, _ := m.series.LoadOrStore(o, s)
+	return first.(*series) //nolint:forcetypeassert // nothing else is stored
+}
+
+func (m *Metrics) allSeries(yield func(origin, *series) bool) {
+	m.series.Range(func(o, s any) bool { return yield(o.(origin), s.(*series)) }) //nolint:forcetypeassert // nothing else is stored
 }
 
 func gauge(name, help string, labels ...string) *prometheus.Desc {
@@ -158,6 +179,7 @@ func gauge(name, help string, labels ...string) *prometheus.Desc {
 
 var (
 	oldestWaiting     = gauge("oldest_waiting_timestamp_seconds", "When this process got the oldest message that it retries, or whose handler has run for a minute.", "subscriber")
+	unavailableEvents = gauge("unavailable_events", "Events that this process holds because another service is unavailable.", "subscriber")
 	claims            = gauge("claims", "Stored claims. Large numbers are estimates.", "subscriber")
 	oldestClaim       = gauge("oldest_claim_timestamp_seconds", "When the oldest claim was made.", "subscriber")
 	oldestUnpublished = gauge("oldest_unpublished_timestamp_seconds", "When the oldest event whose produced messages are still stored was claimed.", "subscriber")
@@ -172,7 +194,10 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.phases.Describe(ch)
 	m.duplicateAges.Describe(ch)
 	m.deadlocks.Describe(ch)
-	for _, d := range []*prometheus.Desc{oldestWaiting, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp} {
+	for _, d := range []*prometheus.Desc{
+		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
+		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull,
+	} {
 		ch <- d
 	}
 }
@@ -184,22 +209,32 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.duplicateAges.Collect(ch)
 	m.deadlocks.Collect(ch)
 
-	oldest := make(map[string]time.Time)
-	m.waiting.Range(func(key, since any) bool {
-		subscriber, t := key.(idempotency.Key).SubscriberID, since.(time.Time) //nolint:forcetypeassert // nothing else is stored
-		if first, ok := oldest[subscriber]; !ok || t.Before(first) {
-			oldest[subscriber] = t
-		}
-		return true
-	})
-	for subscriber, t := range oldest {
-		ch <- at(oldestWaiting, t, subscriber)
-	}
+	m.collectWaiting(ch)
 	if m.retention > 0 {
 		ch <- value(retention, m.retention.Seconds())
 	}
 	for _, metric := range m.read() {
 		ch <- metric
+	}
+	for o, s := range m.allSeries {
+		ch <- flag(failuresHealed, len(s.failures.recent()) == 0, o.subscriber, o.topic)
+	}
+}
+
+func (m *Metrics) collectWaiting(ch chan<- prometheus.Metric) {
+	oldest, unavailable := make(map[string]time.Time), make(map[string]float64)
+	for key, event := range m.waiting.Range {
+		subscriber, e := key.(idempotency.Key).SubscriberID, event.(waitingEvent) //nolint:forcetypeassert // nothing else is stored
+		if first, ok := oldest[subscriber]; !ok || e.since.Before(first) {
+			oldest[subscriber] = e.since
+		}
+		if e.isUnavailable {
+			unavailable[subscriber]++
+		}
+	}
+	for subscriber, t := range oldest {
+		ch <- at(oldestWaiting, t, subscriber)
+		ch <- value(unavailableEvents, unavailable[subscriber], subscriber)
 	}
 }
 
@@ -239,6 +274,10 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 	if err != nil {
 		return nil, err
 	}
+	if metrics, err = m.readParked(ctx); err != nil {
+		return nil, err
+	}
+	m.removeHealed(ctx)
 	for _, s := range stats {
 		metrics = append(metrics, value(claims, float64(s.Claims), s.SubscriberID), at(oldestClaim, s.Oldest, s.SubscriberID))
 		if s.Unpublished > 0 {
@@ -257,6 +296,13 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 
 func value(d *prometheus.Desc, v float64, labels ...string) prometheus.Metric {
 	return prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+}
+
+func flag(d *prometheus.Desc, is bool, labels ...string) prometheus.Metric {
+	if is {
+		return value(d, 1, labels...)
+	}
+	return value(d, 0, labels...)
 }
 
 func at(d *prometheus.Desc, t time.Time, labels ...string) prometheus.Metric {

@@ -30,6 +30,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 	"github.com/watermill-idempotency/idempotency/metrics"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -77,10 +78,25 @@ func TestPrometheus(t *testing.T) {
 		`idempotency_uncertain_calls == 1`,
 		`idempotency_store_up == 1`,
 		`ALERTS{alertname="IdempotencyConflict", alertstate="firing"}`,
-		`ALERTS{alertname="IdempotencyDeadLetter", alertstate="firing"}`,
+		`ALERTS{alertname="IdempotencyDeadLetter"}`,
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUncertainCall"}`,
+	} {
+		p.await(t, query)
+	}
+
+	s.parkEvents(t)
+	for _, query := range []string{
+		`idempotency_attempts_total{subscriber="billing", outcome="parked"} == 3`,
+		`idempotency_parked_events{name="bill", waits_for="person"} == 1`,
+		`idempotency_parked_events{name="bill", waits_for="key"} == 2`,
+		`idempotency_parked_bytes > 0`,
+		`time() - idempotency_oldest_parked_timestamp_seconds < 3600`,
+		`idempotency_parking_served == 1`,
+		`idempotency_parking_full == 0`,
+		`ALERTS{alertname="IdempotencyParkedStuck", alertstate="firing"}`,
+		`absent(ALERTS{subscriber="billing"})`,
 	} {
 		p.await(t, query)
 	}
@@ -91,7 +107,7 @@ func TestPrometheus(t *testing.T) {
 	p.await(t, `idempotency_store_up == 0`)
 	p.await(t, `ALERTS{alertname="IdempotencyDatabaseDown"}`)
 	for _, panel := range panels {
-		p.await(t, `last_over_time((`+panel.query+`)[1m:1s])`)
+		p.await(t, `last_over_time((`+panel.query+`)[5m:1s])`)
 	}
 
 	network.setDown(false)
@@ -101,9 +117,10 @@ func TestPrometheus(t *testing.T) {
 }
 
 type service struct {
-	pool    *pgxpool.Pool // that is never down
-	broker  *gochannel.GoChannel
-	metrics string
+	pool     *pgxpool.Pool // that is never down
+	broker   *gochannel.GoChannel
+	metrics  string
+	observer idempotency.Option
 }
 
 func startService(t *testing.T, network *network) *service {
@@ -120,6 +137,7 @@ func startService(t *testing.T, network *network) *service {
 	}
 
 	m := metrics.New(open(), retention)
+	s.observer = idempotency.WithObserver(m.Observe)
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(m)
 	server := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
@@ -128,7 +146,7 @@ func startService(t *testing.T, network *network) *service {
 
 	logger := watermill.NopLogger{}
 	s.broker = gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
-	idem, err := idempotency.New(open(), idempotency.WithObserver(m.Observe), idempotency.WithRetries(1), idempotency.WithLogger(logger))
+	idem, err := idempotency.New(open(), s.observer, idempotency.WithRetries(1), idempotency.WithLogger(logger))
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, logger)
 	require.NoError(t, err)
@@ -142,6 +160,36 @@ func startService(t *testing.T, network *network) *service {
 		}
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), nil)}, nil
 	})
+	run(t, router)
+	return s
+}
+
+// parkEvents creates the table while the metrics run. It parks one event for a person, and two behind it.
+func (s *service) parkEvents(t *testing.T) {
+	t.Helper()
+	logger := watermill.NopLogger{}
+	store, err := postgres.New(t.Context(), s.pool)
+	require.NoError(t, err)
+	require.NoError(t, parking.Migrate(t.Context(), store))
+	lot, err := parking.New(t.Context(), store, parking.WithLogger(logger), parking.WithKey(func(*message.Message) string { return "O-1" }))
+	require.NoError(t, err)
+	idem, err := idempotency.New(store, s.observer, idempotency.WithLogger(logger))
+	require.NoError(t, err)
+	router, err := message.NewRouter(message.RouterConfig{}, logger)
+	require.NoError(t, err)
+	idem.Install(router)
+	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, logger)
+	router.AddConsumerHandler("billing", "invoices", lot.Subscriber("bill", broker), func(*message.Message) error {
+		return idempotency.Permanent(errors.New("no address"))
+	})
+	run(t, router)
+	for range 3 {
+		require.NoError(t, broker.Publish("invoices", message.NewMessage(watermill.NewUUID(), []byte("content"))))
+	}
+}
+
+func run(t *testing.T, router *message.Router) {
+	t.Helper()
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(context.WithoutCancel(t.Context())) }()
 	<-router.Running()
@@ -149,7 +197,6 @@ func startService(t *testing.T, network *network) *service {
 		require.NoError(t, router.Close())
 		require.NoError(t, <-stopped)
 	})
-	return s
 }
 
 func (s *service) exec(t *testing.T, statement string) {

@@ -35,6 +35,16 @@ func recent(counter, period, labels string) string {
 )`)
 }
 
+const givenUp = `idempotency_attempts_total{outcome=~"failed|refused"}`
+
+// deadLetters is like [recent], without the instances whose failures have healed. An instance counts even after it has stopped.
+const deadLetters = `sum by (` + serviceLabels + `, subscriber, topic) (
+  (
+    last_over_time(` + givenUp + `[15m]) unless last_over_time(` + givenUp + `[15m] offset 15m)
+    or increase(` + givenUp + `[15m])
+  ) unless ignoring (outcome) last_over_time(idempotency_failures_healed[15m]) == 1
+)`
+
 // overdue leaves out the subscribers of other services in the same database, which may keep their claims for longer. A service owns
 // those that got an event since it started, and those that no other service sees. A retention that was just lowered does not count
 // yet.
@@ -66,20 +76,80 @@ var panels = []panel{
 		about: "Duplicates that arrive within a minute of the first delivery. Often, two consumers get the same message after a rebalance.",
 	}, {
 		title: "Retries and failures", unit: "ops",
-		query: `sum by (` + serviceLabels + `, subscriber, outcome) (rate(idempotency_attempts_total{outcome=~"retried|returned|failed|refused"}[5m]))`,
+		query: `sum by (` + serviceLabels + `, subscriber, outcome) (rate(idempotency_attempts_total{outcome=~"retried|returned|parked|failed|refused"}[5m]))`,
 		about: "After `retried`, the middleware tries again, or the event has waited for a minute. The broker redelivers after `returned`. The dead-letter queue gets `failed` and `refused`.",
 	}, {
 		title: "New dead letters", unit: "short",
-		query: recent(`idempotency_attempts_total{outcome=~"failed|refused"}`, "15m", "subscriber, topic"),
-		about: "Events that the middleware gave up in the last 15 minutes.",
-		alert: "IdempotencyDeadLetter", when: "> 0", period: "0m", severity: "critical",
+		query: deadLetters,
+		about: "Events that the middleware gave up in the last 15 minutes, unless all were processed after all.",
+		alert: "IdempotencyDeadLetter", when: "> 0", period: "2m", severity: "critical",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} gave up an event from topic {{ $labels.topic }}",
-		happened: "The handler failed on all its attempts, or the message has no valid event ID.",
+		happened: "The handler failed on all its attempts, or the message has no valid event ID. No redelivery has succeeded within 2 minutes.",
 		affected: "One event, which has had no effect. It is in the dead-letter queue. Without a `PoisonQueue`, the broker redelivers it until it succeeds.",
 		steps: []string{
 			"Open the operator page, which lists the events that failed and their errors. The log of the service has them after `event failed`.",
 			"Fix the cause.",
 			"[Move the message from the dead-letter queue back to its topic](#replay-a-failed-event). The alert ends after 15 minutes, even if you do not.",
+		},
+	}, {
+		title: "Events held for another service", unit: "short",
+		query: `sum by (` + serviceLabels + `, subscriber) (idempotency_unavailable_events)`,
+		about: "Events that are not parked, and whose handler has returned `Unavailable`. They go on when the other service is back.",
+	}, {
+		title: "Parked events", unit: "short",
+		query: `max by (` + serviceLabels + `, name, waits_for) (idempotency_parked_events)`,
+		about: "Each waits for its next `retry`, another `service`, a `person`, or an earlier event with its `key`. The broker shows no lag for them.",
+	}, {
+		title: "Size of parked events", unit: "bytes",
+		query: `max by (` + serviceLabels + `, name) (idempotency_parked_bytes)`,
+		about: "The size of the messages that the database keeps for a retry.",
+	}, {
+		title: "Oldest parked event", unit: "s",
+		query: `time() - min by (` + serviceLabels + `, name) (idempotency_oldest_parked_timestamp_seconds)`,
+		about: "How long the oldest event has been parked.",
+		alert: "IdempotencyParkedLong", when: "> 1800", period: "0m", severity: "warning",
+		summary:  "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}",
+		happened: "For 30 minutes, no retry of an event has succeeded, or another service has been down.",
+		affected: "This event and later ones with its key. They are late, but not lost.",
+		steps: []string{
+			"Open the operator page, which groups [parked events](#parked-events) by their error.",
+			"Fix the cause. The events go on at their next retry, or when you retry them on the page.",
+		},
+	}, {
+		title: "Parked events that wait for a person", unit: "short",
+		query: `max by (` + serviceLabels + `, name) (idempotency_parked_events{waits_for="person"})`,
+		about: "Events that get no further retry by themselves.",
+		alert: "IdempotencyParkedStuck", when: "> 0", period: "0m", severity: "critical",
+		summary:  "{{ $labels.job }}: parked events of {{ $labels.name }} that wait for a person: {{ $value }}",
+		happened: "An event has used up its retries, its error is permanent, or its message was refused.",
+		affected: "These events, and usually later ones with their keys. They wait until you act.",
+		steps: []string{
+			"Open the operator page, which shows error and payload of [parked events](#parked-events).",
+			"Fix the cause and retry the events. Discard one only if nobody needs it.",
+		},
+	}, {
+		title: "Parked events without a subscriber", unit: "short",
+		query: `max by (` + serviceLabels + `, name) (sum without (waits_for) (idempotency_parked_events) * (1 - idempotency_parking_served))`,
+		about: "Events that no running instance retries. Some are normal during a deployment.",
+		alert: "IdempotencyParkedUnserved", when: "> 0", period: "15m", severity: "critical",
+		summary:  "{{ $labels.job }}: parked events of {{ $labels.name }} that no subscriber retries: {{ $value }}",
+		happened: "For 15 minutes, no subscriber with this name has run. It was stopped or renamed, or runs without parking.",
+		affected: "All parked events of this name. If the handler still runs, later events overtake them.",
+		steps: []string{
+			"Start the service with this name in `lot.Subscriber`.",
+			"If nobody needs the events, discard them on the operator page.",
+		},
+	}, {
+		title: "Parking is full", unit: "short",
+		query: `max by (` + serviceLabels + `, name) (idempotency_parking_full)`,
+		about: "1 if a limit keeps messages from being parked.",
+		alert: "IdempotencyParkingFull", when: "> 0", period: "5m", severity: "critical",
+		summary:  "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more",
+		happened: "For 5 minutes, the parked events have been at a limit, in all or for one key.",
+		affected: "The held messages and those behind them at the broker, even with other keys. None is lost.",
+		steps: []string{
+			"Open the operator page. Fix the cause of the largest group of [parked events](#parked-events), and retry it.",
+			"If that takes long, raise the limits of `parking.New`.",
 		},
 	}, {
 		title: "Same ID, different content", unit: "short",
@@ -88,7 +158,7 @@ var panels = []panel{
 		alert: "IdempotencyConflict", when: "> 0", period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} refused an event from topic {{ $labels.topic }}, because another event has its ID",
 		happened: "A producer gave one ID to two events, or sent one event again in another form.",
-		affected: "The second event, which has had no effect and is in the dead-letter queue. The first one is processed.",
+		affected: "The second event, which has had no effect and is parked or in the dead-letter queue. The first one is processed.",
 		steps: []string{
 			"Open the operator page, which shows both events.",
 			"If the events are different, fix the producer, and publish the second one with an ID of its own.",
@@ -145,11 +215,11 @@ var panels = []panel{
 		alert: "IdempotencyUncertainCall", when: "> 0", period: "5m", severity: "warning",
 		summary:  "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}",
 		happened: "Another service did not answer, and a second call might charge a customer twice. So the middleware does not repeat it.",
-		affected: "The customers of these calls. The events that need the answers are in the dead-letter queue.",
+		affected: "The customers of these calls. The events that need the answers are parked or in the dead-letter queue.",
 		steps: []string{
 			"Open the operator page, which lists the calls.",
 			"Look up each call at the other service, and [enter on the page what you find](#enter-the-answer-of-a-call).",
-			"[Move the event from the dead-letter queue back to its topic](#replay-a-failed-event).",
+			"Retry the parked event, or [move it from the dead-letter queue back to its topic](#replay-a-failed-event).",
 		},
 	}, {
 		title: "Stored claims", unit: "short",

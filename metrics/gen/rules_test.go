@@ -27,22 +27,98 @@ var rules = map[string]struct {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
 		summary: "shop: shipping gave up an event from topic orders",
 		fires: []scenario{
-			{"FirstEventOfATopicFails", "11m", map[string]string{
+			{"FirstEventOfATopicFails", "13m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`:    "_x10 1x20",
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`: "_x10 0x20",
 			}},
-			{"EventOfABusyTopicIsRefused", "61m", map[string]string{
+			{"EventOfABusyTopicIsRefused", "63m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="refused"}`:    "7x60 8x20",
 				`idempotency_attempts_total{job="billing", subscriber="shipping", topic="orders", outcome="refused"}`: "7x80",
 			}},
-			{"FirstEventOfANewInstanceFails", "61m", map[string]string{
+			{"FirstEventOfANewInstanceFails", "63m", map[string]string{
 				`idempotency_attempts_total{job="shop", instance="1", subscriber="shipping", topic="orders", outcome="failed"}`: "1x50",
 				`idempotency_attempts_total{job="shop", instance="2", subscriber="shipping", topic="orders", outcome="failed"}`: "_x60 1x20",
 			}},
+			{"InstanceStopsAfterItsFailure", "13m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", instance="1", outcome="failed"}`: "_x10 1 stale",
+				`idempotency_failures_healed{job="shop", subscriber="shipping", topic="orders", instance="1"}`:                  "_x10 0 stale",
+				`idempotency_failures_healed{job="shop", subscriber="shipping", topic="orders", instance="2"}`:                  "1x20",
+			}},
 		},
 		isQuiet: []scenario{
+			{"RedeliveryIsUnderWay", "11m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`: "0x10 1x10",
+			}},
+			{"RedeliverySucceeds", "15m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`: "0x10 1x10",
+				`idempotency_failures_healed{job="shop", subscriber="shipping", topic="orders"}`:                  "1x10 0 1x9",
+			}},
+			{"EventsAreParked", "15m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="parked"}`: "0+9x20",
+			}},
 			{"ScrapesFailLongAfterAFailure", "52m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`: "3x30 _x9 3x30",
+			}},
+		},
+	},
+	"IdempotencyParkedLong": {
+		labels:  map[string]string{"name": "ship"},
+		summary: "shop: an event of ship has been parked for 31m 0s",
+		fires: []scenario{
+			{"RetriesKeepFailing", "31m", map[string]string{
+				`idempotency_oldest_parked_timestamp_seconds{job="shop", name="ship"}`: "0x40",
+			}},
+		},
+		isQuiet: []scenario{
+			{"EventsComeAndHeal", "60m", map[string]string{
+				`idempotency_oldest_parked_timestamp_seconds{job="shop", name="ship"}`: "0x20 1200x20 2400x20",
+			}},
+		},
+	},
+	"IdempotencyParkedStuck": {
+		labels:  map[string]string{"name": "ship"},
+		summary: "shop: parked events of ship that wait for a person: 2",
+		fires: []scenario{
+			{"TwoInstancesSeeTheSameEvents", "1m", map[string]string{
+				`idempotency_parked_events{job="shop", name="ship", waits_for="person", instance="1"}`: "0 2",
+				`idempotency_parked_events{job="shop", name="ship", waits_for="person", instance="2"}`: "0 2",
+			}},
+		},
+		isQuiet: []scenario{
+			{"AnotherServiceIsDown", "60m", map[string]string{
+				`idempotency_parked_events{job="shop", name="ship", waits_for="person"}`:  "0x60",
+				`idempotency_parked_events{job="shop", name="ship", waits_for="service"}`: "600x60",
+			}},
+		},
+	},
+	"IdempotencyParkedUnserved": {
+		labels:  map[string]string{"name": "ship"},
+		summary: "shop: parked events of ship that no subscriber retries: 3",
+		fires: []scenario{
+			{"SubscriberIsRenamed", "16m", map[string]string{
+				`idempotency_parked_events{job="shop", name="ship", waits_for="retry"}`: "1x20",
+				`idempotency_parked_events{job="shop", name="ship", waits_for="key"}`:   "2x20",
+				`idempotency_parking_served{job="shop", name="ship"}`:                   "1 0x20",
+			}},
+		},
+		isQuiet: []scenario{
+			{"ServiceIsDeployed", "16m", map[string]string{
+				`idempotency_parked_events{job="shop", name="ship", waits_for="retry"}`: "1x20",
+				`idempotency_parking_served{job="shop", name="ship"}`:                   "1x10 0x9",
+			}},
+		},
+	},
+	"IdempotencyParkingFull": {
+		labels:  map[string]string{"name": "ship"},
+		summary: "shop: ship holds messages, because it cannot park any more",
+		fires: []scenario{
+			{"LimitIsReached", "6m", map[string]string{
+				`idempotency_parking_full{job="shop", name="ship"}`: "0 1x10",
+			}},
+		},
+		isQuiet: []scenario{
+			{"BurstPasses", "6m", map[string]string{
+				`idempotency_parking_full{job="shop", name="ship"}`: "0x3 1x3 0",
 			}},
 		},
 	},
