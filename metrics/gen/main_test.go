@@ -309,7 +309,7 @@ func (s server) await(t *testing.T, query string) {
 		Error string
 		Data  struct{ Result []json.RawMessage }
 	}
-	for deadline := time.Now().Add(30 * time.Second); len(answer.Data.Result) == 0; <-time.After(50 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); len(answer.Data.Result) == 0; <-time.After(50 * time.Millisecond) {
 		response, err := http.Get(string(s) + "/api/v1/query?query=" + url.QueryEscape(query))
 		require.NoError(t, err)
 		if response.StatusCode != http.StatusServiceUnavailable { // while it starts
