@@ -188,8 +188,8 @@ func (m *meter) insert(t *testing.T, table, values string, from, to int) {
 }
 
 // unsent returns the names of the statements that match none of the texts. On MySQL, the texts contain their arguments.
-func unsent(statements tables.Statements, texts []string) (names []string) {
-	argument := regexp.MustCompile(`\\\$\d`)
+func unsent[S tables.Statements | tables.ParkingStatements](statements S, texts []string) (names []string) {
+	argument := regexp.MustCompile(`\\\$\d+`)
 	var visit func(name string, value reflect.Value)
 	visit = func(name string, value reflect.Value) {
 		if value.Kind() == reflect.Slice {
