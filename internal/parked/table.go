@@ -103,10 +103,10 @@ type Failure struct {
 // Leased is an event that was taken for an attempt.
 type Leased struct {
 	Event
-	ID                 int64
-	Group              string
-	Attempts, Failures int
-	IsAside            bool
+	ID                    int64
+	Group                 string
+	Attempts, Failures    int
+	IsAside, DespiteClaim bool
 	// Waited is the time since the event was parked.
 	Waited time.Duration
 }

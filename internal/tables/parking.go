@@ -201,7 +201,7 @@ func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Le
 	var uuid string
 	var metadata, payload []byte
 	var waited int64
-	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures, &e.IsAside, &waited,
+	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures, &e.IsAside, &e.DespiteClaim, &waited,
 		encoded{&e.Fingerprint}, encodedText{&e.Topic}, encodedText{&e.Key}, encodedText{&uuid}, encoded{&e.Context}, encoded{&metadata}, encoded{&payload})
 	if err != nil {
 		return err

@@ -55,7 +55,7 @@ func parkingStatements(expand func(text string) string) ParkingStatements {
 			where name = ? and state = 'unavailable' and error_group > ? and due_at <= {now} and held_until <= {now} order by error_group, due_at limit 1`),
 		// The last argument is 1 to change only a lease that Reschedule has not ended.
 		hold: expand("update {schema}idempotency_parked set held_until = {now} + ? where id = ? and held_until >= ?"),
-		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, line is null, {now} - parked_at,
+		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, line is null, despite_claim, {now} - parked_at,
 				{bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
 			from {schema}idempotency_parked where id = ? limit 1`),
 

@@ -258,12 +258,14 @@ func (y yard) leasesOnce() {
 	y.NoError(y.Hold(y.ctx, e, 0))
 	y.take("a1")
 
-	y.NoError(y.Reschedule(y.ctx, e, parked.Failure{State: parked.Retrying, Error: "later", Delay: 100 * time.Hour, Attempts: 3}))
+	y.NoError(y.Reschedule(y.ctx, e, parked.Failure{State: parked.Retrying, Error: "later", Delay: 100 * time.Hour, Attempts: 3, DespiteClaim: true}))
 	y.NoError(y.Hold(y.ctx, e, time.Hour))
 	y.take()
 	y.WithinDuration(time.Now().Add(100*time.Hour), y.find("a1").DueAt, 20*time.Minute)
 	y.Equal(1, y.count(y.operator.Retry(y.ctx, e.ID, e.ID, -1)))
-	y.Equal(3, y.take("a1")[0].Attempts)
+	e = y.take("a1")[0]
+	y.Equal(3, e.Attempts)
+	y.True(e.DespiteClaim)
 }
 
 func (y yard) setsAside() {
