@@ -24,7 +24,7 @@ type Breaker struct {
 
 // Do returns the result of call. ctx is the message's context or made from it.
 //
-// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns such an error at once. Only probes
+// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns an error that wraps the last one. Only probes
 // and one other call a second get through, until one of them has another result.
 func (b *Breaker) Do(ctx context.Context, call func() error) error {
 	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
@@ -41,6 +41,8 @@ func (b *Breaker) Do(ctx context.Context, call func() error) error {
 	switch {
 	case !errors.Is(err, idempotency.ErrUnavailable), errors.Is(err, idempotency.ErrPermanent):
 		b.failures = 0
+	case errors.Is(err, idempotency.ErrUncertain):
+		// This error is about one call, so other events must not get it.
 	// Probes do not count, because one event that is always unavailable would stop all others.
 	case !isProbe:
 		b.failures, b.lastErr, b.lastCall = b.failures+1, err, time.Now()
@@ -52,8 +54,7 @@ func (b *Breaker) admit() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.failures >= breakAfter && time.Since(b.lastCall) < pollInterval {
-		// The other event's error may carry refusals that do not apply to this one, so only its text is used.
-		return idempotency.Unavailable(fmt.Errorf("not called, because earlier calls failed: %s", b.lastErr.Error()))
+		return fmt.Errorf("not called, because earlier calls failed: %w", b.lastErr)
 	}
 	b.lastCall = time.Now()
 	return nil

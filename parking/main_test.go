@@ -1,0 +1,242 @@
+package parking_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+const (
+	patience = time.Minute
+	poll     = 20 * time.Millisecond
+)
+
+var errBroken = errors.New("broken")
+
+// shop is a service on a schema of its own. Its fields from options on apply to the instances that start afterwards.
+type shop struct {
+	*testing.T
+	pool   *pgxpool.Pool
+	schema string
+	store  *postgres.Store
+	table  *parking.Table
+	log    logtest.Log
+	// isFixed ends the errors of [shop.failing].
+	isFixed atomic.Bool
+
+	options    []parking.Option
+	middleware []idempotency.Option
+	outer      []message.HandlerMiddleware
+	// claims is the middleware's store. If it is nil, there is no middleware.
+	claims idempotency.Store
+}
+
+func newShop(t *testing.T, opts ...parking.Option) *shop {
+	t.Helper()
+	// The pool is smaller than the number of retries at once.
+	s := &shop{T: t, schema: pgtest.Schema(t), pool: pgtest.Pool(t, 3)}
+	s.options = append([]parking.Option{
+		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6), parking.WithLogger(s.logger()),
+		parking.WithKey(func(msg *message.Message) string { return strings.TrimRight(msg.UUID, "0123456789") }),
+	}, opts...)
+	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
+	var err error
+	s.store, err = postgres.New(t.Context(), s.pool, postgres.WithSchema(s.schema))
+	require.NoError(t, err)
+	s.claims = s.store
+	require.NoError(t, parking.Migrate(t.Context(), s.store))
+	s.table, err = parking.TableOf(s.store)
+	require.NoError(t, err)
+	s.exec("create table %s.effect (n serial, name text, id text)")
+	return s
+}
+
+func (s *shop) logger() watermill.LoggerAdapter {
+	return watermill.NewSlogLogger(slog.New(slog.NewTextHandler(&s.log, nil)))
+}
+
+func (s *shop) exec(statement string) {
+	s.Helper()
+	_, err := s.pool.Exec(s.Context(), fmt.Sprintf(statement, s.schema))
+	require.NoError(s, err)
+}
+
+// failing returns a handler that fails on one event until the shop is fixed.
+func (s *shop) failing(id string, err error) message.NoPublishHandlerFunc {
+	return func(msg *message.Message) error {
+		if msg.UUID == id && !s.isFixed.Load() {
+			return err
+		}
+		return nil
+	}
+}
+
+// instance is a router with two handlers, each on a topic of its own.
+type instance struct {
+	ship, bill *feed
+	stop       func()
+}
+
+// start runs an instance whose handlers write an effect and then call handle.
+func (s *shop) start(handle message.NoPublishHandlerFunc) instance {
+	s.Helper()
+	in := instance{ship: newFeed(s.T), bill: newFeed(s.T)}
+	in.stop = s.run(func(router *message.Router, lot *parking.Lot) {
+		for name, sub := range map[string]*feed{"ship": in.ship, "bill": in.bill} {
+			router.AddConsumerHandler(name, "to-"+name, lot.Subscriber(name, sub), func(msg *message.Message) error {
+				if err := s.write(name, msg); err != nil {
+					return err
+				}
+				return handle(msg)
+			})
+		}
+	})
+	return in
+}
+
+func (s *shop) write(name string, msg *message.Message) error {
+	_, err := s.store.DB().Exec(msg.Context(), "insert into "+s.schema+".effect (name, id) values ($1, $2)", name, msg.UUID)
+	return err
+}
+
+func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()) {
+	s.Helper()
+	lot, err := parking.New(s.Context(), s.store, s.options...)
+	require.NoError(s, err)
+	router, err := message.NewRouter(message.RouterConfig{}, nil)
+	require.NoError(s, err)
+	router.AddMiddleware(s.outer...)
+	if s.claims != nil {
+		idem, err := idempotency.New(s.claims, append([]idempotency.Option{idempotency.WithRetries(0), idempotency.WithLogger(s.logger())}, s.middleware...)...)
+		require.NoError(s, err)
+		idem.Install(router)
+	}
+	addHandlers(router, lot)
+	ended := make(chan error, 1)
+	go func() { ended <- router.Run(context.Background()) }()
+	s.awaitClosed(router.Running())
+	stop = sync.OnceFunc(func() { require.NoError(s, errors.Join(router.Close(), <-ended)) })
+	s.Cleanup(stop)
+	return stop
+}
+
+func (s *shop) await(check func(c *assert.CollectT)) {
+	s.Helper()
+	if !assert.EventuallyWithT(s, check, patience, poll) {
+		lines := s.log.With()
+		s.Fatal(lines[:min(len(lines), 20)])
+	}
+}
+
+func (s *shop) awaitClosed(ch <-chan struct{}) {
+	s.Helper()
+	select {
+	case <-ch:
+	case <-time.After(patience):
+		s.Fatal("the signal did not come", s.log.With())
+	}
+}
+
+func (s *shop) awaitLog(texts ...string) {
+	s.Helper()
+	s.await(func(c *assert.CollectT) { assert.NotEmpty(c, s.log.With(texts...)) })
+}
+
+// awaitEffects waits until a handler has committed exactly these events, in this order.
+func (s *shop) awaitEffects(name, ids string) {
+	s.Helper()
+	s.await(func(c *assert.CollectT) {
+		var got string
+		query := "select coalesce(string_agg(id, ' ' order by n), '') from " + s.schema + ".effect where name = $1"
+		assert.NoError(c, s.pool.QueryRow(s.Context(), query, name).Scan(&got))
+		assert.Equal(c, ids, got)
+	})
+}
+
+// awaitParked waits until the table has events in exactly these states, and returns them.
+func (s *shop) awaitParked(states ...parking.State) (events []parking.Event) {
+	s.Helper()
+	s.await(func(c *assert.CollectT) {
+		var err error
+		events, err = s.table.List(s.Context(), parking.Query{})
+		require.NoError(c, err)
+		require.Len(c, events, len(states))
+		for i, e := range events {
+			assert.Equal(c, states[i], e.State)
+		}
+	})
+	return events
+}
+
+func (s *shop) retry(e parking.Event) {
+	s.Helper()
+	n, err := s.table.Retry(s.Context(), e.ID)
+	require.NoError(s, err)
+	require.EqualValues(s, 1, n)
+}
+
+// feed is a subscriber whose messages come from the test.
+type feed struct {
+	t        *testing.T
+	messages chan *message.Message
+}
+
+func newFeed(t *testing.T) *feed {
+	t.Helper()
+	return &feed{t, make(chan *message.Message)}
+}
+
+func (f *feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	context.AfterFunc(ctx, func() { close(f.messages) })
+	return f.messages, nil
+}
+
+func (*feed) Close() error { return nil }
+
+// send delivers events such as "a1", whose key is "a", and waits for the ack of each.
+func (f *feed) send(ids ...string) {
+	f.t.Helper()
+	for _, id := range ids {
+		f.deliver(message.NewMessage(id, nil))
+	}
+}
+
+func (f *feed) deliver(msg *message.Message) {
+	f.t.Helper()
+	f.messages <- msg
+	select {
+	case <-msg.Acked():
+	case <-msg.Nacked():
+		f.t.Fatal("the message was nacked")
+	case <-time.After(patience):
+		f.t.Fatal("the message was not acked")
+	}
+}
+
+// offer delivers an event without waiting for its ack.
+func (f *feed) offer(id string) *message.Message {
+	msg := message.NewMessage(id, nil)
+	f.messages <- msg
+	return msg
+}

@@ -1,0 +1,80 @@
+package parking_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// ownKeys returns n events with different keys.
+func ownKeys(prefix string, n int) (ids []string) {
+	for i := range n {
+		ids = append(ids, fmt.Sprint(prefix, "-", i, "-"))
+	}
+	return ids
+}
+
+func TestServiceThatIsBackGetsItsEventsWhileAnotherIsDown(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0), parking.WithBackoff(time.Second, time.Second))
+	handle := func(msg *message.Message) error {
+		switch service, _, _ := strings.Cut(msg.UUID, "-"); {
+		case service == "bank":
+			return idempotency.Unavailable(errors.New("the bank is down"))
+		case service == "never", !s.isFixed.Load():
+			return idempotency.Unavailable(errors.New("the carrier is down"))
+		}
+		return nil
+	}
+	s.start(handle).ship.send(slices.Concat(ownKeys("bank", 10), ownKeys("never", 1), ownKeys("carrier", 70))...)
+
+	s.isFixed.Store(true)
+
+	// At one event a poll, this would not finish in time.
+	s.awaitParked(slices.Repeat([]parking.State{parking.Unavailable}, 11)...)
+	require.Len(t, s.log.With("level=ERROR", "unavailable service"), 1)
+}
+
+func TestProbesHonourRetryAfter(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+
+	s.start(s.failing("a1", idempotency.UnavailableFor(errBroken, time.Hour))).ship.send("a1")
+
+	e := s.awaitParked(parking.Unavailable)[0]
+	require.WithinDuration(t, e.ParkedAt.Add(time.Hour), e.DueAt, time.Minute)
+}
+
+func TestBreakerKeepsNewEventsFromAServiceThatIsDown(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+	var carrier parking.Breaker
+	var failed atomic.Int64
+	began := time.Now()
+	in := s.start(func(msg *message.Message) error {
+		return carrier.Do(msg.Context(), func() error {
+			if s.isFixed.Load() {
+				return nil
+			}
+			failed.Add(1)
+			return idempotency.Unavailable(errBroken)
+		})
+	})
+
+	in.ship.send(ownKeys("order", 40)...)
+	s.isFixed.Store(true)
+
+	// Each second allows one probe and one other call.
+	require.LessOrEqual(t, failed.Load(), 7+2*int64(time.Since(began)/time.Second))
+	s.awaitParked()
+}

@@ -1,0 +1,267 @@
+package parking_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// swallowErrors acks failed messages, as a PoisonQueue does.
+func swallowErrors(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		produced, _ := next(msg)
+		return produced, nil
+	}
+}
+
+// before returns outer middleware that ends with the error of fn, if there is one.
+func before(fn message.NoPublishHandlerFunc) message.HandlerMiddleware {
+	return func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			if err := fn(msg); err != nil {
+				return nil, err
+			}
+			return next(msg)
+		}
+	}
+}
+
+// leaveParked parks a1 and a2 with an instance that stops.
+func (s *shop) leaveParked() {
+	s.Helper()
+	in := s.start(s.failing("a1", idempotency.Permanent(errBroken)))
+	in.ship.send("a1", "a2")
+	in.stop()
+	s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
+}
+
+func TestRetryHasTheMessageAsItArrived(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.outer = append(s.outer, middleware.Retry{MaxRetries: 2}.Middleware, middleware.Timeout(patience), before(func(msg *message.Message) error {
+		msg.Payload[0]++
+		msg.Metadata["passes"] += "x"
+		return nil
+	}))
+	in := s.start(func(msg *message.Message) error {
+		assert.Equal(t, "1x", string(msg.Payload)+msg.Metadata["passes"])
+		_, _ = watermillsql.TxFromContext(msg.Context())
+		return s.failing("a1", errBroken)(msg)
+	})
+
+	in.ship.deliver(message.NewMessage("a1", []byte("0")))
+	s.isFixed.Store(true)
+
+	s.awaitEffects("ship", "a1")
+	s.awaitLog("a retry has no transaction of watermill-sql")
+}
+
+func TestRetryIsKeptIfOuterMiddlewareEndsIt(t *testing.T) {
+	t.Parallel()
+	for name, outer := range map[string][]message.HandlerMiddleware{"nack": nil, "ack": {swallowErrors}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newShop(t, parking.WithRetries(2))
+			s.leaveParked()
+			s.outer = slices.Concat(outer, []message.HandlerMiddleware{before(s.failing("a1", errBroken))})
+
+			s.start(s.failing("", nil))
+
+			first := s.awaitParked(parking.Stuck, parking.Behind)[0]
+			require.Contains(t, first.Error, "outer middleware")
+
+			s.isFixed.Store(true)
+			s.retry(first)
+
+			s.awaitEffects("ship", "a1 a2")
+		})
+	}
+}
+
+func TestEarlyAckLosesNoParkedEvent(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	s.leaveParked()
+	s.outer = append(s.outer, middleware.InstantAck)
+	s.start(s.failing("a1", errBroken))
+	first := s.awaitParked(parking.Stuck, parking.Behind)[0]
+
+	s.isFixed.Store(true)
+	s.retry(first)
+
+	s.awaitParked()
+	s.awaitEffects("ship", "a1 a2")
+}
+
+func TestHandlerWithoutTheMiddlewareIsLoggedAndNotRepeated(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+	s.claims = nil
+
+	s.start(s.failing("", nil)).bill.send("b1")
+
+	s.awaitLog("a message cannot be parked", "name=bill")
+	s.awaitParked(parking.Stuck, parking.Behind)
+	s.awaitEffects("ship", "a1")
+}
+
+func TestMiddlewareOnAnotherStoreHoldsMessages(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.claims = newShop(t).store
+	in := s.start(s.failing("", nil))
+
+	held := in.ship.offer("a1")
+	s.awaitLog("have different stores")
+	in.stop()
+
+	s.awaitClosed(held.Nacked())
+	s.awaitEffects("ship", "")
+}
+
+func TestShutdownDuringARetryUsesUpNoRetry(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	s.leaveParked()
+	running, setRunning := context.WithCancel(t.Context())
+	in := s.start(func(msg *message.Message) error {
+		setRunning()
+		<-msg.Context().Done()
+		return msg.Context().Err()
+	})
+	s.awaitClosed(running.Done())
+
+	in.stop()
+	s.start(s.failing("", nil))
+
+	s.awaitEffects("ship", "a1 a2")
+}
+
+type publisherFunc func(*message.Message) error
+
+func (p publisherFunc) Publish(_ string, messages ...*message.Message) error { return p(messages[0]) }
+func (publisherFunc) Close() error                                           { return nil }
+
+func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+	s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond))
+
+	s.run(func(router *message.Router, lot *parking.Lot) {
+		router.AddHandler("renamed", "moved", lot.Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
+			func(msg *message.Message) ([]*message.Message, error) {
+				return []*message.Message{message.NewMessage("label-"+msg.UUID, nil)}, s.write("ship", msg)
+			})
+	})
+
+	s.awaitLog("parked for a retry", "cannot be published")
+	s.awaitEffects("ship", "a1")
+
+	s.isFixed.Store(true)
+
+	s.awaitParked()
+	s.awaitEffects("ship", "a1 a2")
+}
+
+func TestRetriesRunBesideOtherEventsOnlyIfTheSubscriberIsParallel(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	var running atomic.Int64
+	in := s.start(func(msg *message.Message) error {
+		defer running.Add(-1)
+		assert.EqualValues(t, 1, running.Add(1))
+		if _, err := s.store.DB().Exec(msg.Context(), "select pg_sleep(0.03)"); err != nil || s.isFixed.Load() {
+			return err
+		}
+		return errBroken
+	})
+
+	in.ship.send("a1", "b1", "c1", "d1", "e1")
+	s.isFixed.Store(true)
+	s.awaitParked()
+
+	meeting := make(chan struct{})
+	in = s.start(func(msg *message.Message) error {
+		select {
+		case meeting <- struct{}{}:
+		case <-meeting:
+		case <-msg.Context().Done():
+		}
+		return nil
+	})
+	in.ship.offer("f1")
+	in.ship.send("g1")
+}
+
+func TestNestedHandlerDoesNotParkItsCallersEvent(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithRetries(0), idempotency.WithLogger(s.logger()))
+	require.NoError(t, err)
+	inner := idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errBroken })
+
+	s.start(func(msg *message.Message) error {
+		_, err := inner(message.NewMessageWithContext(msg.Context(), "inner", nil))
+		return err
+	}).ship.send("a1")
+
+	require.Equal(t, "a1", s.awaitParked(parking.Stuck)[0].EventID)
+	s.awaitEffects("ship", "")
+}
+
+func TestEventsOfAnOldNameAreLogged(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+	s.exec("update %s.idempotency_parked_name set served_at = served_at - 3600e6")
+
+	s.run(func(router *message.Router, lot *parking.Lot) {
+		router.AddConsumerHandler("ship", "to-ship", lot.Subscriber("renamed", newFeed(t)), s.failing("", nil))
+	})
+
+	s.awaitLog(`no subscriber serves \"ship\"`)
+}
+
+func TestMistakesInTheSetupAreRefused(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+
+	_, err := parking.New(t.Context(), nil,
+		parking.WithRetries(-1), parking.WithBackoff(0, -1), parking.WithLimit(0, 1), parking.WithKeyLimit(1, 0), parking.WithLogger(nil))
+	for _, text := range []string{"cannot park", "WithRetries", "too short", "exceeds", "WithLimit", "WithKeyLimit", "WithLogger"} {
+		require.ErrorContains(t, err, text)
+	}
+
+	lot, err := parking.New(t.Context(), s.store, s.options...)
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	first := lot.Subscriber("ship", newFeed(t))
+	messages, err := first.Subscribe(ctx, "one")
+	require.NoError(t, err)
+	for _, wrong := range []message.Subscriber{first, lot.Subscriber("", newFeed(t)), lot.Subscriber("nil", nil), lot.Subscriber("twice", first)} {
+		_, err = wrong.Subscribe(ctx, "two")
+		require.ErrorIs(t, err, idempotency.ErrSetup)
+	}
+	require.Equal(t, "parking_test.feed", fmt.Sprint(first))
+	cancel()
+	<-messages
+
+	s.exec("drop table %s.idempotency_parked")
+	_, err = parking.New(t.Context(), s.store)
+	require.ErrorContains(t, err, "Migrate")
+}
