@@ -61,14 +61,21 @@ func (d *delivery) withGate(ctx context.Context) context.Context {
 
 // checkGate returns an error if the handler must not get the event, although its claim was free.
 func (d *delivery) checkGate() error {
+	if d.ticket == nil {
+		return nil
+	}
+	retry := d.ticket.Retry()
 	switch {
-	case d.ticket == nil:
 	case !d.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and the parking lot have different stores; give both the same one", ErrSetup)
 	case d.ticket.WasConflict():
 		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", ErrConflict)
-	case d.gate.IsClosed && d.ticket.Retry() == nil:
+	case d.gate.IsClosed && retry == nil:
 		return errBehind
+	}
+	if retry != nil && retry.SubscriberID != d.claim.SubscriberID {
+		d.m.logger.Info("idempotency: another subscriber parked this event; unless it was renamed, give each its own name in Lot.Subscriber",
+			d.fields().Add(watermill.LogFields{"parked_by": retry.SubscriberID}))
 	}
 	d.isAdmitted = true
 	return nil

@@ -18,6 +18,8 @@
 //   - After [idempotency.Permanent], it waits for a person at once.
 //
 // A message that is unreadable, has no ID, is too old or conflicts with a processed event waits for a person. Its key goes on.
+// A retry does not decode a message again, so publish an unreadable one again and discard it.
+//
 // Errors of outer middleware are not parked, so keep a PoisonQueue if there can be any.
 //
 // # Retries

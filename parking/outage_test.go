@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -77,4 +78,24 @@ func TestBreakerKeepsNewEventsFromAServiceThatIsDown(t *testing.T) {
 	// Each second allows one probe and one other call.
 	require.LessOrEqual(t, failed.Load(), 7+2*int64(time.Since(began)/time.Second))
 	s.awaitParked()
+}
+
+func TestSlowProbesLeaveTimeForOtherEvents(t *testing.T) {
+	t.Parallel()
+	const timeout = 400 * time.Millisecond
+	s := newShop(t)
+	starts := make(chan time.Time, 3)
+
+	s.start(func(*message.Message) error {
+		select {
+		case starts <- time.Now():
+			<-time.After(timeout)
+		default:
+		}
+		return idempotency.Unavailable(errBroken)
+	}).ship.send("a1")
+
+	s.await(func(c *assert.CollectT) { assert.Len(c, starts, 3) })
+	_, first, second := <-starts, <-starts, <-starts
+	require.GreaterOrEqual(t, second.Sub(first), 2*timeout)
 }

@@ -169,6 +169,7 @@ func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 			})
 	})
 
+	s.awaitLog("another subscriber parked this event")
 	s.awaitLog("parked for a retry", "cannot be published")
 	s.awaitEffects("ship", "a1")
 

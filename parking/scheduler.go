@@ -16,6 +16,8 @@ type scheduler struct {
 	running, probing int
 	allowedProbes    int
 	lastProbe        time.Time
+	// restUntil is when polls allow probes again.
+	restUntil time.Time
 	// afterGroup precedes the group whose turn it is.
 	afterGroup string
 }
@@ -43,7 +45,7 @@ func (s *scheduler) run(ctx context.Context) {
 		case j := <-s.finished:
 			s.note(j)
 		case <-ticker.C:
-			if s.probing == 0 || time.Since(s.lastProbe) > probeWait {
+			if s.probing == 0 && time.Now().After(s.restUntil) || time.Since(s.lastProbe) > probeWait {
 				s.allowedProbes = max(s.allowedProbes, 1)
 			}
 		}
@@ -95,6 +97,10 @@ func (s *scheduler) note(j job) {
 	s.running--
 	if j.isProbe {
 		s.probing, s.afterGroup = s.probing-1, j.afterGroup
+	}
+	// A handler that gets one message at a time must not spend all its time on probes that time out.
+	if j.isProbe && !j.isAvailable && !isClosed(s.sub.turns.parallel) {
+		s.restUntil = time.Now().Add(time.Since(s.lastProbe))
 	}
 	if j.isAvailable {
 		s.allowedProbes = min(s.allowedProbes+probesPerSuccess, maxProbes)
