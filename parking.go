@@ -68,7 +68,8 @@ func (d *delivery) checkGate() error {
 	switch {
 	case !d.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and the parking lot have different stores; give both the same one", ErrSetup)
-	case d.ticket.WasConflict():
+	// A conflict must not run as a new event after the retention.
+	case retry != nil && retry.IsAside && retry.DespiteClaim:
 		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", ErrConflict)
 	case d.gate.IsClosed && retry == nil:
 		return errBehind

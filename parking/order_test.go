@@ -238,3 +238,20 @@ func TestKeyGoesOnWhenItsUncertainCallIsSettled(t *testing.T) {
 	s.awaitEffects("ship", "a1 a2")
 	require.EqualValues(t, 1, calls.Load())
 }
+
+func TestCorrectionBecomesAConflictIfTheFirstContentSucceeds(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	in := s.start(s.failing("a1", errBroken))
+	in.ship.send("a1")
+	in.ship.deliver(message.NewMessage("a1", []byte("other")))
+	in.ship.send("a2")
+
+	s.isFixed.Store(true)
+	conflict := s.awaitParked(parking.Stuck)[0]
+	s.exec("delete from %s.idempotency_claim")
+	s.retry(conflict)
+
+	s.awaitLog("claim is gone")
+	s.awaitEffects("ship", "a1 a2")
+}

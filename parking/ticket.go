@@ -3,14 +3,12 @@ package parking
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -34,8 +32,7 @@ type ticket struct {
 
 // notes are stored with an event, as JSON.
 type notes struct {
-	Kafka      *kafkaRecord `json:"kafka,omitempty"`
-	IsConflict bool         `json:"conflict,omitempty"`
+	Kafka *kafkaRecord `json:"kafka,omitempty"`
 }
 
 func newTicket(s *subscription) *ticket {
@@ -65,9 +62,6 @@ func (t *ticket) Turn(ctx context.Context) (done func(), err error) {
 func (t *ticket) Gate() *parked.Gate {
 	return &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key}
 }
-
-// WasConflict implements [parked.Ticket].
-func (t *ticket) WasConflict() bool { return t.notes.IsConflict }
 
 // Park implements [parked.Ticket].
 func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, error) {
@@ -128,10 +122,9 @@ func (t *ticket) save(ctx context.Context, v parked.Verdict, f parked.Failure) (
 		e.SubscriberID = v.SubscriberID
 		return t.sub.table.Reschedule(ctx, e, f)
 	}
-	e, n := t.event, t.notes
+	e := t.event
 	e.SubscriberID, e.EventID, e.Fingerprint = v.SubscriberID, v.EventID, v.Fingerprint
-	n.IsConflict = v.IsAside && errors.Is(v.Err, idempotency.ErrConflict)
-	if e.Context, err = json.Marshal(n); err != nil {
+	if e.Context, err = json.Marshal(t.notes); err != nil {
 		return err
 	}
 	return t.sub.table.Park(ctx, e, f, t.sub.limits)

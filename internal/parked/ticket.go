@@ -20,8 +20,6 @@ type Ticket interface {
 	Turn(ctx context.Context) (done func(), err error)
 	// Gate returns a new gate for a claim.
 	Gate() *Gate
-	// WasConflict reports whether the event was parked because a claim had its ID.
-	WasConflict() bool
 	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.
 	Park(ctx context.Context, v Verdict) (State, error)
 	// End says that the middleware returns. isProcessed is true if the event has a committed claim and needs no further attempt.
