@@ -2,23 +2,30 @@ package operator
 
 import (
 	"context"
+	"fmt"
+	"strconv"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// action changes one event or one call. The page shows the exported fields.
+// action changes an event, a call or a group. The page shows the exported fields.
 type action struct {
 	Question    string
 	Consequence string
 	Button      string
 	done        string
 	NeedsAnswer bool
+	// isForGroup says that the action takes the events of a token, however the group has grown since.
+	isForGroup bool
 
 	// read sets what c would change. It leaves c as it is if there is nothing to change.
-	read func(ctx context.Context, s Store, c *change) error
-	// apply reports whether there was something to change.
-	apply func(ctx context.Context, s Store, c *change) (bool, error)
+	read  func(ctx context.Context, s Store, c *change) error
+	apply applyFunc
 }
+
+// applyFunc reports whether there was something to change.
+type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 
 var actions = map[string]action{
 	"forget": {
@@ -65,11 +72,64 @@ var actions = map[string]action{
 			return s.(idempotency.FailureLog).ForgetFailure(ctx, c.Failure.Key) //nolint:forcetypeassert // read had a failure from it
 		},
 	},
+	"dismiss-group": {
+		Question:    "Take these events off the list?",
+		Consequence: "Only their errors are deleted. Events that fail from now on stay on the list.",
+		Button:      "Take them off the list",
+		done:        "Taken off the list:",
+		isForGroup:  true,
+		read: func(ctx context.Context, s Store, c *change) error {
+			failed, _, err := readFailed(ctx, s, "", maxItems)
+			c.FailedGroup = inGroup(failed, c.Of, c.ID)
+			return err
+		},
+		apply: dismissGroup,
+	},
+	"retry": {
+		Question:    "Retry this event now?",
+		Consequence: "A running instance passes it to the handler. If it succeeds, the events behind it follow.",
+		Button:      "Retry it",
+		done:        "The retry was requested.",
+		read: func(ctx context.Context, s Store, c *change) error {
+			err := readParkedEvent(ctx, s, c)
+			if err == nil && c.Parked != nil && !c.Parked.MayRetry() {
+				return fmt.Errorf("%w: the event waits behind an earlier one with its key; retry or discard that one", errRefused)
+			}
+			return err
+		},
+		apply: applyToParked((*parking.Table).Retry),
+	},
+	"retry-group": {
+		Question:    "Retry these events now?",
+		Consequence: "A running instance passes them to the handler. If they succeed, the events behind them follow.",
+		Button:      "Retry them",
+		done:        "A retry was requested for",
+		isForGroup:  true,
+		read:        readParkedGroup,
+		apply:       applyToGroup((*parking.Table).RetryGroup),
+	},
+	"discard-parked": {
+		Question:    "Discard this event?",
+		Consequence: "Its message is deleted and never processed. The events behind it go on without it. You cannot undo this.",
+		Button:      "Discard it",
+		done:        "The event was discarded.",
+		read:        readParkedEvent,
+		apply:       applyToParked((*parking.Table).Discard),
+	},
+	"discard-group": {
+		Question:    "Discard these events?",
+		Consequence: "Their messages are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this.",
+		Button:      "Discard them",
+		done:        "Discarded:",
+		isForGroup:  true,
+		read:        readParkedGroup,
+		apply:       applyToGroup((*parking.Table).DiscardGroup),
+	},
 	"executed": {
 		Question:    "Was this call executed?",
 		Consequence: "The handler continues with the answer that you enter. Look it up at the other service first.",
 		Button:      "It was executed",
-		done:        "The answer was saved. Now move the events that wait for it from the dead-letter queue back to their topics.",
+		done:        "The answer was saved. Now retry the events that wait for it, or replay them from the dead-letter queue.",
 		NeedsAnswer: true,
 		read:        readCall,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
@@ -80,12 +140,20 @@ var actions = map[string]action{
 		Question:    "Was this call not executed?",
 		Consequence: "The next delivery makes the call again. If it was executed after all, it happens twice, so look it up at the other service first.",
 		Button:      "It was not executed",
-		done:        "The next delivery makes the call again. Now move the events that wait for it from the dead-letter queue back to their topics.",
+		done:        "The next delivery makes the call again. Now retry the events that wait for it, or replay them from the dead-letter queue.",
 		read:        readCall,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.ForgetCall(ctx, c.Call.CallID)
 		},
 	},
+}
+
+// notice says what the action did to a number of events.
+func (a action) notice(events int64) string {
+	if a.isForGroup {
+		return a.done + " " + plural(events, "event") + "."
+	}
+	return a.done
 }
 
 func readRecord(ctx context.Context, s Store, c *change) (err error) {
@@ -104,4 +172,57 @@ func readCall(ctx context.Context, s Store, c *change) error {
 	attach(calls, failed)
 	c.Call = &calls[0]
 	return nil
+}
+
+func readParkedEvent(ctx context.Context, s Store, c *change) error {
+	// A text that is not a number finds no event.
+	id, _ := strconv.ParseInt(c.ID, 10, 64)
+	return onParking(s, func(table *parking.Table) error {
+		e, err := findParked(ctx, table, id)
+		if e == nil || e.Name != c.Of {
+			return err
+		}
+		c.Parked = e
+		return e.readDetails(ctx, table, 0)
+	})
+}
+
+func readParkedGroup(ctx context.Context, s Store, c *change) error {
+	return onParking(s, func(table *parking.Table) (err error) {
+		c.ParkedGroup, err = findParkedGroup(ctx, table, c.Of, c.ID)
+		return err
+	})
+}
+
+func applyToParked(do func(*parking.Table, context.Context, ...int64) (int64, error)) applyFunc {
+	return func(ctx context.Context, s Store, c *change) (bool, error) {
+		table, err := parking.TableOf(s)
+		if err == nil {
+			c.events, err = do(table, ctx, c.Parked.ID)
+		}
+		return c.events > 0, err
+	}
+}
+
+func applyToGroup(do func(*parking.Table, context.Context, string) (int64, error)) applyFunc {
+	return func(ctx context.Context, s Store, c *change) (bool, error) {
+		table, err := parking.TableOf(s)
+		if err == nil {
+			c.events, err = do(table, ctx, c.token)
+		}
+		return c.events > 0, err
+	}
+}
+
+func dismissGroup(ctx context.Context, s Store, c *change) (bool, error) {
+	for _, f := range c.FailedGroup.seenWith(c.token) {
+		existed, err := s.(idempotency.FailureLog).ForgetFailure(ctx, f.Key) //nolint:forcetypeassert // read had failures from it
+		if err != nil {
+			return false, err
+		}
+		if existed {
+			c.events++
+		}
+	}
+	return c.events > 0, nil
 }

@@ -7,30 +7,38 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
+	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 )
 
-const changeTimeout = 10 * time.Second
+const (
+	changeTimeout = 10 * time.Second
+	// A group may have 100,000 events.
+	groupTimeout = 10 * time.Minute
+)
 
 // errRefused means that the person has to do something else. With errChanged, they have to look again, and with errAnswer, to check
 // the answer.
 var (
-	errRefused = errors.New("nothing was changed")
-	errChanged = fmt.Errorf("%w: it has changed since you looked; check it again", errRefused)
-	errAnswer  = fmt.Errorf("%w, because the answer", errRefused)
-	errNotJSON = fmt.Errorf("%w is not JSON; enter the result of the call, for example {\"id\": \"ch_1\"}", errAnswer)
+	errRefused  = errors.New("nothing was changed")
+	errChanged  = fmt.Errorf("%w: it has changed since you looked; check it again", errRefused)
+	errAnswer   = fmt.Errorf("%w, because the answer", errRefused)
+	errAnswered = fmt.Errorf("%w: the call already has", errRefused)
+	errNotJSON  = fmt.Errorf("%w is not JSON; enter the result of the call, for example {\"id\": \"ch_1\"}", errAnswer)
 )
 
-// change is an action on one event or one call, and what it would change.
+// change is an action on an event, a call or a group, and what it would change.
 type change struct {
 	action
 	Name string
-	// Of and ID are the subscriber ID and the event ID, or the name and the key of a call.
+	// Of and ID are the subscriber ID and the event ID, or the name and the key of a call. ID may also be the number of a parked event, or a group.
 	Of, ID string
 
 	// Answer is what the person has entered.
@@ -38,10 +46,17 @@ type change struct {
 	// IsRefused says that the change was refused because of Answer.
 	IsRefused bool
 
-	// Either Record or Call is set.
-	Record  *idempotency.Record
-	Failure *failure
-	Call    *call
+	// One of these is set.
+	Record      *idempotency.Record
+	Failure     *failure
+	Call        *call
+	Parked      *parkedEvent
+	ParkedGroup *parkedGroup
+	FailedGroup failureGroup
+
+	// token stands for the events of the group that the person saw, and events counts those that were changed.
+	token  string
+	events int64
 }
 
 // newChange reads what a person has to see before they decide.
@@ -53,8 +68,10 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 		}
 	}
 	switch {
-	case c.Record == nil && c.Failure == nil && c.Call == nil:
+	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0:
 		return nil, fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
+	case c.Failure != nil && c.Failure.IsOverflow():
+		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
 	case c.Call == nil:
 	case c.Call.IsUnderWay:
 		return nil, fmt.Errorf("%w: a consumer may be making this call at the moment; try again in a minute", errRefused)
@@ -68,18 +85,34 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 	return c, nil
 }
 
-// text returns what [search] needs to find the event or the call.
-func (c *change) text() string {
-	if c.Call != nil {
-		return c.Call.String()
+// result returns the query of the page that shows what the change did.
+func (c *change) result() url.Values {
+	query := url.Values{"done": {c.Name}}
+	switch {
+	case c.isForGroup:
+		query.Set("events", strconv.FormatInt(c.events, 10))
+	case c.Failure != nil && c.Failure.IsOverflow():
+		return nil
+	case c.Call != nil:
+		query.Set("event", c.Call.String())
+	case c.Parked == nil:
+		query.Set("event", c.ID)
+	case c.Parked.EventID == "":
+		query.Set("parked", c.ID)
+	default:
+		query.Set("event", c.Parked.EventID)
 	}
-	return c.ID
+	return query
 }
 
-// Seen identifies what the person sees.
+// Seen identifies what the person sees. A parked event needs no state, because its number always stands for the same message.
 func (c *change) Seen() string {
 	var state string
 	switch {
+	case c.ParkedGroup != nil:
+		return c.ParkedGroup.Token
+	case len(c.FailedGroup) > 0:
+		return c.FailedGroup.token()
 	case c.Record != nil:
 		state = fmt.Sprint(c.Record.ClaimedAt.UnixNano())
 	case c.Failure != nil:
@@ -119,23 +152,54 @@ func (c *change) Problem() string {
 // run applies a change that was just read. seen is what the person saw when they decided, or "" if they did not look. isSure says
 // that they know of the problem with their answer.
 func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) error {
+	timeout := changeTimeout
 	switch {
+	case c.isForGroup && seen == "":
+		return errChanged
+	case c.isForGroup && !isSameGroup(seen, c.Seen()):
+		return fmt.Errorf("%w: the token is not from this group; look at the group again", errRefused)
+	case c.isForGroup:
+		c.token, timeout = seen, groupTimeout
 	case !c.IsJSON():
 		return errNotJSON
 	case seen == "" && c.Call != nil && c.Call.Answer != nil:
-		return fmt.Errorf("%w: the call already has the answer %s; to replace it, confirm the question", errRefused, visible(string(c.Call.Answer)))
+		return fmt.Errorf("%w the answer %s; to replace it, confirm the question", errAnswered, visible(string(c.Call.Answer)))
 	case seen != "" && seen != c.Seen():
 		return errChanged
 	case !isSure && c.Problem() != "":
 		return fmt.Errorf("%w %s; correct it, or confirm the question", errAnswer, c.Problem())
 	}
-	return within(ctx, changeTimeout, func(ctx context.Context) error {
+	return within(ctx, timeout, func(ctx context.Context) error {
 		changed, err := c.apply(ctx, s, c)
 		if err == nil && !changed {
 			err = errChanged
 		}
 		return err
 	})
+}
+
+// isSameGroup reports whether two tokens differ only in their moment. A token has the form "name.moment.group".
+func isSameGroup(token, other string) bool {
+	a, b := strings.Split(token, "."), strings.Split(other, ".")
+	return len(a) == len(b) && a[0] == b[0] && a[len(a)-1] == b[len(b)-1]
+}
+
+func log(ctx context.Context, user, action, of, id string, c *change, err error) {
+	level := slog.LevelInfo
+	if err != nil {
+		level = slog.LevelError
+	}
+	args := []any{"user", user, "action", action, "of", of, "id", id, "error", err}
+	if c != nil && c.NeedsAnswer {
+		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
+	}
+	if c != nil && c.Parked != nil {
+		args = append(args, "event_id", c.Parked.EventID)
+	}
+	if c != nil && c.isForGroup {
+		args = append(args, "events", c.events, "token", c.token)
+	}
+	slog.Log(ctx, level, "idempotency: operator made a change", args...)
 }
 
 // difference says how the fields of an answer differ from those of an example. Both are JSON.

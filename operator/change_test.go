@@ -21,7 +21,7 @@ const (
 	notExecuted = "?do=not-executed&of=payment.capture&id=O-1"
 )
 
-var seen = regexp.MustCompile(`name="seen" value="(\w+)"`)
+var seen = regexp.MustCompile(`name="seen" value="([^"]+)"`)
 
 // look returns the form that a person gets, to be sent later.
 func (s *site) look(t *testing.T, query string) url.Values {

@@ -3,15 +3,14 @@ package operator
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"os"
+	"os/user"
+	"strconv"
 	"strings"
-	"text/tabwriter"
-
-	"github.com/watermill-idempotency/idempotency"
 )
 
 // Usage lists most commands of [Run], which prints all for --help.
@@ -30,12 +29,24 @@ const Usage = `  status                          what needs a person, and what e
 const help = Usage + `
   event NAME/KEY                  the request and the answer of a call
   dismiss SUBSCRIBER ID           take a failed event off the list
+  event TEXT                      failed and parked events whose ID, subscriber or error contains the text
+  parked NUMBER                   a parked event, its message and what waits behind it
+  retry SUBSCRIBER NUMBER         retry a parked event now
+  discard-parked SUBSCRIBER NUMBER
+                                  delete a parked event, so that it is never processed
+  group SUBSCRIBER GROUP          the events of a group that status names
+  retry-group SUBSCRIBER GROUP    retry its parked events now
+  discard-group SUBSCRIBER GROUP  delete its parked events
+  dismiss-group SUBSCRIBER GROUP  take its failed events off the list
+
+  --token TOKEN                   with --yes, change only the events that the group had when it printed the token
+  --no-payloads                   leave out the payloads and metadata of parked events
 `
 
 var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" + strings.TrimSuffix(help, "\n"))
 
 // Run executes the command in args. Changes must be confirmed on in, unless args contains --yes. It is for a subcommand of
-// your service. Package cmd/idempotency does the same for a database URL.
+// your service. Package cmd/idempotency does the same for a database URL. Each change is logged to slog.Default().
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)
@@ -56,6 +67,12 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.status(ctx)
 	case name == "event" && len(words) == 2:
 		return c.event(ctx, words[1])
+	case name == "parked" && len(words) == 2:
+		return c.show(c.finder().parked(ctx, words[1]))
+	case name == "group" && len(words) == 3:
+		return c.show(c.finder().group(ctx, words[1], words[2]))
+	case c.token != "" && (!c.isSure || !a.isForGroup):
+		return fmt.Errorf("%w; use --token only for a group, and with --yes", errRefused)
 	case isAction && !a.NeedsAnswer && len(words) == 3:
 		return c.change(ctx, name, words[1], words[2], "")
 	case isAction && a.NeedsAnswer && len(words) == 4:
@@ -65,10 +82,11 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 }
 
 type command struct {
-	store          Store
-	in             io.Reader
-	out            io.Writer
-	asJSON, isSure bool
+	store                         Store
+	in                            io.Reader
+	out                           io.Writer
+	asJSON, isSure, hidesPayloads bool
+	token                         string
 }
 
 // parse returns the arguments without the flags, which may be anywhere before "--".
@@ -77,6 +95,8 @@ func (c *command) parse(args []string) (words []string, err error) {
 	flags.SetOutput(io.Discard)
 	flags.BoolVar(&c.asJSON, "json", false, "")
 	flags.BoolVar(&c.isSure, "yes", false, "")
+	flags.BoolVar(&c.hidesPayloads, "no-payloads", false, "")
+	flags.StringVar(&c.token, "token", "", "")
 	for len(args) > 0 {
 		if err := flags.Parse(args); err != nil {
 			return nil, fmt.Errorf("%w; the commands are:\n%s", err, help)
@@ -109,71 +129,26 @@ func (c *command) status(ctx context.Context) error {
 	return errors.Join(err, s.err())
 }
 
-// list prints the first page of the items that need a person.
-func (c *command) list(s *status) error {
-	calls := newTable(c.out, "UNCERTAIN CALL", "KEY", "BEGUN", "REQUEST")
-	for _, call := range s.ShownCalls() {
-		calls.row(visible(call.Name), visible(call.Key), ago(call.BegunAt), visible(string(call.Request)))
+func (c *command) finder() finder {
+	find := finder{store: c.store, page: 1, payloadBytes: maxPayload}
+	if c.asJSON {
+		// JSON has all that comes before the last page.
+		find.page, find.payloadBytes = maxParked/perPage, maxPrintedPayload
 	}
-	failed := newTable(c.out, "FAILED EVENT", "SUBSCRIBER", "FAILED", "ERROR")
-	for _, e := range s.ShownFailed() {
-		failed.row(visible(e.EventID), visible(e.SubscriberID), ago(e.FailedAt), visible(e.Error))
+	if c.hidesPayloads {
+		find.payloadBytes = 0
 	}
-	unpublished := newTable(c.out, "UNPUBLISHED EVENT", "SUBSCRIBER", "PROCESSED", "MESSAGES")
-	for _, e := range s.ShownUnpublished() {
-		unpublished.row(visible(e.EventID), visible(e.SubscriberID), ago(e.ClaimedAt), fmt.Sprint(e.Messages))
-	}
-	err := errors.Join(calls.Flush(), failed.Flush(), unpublished.Flush())
-	if s.Next() > 0 {
-		fmt.Fprintf(c.out, "\nThese are the first %d of each. To get all, use --json.\n", perPage)
-	}
-	return err
+	return find
 }
 
 func (c *command) event(ctx context.Context, id string) error {
-	if c.asJSON {
-		records, err := c.store.Find(ctx, id)
-		if err != nil {
-			return err
-		}
-		// An empty list must be [] in JSON, not null.
-		return c.print(append([]*idempotency.Record{}, records...))
+	if !c.asJSON {
+		return c.show(c.finder().search(ctx, id))
 	}
-	f := search(ctx, c.store, id, 1)
-	for _, r := range f.Records {
-		fmt.Fprintf(c.out, "%s skips redeliveries, because it processed the event %s (%s, topic %s).\n", visible(r.SubscriberID), ago(r.ClaimedAt), exactTime(r.ClaimedAt), visible(r.Topic))
-		if len(r.Produced) > 0 {
-			fmt.Fprintf(c.out, "  %s not published yet\n", plural(len(r.Produced), "message"))
-		}
-	}
-	for _, e := range f.Failed {
-		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", visible(e.SubscriberID), ago(e.FailedAt), exactTime(e.FailedAt), visible(e.Topic))
-		fmt.Fprintf(c.out, "  %s\n  %s\n", visible(e.Error), e.Advice())
-	}
-	for _, call := range f.Calls {
-		fmt.Fprintln(c.out, call.State())
-		c.describe(call)
-	}
-	if text := f.NotFound(); text != "" {
-		fmt.Fprintln(c.out, text)
-	}
-	return errors.Join(c.list(f.Open), f.Open.err())
-}
-
-func (c *command) describe(call call) {
-	fmt.Fprintf(c.out, "  begun    %s\n  request  %s\n", exactTime(call.BegunAt), visible(string(call.Request)))
-	if call.Answer != nil {
-		fmt.Fprintf(c.out, "  answer   %s\n", visible(string(call.Answer)))
-	}
-	for _, e := range call.Waiting {
-		fmt.Fprintf(c.out, "  waiting  %s for %s, from topic %s\n", visible(e.EventID), visible(e.SubscriberID), visible(e.Topic))
-	}
-}
-
-func (c *command) print(value any) error {
-	encoder := json.NewEncoder(c.out)
-	encoder.SetIndent("", "  ")
-	return encoder.Encode(value)
+	// A script gets only the event that it names.
+	f := &found{finder: c.finder(), Text: id, Open: &status{}}
+	f.readEvent(ctx)
+	return c.show(f)
 }
 
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {
@@ -181,12 +156,19 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 	if err != nil {
 		return err
 	}
-	seen := ""
+	seen := c.token
+	if seen == "" && change.isForGroup {
+		seen = change.Seen()
+	}
 	if !c.isSure && change.IsJSON() {
 		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, visible(of), visible(id))
 		if change.Call != nil {
 			c.describe(*change.Call)
 		}
+		if change.Parked != nil {
+			c.describeParked(*change.Parked)
+		}
+		c.describeGroup(change.ParkedGroup, change.FailedGroup)
 		fmt.Fprintln(c.out, change.Consequence)
 		if change.NeedsAnswer {
 			c.advise(change)
@@ -201,11 +183,13 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 			return err
 		}
 	}
-	if err := change.run(ctx, c.store, seen, seen != ""); err != nil {
-		return err
+	err = change.run(ctx, c.store, seen, seen != "")
+	// An error may come after a part of a group was changed.
+	if err == nil || change.events > 0 {
+		log(ctx, userName(), name, of, id, change, nil)
+		fmt.Fprintln(c.out, change.notice(change.events))
 	}
-	fmt.Fprintln(c.out, change.done)
-	return nil
+	return err
 }
 
 // advise says which answer the change needs, and what is wrong with the one that it has.
@@ -236,20 +220,10 @@ func (c *command) confirms(ctx context.Context) bool {
 	}
 }
 
-// table prints its heading with the first row.
-type table struct {
-	*tabwriter.Writer
-	heading []string
-}
-
-func newTable(out io.Writer, heading ...string) *table {
-	return &table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), heading}
-}
-
-func (t *table) row(cells ...string) {
-	if t.heading != nil {
-		fmt.Fprintln(t, "\n"+strings.Join(t.heading, "\t"))
-		t.heading = nil
+// userName returns who runs the command. In a container, the user may only have a number.
+func userName() string {
+	if u, err := user.Current(); err == nil {
+		return u.Username
 	}
-	fmt.Fprintln(t, strings.Join(cells, "\t"))
+	return strconv.Itoa(os.Getuid())
 }

@@ -8,11 +8,15 @@ import (
 	"encoding/base64"
 	"errors"
 	"html/template"
-	"log/slog"
+	"maps"
 	"net/http"
 	"net/url"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 var (
@@ -21,10 +25,11 @@ var (
 	//go:embed page.css
 	pageCSS string
 
-	page = template.Must(template.New("page").Funcs(template.FuncMap{
-		"ago": ago, "amount": amount, "chart": chart, "lines": lines, "plural": plural, "time": exactTime, "visible": visible,
-		"css": func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
-	}).Parse(pageHTML))
+	//go:embed parts.html
+	partsHTML string
+
+	page                = parsePage(func(limit int, text []byte) string { return lines(limit, string(text)) })
+	pageWithoutPayloads = parsePage(func(int, []byte) string { return "(hidden)" })
 
 	contentPolicy = func() string {
 		sum := sha256.Sum256([]byte(pageCSS))
@@ -36,10 +41,21 @@ var (
 type Authorise func(r *http.Request) (user string, ok bool)
 
 // Handler returns the page. Mount it at any path, behind the protection of your other internal pages. If authorise is nil,
-// the page changes nothing. Otherwise it logs each change to slog.Default() with the name of the user.
+// the page changes nothing. Otherwise it logs each change to slog.Default() with the name of the user. Only users who may change
+// something see the payloads and the metadata of parked events.
 func Handler(store Store, authorise Authorise) http.Handler {
 	return &handler{store, authorise, http.NewCrossOriginProtection()}
 }
+
+// WithoutPayloads wraps a [Handler], so that it shows nobody the payloads and metadata of messages, or the requests and answers of
+// calls. IDs, keys and errors stay visible.
+func WithoutPayloads(page http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		page.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), withoutPayloads{}, true)))
+	})
+}
+
+type withoutPayloads struct{}
 
 type handler struct {
 	store     Store
@@ -60,23 +76,37 @@ type view struct {
 	Confirm *change
 	Message string
 	Detail  string
+
+	query         url.Values
+	hidesPayloads bool
+}
+
+// Page returns the address of another page of the same lists.
+func (v view) Page(number int) string {
+	query := maps.Clone(v.query)
+	query.Del("done")
+	query.Set("page", strconv.Itoa(number))
+	return "?" + query.Encode()
+}
+
+// AwaitsRetry reports whether the page should reload, because the result of the person's retry is about to appear.
+func (v view) AwaitsRetry() bool {
+	return v.query.Get("done") == "retry" && v.Found != nil && len(v.Status.Warnings()) == 0 && slices.ContainsFunc(v.Found.Parked, parkedEvent.isDue)
 }
 
 // ServeHTTP implements [http.Handler].
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
-	v := view{Title: "Idempotency"}
+	query := r.URL.Query()
+	v := view{Title: "Idempotency", query: query, hidesPayloads: ctx.Value(withoutPayloads{}) != nil}
 	user := ""
 	if h.authorise != nil {
 		user, v.MayChange = h.authorise(r)
 	}
 
 	code := http.StatusOK
-	query := r.URL.Query()
 	name, of, id := query.Get("do"), query.Get("of"), query.Get("id")
 	_, isAction := actions[name]
-	number, _ := strconv.Atoi(query.Get("page"))
-	number = min(max(number, 1), maxItems)
 	var err error
 	switch {
 	case !h.isSameOrigin(r):
@@ -96,7 +126,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		log(ctx, user, name, of, id, v.Confirm, err)
 		// The redirect keeps a reload from repeating the change.
 		if err == nil {
-			w.Header().Set("Location", "?"+url.Values{"event": {v.Confirm.text()}, "done": {name}}.Encode())
+			w.Header().Set("Location", "?"+v.Confirm.result().Encode())
 			w.WriteHeader(http.StatusSeeOther)
 			return
 		}
@@ -104,18 +134,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if errors.Is(err, errAnswer) {
 			code, err, v.Confirm.IsRefused = http.StatusUnprocessableEntity, nil, true
 		}
-		if errors.Is(err, errChanged) {
+		// The text of errAnswered would reveal a hidden answer.
+		if errors.Is(err, errChanged) || v.hidesPayloads && errors.Is(err, errAnswered) {
 			code, v.Notice = http.StatusConflict, "This has changed since you looked, so nothing was changed. Check it again."
 			v.Confirm, err = newChange(ctx, h.store, name, of, id, r.PostFormValue("answer"))
 		}
-	case query.Has("event"):
-		v.Search = query.Get("event")
-		v.Title = visible(v.Search)
-		v.Notice = actions[query.Get("done")].done
-		v.Found = search(ctx, h.store, v.Search, number)
-		v.Status = v.Found.Open
 	default:
-		v.Status = readStatus(ctx, h.store, number)
+		h.look(ctx, &v)
 	}
 	if err != nil {
 		v = view{Title: "Idempotency", Message: "The database did not confirm this.", Detail: err.Error() + ". Look again to see whether something has changed."}
@@ -125,6 +150,30 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	write(w, code, v)
+}
+
+// look fills in a page that changes nothing.
+func (h *handler) look(ctx context.Context, v *view) {
+	events, _ := strconv.ParseInt(v.query.Get("events"), 10, 64)
+	v.Notice = actions[v.query.Get("done")].notice(events)
+	number, _ := strconv.Atoi(v.query.Get("page"))
+	find := finder{store: h.store, page: min(max(number, 1), maxItems)}
+	if v.MayChange && !v.hidesPayloads {
+		find.payloadBytes = maxPayload
+	}
+	switch {
+	case v.query.Has("event"):
+		v.Search = v.query.Get("event")
+		v.Found = find.search(ctx, v.Search)
+	case v.query.Has("parked"):
+		v.Found = find.parked(ctx, v.query.Get("parked"))
+	case v.query.Has("group"):
+		v.Found = find.group(ctx, v.query.Get("of"), v.query.Get("group"))
+	default:
+		v.Status = readStatus(ctx, h.store, find.page)
+		return
+	}
+	v.Title, v.Status = eventName(v.Found.Text), v.Found.Open
 }
 
 // isSameOrigin reports whether the request may change something. Over plain HTTP, browsers only send the Origin, which must match the
@@ -144,21 +193,13 @@ func (h *handler) isSameOrigin(r *http.Request) bool {
 	return h.origins.Check(forwarded) == nil
 }
 
-func log(ctx context.Context, user, action, of, id string, c *change, err error) {
-	level := slog.LevelInfo
-	if err != nil {
-		level = slog.LevelError
-	}
-	args := []any{"user", user, "action", action, "of", of, "id", id, "error", err}
-	if c != nil && c.NeedsAnswer {
-		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
-	}
-	slog.Log(ctx, level, "idempotency: operator made a change", args...)
-}
-
 func write(w http.ResponseWriter, code int, v view) {
 	var b bytes.Buffer
-	if err := page.Execute(&b, v); err != nil {
+	t := page
+	if v.hidesPayloads {
+		t = pageWithoutPayloads
+	}
+	if err := t.Execute(&b, v); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
@@ -167,4 +208,19 @@ func write(w http.ResponseWriter, code int, v view) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
 	_, _ = b.WriteTo(w)
+}
+
+// parsePage returns a template that passes all payloads through show.
+func parsePage(show func(limit int, text []byte) string) *template.Template {
+	return template.Must(template.New("page").Funcs(template.FuncMap{
+		"ago": ago, "amount": amount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
+		"visible": visible, "name": eventName, "summary": summary, "headers": headers,
+		"payload": func(text []byte) string { return show(maxPayload, text) },
+		"excerpt": func(text []byte) string { return show(maxLine, text) },
+		"lines":   func(text string) string { return lines(maxPayload, text) },
+		"plural":  func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
+		"first":   func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
+		"beyond":  func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
+		"css":     func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
+	}).Parse(strings.TrimSpace(partsHTML) + pageHTML))
 }

@@ -3,82 +3,196 @@ package operator
 import (
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// found is what the store knows of a text that a person has entered.
-type found struct {
-	Text string
-	// Records are those of the event whose ID is Text.
-	Records []*idempotency.Record
-	Failed  []failure
-	// Calls are those whose ID is Text.
-	Calls []call
-	// Open has the other items that need a person and contain Text.
-	Open *status
+// finder looks up what a person asks for.
+type finder struct {
+	store Store
+	page  int
+	// payloadBytes is how much of a parked message the person gets.
+	payloadBytes int
 }
 
-// search finds events by their ID and calls by "name/key". Of those that need a person, it also finds parts of the ID.
-func search(ctx context.Context, s Store, text string, page int) *found {
-	f := &found{Text: text, Open: readOpen(ctx, s, page)}
-	f.readExact(ctx, s)
-	// An ID may end with a space, but most spaces come from pasting.
-	if trimmed := strings.TrimSpace(text); trimmed != text && f.isEmpty() {
-		f.Text = trimmed
-		f.readExact(ctx, s)
-	}
-	attach(f.Calls, f.Open.allFailed)
+// found is what the store knows of an event, a call or a group.
+type found struct {
+	finder
+	Text string
+	// Records, Failed and Parked are those of the event whose ID is Text.
+	Records []*idempotency.Record
+	Failed  []failure
+	Parked  []parkedEvent
+	// Calls are those whose ID is Text.
+	Calls []call
 
-	isOther := func(id string) bool { return f.Text != "" && id != f.Text && strings.Contains(id, f.Text) }
-	f.Open.UncertainCalls = slices.DeleteFunc(f.Open.UncertainCalls, func(c call) bool { return !isOther(c.String()) })
-	f.Open.Failed = slices.DeleteFunc(f.Open.allFailed, func(e failure) bool { return !isOther(e.EventID) })
-	f.Open.Unpublished = slices.DeleteFunc(f.Open.Unpublished, func(e idempotency.UnpublishedEvent) bool { return !isOther(e.EventID) })
+	ParkedGroup *parkedGroup
+	FailedGroup failureGroup
+
+	// Open has the other items that contain Text, or the events of the group.
+	Open *status
+	// ifEmpty explains an empty result.
+	ifEmpty string
+}
+
+// search finds events by their ID and calls by "name/key". Of those that need a person, it also finds parts of ID, subscriber and error.
+func (by finder) search(ctx context.Context, text string) *found {
+	open := readOpen(ctx, by.store, by.page)
+	f := &found{finder: by, Text: text, Open: open, ifEmpty: notFound}
+	f.readExact(ctx)
+	// An ID may end with a space, but most spaces come from pasting.
+	if trimmed := strings.TrimSpace(text); trimmed != text && !f.hasExact() {
+		f.Text = trimmed
+		f.readExact(ctx)
+	}
+	attach(f.Calls, open.allFailed)
+
+	isOther := func(id string, more ...string) bool {
+		return f.Text != "" && id != f.Text && slices.ContainsFunc(append(more, id), func(s string) bool { return strings.Contains(s, f.Text) })
+	}
+	open.UncertainCalls = slices.DeleteFunc(open.UncertainCalls, func(c call) bool { return !isOther(c.String()) })
+	open.listSingly(slices.DeleteFunc(open.allFailed, func(e failure) bool { return !isOther(e.EventID, e.SubscriberID, e.Error) }))
+	open.Unpublished = slices.DeleteFunc(open.Unpublished, func(e idempotency.UnpublishedEvent) bool { return !isOther(e.EventID, e.SubscriberID) })
+	if f.Text != "" {
+		open.readParkedEvents(ctx, f.store, parking.Query{Search: f.Text})
+		open.parkedEvents = slices.DeleteFunc(open.parkedEvents, func(e parkedEvent) bool {
+			return slices.ContainsFunc(f.Parked, func(shown parkedEvent) bool { return shown.ID == e.ID })
+		})
+	}
+	if f.hasExact() {
+		open.Dropped = nil
+	} else if len(open.Dropped) > 0 {
+		f.ifEmpty = maybeDropped
+	}
 	return f
 }
 
-func (f *found) readExact(ctx context.Context, s Store) {
-	if !isStorable(f.Text) {
-		return
+// parked finds a parked event by its number, because its event ID may be missing or shared.
+func (by finder) parked(ctx context.Context, number string) *found {
+	f := &found{finder: by, Text: "Parked event " + number, Open: &status{page: 1}, ifEmpty: "This event is not parked. It may have been processed or discarded."}
+	if id, _ := strconv.ParseInt(number, 10, 64); id > 0 {
+		f.readParked(ctx, parking.Query{ID: id})
 	}
-	f.Open.read(ctx, "the event", func(ctx context.Context) (err error) {
-		f.Records, err = s.Find(ctx, f.Text)
+	if len(f.Parked) > 0 {
+		f.Text = f.Parked[0].EventID
+	}
+	return f
+}
+
+// group finds the parked and the failed events of a subscriber that have one kind of error.
+func (by finder) group(ctx context.Context, name, id string) *found {
+	f := &found{finder: by, Text: name, Open: &status{page: by.page}, ifEmpty: "No event is left in this group."}
+	f.Open.read(ctx, "failed events", func(ctx context.Context) error {
+		failed, _, err := readFailed(ctx, f.store, "", maxItems)
+		f.FailedGroup = inGroup(failed, name, id)
+		f.Open.listSingly(f.FailedGroup)
 		return err
 	})
-	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
-		f.Failed, _, err = readFailed(ctx, s, f.Text, maxItems)
-		// For an empty ID, the store returns all failed events.
-		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text })
+	f.Open.readParked(ctx, f.store, "the group", func(ctx context.Context, table *parking.Table) (err error) {
+		f.ParkedGroup, err = findParkedGroup(ctx, table, name, id)
 		return err
 	})
-	f.Open.read(ctx, "the call", func(ctx context.Context) error {
-		for i, c := range f.Text {
-			// Each slash may be the separator, because the name may contain slashes.
-			if c != '/' {
-				continue
-			}
-			record, err := s.LookupCall(ctx, idempotency.CallID{Name: f.Text[:i], Key: f.Text[i+1:]})
-			if err != nil {
-				return err
-			}
-			if record != nil {
-				f.Calls = append(f.Calls, newCall(*record))
-			}
-		}
-		return nil
+	if f.ParkedGroup != nil {
+		f.Open.readParkedEvents(ctx, f.store, parking.Query{Name: name, Group: id})
+	}
+	return f
+}
+
+func (f *found) readExact(ctx context.Context) {
+	f.readEvent(ctx)
+	f.Open.read(ctx, "the call", func(ctx context.Context) (err error) {
+		f.Calls, err = f.findCalls(ctx, f.Text)
+		return err
 	})
 }
 
-func (f *found) isEmpty() bool { return len(f.Records)+len(f.Failed)+len(f.Calls) == 0 }
+func (f *found) readEvent(ctx context.Context) {
+	if !isStorable(f.Text) {
+		return
+	}
+	// An event gets its claim before it leaves the parking table, so in this order, one of the two is found.
+	if f.Text != "" {
+		f.readParked(ctx, parking.Query{EventID: f.Text})
+	}
+	f.Open.read(ctx, "the event", func(ctx context.Context) (err error) {
+		f.Records, err = f.store.Find(ctx, f.Text)
+		return err
+	})
+	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
+		f.Failed, _, err = readFailed(ctx, f.store, f.Text, maxItems)
+		// For an empty ID, the store returns all failed events.
+		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text || e.IsOverflow() })
+		for i := range f.Failed {
+			f.Failed[i].Call = f.confirmCall(ctx, f.Failed[i].Call)
+		}
+		return err
+	})
+}
+
+func (f *found) readParked(ctx context.Context, q parking.Query) {
+	f.Open.readParked(ctx, f.store, "the parked event", func(ctx context.Context, table *parking.Table) (err error) {
+		q.Limit = maxDetailed
+		f.Parked, err = listParked(ctx, table, q)
+		for i := 0; i < len(f.Parked) && err == nil; i++ {
+			e := &f.Parked[i]
+			e.Call, err = f.confirmCall(ctx, callIn(e.Error)), e.readDetails(ctx, table, f.payloadBytes)
+		}
+		return err
+	})
+	if len(f.Parked) > 0 {
+		f.Open.readParkingStats(ctx, f.store)
+		f.Open.Parking = slices.DeleteFunc(f.Open.Parking, func(p parking.Stats) bool {
+			return !slices.ContainsFunc(f.Parked, func(e parkedEvent) bool { return e.Name == p.Name })
+		})
+	}
+}
+
+func (by finder) findCalls(ctx context.Context, id string) (calls []call, _ error) {
+	for i, c := range id {
+		// Each slash may be the separator, because the name may contain slashes.
+		if c != '/' || !isStorable(id) {
+			continue
+		}
+		record, err := by.store.LookupCall(ctx, idempotency.CallID{Name: id[:i], Key: id[i+1:]})
+		if err != nil {
+			return calls, err
+		}
+		if record != nil {
+			calls = append(calls, newCall(*record))
+		}
+	}
+	return calls, nil
+}
+
+// confirmCall returns "" if the store knows that there is no such call. A handler's own error may read like that of a call.
+func (by finder) confirmCall(ctx context.Context, id string) string {
+	if calls, err := by.findCalls(ctx, id); err == nil && len(calls) == 0 {
+		return ""
+	}
+	return id
+}
+
+func (f *found) hasExact() bool { return len(f.Records)+len(f.Failed)+len(f.Parked)+len(f.Calls) > 0 }
 
 // NotFound explains why nothing was found. It is empty if something was, or may have been missed.
 func (f *found) NotFound() string {
-	if !f.isEmpty() || len(f.Open.Missing) > 0 {
+	if f.hasExact() || f.Open.longestList() > 0 || len(f.Open.Missing) > 0 {
 		return ""
 	}
-	return notFound
+	return f.ifEmpty
+}
+
+// MessagesEach returns how many unpublished messages each record may show, so that all together fill one page.
+func (f *found) MessagesEach() int {
+	publishers := 0
+	for _, r := range f.Records {
+		publishers += min(len(r.Produced), 1)
+	}
+	return perPage / max(publishers, 1)
 }
 
 // isStorable reports whether databases take the text. They return an error for others.

@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
@@ -37,6 +39,10 @@ type status struct {
 	Failed         []failure
 	Unpublished    []idempotency.UnpublishedEvent
 	Subscribers    []subscriber
+	// Dropped counts the failures that are no longer listed, in the field Times.
+	Dropped      []failure       `json:",omitempty"`
+	Parking      []parking.Stats `json:",omitempty"`
+	ParkedGroups []parkedGroup   `json:",omitempty"`
 	// Missing says what could not be read, and why.
 	Missing []string
 
@@ -47,6 +53,9 @@ type status struct {
 	keepsFailures bool
 	// allFailed includes the events that wait for an uncertain call, which Failed leaves out.
 	allFailed []failure
+	// failedRows is Failed as the page lists it.
+	failedRows   []failureGroup
+	parkedEvents []parkedEvent
 }
 
 type call struct {
@@ -59,12 +68,6 @@ type call struct {
 	Waiting []failure
 }
 
-type failure struct {
-	idempotency.FailedEvent
-	// Call is the ID of the call that caused the failure, or "".
-	Call string
-}
-
 type subscriber struct {
 	idempotency.SubscriberStats
 	// Activity is nil if reading it took too long.
@@ -74,6 +77,9 @@ type subscriber struct {
 // readStatus returns all that needs a person, up to the page and maxItems further ones.
 func readStatus(ctx context.Context, s Store, page int) *status {
 	st := readOpen(ctx, s, page)
+	st.failedRows = groupFailures(st.Failed)
+	st.readParkingStats(ctx, s)
+	st.readParkedGroups(ctx, s)
 	st.read(ctx, "subscribers", func(ctx context.Context) error {
 		stats, err := s.Stats(ctx)
 		for _, stat := range stats {
@@ -95,7 +101,7 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	return st
 }
 
-// readOpen is readStatus without the subscribers.
+// readOpen is readStatus without subscribers and groups.
 func readOpen(ctx context.Context, s Store, page int) *status {
 	// An empty list must be [] in JSON, not null.
 	st := &status{UncertainCalls: []call{}, Failed: []failure{}, Unpublished: []idempotency.UnpublishedEvent{}, Subscribers: []subscriber{}}
@@ -118,10 +124,13 @@ func readOpen(ctx context.Context, s Store, page int) *status {
 	})
 	isListed := attach(st.UncertainCalls, st.allFailed)
 	for _, f := range st.allFailed {
-		if !isListed[f.Call] {
+		if f.IsOverflow() {
+			st.Dropped = append(st.Dropped, f)
+		} else if !isListed[f.Call] {
 			st.Failed = append(st.Failed, f)
 		}
 	}
+	st.allFailed = slices.DeleteFunc(st.allFailed, failure.IsOverflow)
 	st.read(ctx, "unpublished messages", func(ctx context.Context) error {
 		unpublished, err := s.Unpublished(ctx, "", publishPatience, limit)
 		st.Unpublished = append(st.Unpublished, unpublished...)
@@ -160,23 +169,9 @@ func (s *status) err() error {
 	return errors.New("not everything could be read\n  " + strings.Join(s.Missing, "\n  "))
 }
 
-// readFailed returns failed events, and reports whether the store keeps them. Older tables do not.
-func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []failure, areKept bool, _ error) {
-	log, ok := s.(idempotency.FailureLog)
-	if !ok {
-		return []failure{}, false, nil
-	}
-	events, err := log.Failed(ctx, eventID, limit)
-	failures := make([]failure, len(events))
-	for i, e := range events {
-		failures[i] = failure{e, callIn(e.Error)}
-		// The original text has advice for programmers, which does not help the person on call.
-		failures[i].Error = strings.ReplaceAll(e.Error, idempotency.ErrUncertain.Error(), "the call may have been executed")
-	}
-	if errors.Is(err, errors.ErrUnsupported) {
-		return failures, false, nil
-	}
-	return failures, true, err
+// listSingly shows failures without grouping them.
+func (s *status) listSingly(failed []failure) {
+	s.failedRows = slices.Collect(slices.Chunk(failureGroup(failed), 1))
 }
 
 func newCall(c idempotency.CallRecord) call {
@@ -199,11 +194,14 @@ func attach(calls []call, failed []failure) map[string]bool {
 
 // Headline says how much needs a person.
 func (s *status) Headline() string {
-	n := len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished)
-	isPart := s.hasMore || len(s.Missing) > 0
+	parked, n := s.countParked()
+	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped)
+	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0
 	switch {
 	case n == 0 && isPart:
 		return "This page is incomplete"
+	case n == 0 && parked > 0:
+		return plural(parked, "parked event") + " will be retried"
 	case n == 0:
 		return "Nothing here needs you"
 	case isPart:
@@ -224,7 +222,18 @@ func (s *status) Elsewhere() string {
 func (s *status) ShownCalls() []call { return onPage(s.UncertainCalls, s.page) }
 
 // ShownFailed returns the failed events on this page.
-func (s *status) ShownFailed() []failure { return onPage(s.Failed, s.page) }
+func (s *status) ShownFailed() []failureGroup { return onPage(s.failedRows, s.page) }
+
+// ShownParkedGroups returns the groups of parked events on this page.
+func (s *status) ShownParkedGroups() []parkedGroup { return onPage(s.ParkedGroups, s.page) }
+
+// ShownParked returns the parked events on this page.
+func (s *status) ShownParked() []parkedEvent { return onPage(s.parkedEvents, s.page) }
+
+// IsCutOff reports whether this page ends a list of which the table may have more.
+func (s *status) IsCutOff() bool {
+	return s.page*perPage == maxParked && len(s.ShownParked())+len(s.ShownParkedGroups()) > 0
+}
 
 // ShownUnpublished returns the events with unpublished messages on this page.
 func (s *status) ShownUnpublished() []idempotency.UnpublishedEvent {
@@ -241,8 +250,12 @@ func (s *status) Previous() int { return s.page - 1 }
 
 // Next returns the number of the next page, or 0.
 func (s *status) Next() int {
-	if max(len(s.UncertainCalls), len(s.Failed), len(s.Unpublished)) > s.page*perPage {
+	if s.longestList() > s.page*perPage {
 		return s.page + 1
 	}
 	return 0
+}
+
+func (s *status) longestList() int {
+	return max(len(s.UncertainCalls), len(s.failedRows), len(s.Unpublished), len(s.ParkedGroups), len(s.parkedEvents))
 }

@@ -6,15 +6,16 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
 	notFound = "No subscriber has processed this event, so its next delivery runs the handler. If you expected it here, it has not arrived yet, " +
 		"it waits for something, or its claim was deleted after the retention. To find a call, enter its name and key, such as payment.capture/O-104."
+
+	maybeDropped = "No subscriber has processed this event. It may have failed and been dropped from a full list."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."
 
@@ -37,26 +38,12 @@ func (c call) State() string {
 	return "No answer came, so this call may have been executed."
 }
 
-// Advice says how to get the event processed.
-func (f failure) Advice() string {
-	const replay = "move the message from the dead-letter queue back to its topic with Watermill's Requeuer. Without a dead-letter queue, the broker redelivers it."
-	switch {
-	case f.Call != "":
-		return "Settle the call " + visible(f.Call) + " first. Then " + replay
-	case f.Outcome == idempotency.Conflict:
-		return "This subscriber processed another event with the same ID before. Compare the two. If both are valid, publish this one under an ID of its own. " +
-			"Otherwise, take it off the list."
+// recordState says why a subscriber skips an event.
+func recordState(r *idempotency.Record, subscriber string) string {
+	if parking.IsDiscarded(r) {
+		return "somebody discarded the event " + ago(r.ClaimedAt)
 	}
-	return "Fix the cause of the error. Then " + replay
-}
-
-// callIn returns the ID of the call that an error names, or "". It parses stored errors, so the wording of [idempotency.Call]
-// is a stored format.
-func callIn(text string) string {
-	_, rest, _ := strings.Cut(text, "call \"")
-	quoted, _ := strconv.QuotedPrefix("\"" + rest)
-	id, _ := strconv.Unquote(quoted)
-	return id
+	return subscriber + " processed the event " + ago(r.ClaimedAt)
 }
 
 func needYou(n int) string {
@@ -94,37 +81,11 @@ func amount(n int64) string {
 	return text
 }
 
-func plural(n int, noun string) string {
+func plural[N int | int64](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
 	return fmt.Sprintf("%s %ss", amount(int64(n)), noun)
-}
-
-// lines applies [visible] to each line of a text.
-func lines(text []byte) string {
-	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(string(text)), "\n")
-	for i, part := range parts {
-		parts[i] = visible(part)
-	}
-	return strings.Join(parts, "\n")
-}
-
-// visible escapes characters that cannot be seen, or that reorder others. IDs come from producers, which may be hostile.
-func visible(id string) string {
-	var b strings.Builder
-	for i, r := range id {
-		_, size := utf8.DecodeRuneInString(id[i:])
-		switch {
-		case r == utf8.RuneError && size == 1:
-			fmt.Fprintf(&b, `\x%02x`, id[i])
-		case r == ' ' || unicode.IsGraphic(r) && !unicode.IsSpace(r):
-			b.WriteRune(r)
-		default:
-			fmt.Fprintf(&b, `\u%04x`, r)
-		}
-	}
-	return b.String()
 }
 
 // chart returns an SVG path of bars in a box of len(counts) by 24. A replay may exceed the box, so that it does not flatten

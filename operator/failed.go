@@ -1,0 +1,142 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/failures"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// failure is a failed event that is not parked, so the broker has its message.
+type failure struct {
+	idempotency.FailedEvent
+	// Call is the ID of the call that caused the failure, or "".
+	Call string
+	// Group is the same for errors that differ only in IDs and numbers.
+	Group string
+}
+
+// readFailed returns failed events, and reports whether the store keeps them. Older tables do not.
+func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []failure, areKept bool, _ error) {
+	log, ok := s.(idempotency.FailureLog)
+	if !ok {
+		return nil, false, nil
+	}
+	events, err := log.Failed(ctx, eventID, limit)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, false, nil
+	}
+	failed := make([]failure, len(events))
+	for i, e := range events {
+		failed[i] = failure{e, callIn(e.Error), parked.GroupOf(e.Error)}
+		failed[i].Error = forOperators(e.Error)
+	}
+	return failed, true, err
+}
+
+// IsOverflow reports whether the entry only counts the failures that a full list has dropped.
+func (f failure) IsOverflow() bool { return f.EventID == failures.OverflowID }
+
+// IsLooping reports whether the broker seems to redeliver the event now. A dead letter fails once for each replay. Messages without
+// an ID share one entry, so their count says nothing.
+func (f failure) IsLooping() bool {
+	return f.EventID != "" && f.Times > 2 && time.Since(f.FailedAt) < 2*time.Minute
+}
+
+// State says where the message is.
+func (f failure) State() string {
+	switch {
+	case f.IsOverflow():
+		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.", visible(f.SubscriberID), plural(f.Times, "older event"))
+	case f.IsLooping():
+		return "This event keeps coming back and failing, so it may hold up its partition or queue now."
+	}
+	return "This event failed " + ago(f.FailedAt) + " and has not come back. Look for its payload in the dead-letter queue."
+}
+
+// Advice says how to get the event processed.
+func (f failure) Advice() string {
+	next := "Then move the message back to its topic with Watermill's Requeuer. With parking, you could see and retry it here."
+	if f.IsLooping() {
+		next = "The next delivery then succeeds. With parking, other keys would go on meanwhile."
+	}
+	switch {
+	case f.Call != "":
+		return "Settle the call " + visible(f.Call) + " first. " + next
+	case f.Outcome == idempotency.Conflict:
+		return "This subscriber processed another event with the same ID before. Compare the two. If both are valid, publish this one under an ID of its own. " +
+			"Otherwise, take it off the list."
+	}
+	return "Fix the cause of the error. " + next
+}
+
+// failureGroup has the failures of one subscriber with similar errors, newest first. It is never empty.
+type failureGroup []failure
+
+// groupFailures keeps the order of the newest failures.
+func groupFailures(failed []failure) (groups []failureGroup) {
+	places := make(map[[2]string]int)
+	for _, f := range failed {
+		key := [2]string{f.SubscriberID, f.Group}
+		if _, exists := places[key]; !exists {
+			places[key], groups = len(groups), append(groups, nil)
+		}
+		groups[places[key]] = append(groups[places[key]], f)
+	}
+	return groups
+}
+
+func inGroup(failed []failure, subscriberID, group string) failureGroup {
+	return slices.DeleteFunc(failed, func(f failure) bool { return f.SubscriberID != subscriberID || f.Group != group })
+}
+
+// Oldest returns the event that stands for the group.
+func (g failureGroup) Oldest() failure { return g[len(g)-1] }
+
+// State says in a few words where the messages are.
+func (g failureGroup) State() string {
+	if slices.ContainsFunc(g, failure.IsLooping) {
+		return "keeps coming back"
+	}
+	return "not redelivered"
+}
+
+// token stands for the events of the group, without those that fail later.
+func (g failureGroup) token() string {
+	return fmt.Sprintf("%x.%d-%d.%s", g[0].SubscriberID, g[0].FailedAt.UnixNano(), len(g), g[0].Group)
+}
+
+// seenWith returns the events that a token stands for. If a slow commit has added an older one, it returns none.
+func (g failureGroup) seenWith(token string) []failure {
+	var newest, count int64
+	_, err := fmt.Sscanf(token, "%x.%d-%d.", new(string), &newest, &count)
+	seen := slices.DeleteFunc(slices.Clone(g), func(f failure) bool { return f.FailedAt.UnixNano() > newest })
+	if err != nil || int64(len(seen)) > count {
+		return nil
+	}
+	return seen
+}
+
+// forOperators removes advice for programmers from an error.
+func forOperators(text string) string {
+	return strings.ReplaceAll(text, idempotency.ErrUncertain.Error(), "the call may have been executed")
+}
+
+// callPattern parses stored errors, so the wording of [idempotency.Call] is a stored format.
+var callPattern = regexp.MustCompile(`call ("(?:[^"\\]|\\.)*/(?:[^"\\]|\\.)*"): `)
+
+// callIn returns the ID of the call that an error seems to name, or "". A handler's own words come first, so the last match counts.
+func callIn(text string) (id string) {
+	for _, match := range callPattern.FindAllStringSubmatch(text, -1) {
+		id, _ = strconv.Unquote(match[1])
+	}
+	return id
+}

@@ -1,0 +1,227 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const (
+	// maxParked is the most groups or events that the table returns.
+	maxParked = 1000
+	// maxDetailed bounds the parked messages that one page shows in full.
+	maxDetailed = 5
+)
+
+// onParking runs do if the store has a table of parked events.
+func onParking(s Store, do func(table *parking.Table) error) error {
+	table, err := parking.TableOf(s)
+	if err == nil {
+		err = do(table)
+	}
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// readParked reads one part from the table of parked events.
+func (s *status) readParked(ctx context.Context, store Store, what string, do func(ctx context.Context, table *parking.Table) error) {
+	s.read(ctx, what, func(ctx context.Context) error {
+		return onParking(store, func(table *parking.Table) error { return do(ctx, table) })
+	})
+}
+
+func (s *status) readParkingStats(ctx context.Context, store Store) {
+	s.readParked(ctx, store, "the number of parked events", func(ctx context.Context, table *parking.Table) (err error) {
+		s.Parking, err = table.Stats(ctx)
+		return err
+	})
+}
+
+func (s *status) readParkedGroups(ctx context.Context, store Store) {
+	s.readParked(ctx, store, "parked events", func(ctx context.Context, table *parking.Table) error {
+		groups, err := table.Groups(ctx, maxParked)
+		for _, g := range groups {
+			s.ParkedGroups = append(s.ParkedGroups, newParkedGroup(g))
+		}
+		shown := s.ShownParkedGroups()
+		for i := 0; i < len(shown) && err == nil; i++ {
+			if shown[i].Events == 1 {
+				shown[i].Only, err = findParked(ctx, table, shown[i].First)
+			}
+		}
+		return err
+	})
+}
+
+// readParkedEvents reads one event more than the page needs, which shows whether another page follows.
+func (s *status) readParkedEvents(ctx context.Context, store Store, q parking.Query) {
+	s.readParked(ctx, store, "parked events", func(ctx context.Context, table *parking.Table) (err error) {
+		q.Limit = min(s.page*perPage+maxDetailed+1, maxParked)
+		s.parkedEvents, err = listParked(ctx, table, q)
+		return err
+	})
+}
+
+// Warnings names the subscribers whose parked events do not move, or keep others out.
+func (s *status) Warnings() (warnings []string) {
+	for _, p := range s.Parking {
+		if !p.IsServed && p.Events > 0 {
+			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. If the name in Lot.Subscriber has changed, restore it.",
+				visible(p.Name), plural(p.Events, "parked event")))
+		}
+		if p.IsFull {
+			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", so further messages wait in the broker. Retry or discard events, or raise the limits.")
+		}
+	}
+	return warnings
+}
+
+// countParked returns the number of parked events, and how many things about them need a person.
+func (s *status) countParked() (all, open int) {
+	for _, p := range s.Parking {
+		all += int(p.Events)
+		switch {
+		case !p.IsServed:
+			open += int(p.Events)
+		case p.IsFull:
+			open += max(int(p.Stuck), 1)
+		default:
+			open += int(p.Stuck)
+		}
+	}
+	return all, open
+}
+
+type parkedGroup struct {
+	parking.Group
+	// Only is set in the overview if the group has one event.
+	Only *parkedEvent `json:"-"`
+}
+
+func newParkedGroup(g parking.Group) parkedGroup {
+	g.Error = forOperators(g.Error)
+	return parkedGroup{Group: g}
+}
+
+func findParkedGroup(ctx context.Context, table *parking.Table, name, id string) (*parkedGroup, error) {
+	groups, err := table.Groups(ctx, maxParked)
+	i := slices.IndexFunc(groups, func(g parking.Group) bool { return g.Name == name && g.ID == id })
+	if i < 0 {
+		return nil, err
+	}
+	g := newParkedGroup(groups[i])
+	return &g, err
+}
+
+var waitsFor = map[parking.State]string{
+	parking.Stuck:       "waiting for you",
+	parking.Unavailable: "waiting for a service",
+	parking.Retrying:    "waiting for a retry",
+	parking.Behind:      "waiting in line",
+}
+
+// Label says what the events wait for.
+func (g parkedGroup) Label() string {
+	var parts []string
+	add := func(n int64, state parking.State) {
+		if n == g.Events {
+			parts = append(parts, waitsFor[state])
+		} else if n > 0 {
+			parts = append(parts, amount(n)+" "+waitsFor[state])
+		}
+	}
+	add(g.Stuck, parking.Stuck)
+	add(g.Unavailable, parking.Unavailable)
+	add(g.Events-g.Stuck-g.Unavailable, parking.Retrying)
+	return strings.Join(parts, ", ")
+}
+
+// parkedEvent has only its Event in lists.
+type parkedEvent struct {
+	parking.Event
+	// Call is the ID of the call that caused the failure, or "".
+	Call string `json:",omitempty"`
+	// Content is nil if payloads are hidden.
+	Content *parking.Content `json:",omitempty"`
+	// Ahead is the first event of the key, if that is another one. Next has the first events behind this one.
+	Ahead *parkedEvent  `json:",omitempty"`
+	Next  []parkedEvent `json:",omitempty"`
+}
+
+func listParked(ctx context.Context, table *parking.Table, q parking.Query) ([]parkedEvent, error) {
+	events, err := table.List(ctx, q)
+	list := make([]parkedEvent, len(events))
+	for i, e := range events {
+		e.Error = forOperators(e.Error)
+		list[i].Event = e
+	}
+	return list, err
+}
+
+func findParked(ctx context.Context, table *parking.Table, id int64) (*parkedEvent, error) {
+	events, err := listParked(ctx, table, parking.Query{ID: id, Limit: 1})
+	// An ID of 0 matches all events.
+	if len(events) == 0 || events[0].ID != id {
+		return nil, err
+	}
+	return &events[0], err
+}
+
+// readDetails reads the line of the event's key, and up to payloadBytes of its message.
+func (e *parkedEvent) readDetails(ctx context.Context, table *parking.Table, payloadBytes int) (err error) {
+	if e.State == parking.Behind {
+		line, err := listParked(ctx, table, parking.Query{SameKeyAs: e.ID, Limit: 1})
+		if err != nil {
+			return err
+		}
+		if len(line) > 0 && line[0].ID != e.ID {
+			e.Ahead = &line[0]
+		}
+	}
+	if e.Behind > 0 {
+		e.Next, err = listParked(ctx, table, parking.Query{SameKeyAs: e.ID, After: e.ID, Limit: perPage})
+	}
+	if err == nil && payloadBytes > 0 {
+		e.Content, err = table.Content(ctx, e.ID, payloadBytes)
+	}
+	return err
+}
+
+// Label says what the event waits for.
+func (e parkedEvent) Label() string { return waitsFor[e.State] }
+
+// IsStuck reports whether the event waits for a person.
+func (e parkedEvent) IsStuck() bool { return e.State == parking.Stuck }
+
+// MayRetry reports whether a retry would keep the order of the key.
+func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
+
+func (e parkedEvent) isDue() bool {
+	return e.IsRunning || e.State == parking.Retrying && time.Until(e.DueAt) < time.Second
+}
+
+// Advice says how the event goes on.
+func (e parkedEvent) Advice() string {
+	switch {
+	case e.isDue():
+		return "This event is parked, and its retry is due or running."
+	case e.State == parking.Behind:
+		return "This event is parked behind an earlier one with its key, and follows it by itself."
+	case e.State == parking.Unavailable:
+		return "This event is parked until another service is back, and then goes on by itself."
+	case e.State == parking.Retrying:
+		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
+	case e.Call != "":
+		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
+	case e.IsAside:
+		return "This event was refused and is parked, while its key goes on. If it is valid, publish it under a new ID. Then discard this one."
+	}
+	return "This event is parked and waits for you. Fix the cause of the error, then retry it."
+}

@@ -1,0 +1,200 @@
+package operator
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// This file has the output of the command.
+
+// list prints the first page of the items that need a person.
+func (c *command) list(s *status) error {
+	for _, warning := range s.Warnings() {
+		fmt.Fprintln(c.out, warning)
+	}
+	for _, dropped := range s.Dropped {
+		fmt.Fprintf(c.out, "%s Then run: dismiss %q %q\n", dropped.State(), dropped.SubscriberID, dropped.EventID)
+	}
+	groups := newTable(c.out, "PARKED", "SUBSCRIBER", "GROUP", "OLDEST", "BEHIND", "STATE", "ERROR")
+	for _, g := range s.ShownParkedGroups() {
+		events := plural(g.Events, "event")
+		if g.Only != nil {
+			events = eventName(g.Only.EventID)
+		}
+		groups.row(events, visible(g.Name), g.ID, ago(g.Oldest), amount(g.Behind), g.Label(), summary(g.Error))
+	}
+	parked := newTable(c.out, "PARKED EVENT", "SUBSCRIBER", "NUMBER", "PARKED", "BEHIND", "STATE", "ERROR")
+	for _, e := range s.ShownParked() {
+		parked.row(eventName(e.EventID), visible(e.Name), fmt.Sprint(e.ID), ago(e.ParkedAt), amount(e.Behind), e.Label(), summary(e.Error))
+	}
+	calls := newTable(c.out, "UNCERTAIN CALL", "KEY", "BEGUN", "REQUEST")
+	for _, call := range s.ShownCalls() {
+		calls.row(visible(call.Name), visible(call.Key), ago(call.BegunAt), visible(string(call.Request)))
+	}
+	failed := newTable(c.out, "FAILED EVENT", "SUBSCRIBER", "GROUP", "FAILED", "STATE", "ERROR")
+	for _, g := range s.ShownFailed() {
+		e := g.Oldest()
+		events := eventName(e.EventID)
+		if len(g) > 1 {
+			events += " and " + amount(int64(len(g)-1)) + " more"
+		}
+		failed.row(events, visible(e.SubscriberID), e.Group, ago(e.FailedAt), g.State(), summary(e.Error))
+	}
+	unpublished := newTable(c.out, "UNPUBLISHED EVENT", "SUBSCRIBER", "PROCESSED", "MESSAGES")
+	for _, e := range s.ShownUnpublished() {
+		unpublished.row(visible(e.EventID), visible(e.SubscriberID), ago(e.ClaimedAt), fmt.Sprint(e.Messages))
+	}
+	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush())
+	if s.Next() > 0 {
+		fmt.Fprintf(c.out, "\nThese are the first %d of each. To get all, use --json.\n", perPage)
+	}
+	return err
+}
+
+func (c *command) show(f *found) error {
+	if c.asJSON {
+		return errors.Join(c.print(f.entries()), f.Open.err())
+	}
+	for _, e := range f.Parked {
+		fmt.Fprintln(c.out, e.Advice())
+		c.describeParked(e)
+	}
+	c.describeGroup(f.ParkedGroup, f.FailedGroup)
+	for _, r := range f.Records {
+		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", visible(r.SubscriberID), recordState(r, "it"), exactTime(r.ClaimedAt), visible(r.Topic))
+		if len(r.Produced) > 0 {
+			fmt.Fprintf(c.out, "  %s not published yet\n", plural(len(r.Produced), "message"))
+		}
+	}
+	for _, e := range f.Failed {
+		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", visible(e.SubscriberID), ago(e.FailedAt), exactTime(e.FailedAt), visible(e.Topic))
+		c.field("error", e.Error)
+		fmt.Fprintf(c.out, "  %s\n  %s\n", e.State(), e.Advice())
+	}
+	for _, call := range f.Calls {
+		fmt.Fprintln(c.out, call.State())
+		c.describe(call)
+	}
+	if text := f.NotFound(); text != "" {
+		fmt.Fprintln(c.out, text)
+	}
+	return errors.Join(c.list(f.Open), f.Open.err())
+}
+
+// entries returns the events for JSON. The field Kind says which other fields an entry has.
+func (f *found) entries() []any {
+	// An empty list must be [] in JSON, not null.
+	entries := []any{}
+	for _, r := range f.Records {
+		kind := "processed"
+		if parking.IsDiscarded(r) {
+			kind = "discarded"
+		}
+		entries = append(entries, struct {
+			Kind string
+			*idempotency.Record
+		}{kind, r})
+	}
+	for _, e := range append(f.Failed, f.FailedGroup...) {
+		entries = append(entries, struct {
+			Kind string
+			failure
+		}{"failed", e})
+	}
+	for _, e := range append(f.Parked, f.Open.parkedEvents...) {
+		entries = append(entries, struct {
+			Kind string
+			parkedEvent
+		}{"parked", e})
+	}
+	return entries
+}
+
+func (c *command) describe(call call) {
+	c.field("begun", exactTime(call.BegunAt))
+	c.field("request", string(call.Request))
+	c.field("answer", string(call.Answer))
+	for _, e := range call.Waiting {
+		fmt.Fprintf(c.out, "  waiting  %s for %s, from topic %s\n", visible(e.EventID), visible(e.SubscriberID), visible(e.Topic))
+	}
+}
+
+func (c *command) describeParked(e parkedEvent) {
+	c.field("event", eventName(e.EventID))
+	c.field("parked", fmt.Sprintf("%s, for %s as number %d", exactTime(e.ParkedAt), visible(e.Name), e.ID))
+	c.field("topic", visible(e.Topic))
+	c.field("key", visible(e.Key))
+	c.field("attempts", fmt.Sprint(e.Attempts))
+	c.field("error", e.Error)
+	if e.Ahead != nil {
+		c.field("first", fmt.Sprintf("%s, number %d", eventName(e.Ahead.EventID), e.Ahead.ID))
+	}
+	if e.Behind > 0 {
+		c.field("behind", plural(e.Behind, "event"))
+	}
+	for _, next := range e.Next {
+		c.field("", fmt.Sprintf("%s, number %d", eventName(next.EventID), next.ID))
+	}
+	if m := e.Content; m != nil {
+		c.field("uuid", visible(m.UUID))
+		c.field("metadata", string(headers(m.Metadata)))
+		c.field("payload", string(m.Payload))
+		if m.IsCut {
+			c.field("", "A part of the message is left out. To get more, use --json.")
+		}
+	}
+}
+
+func (c *command) describeGroup(parked *parkedGroup, failed failureGroup) {
+	if parked != nil {
+		c.field("parked", plural(parked.Events, "event")+", "+parked.Label())
+		c.field("behind", plural(parked.Behind, "event"))
+		c.field("error", parked.Error)
+		c.field("token", parked.Token)
+	}
+	if len(failed) > 0 {
+		c.field("failed", plural(len(failed), "event"))
+		c.field("error", failed.Oldest().Error)
+		c.field("token", failed.token())
+	}
+}
+
+// field prints a text unless it is empty. All its lines are indented, so none can pass for the command's own.
+func (c *command) field(name, text string) {
+	if text != "" {
+		fmt.Fprintf(c.out, "  %-8s %s\n", name, strings.ReplaceAll(lines(maxPayload, text), "\n", "\n           "))
+	}
+}
+
+func (c *command) print(value any) error {
+	text, err := json.MarshalIndent(value, "", "  ")
+	if err == nil {
+		_, err = fmt.Fprintf(c.out, "%s\n", escapeJSON(text))
+	}
+	return err
+}
+
+// table prints its heading with the first row.
+type table struct {
+	*tabwriter.Writer
+	heading []string
+}
+
+func newTable(out io.Writer, heading ...string) *table {
+	return &table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), heading}
+}
+
+func (t *table) row(cells ...string) {
+	if t.heading != nil {
+		fmt.Fprintln(t, "\n"+strings.Join(t.heading, "\t"))
+		t.heading = nil
+	}
+	fmt.Fprintln(t, strings.Join(cells, "\t"))
+}

@@ -1,0 +1,107 @@
+package operator
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// This file bounds and escapes the texts of producers and handlers.
+
+// These limits are in bytes. Escapes make a text up to six times as long.
+const (
+	maxSummary = 200
+	maxLine    = 2 << 10
+	maxPayload = 16 << 10
+	// The command is the way to get a payload that is too long for the page.
+	maxPrintedPayload = 16 << 20
+)
+
+func eventName(id string) string { return cmp.Or(visible(id), "Without an event ID") }
+
+// summary returns the beginning of an error, without the stack of a panic.
+func summary(text string) string {
+	text = strings.TrimSpace(text)
+	line, _, _ := strings.Cut(text, "\n")
+	if line = prefix(line, maxSummary); line != text {
+		line += " …"
+	}
+	return escape(line)
+}
+
+// visible returns a text as one line.
+func visible(text string) string { return escape(cut(text, maxLine)) }
+
+// lines returns up to limit bytes of a text with its line breaks.
+func lines(limit int, text string) string {
+	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(cut(text, limit)), "\n")
+	for i, part := range parts {
+		parts[i] = escape(part)
+	}
+	return strings.Join(parts, "\n")
+}
+
+// headers returns a line for each entry.
+func headers(metadata message.Metadata) []byte {
+	var entries []string
+	for _, name := range slices.Sorted(maps.Keys(metadata)) {
+		entries = append(entries, visible(name)+": "+visible(metadata[name]))
+	}
+	return []byte(strings.Join(entries, "\n"))
+}
+
+func cut(text string, limit int) string {
+	if kept := prefix(text, limit); kept != text {
+		return kept + " … (" + plural(len(text)-len(kept), "more byte") + " left out)"
+	}
+	return text
+}
+
+// prefix returns up to limit bytes, and does not split a character.
+func prefix(text string, limit int) string {
+	end := min(limit, len(text))
+	for end < len(text) && end > limit-utf8.UTFMax && !utf8.RuneStart(text[end]) {
+		end--
+	}
+	return text[:end]
+}
+
+// escape replaces characters that cannot be seen, or that reorder others. IDs come from producers, which may be hostile.
+func escape(id string) string {
+	var b strings.Builder
+	for i, r := range id {
+		_, size := utf8.DecodeRuneInString(id[i:])
+		switch {
+		case r == utf8.RuneError && size == 1:
+			fmt.Fprintf(&b, `\x%02x`, id[i])
+		case r == ' ' || unicode.IsGraphic(r) && !unicode.IsSpace(r):
+			b.WriteRune(r)
+		default:
+			fmt.Fprintf(&b, `\u%04x`, r)
+		}
+	}
+	return b.String()
+}
+
+// escapeJSON escapes the control characters that JSON allows in strings, because terminals obey them. The value stays the same.
+func escapeJSON(text []byte) []byte {
+	var b bytes.Buffer
+	for _, r := range string(text) {
+		if r == '\n' || unicode.IsGraphic(r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
+		}
+	}
+	return b.Bytes()
+}
