@@ -27,6 +27,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -42,7 +43,7 @@ func main() {
 	check(err)
 	dir, err := os.MkdirTemp("", "idempotency")
 	check(err)
-	fmt.Printf("page:    http://%[1]s/idempotency/\nmetrics: http://%[1]s/metrics\nCtrl-C ends the demo.\n", listener.Addr())
+	fmt.Printf("page:    http://%[1]s/idempotency/\nmetrics: http://%[1]s/metrics\nOrder O-48220 is parked. Click Retry to repair it.\nCtrl-C ends the demo.\n", listener.Addr())
 	check(errors.Join(run(ctx, listener, filepath.Join(dir, "shop.db")), os.RemoveAll(dir)))
 }
 
@@ -85,8 +86,17 @@ func run(ctx context.Context, listener net.Listener, file string) error {
 	if err != nil {
 		return err
 	}
-	broker := gochannel.NewGoChannel(gochannel.Config{}, watermill.NopLogger{})
-	router, err := newRouter(idem, broker) //nolint:contextcheck // handlers get the context of their message
+	if err := parking.Migrate(ctx, store); err != nil {
+		return err
+	}
+	lot, err := parking.New(ctx, store, parking.WithLogger(watermill.NopLogger{}),
+		parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get(orderMetadata) }))
+	if err != nil {
+		return err
+	}
+	// GoChannel keeps the order of messages only if it waits for each ack.
+	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
+	router, err := newRouter(idem, lot, broker) //nolint:contextcheck // handlers get the context of their message
 	if err != nil {
 		return err
 	}
@@ -107,7 +117,7 @@ func open(ctx context.Context, file string) (*sqlstore.Store, func(), error) {
 	return store, func() { _ = db.Close() }, err
 }
 
-func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*message.Router, error) {
+func newRouter(idem *idempotency.Middleware, lot *parking.Lot, broker *gochannel.GoChannel) (*message.Router, error) {
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	if err != nil {
 		return nil, err
@@ -118,7 +128,7 @@ func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*mess
 	}
 	router.AddMiddleware(poison)
 	idem.Install(router)
-	for _, name := range []string{"billing.capture-payment", "search.update-order", "shipping.create-label"} {
+	for _, name := range []string{"billing.capture-payment", "search.update-order"} {
 		router.AddConsumerHandler(name, "orders", broker, func(*message.Message) error {
 			if rand.IntN(2000) == 0 { //nolint:gosec // not a secret
 				return errors.New("out of paper")
@@ -126,17 +136,18 @@ func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*mess
 			return nil
 		})
 	}
+	router.AddConsumerHandler("shipping.create-label", "orders", lot.Subscriber("shipping.create-label", broker), new(shipping).createLabel)
 	return router, nil
 }
 
 // sell publishes orders. Some come twice, and a few reuse an ID with other content.
 func sell(ctx context.Context, router *message.Router, broker *gochannel.GoChannel) {
 	<-router.Running()
+	_ = broker.Publish("orders", troubledOrders()...)
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	for i := 1; ctx.Err() == nil; i++ {
-		order := message.NewMessage(watermill.NewUUID(), fmt.Appendf(nil, `{"order": %d}`, i))
-		order.Metadata.Set(idempotency.EventIDMetadata, fmt.Sprintf("order-placed/O-%d", i))
+		order := newEvent("order-placed", i, `"country": "DE"`)
 		_ = broker.Publish("orders", order)
 		if i%5 == 0 {
 			_ = broker.Publish("orders", order.Copy())

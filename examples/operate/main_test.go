@@ -31,7 +31,7 @@ func TestOperate(t *testing.T) {
 	}
 	require.NoError(t, response.Body.Close())
 
-	for path, want := range map[string]string{"/idempotency/": "payment.capture/O-48102", "/metrics": `idempotency_attempts_total{outcome="processed"`} {
+	await := func(path, want string) {
 		require.Eventually(t, func() bool {
 			response, err := http.Get("http://" + listener.Addr().String() + path)
 			if err != nil {
@@ -40,8 +40,16 @@ func TestOperate(t *testing.T) {
 			defer func() { _ = response.Body.Close() }()
 			body, _ := io.ReadAll(response.Body)
 			return strings.Contains(string(body), want)
-		}, time.Minute, 50*time.Millisecond)
+		}, time.Minute, 50*time.Millisecond, want)
 	}
+	await("/idempotency/", "payment.capture/O-48102")
+	await("/metrics", `idempotency_attempts_total{outcome="processed"`)
+	await("/idempotency/", "2 more behind")
+
+	response, err = http.PostForm("http://"+listener.Addr().String()+"/idempotency/?do=retry&of=shipping.create-label&id=1", nil)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	await("/idempotency/?event=order-packed/O-48220", "do=forget&amp;of=shipping.create-label")
 
 	cancel()
 	require.NoError(t, <-stopped)
