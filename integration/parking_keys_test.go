@@ -13,7 +13,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -38,8 +37,9 @@ func TestParkingTakesKeysAndContextFromTheSubscriber(t *testing.T) {
 			i := s.newInstance(t, s.store, idempotency.WithRetries(0))
 			i.AddConsumerHandler("ship", s.Orders, lot.Subscriber("ship", s.subscriber(t, s.Orders)), func(msg *message.Message) error {
 				record := describeRecord(msg.Context())
-				first, _ := records.LoadOrStore(orderOf(msg), record)
-				assert.Equal(t, first, record)
+				if first, _ := records.LoadOrStore(orderOf(msg), record); first != record {
+					t.Errorf("the record was %s, and is %s in a retry", first, record)
+				}
 				if !isFixed.Load() {
 					return errors.New("broken")
 				}
@@ -55,7 +55,7 @@ func TestParkingTakesKeysAndContextFromTheSubscriber(t *testing.T) {
 
 			await(t, want, func() string {
 				events, err := table.List(t.Context(), parking.Query{})
-				assert.NoError(t, err)
+				require.NoError(t, err)
 				keys := make([]string, len(events))
 				for n, e := range events {
 					keys[n] = e.Key

@@ -14,7 +14,7 @@ import (
 )
 
 // A failed order waits with the later events of its customer.
-func ExampleLot_Subscriber() {
+func ExampleLot_Subscriber() { //nolint:testableexamples // It needs a database.
 	// The service has these already.
 	var (
 		store      idempotency.Store

@@ -14,7 +14,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -141,12 +140,14 @@ func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()
 	return stop
 }
 
-func (s *shop) await(check func(c *assert.CollectT)) {
+// await waits until get returns what is wanted.
+func await[T comparable](s *shop, want T, get func() T) {
 	s.Helper()
-	if !assert.EventuallyWithT(s, check, patience, poll) {
-		lines := s.log.With()
-		s.Fatal(lines[:min(len(lines), 20)])
+	got := get()
+	for deadline := time.Now().Add(patience); got != want && time.Now().Before(deadline); got = get() {
+		<-time.After(poll)
 	}
+	require.Equal(s, want, got, "%.4000s", strings.Join(s.log.With(), ""))
 }
 
 func (s *shop) awaitClosed(ch <-chan struct{}) {
@@ -160,31 +161,31 @@ func (s *shop) awaitClosed(ch <-chan struct{}) {
 
 func (s *shop) awaitLog(texts ...string) {
 	s.Helper()
-	s.await(func(c *assert.CollectT) { assert.NotEmpty(c, s.log.With(texts...)) })
+	await(s, true, func() bool { return len(s.log.With(texts...)) > 0 })
 }
 
 // awaitEffects waits until a handler has committed exactly these events, in this order.
 func (s *shop) awaitEffects(name, ids string) {
 	s.Helper()
-	s.await(func(c *assert.CollectT) {
-		var got string
+	await(s, ids, func() (got string) {
 		query := "select coalesce(string_agg(id, ' ' order by n), '') from " + s.schema + ".effect where name = $1"
-		assert.NoError(c, s.pool.QueryRow(s.Context(), query, name).Scan(&got))
-		assert.Equal(c, ids, got)
+		require.NoError(s, s.pool.QueryRow(s.Context(), query, name).Scan(&got))
+		return got
 	})
 }
 
 // awaitParked waits until the table has events in exactly these states, and returns them.
 func (s *shop) awaitParked(states ...parking.State) (events []parking.Event) {
 	s.Helper()
-	s.await(func(c *assert.CollectT) {
+	await(s, fmt.Sprint(states), func() string {
 		var err error
 		events, err = s.table.List(s.Context(), parking.Query{})
-		require.NoError(c, err)
-		require.Len(c, events, len(states))
+		require.NoError(s, err)
+		got := make([]parking.State, len(events))
 		for i, e := range events {
-			assert.Equal(c, states[i], e.State)
+			got[i] = e.State
 		}
+		return fmt.Sprint(got)
 	})
 	return events
 }

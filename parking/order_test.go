@@ -10,7 +10,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -86,7 +85,7 @@ func TestEventWaitsForAPersonAfterItsLastRetry(t *testing.T) {
 
 		first := s.awaitParked(parking.Stuck, parking.Behind)[0]
 		require.Equal(t, want.attempts, first.Attempts)
-		s.await(func(c *assert.CollectT) { assert.EqualValues(c, want.attempts, parked.Load()) })
+		await(s, int64(want.attempts), parked.Load)
 		require.EqualValues(t, want.runs, runs.Load())
 		s.awaitLog("level=ERROR", "parked for a person")
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -95,7 +94,7 @@ func TestSlowProbesLeaveTimeForOtherEvents(t *testing.T) {
 		return idempotency.Unavailable(errBroken)
 	}).ship.send("a1")
 
-	s.await(func(c *assert.CollectT) { assert.Len(c, starts, 3) })
+	await(s, 3, func() int { return len(starts) })
 	_, first, second := <-starts, <-starts, <-starts
 	require.GreaterOrEqual(t, second.Sub(first), 2*timeout)
 }

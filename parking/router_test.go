@@ -11,7 +11,6 @@ import (
 	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -57,7 +56,9 @@ func TestRetryHasTheMessageAsItArrived(t *testing.T) {
 		return nil
 	}))
 	in := s.start(func(msg *message.Message) error {
-		assert.Equal(t, "1x", string(msg.Payload)+msg.Metadata["passes"])
+		if got := string(msg.Payload) + msg.Metadata["passes"]; got != "1x" {
+			t.Errorf("outer middleware changed the stored message: %s", got)
+		}
 		_, _ = watermillsql.TxFromContext(msg.Context())
 		return s.failing("a1", errBroken)(msg)
 	})
@@ -185,7 +186,9 @@ func TestRetriesRunBesideOtherEventsOnlyIfTheSubscriberIsParallel(t *testing.T) 
 	var running atomic.Int64
 	in := s.start(func(msg *message.Message) error {
 		defer running.Add(-1)
-		assert.EqualValues(t, 1, running.Add(1))
+		if running.Add(1) > 1 {
+			t.Error("the handler has two messages at once")
+		}
 		if _, err := s.store.DB().Exec(msg.Context(), "select pg_sleep(0.03)"); err != nil || s.isFixed.Load() {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -12,7 +13,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -47,10 +47,10 @@ func TestParkedEventsStayInOrderOnASmallPool(t *testing.T) {
 					if step.N == 1 && !isFixed.Load() {
 						return []error{errors.New("broken"), idempotency.Unavailable(errors.New("down"))}[step.Key%2]
 					}
-					// The effect is the event's place among those of its key.
+					// An event has an effect only if it comes in its place.
 					key, place := fmt.Sprint(name, step.Key), 0
 					err := db.QueryRowContext(ctx, "select count(*) from "+b.Schema+".effect where name = ?", key).Scan(&place)
-					if err == nil && assert.Equal(t, step.N, place) {
+					if err == nil && place == step.N {
 						_, err = db.ExecContext(ctx, "insert into "+b.Schema+".effect values (?)", key)
 					}
 					return err
@@ -73,10 +73,9 @@ func TestParkedEventsStayInOrderOnASmallPool(t *testing.T) {
 				}
 			}
 
-			require.EventuallyWithT(t, func(c *assert.CollectT) {
+			require.Eventually(t, func() bool {
 				got, err := b.Effects(t.Context())
-				assert.NoError(c, err)
-				assert.Equal(c, want, got)
+				return err == nil && maps.Equal(want, got)
 			}, time.Minute, 50*time.Millisecond)
 		})
 	}
