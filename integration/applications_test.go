@@ -91,7 +91,7 @@ func startCQRS(t *testing.T, s *shop, p plan) *instance {
 		processor, err := cqrs.NewEventGroupProcessorWithConfig(i.Router, cqrs.EventGroupProcessorConfig{
 			GenerateSubscribeTopic: func(cqrs.EventGroupProcessorGenerateSubscribeTopicParams) (string, error) { return s.Orders, nil },
 			SubscriberConstructor: func(cqrs.EventGroupProcessorSubscriberConstructorParams) (message.Subscriber, error) {
-				return s.subscriber(t, s.Orders), nil
+				return s.orders(t, p), nil
 			},
 			Marshaler: cqrs.JSONMarshaler{},
 		})

@@ -95,6 +95,7 @@ type scenario struct {
 var scenarios = []scenario{
 	{name: "Failures", run: testFailures},
 	{name: "BrokenEvent", run: testBrokenEvent, change: setShortDeadline},
+	{name: "Parking", run: testParking},
 	{name: "SlowHandler", run: testSlowHandler, change: setShortDeadline},
 	{name: "DatabaseOutage", run: testDatabaseOutage, change: setShortDeadline},
 	{name: "PublisherOutage", run: testPublisherOutage, change: setShortDeadline},

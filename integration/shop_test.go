@@ -25,6 +25,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -140,6 +141,17 @@ type plan struct {
 	send func(eventID string, try int, publish func() error) error
 	// closed is closed when the router has closed the publisher of labels.
 	closed chan struct{}
+	// lot parks the orders that fail.
+	lot *parking.Lot
+}
+
+// orders returns the subscriber of orders.
+func (s *shop) orders(t *testing.T, p plan) message.Subscriber {
+	t.Helper()
+	if p.lot != nil {
+		return p.lot.Subscriber("orders", s.subscriber(t, s.Orders))
+	}
+	return s.subscriber(t, s.Orders)
 }
 
 // instance is a running router.
@@ -179,7 +191,7 @@ func (s *shop) start(t *testing.T, p plan) *instance {
 	t.Helper()
 	i := s.newInstance(t, s.store, p.options...)
 	labels := &labelPublisher{Publisher: s.publisher(t), plan: p, tries: counter()}
-	i.AddHandler("create-label", s.Orders, s.subscriber(t, s.Orders), s.Labels, labels, s.createLabel(p))
+	i.AddHandler("create-label", s.Orders, s.orders(t, p), s.Labels, labels, s.createLabel(p))
 	i.consume(t, s, "note-label", s.Labels, func(msg *message.Message) error {
 		return s.write(msg.Context(), "note-label", orderOf(msg))
 	})

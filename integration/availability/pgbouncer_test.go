@@ -127,6 +127,8 @@ func use(t *testing.T, store idempotency.Store, name string) {
 	require.NoError(t, err)
 	_, err = operator.ForgetCall(ctx, call.CallID)
 	require.NoError(t, err)
+
+	useParking(t, store)
 }
 
 // startPgBouncer returns the address and the minor version.
