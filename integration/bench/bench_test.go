@@ -89,13 +89,18 @@ func setup(b *testing.B, conns int, latency time.Duration) *database {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 		return distant{conn, latency}, err
 	}
-	db := &database{pool: pgtest.Open(b, config), schema: pgtest.Schema(b)}
-	require.NoError(b, postgres.Migrate(b.Context(), db.pool, postgres.WithSchema(db.schema)))
+	return openDatabase(b, config)
+}
+
+func openDatabase(tb testing.TB, config *pgxpool.Config) *database {
+	tb.Helper()
+	db := &database{pool: pgtest.Open(tb, config), schema: pgtest.Schema(tb)}
+	require.NoError(tb, postgres.Migrate(tb.Context(), db.pool, postgres.WithSchema(db.schema)))
 	var err error
-	db.store, err = postgres.New(b.Context(), db.pool, postgres.WithSchema(db.schema))
-	require.NoError(b, err)
-	_, err = db.pool.Exec(b.Context(), "create table "+db.schema+".label (order_id text primary key)")
-	require.NoError(b, err)
+	db.store, err = postgres.New(tb.Context(), db.pool, postgres.WithSchema(db.schema))
+	require.NoError(tb, err)
+	_, err = db.pool.Exec(tb.Context(), "create table "+db.schema+".label (order_id text primary key)")
+	require.NoError(tb, err)
 	db.insert = "insert into " + db.schema + ".label values ($1)"
 	db.claim = "insert into " + db.schema + ".idempotency_claim (subscriber_id, event_id, topic) values ('shipping', $1, '') on conflict do nothing"
 	return db

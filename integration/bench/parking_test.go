@@ -1,0 +1,133 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+func isLong() bool { return os.Getenv("IDEMPOTENCY_TEST_LONG") != "" }
+
+// What does parking cost a healthy event, while other events are parked under many keys or under one?
+func BenchmarkParked(b *testing.B) {
+	sizes := []struct{ events, keys int }{{0, 1}, {10_000, 10_000}, {10_000, 1}, {100_000, 100_000}, {100_000, 10}}
+	if !isLong() {
+		sizes = sizes[:2]
+	}
+	for _, size := range sizes {
+		for _, conns := range []int{1, 8} {
+			b.Run(fmt.Sprintf("parked=%d/keys=%d/conns=%d", size.events, size.keys, conns), func(b *testing.B) {
+				one, two := setup(b, conns, 0), setup(b, conns, 0)
+				with := process(b, "parking", conns, one.routed(b, one.newLot(b)))
+				// The server plans the statements while the table is empty, as it is before a bad day.
+				with.take(10 * conns)
+				one.fill(b, size.events, size.keys)
+				compare(b, 20*conns, with, process(b, "without", conns, two.routed(b, nil)))
+			})
+		}
+	}
+}
+
+func TestParkingTakesNoRoundTrip(t *testing.T) {
+	t.Parallel()
+	var wire pgtest.Wire
+	db := openDatabase(t, wire.Config(t, 1))
+	send := db.routed(t, db.newLot(t))
+	db.fill(t, 10, 10)
+
+	// The search for due events uses the same wire, and may fall into a count.
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		plain := wire.Count(func() { require.NoError(c, db.plain(t.Context(), watermill.NewUUID())) })
+		withParking := wire.Count(func() { require.NoError(c, send(t.Context(), watermill.NewUUID())) })
+		require.Equal(c, []int{3, 3}, []int{plain, withParking})
+	}, time.Minute, 100*time.Millisecond)
+}
+
+// newLot returns a lot in which each event has a key of its own.
+func (db *database) newLot(tb testing.TB) *parking.Lot {
+	tb.Helper()
+	require.NoError(tb, parking.Migrate(tb.Context(), db.store))
+	lot, err := parking.New(tb.Context(), db.store,
+		parking.WithKey(func(msg *message.Message) string { return msg.UUID }), parking.WithLogger(watermill.NopLogger{}))
+	require.NoError(tb, err)
+	return lot
+}
+
+// routed returns a function that gives an event to a router and waits for the ack. The lot may be nil.
+func (db *database) routed(tb testing.TB, lot *parking.Lot) func(ctx context.Context, eventID string) error {
+	tb.Helper()
+	messages := make(feed)
+	var subscriber message.Subscriber = messages
+	if lot != nil {
+		subscriber = lot.Subscriber("shipping", messages)
+	}
+	db.route(tb, subscriber, func(msg *message.Message) error {
+		_, err := db.store.DB().Exec(msg.Context(), db.insert, msg.UUID)
+		assert.NoError(tb, err)
+		return err
+	})
+	payload := make([]byte, 1<<10)
+	return func(ctx context.Context, eventID string) error {
+		msg := message.NewMessageWithContext(ctx, eventID, payload)
+		messages <- msg
+		select {
+		case <-msg.Acked():
+			return nil
+		case <-msg.Nacked():
+			return errors.New("the event was nacked")
+		}
+	}
+}
+
+// route runs a router until the end of the test. Its topic has the name of the schema.
+func (db *database) route(tb testing.TB, subscriber message.Subscriber, handler message.NoPublishHandlerFunc, outer ...message.HandlerMiddleware) {
+	tb.Helper()
+	idem, err := idempotency.New(db.store, idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(tb, err)
+	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
+	require.NoError(tb, err)
+	router.AddMiddleware(outer...)
+	idem.Install(router)
+	router.AddConsumerHandler("shipping", db.schema, subscriber, handler)
+	stopped := make(chan error, 1)
+	go func() { stopped <- router.Run(tb.Context()) }()
+	<-router.Running()
+	tb.Cleanup(func() { require.NoError(tb, errors.Join(router.Close(), <-stopped)) })
+}
+
+// feed is a subscriber without a broker, whose cost would hide that of parking.
+type feed chan *message.Message
+
+func (f feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	context.AfterFunc(ctx, func() { close(f) })
+	return f, nil
+}
+
+func (feed) Close() error { return nil }
+
+// fill parks events of 1 KiB that are due in an hour. It uses one statement, because a handler would need minutes.
+func (db *database) fill(tb testing.TB, events, keys int) {
+	tb.Helper()
+	_, err := db.pool.Exec(tb.Context(), fmt.Sprintf(`with totals as (
+			insert into %[1]s.idempotency_parked_name (name, revision, events, bytes) values ('shipping', $1::int, $1, $1 * 1024)
+			on conflict (name) do update set revision = $1, events = $1, bytes = $1 * 1024)
+		insert into %[1]s.idempotency_parked (name, subscriber_id, event_id, event_hash, line, place, line_events, line_bytes,
+			state, due_at, payload, bytes, content_hash, error_group, joined, attempts, failures, despite_claim, parked_at, failed_at)
+		select 'shipping', 'shipping', i, md5('event' || i), md5('key' || mod(i, $2)), i, n, n * 1024,
+			case n when 0 then 'behind' else 'retrying' end, $3, $4, 1024, '', '', i, 1, 1, false, 0, 0
+		from generate_series(1, $1) i, lateral (select case when i <= $2 then $1 / $2 else 0 end as n) line`, db.schema),
+		events, keys, time.Now().Add(time.Hour).UnixMicro(), make([]byte, 1<<10))
+	require.NoError(tb, err)
+}
