@@ -187,6 +187,13 @@ chaos-kafka: ## Kill consumers 300 times and Kafka 10 times, while events fail, 
 	integration/services/start.sh postgres kafka; . $(SERVICES)/chaos/env; \
 	cd integration && ORDER_KILLS=300 ORDER_OWN_KAFKA=1 go test -count=1 -timeout 2h -v -run TestKills ./order
 
+.PHONY: chaos-parking
+chaos-parking: ## Kill consumers that park events 200 times, and crash PostgreSQL and MySQL. Needs Docker or micromamba.
+	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/parking; \
+	trap 'integration/services/stop.sh --purge' EXIT; \
+	integration/services/start.sh mysql84 rabbitmq kafka; . $(SERVICES)/parking/env; \
+	ORDER_KILLS=50 go test -count=1 -vet=off -timeout 1h -parallel 4 -v -run TestParking ./integration/order
+
 # How often the next two kill a server or a consumer. 200 take 10 minutes for MariaDB and MySQL, and an hour for the cluster.
 KILLS ?= 20
 
@@ -236,6 +243,13 @@ bench: services ## Run all benchmarks BENCHCOUNT times and compare the implement
 		(cd integration && go test -run '^$$' -bench . -benchtime=$(BENCHTURNS)x ./bench); \
 	done | tee $(SERVICES)/bench.txt; \
 	$(BENCHSTAT) $(SERVICES)/bench.txt
+
+.PHONY: bench-parking
+bench-parking: ## Measure parking during an outage of another service, and with up to 100,000 parked events.
+	@integration/services/start.sh postgres kafka
+	@. $(SERVICES)/env; export IDEMPOTENCY_TEST_LONG=1; \
+	go test -run '^$$' -bench Outage -benchtime=1x ./integration/bench; \
+	go test -run '^$$' -bench Parked -benchtime=100x ./integration/bench
 
 .PHONY: model
 model: ## Check the model of the protocol with spin.

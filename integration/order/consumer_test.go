@@ -38,7 +38,7 @@ func consume(schema string) error {
 		return err
 	}
 	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
-		Brokers: brokers(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: schema, OverwriteSaramaConfig: kafkaConfig(),
+		Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: schema, OverwriteSaramaConfig: kafkaConfig(),
 	}, atOnce, watermill.NopLogger{})
 	if err != nil {
 		return err
@@ -50,7 +50,7 @@ func consume(schema string) error {
 	idem.Install(router)
 	router.AddConsumerHandler("note", schema, subscriber, func(msg *message.Message) error {
 		key, number, _ := strings.Cut(msg.UUID, "/")
-		_, err := store.DB().Exec(msg.Context(), "insert into effect (key, number) values ($1, $2::text::int)", key, number)
+		_, err := store.DB().Exec(msg.Context(), "insert into effect (event_key, number) values ($1, $2::text::int)", key, number)
 		if chance := rand.IntN(100); chance < 5 || strings.HasSuffix(number, "7") && chance < 70 { // some fail again and again
 			err = errors.Join(err, errors.New("out of paper"))
 		}

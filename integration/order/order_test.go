@@ -1,4 +1,4 @@
-// Package order kills consumers and Kafka, and checks that each event takes effect once and in the order of its key.
+// Package order kills consumers, Kafka and databases, and checks that each event takes effect once and in the order of its key.
 //
 // The consumers are processes: this test binary, run again.
 package order_test
@@ -33,12 +33,20 @@ const (
 	restartEvery = 30 // kills
 )
 
+// judge counts the effects, those that are doubled, and the keys that are out of order.
+const judge = `select count(*), count(*) - count(distinct concat(event_key, '/', number)), count(distinct case when number < earlier then event_key end)
+	from (select event_key, number, lag(number) over (partition by event_key order by id) as earlier from effect) e`
+
 // schemaVariable names the schema and the topic in the processes that are consumers.
 const schemaVariable = "IDEMPOTENCY_ORDER_SCHEMA"
 
 func TestMain(m *testing.M) {
 	for schema := os.Getenv(schemaVariable); schema != ""; {
 		fmt.Fprintln(os.Stderr, "consumer:", consume(schema)) // it cannot start while Kafka is down
+		<-time.After(time.Second)
+	}
+	for spec := os.Getenv(parkingVariable); spec != ""; {
+		fmt.Fprintln(os.Stderr, "consumer:", consumeWithParking(spec)) // It cannot start while the database is down.
 		<-time.After(time.Second)
 	}
 	os.Exit(m.Run())
@@ -89,9 +97,7 @@ func TestKills(t *testing.T) {
 	await(t, pool, kills*eventsAKill)
 
 	var effects, doubled, disordered int
-	require.NoError(t, pool.QueryRow(t.Context(), `
-		select count(*), count(*) - count(distinct (key, number)), count(distinct key) filter (where number < before)
-		from (select key, number, lag(number) over (partition by key order by id) as before from effect) e`).Scan(&effects, &doubled, &disordered))
+	require.NoError(t, pool.QueryRow(t.Context(), judge).Scan(&effects, &doubled, &disordered))
 	t.Logf("%d events, %d kills of consumers, %d pauses, %d kills of Kafka: %d lost, %d doubled, %d keys out of order",
 		kills*eventsAKill, kills, pauses, restarts, kills*eventsAKill-effects+doubled, doubled, disordered)
 	require.Equal(t, []int{kills * eventsAKill, 0, 0}, []int{effects, doubled, disordered})
@@ -103,7 +109,7 @@ func open(t *testing.T, schema string) *pgxpool.Pool {
 	config.ConnConfig.RuntimeParams["search_path"] = schema
 	pool := pgtest.Open(t, config)
 	require.NoError(t, postgres.Migrate(t.Context(), pool))
-	_, err := pool.Exec(t.Context(), "create table effect (id bigserial primary key, key text, number int)")
+	_, err := pool.Exec(t.Context(), "create table effect (id bigserial primary key, event_key text, number int)")
 	require.NoError(t, err)
 	return pool
 }
@@ -114,16 +120,16 @@ func publish(t *testing.T, topic string, events int) {
 	config := kafkaConfig()
 	config.Producer.Return.Successes = true
 	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // keeps the order
-	admin, err := sarama.NewClusterAdmin(brokers(), config)
+	admin, err := sarama.NewClusterAdmin(kafkaAddresses(), config)
 	require.NoError(t, err)
 	require.NoError(t, admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
 	require.NoError(t, admin.Close())
 	t.Cleanup(func() {
-		admin, err := sarama.NewClusterAdmin(brokers(), config) // Kafka may have been killed meanwhile
+		admin, err := sarama.NewClusterAdmin(kafkaAddresses(), config) // Kafka may have been killed meanwhile
 		require.NoError(t, err)
 		require.NoError(t, errors.Join(admin.DeleteTopic(topic), admin.Close()))
 	})
-	client, err := sarama.NewClient(brokers(), config)
+	client, err := sarama.NewClient(kafkaAddresses(), config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
 	for partition := range int32(partitions) {
@@ -147,7 +153,7 @@ func publish(t *testing.T, topic string, events int) {
 	require.NoError(t, errors.Join(producer.SendMessages(batch), producer.Close()))
 }
 
-func brokers() []string { return strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",") }
+func kafkaAddresses() []string { return strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",") }
 
 func start(t *testing.T, schema string) *exec.Cmd {
 	t.Helper()
