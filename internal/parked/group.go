@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// variable matches what tells errors of one kind apart: mail addresses, words with a digit, and long IDs that have none by chance.
+// variable matches the parts that vary in errors of one kind: mail addresses, words with a digit, and long IDs that have none by chance.
 var variable = regexp.MustCompile(`[\w.+-]+@[\w.-]+|[\w-]*\d[\wµ-]*(?:[.:]\d[\wµ-]*)*|\b(?:[a-f]{6,}|[A-Za-z]{22}|[A-Z]{26})\b`)
 
 // GroupOf returns the same ID for errors that differ only in IDs and numbers. It reads only the first line, because a stack may follow.

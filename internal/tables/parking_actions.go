@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// tokenFormat holds a name, a revision and a group. Turns commit in the order of their revisions, so an event that joins the
+	// seenFormat is that of a token, which holds a name, a revision and a group. Turns commit in the order of their revisions, so an event that joins the
 	// group after a person's look has a greater one.
-	tokenFormat = "%x.%d.%s"
+	seenFormat = "%x.%d.%s"
 	// parkedBatch is how many events one turn changes, while consumers wait for theirs.
 	parkedBatch = 200
 )
@@ -67,7 +67,7 @@ func (p *Parking) act(ctx context.Context, s parked.Selection, do func(c choice)
 	slices.Reverse(ids)
 	for batch := range slices.Chunk(ids, parkedBatch) {
 		list, args := listOf(batch, func(id int64) any { return id })
-		rows, err := gather(ctx, p, scan, p.expand("select id, name from {schema}idempotency_parked where id in "+list+" order by id desc {bounded}"), args...)
+		rows, err := gather(ctx, p, scan, p.expand("select id, name from {schema}idempotency_parked {byID} where id in "+list+" order by id desc {bounded}"), args...)
 		if err != nil {
 			return 0, err
 		}
@@ -87,7 +87,7 @@ func (p *Parking) act(ctx context.Context, s parked.Selection, do func(c choice)
 func (p *Parking) chooseGroup(ctx context.Context, token string) (c choice, err error) {
 	var revision int64
 	var group string
-	if _, err := fmt.Sscanf(token, tokenFormat, &c.name, &revision, &group); err != nil || len(group) != len(parked.GroupOf("")) {
+	if _, err := fmt.Sscanf(token, seenFormat, &c.name, &revision, &group); err != nil || len(group) != len(parked.GroupOf("")) {
 		return c, errors.New("this is not the token of a group; list the groups again")
 	}
 	c.applies = func(r parkedRow) bool { return r.joined <= revision }
@@ -111,7 +111,7 @@ func (c choice) inBatches(do func(batch choice) (int64, error)) (total int64, er
 // chosen returns the rows to which a choice applies now, oldest first.
 func (p *Parking) chosen(ctx context.Context, conn Conn, c choice) ([]parkedRow, error) {
 	list, args := listOf(c.ids, func(id int64) any { return id })
-	rows, err := collect(ctx, conn, scanParkedRow, p.expand(selectRows+"where id in "+list+" order by id {bounded}"), args...)
+	rows, err := collect(ctx, conn, scanParkedRow, p.expand(selectRows+"{byID} where id in "+list+" order by id {bounded}"), args...)
 	return slices.DeleteFunc(rows, func(r parkedRow) bool { return !c.applies(r) }), err
 }
 
@@ -123,7 +123,7 @@ func (p *Parking) retry(ctx context.Context, c choice) (int64, error) {
 			if n = int64(len(rows)); err != nil || n == 0 {
 				return err
 			}
-			return t.execOn(ctx, rows, "update {schema}idempotency_parked set state = 'retrying', due_at = {now}")
+			return t.execOn(ctx, rows, "update {schema}idempotency_parked {byID} set state = 'retrying', due_at = {now}")
 		})
 		return n, err
 	})
@@ -164,7 +164,9 @@ func (p *Parking) claimDiscarded(ctx context.Context, conn Conn, rows []parkedRo
 		return nil
 	}
 	list, hashes := listOf(rows, func(r parkedRow) any { return r.eventHash })
-	found, err := collect(ctx, conn, scanValue[string], p.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in "+list+" {bounded}"), hashes...)
+	// The last condition is always true. If the index had all columns, old statistics would make MySQL read all of it.
+	found, err := collect(ctx, conn, scanValue[string],
+		p.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in "+list+" and bytes >= 0 {bounded}"), hashes...)
 	if err != nil {
 		return err
 	}
@@ -191,7 +193,7 @@ func (p *Parking) claimDiscarded(ctx context.Context, conn Conn, rows []parkedRo
 // countProcessed counts the events whose handler was faster than their discard.
 func (t turn) countProcessed(ctx context.Context, rows []parkedRow) (n int64, err error) {
 	list, args := listOf(rows, func(r parkedRow) any { return r.id })
-	err = t.conn.Scan(ctx, t.expand(`select count(*) from {schema}idempotency_parked p where id in `+list+` and not despite_claim and (
+	err = t.conn.Scan(ctx, t.expand(`select count(*) from {schema}idempotency_parked p {byID} where id in `+list+` and not despite_claim and (
 			select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 		) not like ? limit 1`), append(args, parked.DiscardedPrefix+"%"), &n)
 	return n, err

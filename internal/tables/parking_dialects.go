@@ -16,7 +16,7 @@ type parkingDialect interface {
 	// macros maps each word that statements have in braces to its SQL, in which @ stands for the text after the word.
 	//
 	//   - now is the time in microseconds, and claimTime the time as claims have it.
-	//   - by names the index to use, and bounded is a limit that only overrides settings of the session.
+	//   - by and byID name the index to use, and bounded is a limit that only overrides settings of the session.
 	//   - bytes is a result for [encoded], and raw is a text as bytes. inBytes and inText search a column for an argument.
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
 	//   - gate reports whether a line or an event ID is closed.
@@ -50,6 +50,7 @@ func (PostgreSQL) macros() map[string]string {
 		"now":       "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
 		"claimTime": "now()",
 		"by":        "",
+		"byID":      "",
 		"bytes":     "encode(@, 'base64')",
 		"raw":       "convert_to(@, 'UTF8')",
 		"inBytes":   "position(?::bytea in @) > 0",
@@ -99,6 +100,7 @@ func (MySQL) macros() map[string]string {
 	return map[string]string{
 		"now":       "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
 		"claimTime": "utc_timestamp(6)",
+		"byID":      "force index (primary)",
 		"by":        "force index (idempotency_parked_@)",
 		"bytes":     "@",
 		"raw":       "@",
@@ -132,6 +134,7 @@ func (SQLite) macros() map[string]string {
 	return map[string]string{
 		"now":       "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
 		"claimTime": "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"byID":      "",
 		"by":        "indexed by idempotency_parked_@",
 		"bytes":     "cast(@ as blob)",
 		"raw":       "cast(@ as blob)",

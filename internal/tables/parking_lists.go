@@ -37,7 +37,7 @@ func (p *Parking) Groups(ctx context.Context, limit int) ([]parked.Group, error)
 	scan := func(rows *sql.Rows, g *parked.Group) error {
 		var revision int64
 		err := rows.Scan(&g.Name, &g.ID, &revision, &g.First, &g.Events, &g.Unavailable, &g.Stuck, &g.Behind, microseconds{&g.Oldest}, encodedText{&g.Error})
-		g.Token = fmt.Sprintf(tokenFormat, g.Name, revision, g.ID)
+		g.Token = fmt.Sprintf(seenFormat, g.Name, revision, g.ID)
 		return err
 	}
 	const stuck = "count(case state when 'stuck' then 1 end)"

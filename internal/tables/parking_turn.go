@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
-// durability says whether a crash of the server may undo a transaction.
+// durability decides whether a crash of the server may undo a transaction.
 type durability int
 
 const (

@@ -30,6 +30,12 @@ func TestCostOfParking(t *testing.T) {
 			m := open(t)
 			y := migratedYard(t, m.Store)
 			y.NoError(y.Check(y.ctx))
+			switch m.dialect.(type) {
+			case tables.PostgreSQL:
+				m.Exec(t, "alter table {schema}.idempotency_parked set (autovacuum_enabled = off)")
+			case tables.MySQL:
+				m.Exec(t, "alter table {schema}.idempotency_parked stats_auto_recalc = 0")
+			}
 			m.load(t, m.analyze+"{schema}.idempotency_parked")
 			y.park(stuck, "x")
 			line := tables.GateArgs(&parked.Gate{Name: y.name, Key: "x"}, "")[0]
@@ -77,7 +83,7 @@ func (m *meter) measureParking(y yard, round string) {
 		{"Probe", few, func() error { return errorOf(y.Probe(y.ctx, y.name, "", time.Hour)) }},
 		{"Finish", few, func() (err error) { next, err = y.Finish(y.ctx, y.take(a2)[0], time.Hour); return err }},
 		{"Content", few, func() error { return errorOf(y.operator.Content(y.ctx, e.ID, 10)) }},
-		{"Retry", few, func() error { return errorOf(y.operator.Retry(y.ctx, e.ID)) }},
+		{"Retry", few, func() error { return errorOf(y.operator.Retry(y.ctx, e.ID, next.ID)) }},
 		{"Discard", few, func() error { return errorOf(y.operator.Discard(y.ctx, e.ID, next.ID)) }},
 		{"Serve", all, func() error { return y.Serve(y.ctx, y.name) }},
 		{"Stats", all, func() error { return errorOf(y.Stats(y.ctx)) }},

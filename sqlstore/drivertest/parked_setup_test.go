@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -83,7 +82,7 @@ func TestParkedTableFollowsGrants(t *testing.T) {
 		role := "role_" + strings.ToLower(rand.Text())
 		owner.Exec(t, fmt.Sprintf("create role %s; grant usage on schema {schema} to %[1]s; grant %s to %[1]s", role, privileges))
 		t.Cleanup(func() {
-			assert.NoError(t, errorOf(owner.Pool.ExecContext(context.Background(), "drop owned by "+role+"; drop role "+role)))
+			require.NoError(t, errorOf(owner.Pool.ExecContext(context.Background(), "drop owned by "+role+"; drop role "+role)))
 		})
 		store, err := sqlstore.New(t.Context(), openDB(t, "pgx", url+"&role="+role, 1), sqlstore.PostgreSQL(), sqlstore.WithSchema(owner.Schema), sqlstore.ForOperators())
 		require.NoError(t, err)
@@ -125,13 +124,12 @@ func TestParkedGateBesideHandlers(t *testing.T) {
 		holder, _, err := s.Claim(y.ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: y.name, EventID: "a2"}})
 		y.NoError(err)
 		y.NoError(y.Migrate(y.ctx), "a running handler does not hold up the migration")
-		go func() {
-			// The pause makes it likely that the claim below waits already.
-			time.Sleep(50 * time.Millisecond)
-			assert.NoError(t, y.Park(y.ctx, y.event("a1"), stuck, parked.Limits{}))
-			assert.NoError(t, holder.Rollback(y.ctx))
-		}()
+		// The pause makes it likely that the claim below waits already.
+		done := y.beside(50*time.Millisecond, func() error {
+			return errors.Join(y.Park(y.ctx, y.event("a1"), stuck, parked.Limits{}), holder.Rollback(y.ctx))
+		})
 		y.True(y.isClosed("a", "a2"))
+		y.NoError(<-done)
 
 		tx, _, _ := y.claim("b", "b2")
 		y.park(stuck, "b1")
@@ -141,7 +139,7 @@ func TestParkedGateBesideHandlers(t *testing.T) {
 	})
 }
 
-func TestMySQLParksWithOneConnection(t *testing.T) {
+func TestMySQLParksWithOneConnection(t *testing.T) { //nolint:tparallel // the subtests share the connection
 	t.Parallel()
 	config := mySQL(t, "charset=latin1&clientFoundRows=true&sql_safe_updates=1&sql_mode=%27ANSI_QUOTES,NO_BACKSLASH_ESCAPES,ONLY_FULL_GROUP_BY%27")
 	b := sqltest.Open(t, openDB(t, "mysql", config.FormatDSN(), 1), sqlstore.MySQL(), config.DBName)

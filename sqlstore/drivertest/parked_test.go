@@ -6,13 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -54,11 +52,9 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 	require.ErrorIs(t, errorOf(y.operator.Stats(t.Context())), errors.ErrUnsupported)
 	require.ErrorIs(t, errorOf(y.operator.Discard(t.Context(), 1)), errors.ErrUnsupported)
 	require.ErrorIs(t, y.Check(t.Context()), idempotency.ErrSetup)
-	var migrations sync.WaitGroup
-	for range 3 {
-		migrations.Go(func() { assert.NoError(t, parking.Migrate(t.Context(), store)) })
-	}
-	migrations.Wait()
+	migrate := func() error { return parking.Migrate(t.Context(), store) }
+	second, third := y.beside(0, migrate), y.beside(0, migrate)
+	require.NoError(t, errors.Join(migrate(), <-second, <-third))
 	require.NoError(t, y.Check(t.Context()))
 
 	for name, test := range map[string]func(y yard){
@@ -185,6 +181,13 @@ func (y yard) groups() (own []parking.Group) {
 		}
 	}
 	return own
+}
+
+// beside runs do in another goroutine after a pause.
+func (yard) beside(pause time.Duration, do func() error) <-chan error {
+	result := make(chan error, 1)
+	time.AfterFunc(pause, func() { result <- do() })
+	return result
 }
 
 func (y yard) count(n int64, err error) int {
@@ -356,23 +359,19 @@ func (y yard) discards() {
 
 // yieldsToHandler holds whether the commit comes before or during the other call. The pause makes the latter likely.
 func (y yard) yieldsToHandler() {
-	var commits sync.WaitGroup
-	defer commits.Wait()
-	process := func(id string) {
+	process := func(id string) <-chan error {
 		tx, _, _ := y.claim("", id)
-		commits.Go(func() {
-			time.Sleep(50 * time.Millisecond)
-			assert.NoError(y.t, tx.Commit(y.ctx, nil))
-		})
+		return y.beside(50*time.Millisecond, func() error { return tx.Commit(y.ctx, nil) })
 	}
 	y.park(stuck, "b1")
 	id := y.find("b1").ID
 
-	process("a1")
+	first := process("a1")
 	y.ErrorIs(y.Park(y.ctx, y.event("a1"), stuck, parked.Limits{}), parked.ErrClaimed)
-	process("b1")
+	second := process("b1")
 	y.Zero(y.count(y.operator.Discard(y.ctx, id)))
 
+	y.NoError(errors.Join(<-first, <-second))
 	y.Zero(y.stats())
 	y.park(parked.Failure{State: parked.Stuck, DespiteClaim: true}, "a1")
 	y.Equal(1, y.count(y.operator.Discard(y.ctx, y.find("a1").ID)))
@@ -395,18 +394,18 @@ func (y yard) searches() {
 
 func (y yard) drainsWhileItFills() {
 	const each = 10
-	var writers sync.WaitGroup
-	defer writers.Wait()
-	for _, key := range []string{"a", "b"} {
-		writers.Go(func() {
-			for i := range each {
-				assert.NoError(y.t, y.Park(y.ctx, y.event(fmt.Sprint(key, i)), behind, parked.Limits{}))
+	fill := func(key string) <-chan error {
+		return y.beside(0, func() (err error) {
+			for i := 0; i < each && err == nil; i++ {
+				err = y.Park(y.ctx, y.event(fmt.Sprint(key, i)), behind, parked.Limits{})
 			}
+			return err
 		})
 	}
+	a, b, poll := fill("a"), fill("b"), time.Tick(5*time.Millisecond)
 	ctx, cancel := context.WithTimeout(y.ctx, 2*time.Minute)
 	defer cancel()
-	for done := map[string]int{}; done["a"]+done["b"] < 2*each; time.Sleep(time.Millisecond) {
+	for done := map[string]int{}; done["a"]+done["b"] < 2*each; <-poll {
 		events, err := y.Lease(ctx, y.name, 2, time.Hour)
 		y.NoError(err)
 		for _, e := range events {
@@ -415,6 +414,7 @@ func (y yard) drainsWhileItFills() {
 			y.NoError(errorOf(y.Finish(ctx, e, 0)))
 		}
 	}
+	y.NoError(errors.Join(<-a, <-b))
 	y.park(stuck, "c1")
 	y.Equal(y.find("c1").Bytes, y.stats().Bytes)
 }
