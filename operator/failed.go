@@ -59,7 +59,7 @@ func (f failure) State() string {
 	case f.IsLooping():
 		return "This event keeps coming back and failing, so it may hold up its partition or queue now."
 	}
-	return "This event failed " + ago(f.FailedAt) + " and has not come back. Look for its payload in the dead-letter queue."
+	return "This event failed " + ago(f.FailedAt) + " and has not failed since. Look for its payload in the dead-letter queue."
 }
 
 // Advice says how to get the event processed.
@@ -106,7 +106,7 @@ func (g failureGroup) State() string {
 	if slices.ContainsFunc(g, failure.IsLooping) {
 		return "keeps coming back"
 	}
-	return "not redelivered"
+	return "probably a dead letter"
 }
 
 // token stands for the events of the group, without those that fail later.

@@ -97,7 +97,7 @@ func TestFailureIsDescribed(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(out), &events))
 	require.Equal(t, []struct{ Kind, Error string }{{"failed", controls}}, events)
 
-	require.Contains(t, s.get(t, "?event=calls"), "has not come back")
+	require.Contains(t, s.get(t, "?event=calls"), "has not failed since")
 	s.exec(t, `update idempotency_failure set times = 9, failed_at = now()`)
 	require.Contains(t, s.get(t, "?event=calls"), "may hold up its partition")
 }

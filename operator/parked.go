@@ -60,7 +60,7 @@ func (s *status) readParkedGroups(ctx context.Context, store Store) {
 	})
 }
 
-// readParkedEvents reads one event more than the page needs, which shows whether another page follows.
+// readParkedEvents reads a few events more than the page needs, which shows whether another page follows.
 func (s *status) readParkedEvents(ctx context.Context, store Store, q parking.Query) {
 	s.readParked(ctx, store, "parked events", func(ctx context.Context, table *parking.Table) (err error) {
 		q.Limit = min(s.page*perPage+maxDetailed+1, maxParked)

@@ -57,7 +57,8 @@ func (by finder) search(ctx context.Context, text string) *found {
 	open.UncertainCalls = slices.DeleteFunc(open.UncertainCalls, func(c call) bool { return !isOther(c.String()) })
 	open.listSingly(slices.DeleteFunc(open.allFailed, func(e failure) bool { return !isOther(e.EventID, e.SubscriberID, e.Error) }))
 	open.Unpublished = slices.DeleteFunc(open.Unpublished, func(e idempotency.UnpublishedEvent) bool { return !isOther(e.EventID, e.SubscriberID) })
-	if f.Text != "" {
+	// This reads the whole table, which the page of one event does not need.
+	if isEvent := len(f.Records)+len(f.Parked) > 0; f.Text != "" && (!isEvent || len(f.Parked) == maxDetailed) {
 		open.readParkedEvents(ctx, f.store, parking.Query{Search: f.Text})
 		open.parkedEvents = slices.DeleteFunc(open.parkedEvents, func(e parkedEvent) bool {
 			return slices.ContainsFunc(f.Parked, func(shown parkedEvent) bool { return shown.ID == e.ID })

@@ -262,4 +262,5 @@ func testCommand(t *testing.T, c command, db *sql.DB, anHourAgo string) {
 	for _, args := range [][]string{{"statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"status", "--force"}, {"migrate", "1"}} {
 		c.fails(t, "the commands are:", args...)
 	}
+	testParked(t, c)
 }

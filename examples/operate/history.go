@@ -16,7 +16,7 @@ func writeHistory(ctx context.Context, file string) error {
 	return errors.Join(err, db.Close())
 }
 
-// history is what a shop has after two weeks. Search had an outage and refuses an order, a payment got no answer, and the broker
+// history is what a shop has after two weeks. Search had an outage and refused an order, a payment got no answer, and the broker
 // refuses some messages.
 const history = `
 insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic)
@@ -40,5 +40,5 @@ insert into idempotency_call (name, key, request, answer, begun_at, holder, held
 
 insert into idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at) values
 	('billing.capture-payment', 'order-placed/O-48102', 'orders', 'refused', 'call "payment.capture/O-48102": the call may have been executed: connection reset by peer', strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-2 hours')),
-	('search.update-order', 'order-placed/O-48209', 'orders', 'failed', 'index order O-48209: field "city" is longer than 80 characters', strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-51 minutes'));
+	('search.update-order', 'order-placed/O-48209', 'orders', 'failed', 'index order O-48209: the index is read-only', strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-51 minutes'));
 `
