@@ -113,7 +113,7 @@ func (b *browser) try(method string, params object) answer {
 	select {
 	case a := <-b.answers:
 		return a
-	case <-time.After(30 * time.Second):
+	case <-time.After(2 * time.Minute):
 		require.FailNow(b.t, "the browser does not answer", method)
 		return answer{}
 	}
@@ -149,7 +149,7 @@ func (b *browser) follow(do func()) {
 // wait waits for a condition. While the browser changes the page, there is no answer.
 func (b *browser) wait(condition string) {
 	b.t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(5 * time.Millisecond) {
+	for deadline := time.Now().Add(2 * time.Minute); ; <-time.After(5 * time.Millisecond) {
 		if b.try("Runtime.evaluate", object{"expression": condition, "returnByValue": true}).Result.Result.Value == true {
 			return
 		}

@@ -30,9 +30,9 @@ const (
 	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` + isFailureSettled + ` order by 1, 2`
 )
 
-// Deleting the errors of processed events must not hold up a reader for long. The next one continues after the last batch.
+// Deleting the errors of processed events ends even for a reader without a deadline. The next one continues after the last batch.
 const (
-	settleTimeout = 2 * time.Second
+	settleTimeout = 30 * time.Second
 	settleBatch   = 50
 )
 
