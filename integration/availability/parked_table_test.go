@@ -50,7 +50,7 @@ func TestParkedTableWaitsForStandby(t *testing.T) {
 	require.NoError(t, <-results)
 }
 
-func TestParkedTableBehindPgBouncer(t *testing.T) {
+func TestParkedTableBehindPgBouncer(t *testing.T) { //nolint:tparallel // the subtests share one table
 	t.Parallel()
 	direct := pgtest.Config(t, 1).ConnConfig
 	address, _ := startPgBouncer(t, direct)
