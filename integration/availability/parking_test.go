@@ -9,7 +9,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -39,19 +38,22 @@ func useParking(t *testing.T, store idempotency.Store) {
 	<-router.Running()
 	defer func() { require.NoError(t, errors.Join(router.Close(), <-stopped)) }()
 	awaitParked := func(want int64) {
-		require.EventuallyWithT(t, func(c *assert.CollectT) {
+		require.Eventually(t, func() bool {
 			stats, err := table.Stats(ctx)
-			require.NoError(c, err)
-			require.Len(c, stats, 1)
-			require.Equal(c, want, stats[0].Events)
-		}, time.Minute, 20*time.Millisecond)
+			if err != nil {
+				t.Error(err)
+			}
+			return len(stats) == 1 && stats[0].Events == want
+		}, time.Minute, 20*time.Millisecond, "%d events are parked", want)
 	}
 
 	payload := []byte("\x00\xff'\\")
+	published := make(chan error, 1)
 	go func() {
-		assert.NoError(t, broker.Publish("orders", message.NewMessage("1", payload), message.NewMessage("2", nil), message.NewMessage("3", nil)))
+		published <- broker.Publish("orders", message.NewMessage("1", payload), message.NewMessage("2", nil), message.NewMessage("3", nil))
 	}()
 	awaitParked(3)
+	require.NoError(t, <-published)
 	events, err := table.List(ctx, parking.Query{Search: "print"})
 	require.NoError(t, err)
 	content, err := table.Content(ctx, events[0].ID, 100)

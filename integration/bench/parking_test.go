@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -48,11 +48,16 @@ func TestParkingTakesNoRoundTrip(t *testing.T) {
 	db.fill(t, 10, 10)
 
 	// The search for due events uses the same wire, and may fall into a count.
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		plain := wire.Count(func() { require.NoError(c, db.plain(t.Context(), watermill.NewUUID())) })
-		withParking := wire.Count(func() { require.NoError(c, send(t.Context(), watermill.NewUUID())) })
-		require.Equal(c, []int{3, 3}, []int{plain, withParking})
-	}, time.Minute, 100*time.Millisecond)
+	fewest := func(handle func(ctx context.Context, eventID string) error) int {
+		trips := math.MaxInt
+		for range 5 {
+			trips = min(trips, wire.Count(func() { require.NoError(t, handle(t.Context(), watermill.NewUUID())) }))
+		}
+		return trips
+	}
+
+	require.Equal(t, 3, fewest(db.plain))
+	require.Equal(t, 3, fewest(send))
 }
 
 // newLot returns a lot in which each event has a key of its own.
@@ -75,7 +80,9 @@ func (db *database) routed(tb testing.TB, lot *parking.Lot) func(ctx context.Con
 	}
 	db.route(tb, subscriber, func(msg *message.Message) error {
 		_, err := db.store.DB().Exec(msg.Context(), db.insert, msg.UUID)
-		assert.NoError(tb, err)
+		if err != nil {
+			tb.Error(err)
+		}
 		return err
 	})
 	payload := make([]byte, 1<<10)

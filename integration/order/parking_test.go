@@ -15,12 +15,11 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/pgserver"
-	"github.com/watermill-idempotency/idempotency/internal/mysqlserver"
+	"github.com/watermill-idempotency/idempotency/internal/mysqltest"
 	"github.com/watermill-idempotency/idempotency/internal/proctest"
 )
 
@@ -96,9 +95,9 @@ func testParking(t *testing.T, s site, kills int) {
 func startDatabase(t *testing.T, driver string) (address string, crash func()) {
 	t.Helper()
 	if driver == "mysql" {
-		start := mysqlserver.StartMariaDB
+		start := mysqltest.StartMariaDB
 		if os.Getenv("IDEMPOTENCY_MYSQLD") != "" {
-			start = mysqlserver.StartMySQL
+			start = mysqltest.StartMySQL
 		}
 		node := start(t)[0]
 		return node.Address(), func() {
@@ -111,7 +110,7 @@ func startDatabase(t *testing.T, driver string) (address string, crash func()) {
 	require.NoError(t, os.Chmod(filepath.Dir(server.Dir), 0o755))
 	require.NoError(t, server.Init(""))
 	require.NoError(t, server.Start())
-	t.Cleanup(func() { assert.NoError(t, server.Kill()) })
+	t.Cleanup(func() { require.NoError(t, server.Kill()) })
 	return server.URL(), func() {
 		require.NoError(t, server.Kill())
 		require.NoError(t, server.Start())
@@ -128,12 +127,12 @@ func (s site) producer(t *testing.T) (publishNext func()) {
 	require.NoError(t, subscriber.Close())
 	publisher, err := brokers.Keyed[s.Broker].Publisher()
 	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, publisher.Close()) })
+	t.Cleanup(func() { require.NoError(t, publisher.Close()) })
 	send := func(key, number int) {
 		msg := message.NewMessage(fmt.Sprintf("%d/%d", key, number), nil)
 		msg.Metadata.Set(brokers.KeyMetadata, strconv.Itoa(key))
 		// A new partition may have no leader yet.
-		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.NoError(c, publisher.Publish(s.Topic, msg)) }, patience, 100*time.Millisecond)
+		require.Eventually(t, func() bool { return publisher.Publish(s.Topic, msg) == nil }, patience, 100*time.Millisecond)
 	}
 	var numbers [keys]int
 	return func() {
@@ -152,7 +151,7 @@ func (s site) start(t *testing.T) *exec.Cmd {
 	require.NoError(t, err)
 	consumer := proctest.Command(parkingVariable + "=" + string(spec))
 	require.NoError(t, consumer.Start())
-	t.Cleanup(func() { assert.NoError(t, proctest.Kill(consumer)) })
+	t.Cleanup(func() { require.NoError(t, proctest.Kill(consumer)) })
 	return consumer
 }
 
@@ -160,10 +159,12 @@ type progress struct{ effects, parked int }
 
 func awaitProgress(t *testing.T, db *sql.DB, isEnough func(p progress) bool) (p progress) {
 	t.Helper()
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	for began := time.Now(); ; <-time.After(50 * time.Millisecond) {
 		row := db.QueryRowContext(t.Context(), "select (select count(*) from effect), (select count(*) from idempotency_parked)")
-		require.NoError(c, row.Scan(&p.effects, &p.parked))
-		require.True(c, isEnough(p), "%+v", p)
-	}, patience, 50*time.Millisecond)
-	return p
+		err := row.Scan(&p.effects, &p.parked)
+		if err == nil && isEnough(p) {
+			return p
+		}
+		require.Less(t, time.Since(began), patience, "the consumers stand still at %+v; error: %v", p, err)
+	}
 }

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/mysqlserver"
+	"github.com/watermill-idempotency/idempotency/internal/mysqltest"
 	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -37,8 +37,8 @@ func TestKills(t *testing.T) {
 	if kills == 0 {
 		t.Skip("takes minutes; run: make mysql or make cluster")
 	}
-	for name, start := range map[string]func(t *testing.T) []*mysqlserver.Node{
-		"MariaDB": mysqlserver.StartMariaDB, "MySQL": mysqlserver.StartMySQL, "Galera": mysqlserver.StartCluster,
+	for name, start := range map[string]func(t *testing.T) []*mysqltest.Node{
+		"MariaDB": mysqltest.StartMariaDB, "MySQL": mysqltest.StartMySQL, "Galera": mysqltest.StartCluster,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -59,7 +59,7 @@ func TestMySQLKilledConsumers(t *testing.T) {
 }
 
 // testKills takes the addresses of one database, and the servers that it may kill.
-func testKills(t *testing.T, addresses []string, nodes []*mysqlserver.Node, kills int) {
+func testKills(t *testing.T, addresses []string, nodes []*mysqltest.Node, kills int) {
 	t.Helper()
 	db := openDB(t, "mysql", addresses[0], 1)
 	db.SetMaxIdleConns(0)
@@ -116,7 +116,7 @@ func checkTables(t *testing.T, db *sql.DB) {
 }
 
 // killAtRandom kills consumers and servers in turns.
-func killAtRandom(ctx context.Context, nodes []*mysqlserver.Node, consumers []*consumerProcess, kills int) error {
+func killAtRandom(ctx context.Context, nodes []*mysqltest.Node, consumers []*consumerProcess, kills int) error {
 	for i := range kills {
 		<-time.After(rand.N(time.Second)) // any moment
 		if i%2 == 0 || len(nodes) == 0 {

@@ -1,5 +1,5 @@
-// Package mysqlserver runs MySQL and MariaDB servers for tests that kill them. The test imports the driver.
-package mysqlserver
+// Package mysqltest runs MySQL and MariaDB servers for tests that kill them. The test imports the driver.
+package mysqltest
 
 import (
 	"bytes"
