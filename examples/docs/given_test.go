@@ -64,13 +64,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/otel"
 	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, gorm.Open, gormpostgres.New, sqlx.NewDb, sql.Open, outbox.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, gorm.Open, gormpostgres.New, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -85,6 +86,7 @@ var (
 	publisher   message.Publisher
 	subscriber  message.Subscriber
 	poisonQueue message.HandlerMiddleware
+	handle      message.NoPublishHandlerFunc
 	payload     []byte
 	url         string
 	js          client.JetStreamContext
