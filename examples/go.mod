@@ -30,7 +30,7 @@ require (
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
-	github.com/watermill-idempotency/idempotency v0.0.0-20261225073430-69ee276d65b5
+	github.com/watermill-idempotency/idempotency v0.0.0-20261225110247-64693cf9aa84
 	github.com/watermill-idempotency/idempotency/amqpmessage v0.0.0-00010101000000-000000000000
 	github.com/watermill-idempotency/idempotency/kafkamessage v0.0.0-00010101000000-000000000000
 	gorm.io/driver/postgres v1.6.3
