@@ -88,6 +88,10 @@ func (c *config) subscriberIDOf(handler string) (string, error) {
 		id = *c.subscriberID
 	case handler == "":
 		return "", fmt.Errorf("%w: no router names this handler; use WithSubscriberID", ErrSetup)
+	case c.subscriberIDs != nil:
+		if id = c.subscriberIDs[handler]; id == "" {
+			return "", fmt.Errorf("%w: handler %q is not in WithSubscriberIDs; add it, with its old ID if you renamed it", ErrSetup, handler)
+		}
 	case c.subscriberPrefix != nil:
 		id = *c.subscriberPrefix + handler
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -15,6 +17,7 @@ type Option func(*config)
 
 type config struct {
 	subscriberID     *string
+	subscriberIDs    map[string]string
 	subscriberPrefix *string
 	key              KeyFunc
 	content          *func(msg *message.Message) ([]byte, error)
@@ -38,8 +41,17 @@ func defaultConfig() config {
 
 // WithSubscriberID names the subscriber, in at most [MaxSubscriberIDLength] bytes of UTF-8. The default is the router's
 // handler name. If you rename the handler, old events count as new, so set this option in production. It is for one handler,
-// or for several that [Middleware.Install] names in one call.
+// or for several that [Middleware.Install] names in one call. For several subscribers, use [WithSubscriberIDs].
 func WithSubscriberID(id string) Option { return func(c *config) { c.subscriberID = &id } }
+
+// WithSubscriberIDs maps the names of handlers to their subscriber IDs, which must differ. If you rename a handler, change its name
+// here and keep its ID. If [Middleware.Install] covers a handler that is not in the map, router.Run fails with [ErrSetup].
+// The map may have further names, such as those of another router.
+func WithSubscriberIDs(byHandler map[string]string) Option {
+	ids := make(map[string]string, len(byHandler))
+	maps.Copy(ids, byHandler)
+	return func(c *config) { c.subscriberIDs = ids }
+}
 
 // WithSubscriberPrefix adds a prefix to each handler name to form its subscriber ID. For example, "shipping." gives
 // "shipping.create-label". Use it when several services or routers share a database. By default, there is no prefix.
@@ -112,6 +124,18 @@ func (c *config) validate() error {
 		err := checkID(*c.subscriberPrefix, MaxSubscriberIDLength)
 		check(err == nil, "WithSubscriberPrefix: %w", err)
 		check(c.subscriberID == nil, "WithSubscriberPrefix has no effect with WithSubscriberID; remove one")
+	}
+	if c.subscriberIDs != nil {
+		check(len(c.subscriberIDs) > 0, "WithSubscriberIDs: the map is empty")
+		check(c.subscriberID == nil && c.subscriberPrefix == nil, "WithSubscriberIDs sets whole IDs; remove WithSubscriberID and WithSubscriberPrefix")
+	}
+	owners := make(map[string]string)
+	for _, handler := range slices.Sorted(maps.Keys(c.subscriberIDs)) {
+		id := c.subscriberIDs[handler]
+		err := checkID(id, MaxSubscriberIDLength)
+		check(err == nil, "WithSubscriberIDs: the ID of handler %q: %w", handler, err)
+		check(owners[id] == "", "WithSubscriberIDs: handlers %q and %q share ID %q and would skip each other's events; give each its own", owners[id], handler, id)
+		owners[id] = handler
 	}
 	check(c.key != nil, "WithKey: the function is nil")
 	check(c.retention == nil || *c.retention >= time.Second, "WithRetention: the duration must be at least a second; give it a unit, such as 30*24*time.Hour")
