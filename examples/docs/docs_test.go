@@ -31,7 +31,7 @@ const root = "../.."
 
 var (
 	fence      = regexp.MustCompile("(?ms)^```(go|diff)\n(.*?)^```$")
-	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type) `)
+	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|import) `)
 	declared   = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
 )
 
@@ -46,6 +46,8 @@ func TestCodeBlocks(t *testing.T) {
 			line := 1 + strings.Count(text[:at[4]], "\n")
 			switch {
 			case strings.HasPrefix(code, "package main"): // see TestREADME
+			case strings.HasPrefix(code, "import"):
+				overlay.add(t, name, line, strings.ReplaceAll(code, "\t\"", "\t_ \""))
 			case language == "diff":
 				overlay.add(t, name, line, oneSide(code, "+"))
 				overlay.add(t, name, line, oneSide(code, "-"))

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"math"
 	"net/http"
@@ -52,6 +53,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
+	gormmysql "gorm.io/driver/mysql"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 
@@ -71,7 +73,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, gorm.Open, gormpostgres.New, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, gorm.Open, gormmysql.New, log.Fatal, gormpostgres.New, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -96,6 +98,8 @@ var (
 	}
 	processorConfig cqrs.EventProcessorConfig
 	box             *outbox.Outbox
+	lot             *parking.Lot
+	sqlDB           *sql.DB
 	busConfig       cqrs.EventBusConfig
 	viewPool        *pgxpool.Pool
 	retention       time.Duration
