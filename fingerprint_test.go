@@ -48,7 +48,7 @@ func TestFingerprint(t *testing.T) {
 			"source goes to body":  {nil, content("a", "ce_source", "b"), content("ba", "ce_source", ""), true},
 			"other binding":        {nil, content("a", "ce_type", "placed"), content("a", "cloudEvents:type", "placed"), false},
 			"metadata of a replay": {nil, content("a"), content("a", middleware.ReasonForPoisonedKey, "x", middleware.CorrelationIDMetadataKey, "y"), false},
-			"reordered":            {nil, content(`{"a":1,"b":2}`), content(`{"b":2,"a":1}`), true},
+			"reordered":            {nil, content(`{"a":1,"b":2}`), content(`{"b":2,"a":1}`), false},
 			"reordered, canonical": {own, content(`{"a":1,"b":2}`), content(`{"b":2, "a":1}`), false},
 			"changed, canonical":   {own, content(`{"a":1,"b":2}`), content(`{"b":2, "a":2}`), true},
 			"off":                  {[]idempotency.Option{subscriber, idempotency.WithFingerprint(nil)}, content("a"), content("b"), false},

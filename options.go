@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // Option configures a [Middleware]. If an option is given twice, the last one wins.
@@ -20,7 +19,7 @@ type config struct {
 	subscriberIDs    map[string]string
 	subscriberPrefix *string
 	key              KeyFunc
-	content          *func(msg *message.Message) ([]byte, error)
+	comparison       comparison
 	retention        *time.Duration
 	horizon          *time.Duration
 	happenedAt       TimeFunc
@@ -63,16 +62,6 @@ func WithSubscriberPrefix(prefix string) Option {
 // message's UUID.
 func WithKey(fn KeyFunc) Option { return func(c *config) { c.key = fn } }
 
-// WithFingerprint sets the function that returns the content of an event. If an event ID is reused with different content, the
-// message is refused with [ErrConflict]. The default content is the type, the source and the payload.
-//
-// Set it for producers that serialise an event anew when they repeat it. For example, return canonical JSON (RFC 8785) or
-// leave out a timestamp. Give nil to compare nothing. If you change the function, events that were processed before it look
-// like conflicts when they are redelivered.
-func WithFingerprint(content func(msg *message.Message) ([]byte, error)) Option {
-	return func(c *config) { c.content = &content }
-}
-
 // WithRetention sets how long claims are kept. Once an hour, the middleware deletes older claims of its own subscribers. A claim
 // stays until its subscriber has received a much later event, so an outage of the service or the broker does not delete it.
 // The default is to keep all claims.
@@ -110,7 +99,7 @@ func WithObserver(fn func(ctx context.Context, r Result)) Option {
 
 // validate reports all mistakes at once.
 func (c *config) validate() error {
-	var errs []error
+	errs := []error{c.comparison.validate()}
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
