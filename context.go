@@ -68,11 +68,14 @@ func (c *txContext) isRunning() bool {
 	return !c.ended
 }
 
+// errNoHandler is made once, because the stores get it for each statement outside of handlers.
+var errNoHandler = fmt.Errorf("idempotency: %w; install the middleware on this handler and use the context of its message", ErrNoTx)
+
 // whileRunning calls fn if ctx belongs to a handler that is running.
 func whileRunning(ctx context.Context, fn func(c *txContext)) error {
 	c := txContextFrom(ctx)
 	if c == nil {
-		return fmt.Errorf("idempotency: %w; install the middleware on this handler and use the context of its message", ErrNoTx)
+		return errNoHandler
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -3,6 +3,8 @@ package idempotency
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -33,7 +35,7 @@ func MetadataKey(name string) KeyFunc {
 // leave it empty. Watermill's CQRS marshalers make a new one each time an event is published.
 func UUIDKey(msg *message.Message) (string, error) {
 	if msg.UUID == "" {
-		return "", fmt.Errorf("%w: the message has no UUID; its producer does not use Watermill, so use WithKey", ErrMissingKey)
+		return "", fmt.Errorf("%w: the message has no UUID; set one in the producer or use WithKey", ErrMissingKey)
 	}
 	return msg.UUID, nil
 }
@@ -71,13 +73,16 @@ func eventID(fn KeyFunc, msg *message.Message) (id string, err error) {
 	if err == nil {
 		err = checkID(id, MaxEventIDLength)
 	}
-	if err != nil && !errors.Is(err, ErrMissingKey) && !errors.Is(err, ErrInvalidKey) {
-		err = fmt.Errorf("%w: %w", ErrInvalidKey, err)
-	}
-	if err != nil {
+	switch {
+	case err == nil:
+		return id, nil
+	case errors.Is(err, ErrMissingKey):
+		// The values stay out of the error, because they may be secret.
+		return "", fmt.Errorf("%w; the message's metadata has the names %.64q", err, slices.Sorted(maps.Keys(msg.Metadata)))
+	case errors.Is(err, ErrInvalidKey):
 		return "", err
 	}
-	return id, nil
+	return "", fmt.Errorf("%w: %w", ErrInvalidKey, err)
 }
 
 // subscriberIDOf returns the subscriber ID that the options give to a handler.

@@ -23,7 +23,7 @@ func TestKeys(t *testing.T) {
 			wantErr error
 			want    string
 		}{
-			"missing":       {nil, message.NewMessage("", []byte("x")), idempotency.ErrMissingKey, "its producer does not use Watermill, so use WithKey"},
+			"missing":       {nil, message.NewMessage("", []byte("x")), idempotency.ErrMissingKey, "the message has no UUID; set one in the producer or use WithKey"},
 			"empty":         {nil, order(""), idempotency.ErrInvalidKey, "it is empty"},
 			"too long":      {nil, order(strings.Repeat("x", idempotency.MaxEventIDLength+1)), idempotency.ErrInvalidKey, "it has 1025 bytes; the limit is 1024"},
 			"NUL":           {nil, order("a\x00b"), idempotency.ErrInvalidKey, "it contains a NUL byte"},

@@ -19,6 +19,7 @@ type config struct {
 	subscriberIDs    map[string]string
 	subscriberPrefix *string
 	key              KeyFunc
+	hasOwnKey        bool
 	comparison       comparison
 	retention        *time.Duration
 	horizon          *time.Duration
@@ -59,8 +60,8 @@ func WithSubscriberPrefix(prefix string) Option {
 }
 
 // WithKey sets the function that returns a message's event ID. The default is metadata [EventIDMetadata], or else the
-// message's UUID.
-func WithKey(fn KeyFunc) Option { return func(c *config) { c.key = fn } }
+// message's UUID. If the default ignores metadata such as Event-Id or ce_id, the middleware logs that once for each subscriber.
+func WithKey(fn KeyFunc) Option { return func(c *config) { c.key, c.hasOwnKey = fn, true } }
 
 // WithRetention sets how long claims are kept. Once an hour, the middleware deletes older claims of its own subscribers. A claim
 // stays until its subscriber has received a much later event, so an outage of the service or the broker does not delete it.

@@ -9,7 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// This file has all process-wide state.
+// This file has all process-wide state of this package.
 
 // registry is global because handlers that collide by mistake often have a [Middleware] and a store each.
 var registry = struct {
@@ -44,6 +44,7 @@ type registration struct {
 	// retryCheck runs [txContext.warnOfInnerRetry] once, because reading the stack is slow.
 	retryCheck sync.Once
 	failures   failureSeries
+	warnings   *warnings
 }
 
 // newRoster returns a roster that is released at the latest when its holder is garbage collected.
@@ -59,7 +60,7 @@ func (r *roster) register(m *Middleware, handler, owner string) (*registration, 
 	if err != nil {
 		return nil, err
 	}
-	entry := &registration{subscriberKey: subscriberKey{m.store.Identity(), id}, owner: owner}
+	entry := &registration{subscriberKey: subscriberKey{m.store.Identity(), id}, owner: owner, warnings: m.warningsOf(id)}
 	registry.Lock()
 	defer registry.Unlock()
 	for _, first := range registry.subscribers[entry.subscriberKey] {

@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/unjoined"
 )
 
 // DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.
@@ -20,6 +21,8 @@ import (
 // another isolation level, the handler runs again. With any other context, DB uses the pool. After the handler has returned, its
 // context leads to an error that wraps [idempotency.ErrTxEnded]. The guide docs/guides/repositories.md lists the differences from
 // the pool. The transactions of a message share their locks, so do not run them in parallel. DB is safe for concurrent use.
+//
+// If a handler passes another context, the middleware logs that once. To work outside the transaction on purpose, use the pool.
 type DB struct{ pool *pgxpool.Pool }
 
 // DB returns what repositories use instead of the pool:
@@ -43,9 +46,20 @@ func (db *DB) querierFor(ctx context.Context) querier {
 	case errors.Is(err, idempotency.ErrTxEnded):
 		return joined{eventTx: &tx{Event: &nested.Event{Session: session.Refusing(err)}}}
 	case err != nil || message.eventTx.store.pool != db.pool:
+		if _, hasMessage := idempotency.KeyFromContext(ctx); !hasMessage {
+			unjoined.Note(txOwner{db.pool})
+		}
 		return db.pool
 	}
 	return joined{Tx: message.Tx, eventTx: message.eventTx}
+}
+
+// txOwner is an [unjoined.Pool].
+type txOwner struct{ pool *pgxpool.Pool }
+
+func (o txOwner) Owns(raw any) bool {
+	message, ok := raw.(handlerTx)
+	return ok && message.eventTx.store.pool == o.pool
 }
 
 // Exec executes a statement.

@@ -9,6 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
 	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/unjoined"
 )
 
 // conn is a [driver.Conn]. Its first statement decides whether all of them go to a message's transaction or to the pool.
@@ -63,6 +64,9 @@ func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err er
 	if c.own != nil {
 		return use(c.own)
 	}
+	if _, hasMessage := idempotency.KeyFromContext(ctx); !hasMessage {
+		unjoined.Note(txOwner{c.store.db})
+	}
 	for range c.store.db.Stats().Idle + 1 {
 		if c.own, err = c.store.db.Conn(ctx); err != nil {
 			return err
@@ -73,6 +77,16 @@ func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err er
 		_ = c.Close()
 	}
 	return err
+}
+
+// txOwner is an [unjoined.Pool].
+type txOwner struct{ pool *sql.DB }
+
+func (o txOwner) Owns(raw any) bool {
+	handlerTx, _ := raw.(*sql.Tx)
+	found, _ := handlerTxs.Load(handlerTx)
+	eventTx, ok := found.(*tx)
+	return ok && eventTx.store.db == o.pool
 }
 
 // ExecContext implements [driver.ExecerContext].
