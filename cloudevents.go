@@ -5,30 +5,54 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/canonical"
 )
+
+var errBrokenJSON = errors.New("the payload is not valid JSON")
 
 // CloudEventKey is a [KeyFunc] for CloudEvents. Only source and ID together identify a CloudEvent, so the event ID is the
 // source, a space, and the ID. A backslash precedes spaces and backslashes in the source.
 //
 // It reads the metadata in the spelling of every binding: ce_id (Kafka), cloudEvents:id and cloudEvents_id (AMQP), ce-id
 // (HTTP). If none is there, it reads the payload as an event in JSON (structured mode). Values are taken as they are.
+//
+// The payload may begin with a byte order mark. For such an event, [FirstKey] tries its other functions first.
 func CloudEventKey(msg *message.Message) (string, error) {
 	attributes, err := cloudEventAttributes(msg, "id", "source")
-	if err != nil {
-		return "", err
-	}
 	id, source := attributes["id"], attributes["source"]
 	switch {
+	case errors.Is(err, errBrokenJSON):
+		return "", fmt.Errorf("%w: %w; check its producer", ErrMissingKey, err)
+	case err != nil:
+		return "", err
 	case len(attributes) == 0:
 		return "", fmt.Errorf("%w: the message has no CloudEvents attributes; check its producer and the subscriber's marshaler", ErrMissingKey)
 	case id == "" || source == "":
 		return "", fmt.Errorf("%w: a CloudEvent needs both \"id\" and \"source\"; it has %q and %q", ErrInvalidKey, id, source)
 	}
 	return escapeSource.Replace(source) + " " + id, nil
+}
+
+// inReleasedOrder returns the functions of [FirstKey] in the order to try them. In older releases, [CloudEventKey] found no ID
+// behind a byte order mark. The claims of such events have the ID of a later function, which must still win.
+func inReleasedOrder(fns []KeyFunc, msg *message.Message) []KeyFunc {
+	if !bytes.HasPrefix(msg.Payload, []byte(canonical.BOM)) {
+		return fns
+	}
+	others := slices.DeleteFunc(slices.Clone(fns), func(fn KeyFunc) bool {
+		return reflect.ValueOf(fn).Pointer() == reflect.ValueOf(CloudEventKey).Pointer()
+	})
+	if _, err := CloudEventKey(&message.Message{Metadata: msg.Metadata}); len(others) == len(fns) || !errors.Is(err, ErrMissingKey) {
+		return fns
+	}
+	return append(others, CloudEventKey)
 }
 
 // escapeSource makes the first plain space the end of the source.
@@ -54,8 +78,8 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 			}
 		}
 	}
-	if len(attributes) == 0 && bytes.HasPrefix(bytes.TrimLeft(msg.Payload, " \t\r\n"), []byte("{")) {
-		return structuredAttributes(msg.Payload, names)
+	if payload := canonical.TrimStart(msg.Payload); len(attributes) == 0 && bytes.HasPrefix(payload, []byte("{")) {
+		return structuredAttributes(payload, names)
 	}
 	return attributes, nil
 }
@@ -63,8 +87,11 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 // structuredAttributes reads the named members of an event in JSON. An object without "specversion" is not a CloudEvent.
 func structuredAttributes(payload []byte, names []string) (map[string]string, error) {
 	var event map[string]json.RawMessage
-	if err := json.Unmarshal(payload, &event); err != nil || event["specversion"] == nil {
-		return nil, nil //nolint:nilerr // Such a payload is not a CloudEvent.
+	if err := json.Unmarshal(payload, &event); err != nil {
+		return nil, fmt.Errorf("%w: %w", errBrokenJSON, err)
+	}
+	if event["specversion"] == nil {
+		return nil, nil
 	}
 	attributes := make(map[string]string, len(names))
 	for _, name := range names {

@@ -1,8 +1,10 @@
 package idempotency
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -18,25 +20,26 @@ import (
 type TimeFunc func(msg *message.Message, eventID string) (time.Time, error)
 
 // MetadataTime returns a function that reads the time from the metadata with the given name, in the format of RFC 3339.
+// A space may take the place of the T, and the zone may be written as +0000, +00 or UTC. A time without a zone is an error.
 func MetadataTime(name string) TimeFunc {
 	return func(msg *message.Message, _ string) (time.Time, error) {
 		value, ok := msg.Metadata[name]
 		if !ok {
 			return time.Time{}, fmt.Errorf("metadata %q is not set", name)
 		}
-		return time.Parse(time.RFC3339, value)
+		return parseTime(value)
 	}
 }
 
 // EventTime is a [TimeFunc]. It reads the time of a CloudEvent, or else the time inside the event ID. UUIDs of version 1, 6 and
-// 7 contain one, and ULIDs.
+// 7 contain one, and ULIDs. It accepts the same spellings as [MetadataTime].
 func EventTime(msg *message.Message, eventID string) (time.Time, error) {
 	attributes, err := cloudEventAttributes(msg, "time")
-	if err != nil {
+	if err != nil && !errors.Is(err, errBrokenJSON) {
 		return time.Time{}, err
 	}
 	if value, ok := attributes["time"]; ok {
-		return time.Parse(time.RFC3339, value)
+		return parseTime(value)
 	}
 	// CloudEventKey puts the source before the ID.
 	id := eventID[strings.LastIndexByte(eventID, ' ')+1:]
@@ -48,7 +51,34 @@ func EventTime(msg *message.Message, eventID string) (time.Time, error) {
 	} else if parsed, err := ulid.ParseStrict(id); err == nil {
 		return ulid.Time(parsed.Time()), nil
 	}
+	if err != nil {
+		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
+	}
 	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
+}
+
+// timeParts finds date, time of day and zone. Go's Time.String adds the zone's name and a monotonic clock to the offset, and Java
+// adds a region. A name such as CST is ambiguous without an offset.
+var timeParts = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)(?:[T ]([\d:.,]+))? ?(?:(UTC|GMT)|(Z|[+-][\d:]+)(?: [\w+-]+(?: M=\S+)?|\[\S+\])?)?$`)
+
+// parseTime reads RFC 3339, and the spellings of it that databases and other languages write.
+func parseTime(value string) (time.Time, error) {
+	at, err := time.Parse(time.RFC3339, value)
+	if err == nil {
+		return at, nil
+	}
+	if parts := timeParts.FindStringSubmatch(strings.ToUpper(strings.TrimSpace(value))); parts != nil {
+		date, clock, isUTC, zone := parts[1], parts[2], parts[3] != "", parts[4]
+		if !isUTC && zone == "" {
+			return time.Time{}, fmt.Errorf("time %q has no time zone; let the producer add Z or an offset such as +01:00", value)
+		}
+		for _, layout := range []string{"15:04:05Z07:00", "15:04:05Z0700", "15:04:05Z07", "15:04Z07:00"} {
+			if at, err := time.Parse("2006-01-02T"+layout, date+"T"+clock+cmp.Or(zone, "Z")); err == nil {
+				return at, nil
+			}
+		}
+	}
+	return time.Time{}, fmt.Errorf("%w; let the producer write RFC 3339, such as 2026-02-03T04:05:06Z", err)
 }
 
 // checkHorizon refuses a new event that is so old that its claim may have been purged. An event that has waited in the

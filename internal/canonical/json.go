@@ -12,9 +12,12 @@ import (
 // MaxDepth limits the nesting of objects and arrays. It bounds the stack, and how often sorting moves a byte.
 const MaxDepth = 100
 
+// BOM is the byte order mark of UTF-8.
+const BOM = "\xef\xbb\xbf"
+
 // TrimStart removes a byte order mark and the white space before a JSON text.
 func TrimStart(text []byte) []byte {
-	return bytes.TrimLeft(bytes.TrimPrefix(text, []byte("\xef\xbb\xbf")), " \t\r\n")
+	return bytes.TrimLeft(bytes.TrimPrefix(text, []byte(BOM)), " \t\r\n")
 }
 
 // JSON returns the payload without white space, with sorted members, and with one spelling for each string and number. It leaves
