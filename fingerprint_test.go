@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/canonical"
 )
 
 // content is a message of event 1.
@@ -18,8 +20,8 @@ func content(payload string, metadata ...string) *message.Message {
 	return withMetadata(payload, append([]string{idempotency.EventIDMetadata, "1"}, metadata...)...)
 }
 
-// canonical brings the members of JSON objects into one order.
-func canonical(msg *message.Message) ([]byte, error) {
+// sortedJSON brings the members of JSON objects into one order.
+func sortedJSON(msg *message.Message) ([]byte, error) {
 	var value any
 	if err := json.Unmarshal(msg.Payload, &value); err != nil {
 		return nil, err
@@ -29,7 +31,7 @@ func canonical(msg *message.Message) ([]byte, error) {
 
 func TestFingerprint(t *testing.T) {
 	t.Parallel()
-	own := []idempotency.Option{subscriber, idempotency.WithFingerprint(canonical)}
+	own := []idempotency.Option{subscriber, idempotency.WithFingerprint(sortedJSON)}
 
 	t.Run("FindsOtherContentUnderTheSameEventID", func(t *testing.T) {
 		t.Parallel()
@@ -139,7 +141,7 @@ func FuzzFingerprint(f *testing.F) {
 		_, err := handle(content(string(payload1), "ce_type", type1, "ce_source", source1))
 		require.NoError(t, err)
 		_, err = handle(content(string(payload2), "ce_type", type2, "ce_source", source2))
-		if type1 == type2 && source1 == source2 && string(payload1) == string(payload2) {
+		if type1 == type2 && source1 == source2 && bytes.Equal(canonical.JSON(payload1), canonical.JSON(payload2)) {
 			require.NoError(t, err)
 		} else {
 			require.ErrorIs(t, err, idempotency.ErrConflict)

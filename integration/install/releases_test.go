@@ -68,6 +68,7 @@ func TestReleases(t *testing.T) {
 				t.Run(release[:7], func(t *testing.T) {
 					p.update(t, "./"+release, "./"+user.commit, database.create(t))
 					p.deploy(t, "./"+release, "./"+user.commit, database.create(t))
+					p.repeat(t, "./"+release, "./"+user.commit, database.create(t))
 					if driver, ok := map[string]string{"postgresql": "pgx", "mysql": "mysql"}[name]; ok {
 						p.addNamedOutbox(t, "./"+release, driver, database.create(t))
 					}
@@ -115,6 +116,27 @@ func (p program) deploy(t *testing.T, release, checkout, address string) {
 				require.Equal(t, outputs[0].Text(), output.Text(), "instance %d", i+1)
 			}
 		}
+	}
+}
+
+// repeat gives each version the events that the other has processed.
+func (p program) repeat(t *testing.T, release, checkout, address string) {
+	t.Helper()
+	const paid, reordered, other = `{"order": 1, "amount": 5}`, `{"amount":5.0,"order":1}`, `{"order": 1, "amount": 6}`
+	for _, step := range []struct{ version, id, payload, want string }{
+		{release, "old", paid, "processed"},
+		{checkout, "old", paid, "duplicate"},
+		{checkout, "old", other, "conflict"},
+		{checkout, "new", paid, "processed"},
+		{release, "new", paid, "duplicate"},
+		{release, "new", reordered, "duplicate"},
+		{checkout, "new", reordered, "duplicate"},
+		{checkout, "new", other, "conflict"},
+		{checkout, "binary", "paid", "processed"},
+		{release, "binary", "paid", "duplicate"},
+		{release, "binary", "refunded", "conflict"},
+	} {
+		require.Contains(t, run(t, p.dir, nil, step.version, "-event", step.id, address, step.payload), "outcome "+step.want, step)
 	}
 }
 

@@ -38,6 +38,7 @@ var (
 var (
 	migrates = flag.Bool("migrate", true, "bring the tables up to date")
 	serves   = flag.Bool("serve", false, "process the events of the input")
+	eventID  = flag.String("event", "", "process one event with this ID, whose payload is the last argument")
 )
 
 func main() {
@@ -53,6 +54,10 @@ func main() {
 	m := metrics.New(store, 0)
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shop"), idempotency.WithObserver(m.Observe))
 	check(err)
+	if *eventID != "" {
+		fmt.Println("outcome", deliver(idem, message.NewMessage(*eventID, []byte(flag.Arg(1)))))
+		return
+	}
 	if *serves {
 		serve(ctx, pool, idem)
 		return
@@ -125,6 +130,19 @@ func main() {
 	} {
 		fmt.Println("command", args[0], len(args), operator.Run(ctx, store, args, nil, io.Discard))
 	}
+}
+
+func deliver(idem *idempotency.Middleware, msg *message.Message) string {
+	outcome := "duplicate"
+	_, err := idem.Middleware(func(*message.Message) ([]*message.Message, error) {
+		outcome = "processed"
+		return nil, nil
+	})(msg)
+	if errors.Is(err, idempotency.ErrConflict) {
+		return "conflict"
+	}
+	check(err)
+	return outcome
 }
 
 func check(err error) {
