@@ -1,0 +1,67 @@
+package postgres_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+)
+
+func TestStatementWithoutContext(t *testing.T) {
+	t.Parallel()
+	b, other := open(t, pgtest.Config(t, 4)), open(t, pgtest.Config(t, 2))
+	log, unrelated := &logtest.Log{}, t.Context()
+	write := func(ctx context.Context) error { return b.writeAll(ctx, b.DB()) }
+	subscribe := func(name string, handler func(ctx context.Context) error) func() error {
+		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithRetries(0),
+			idempotency.WithLogger(watermill.NewSlogLogger(slog.New(slog.NewTextHandler(log, nil)))))
+		require.NoError(t, err)
+		handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handler(msg.Context()) })
+		return func() error {
+			_, err := handle(message.NewMessage(watermill.NewUUID(), nil))
+			return err
+		}
+	}
+	beside := func(run func() error) error {
+		done := make(chan error)
+		go func() { done <- run() }()
+		return <-done
+	}
+	correct := subscribe("correct", write)
+	call := idempotency.Call[int, int]{Name: "call", Do: func(ctx context.Context, _ string, _ int) (int, error) { return 0, write(ctx) }}
+
+	for name, handler := range map[string]func(ctx context.Context) error{
+		"no-database":  func(context.Context) error { return nil },
+		"job-beside":   func(context.Context) error { return beside(func() error { return write(unrelated) }) },
+		"after-commit": func(ctx context.Context) error { return idempotency.AfterCommit(ctx, write) },
+		"pool":         func(context.Context) error { return b.writeAll(unrelated, b.pool) },
+		"other-store":  func(context.Context) error { return other.writeAll(unrelated, other.DB()) },
+		"call":         func(ctx context.Context) error { _, err := call.Once(ctx, "1", 0); return err },
+	} {
+		require.NoError(t, subscribe(name, handler)(), name)
+		require.Empty(t, log.With("without the message's context"), name)
+	}
+
+	for name, handler := range map[string]func(ctx context.Context) error{
+		"all":      func(context.Context) error { return write(unrelated) },
+		"some":     func(ctx context.Context) error { return errors.Join(write(ctx), write(unrelated)) },
+		"panic":    func(context.Context) error { _ = write(unrelated); panic("boom") },
+		"nested":   func(context.Context) error { return errors.Join(write(unrelated), correct()) },
+		"parallel": func(context.Context) error { return errors.Join(write(unrelated), beside(correct)) },
+	} {
+		deliver := subscribe(name, handler)
+		err := errors.Join(deliver(), deliver())
+
+		require.Equal(t, name == "panic", err != nil, err)
+		require.Len(t, log.With("without the message's context", "subscriber="+name, "postgres/db_test.go:"), 1, name)
+	}
+	require.Empty(t, log.With("without the message's context", "subscriber=correct"))
+}

@@ -1,0 +1,88 @@
+package idempotency_test
+
+import (
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+func TestUnusedID(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		metadata message.Metadata
+		payload  string
+		key      idempotency.KeyFunc
+		wantKey  string
+	}{
+		"Event-Id":              {metadata: message.Metadata{"Event-Id": "E"}, wantKey: `MetadataKey("Event-Id")`},
+		"eventId":               {metadata: message.Metadata{"eventId": "E"}, wantKey: `MetadataKey("eventId")`},
+		"X_EVENT_ID":            {metadata: message.Metadata{"X_EVENT_ID": "E"}, wantKey: `MetadataKey("X_EVENT_ID")`},
+		"ce_id alone":           {metadata: message.Metadata{"ce_id": "E"}, wantKey: `MetadataKey("ce_id")`},
+		"binary CloudEvent":     {metadata: message.Metadata{"ce-id": "E", "ce-source": "/s"}, wantKey: "CloudEventKey"},
+		"structured CloudEvent": {payload: `{"specversion":"1.0","id":"E","source":"/s"}`, wantKey: "CloudEventKey"},
+
+		"ID is the UUID":            {metadata: message.Metadata{"Event-Id": "U", "Idempotency-Key": "K"}},
+		"structured ID is the UUID": {payload: `{"specversion":"1.0","id":"U","source":"/s"}`},
+		"event_id is set":           {metadata: message.Metadata{"event_id": "U", "ce_id": "E"}},
+		"key is chosen":             {metadata: message.Metadata{"Event-Id": "E"}, key: idempotency.UUIDKey},
+		"other IDs":                 {metadata: message.Metadata{"correlation_id": "C", "parent_event_id": "P", "trace_id": "T", "eventId": ""}},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			b := setup(t, subscriber)
+			if test.key != nil {
+				b = setup(t, subscriber, idempotency.WithKey(test.key))
+			}
+
+			for range 2 {
+				msg := message.NewMessage("U", []byte(test.payload))
+				msg.Metadata = test.metadata
+				_, err := b.Middleware.Middleware(createLabel)(msg)
+				require.NoError(t, err)
+			}
+
+			require.Equal(t, "U", b.observed()[0].Key.EventID)
+			if test.wantKey == "" {
+				require.Empty(t, b.logs.all())
+				return
+			}
+			require.Len(t, b.logs.all(), 1)
+			require.Contains(t, b.logs.all()[0], "set WithKey("+test.wantKey+")")
+		})
+	}
+
+	for name, test := range map[string]struct {
+		option idempotency.Option
+		lines  int
+	}{"OneSubscriber": {subscriber, 1}, "TwoSubscribers": {idempotency.WithSubscriberPrefix("shop."), 2}} {
+		inBubble(t, name, func(t *testing.T) {
+			b, r := setup(t, test.option), newRouter(t)
+			b.Install(r.Router, "label", "bill")
+			r.addConsumer("label", "orders", createLabel)
+			r.addConsumer("bill", "payments", createLabel)
+			r.start(t)
+
+			for _, topic := range []string{"orders", "payments"} {
+				msg := label(topic)
+				msg.Metadata.Set("eventId", "E")
+				r.publish(t, topic, msg)
+			}
+
+			require.Len(t, b.logs.all(), test.lines)
+		})
+	}
+}
+
+func TestMissingIDListsTheMetadata(t *testing.T) {
+	t.Parallel()
+	msg := label("")
+	msg.Metadata = message.Metadata{"token": "secret", "eventId": "E"}
+
+	_, err := setup(t, subscriber).Middleware.Middleware(createLabel)(msg)
+
+	require.ErrorIs(t, err, idempotency.ErrMissingKey)
+	require.ErrorContains(t, err, `["eventId" "token"]`)
+	require.NotContains(t, err.Error(), "secret")
+}
