@@ -13,7 +13,11 @@ import (
 // This file warns of subscribers that look protected and are not.
 
 // warnings keeps each warning to one log line for a subscriber.
-type warnings struct{ hasLoggedContext, hasLoggedID, hasReadPayload atomic.Bool }
+type warnings struct {
+	hasLoggedContext, hasLoggedID, hasReadPayload atomic.Bool
+
+	statements unjoined.Watcher
+}
 
 func (m *Middleware) warningsOf(subscriberID string) *warnings {
 	w, _ := m.warnings.LoadOrStore(subscriberID, &warnings{})
@@ -22,12 +26,12 @@ func (m *Middleware) warningsOf(subscriberID string) *warnings {
 
 // watchHandler calls the handler, and logs if it runs a statement on the store's DB without its context.
 func (d *delivery) watchHandler(tc *txContext) (produced []*message.Message, err error) {
-	hasLogged := &d.registration.warnings.hasLoggedContext
-	if hasLogged.Load() {
+	w := d.registration.warnings
+	if w.hasLoggedContext.Load() {
 		return d.next(d.msg)
 	}
-	unjoined.Watch(tc.tx, func() { produced, err = d.next(d.msg) }, func(place string) {
-		if hasLogged.Swap(true) {
+	w.statements.Watch(tc.tx, func() { produced, err = d.next(d.msg) }, func(place string) {
+		if w.hasLoggedContext.Swap(true) {
 			return
 		}
 		fields := d.fields()

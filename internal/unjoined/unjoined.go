@@ -4,6 +4,7 @@ package unjoined
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"runtime"
 	"slices"
 	"strings"
@@ -13,6 +14,13 @@ import (
 
 // maxDepth bounds the search of a stack. Repositories and ORMs add a few dozen calls.
 const maxDepth = 256
+
+// A search takes microseconds, which statements outside of handlers must not pay each time. So up to maxSkipped statements pass
+// unchecked after one of those, except during the first thoroughRuns of a subscriber.
+const (
+	maxSkipped   = 64
+	thoroughRuns = 1000
+)
 
 // Pool is where a statement has run. Its values must be comparable.
 type Pool interface {
@@ -28,9 +36,11 @@ var (
 	notes sync.Map
 	// These count the running handlers and the entries of notes. Reading a stack is slow, and needless while they are zero.
 	watched, noted atomic.Int64
+	// thorough counts the running handlers that allow no skipping, and toSkip the statements before the next search.
+	thorough, toSkip atomic.Int64
 )
 
-// marker is the return address that a stack contains while [Watch] runs a handler.
+// marker is the return address that a stack contains while [Watcher.Watch] runs a handler.
 var marker = func() uintptr {
 	var callers [1]uintptr
 	mark(func() { runtime.Callers(2, callers[:]) })
@@ -40,8 +50,15 @@ var marker = func() uintptr {
 //go:noinline
 func mark(run func()) { run() }
 
+// Watcher watches the handlers of one subscriber. It is safe for concurrent use.
+type Watcher struct{ runs atomic.Int64 }
+
 // Watch runs a handler. If that has used the pool of tx instead of tx, Watch calls report with the file and line, even after a panic.
-func Watch(tx any, handler func(), report func(place string)) {
+func (w *Watcher) Watch(tx any, handler func(), report func(place string)) {
+	if w.runs.Add(1) <= thoroughRuns {
+		thorough.Add(1)
+		defer thorough.Add(-1)
+	}
 	// One handler may call another, which must not get the blame for earlier statements.
 	outer := take()
 	watched.Add(1)
@@ -60,12 +77,14 @@ func Watch(tx any, handler func(), report func(place string)) {
 
 // Note records a statement whose context belongs to no message, if a handler runs it.
 func Note(pool Pool) {
-	if watched.Load() == 0 {
+	if watched.Load() == 0 || thorough.Load() == 0 && toSkip.Add(-1) >= 0 {
 		return
 	}
 	var buffer [maxDepth]uintptr
 	callers := buffer[:runtime.Callers(2, buffer[:])]
 	if !slices.Contains(callers, marker) {
+		// A fixed number could skip the same statement of a regular load each time.
+		toSkip.Store(rand.Int64N(maxSkipped)) //nolint:gosec // The number is not a secret.
 		return
 	}
 	own := take()

@@ -24,7 +24,8 @@ func TestMain(m *testing.M) {
 	if address := os.Getenv(consumerVariable); address != "" {
 		log.Fatal(consume(address))
 	}
-	goleak.VerifyTestMain(m)
+	// GORM never ends the goroutine of its cache of prepared statements.
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
 }
 
 func openDB(t *testing.T, driver, source string, size int) *sql.DB {
