@@ -45,7 +45,7 @@ func UUIDKey(msg *message.Message) (string, error) {
 func FirstKey(fns ...KeyFunc) KeyFunc {
 	return func(msg *message.Message) (string, error) {
 		var missing []error
-		for _, fn := range fns {
+		for _, fn := range inReleasedOrder(fns, msg) {
 			id, err := fn(msg)
 			if !errors.Is(err, ErrMissingKey) {
 				return id, err
