@@ -13,6 +13,8 @@ const (
 	maxInARow = 1000
 	// lease is how long the events of a dead instance wait. If it ends too early, the claim keeps an event from running twice.
 	lease = 10 * time.Second
+	// maxAbandoned ends a loop of crashes. A healthy event is seldom under way in so many crashes in a row.
+	maxAbandoned = 5
 	// statementTimeout keeps a lost connection from stopping all retries.
 	statementTimeout = 30 * time.Second
 	// closeTimeout is how long a shutdown waits for retries that are running. Routers have 30 seconds to close.

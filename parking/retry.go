@@ -19,7 +19,8 @@ import (
 var (
 	errBypassed = errors.New("the message was settled before it reached the idempotency middleware; " +
 		"install that on the handler, and check outer middleware")
-	errReturned = errors.New("the retry was not completed; see the log for errors of outer middleware, the publisher or the database")
+	errReturned  = errors.New("the retry was not completed; see the log for errors of outer middleware, the publisher or the database")
+	errAbandoned = errors.New("several retries in a row never ended, so this event may crash the process; look for fatal errors or a lack of memory")
 )
 
 // drain retries an event and those behind it, until one fails.
@@ -52,7 +53,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 	// A retry that ends during a shutdown is still saved, so that its key need not wait for the lease.
 	closing, cancel := outlast(ctx, closeTimeout)
 	defer cancel()
-	isAcked := s.send(ctx, closing, t)
+	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 
 	s.use(closing, func(timed context.Context) (err error) {
 		switch state, isProcessed := t.outcome(); {
@@ -129,6 +130,9 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 	// The handler may have run without a claim, so only a person may repeat that.
 	if isAcked && !isClosed(t.begun) {
 		v.State, v.Err = parked.Stuck, errBypassed
+	}
+	if t.retry.Abandoned >= maxAbandoned {
+		v.State, v.Err = parked.Stuck, errAbandoned
 	}
 	state, err := t.Park(ctx, v)
 	if state == parked.Stuck {

@@ -107,6 +107,8 @@ type Leased struct {
 	Group                 string
 	Attempts, Failures    int
 	IsAside, DespiteClaim bool
+	// Abandoned counts the leases in a row that have run out before this one.
+	Abandoned int
 	// Waited is the time since the event was parked.
 	Waited time.Duration
 }

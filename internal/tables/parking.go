@@ -195,13 +195,14 @@ func (p *Parking) leaseFound(ctx context.Context, name string, lease time.Durati
 }
 
 func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Leased) error {
-	if err := t.exec(ctx, t.hold, d.Microseconds(), id, 0); err != nil {
+	if err := t.exec(ctx, t.take, d.Microseconds(), id); err != nil {
 		return err
 	}
 	var uuid string
 	var metadata, payload []byte
 	var waited int64
-	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures, &e.IsAside, &e.DespiteClaim, &waited,
+	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures,
+		&e.Abandoned, &e.IsAside, &e.DespiteClaim, &waited,
 		encoded{&e.Fingerprint}, encodedText{&e.Topic}, encodedText{&e.Key}, encodedText{&uuid}, encoded{&e.Context}, encoded{&metadata}, encoded{&payload})
 	if err != nil {
 		return err
@@ -213,7 +214,7 @@ func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Le
 // Hold implements [parked.Table].
 func (p *Parking) Hold(ctx context.Context, e parked.Leased, d time.Duration) error {
 	return describe("change the lease of a parked event", p.transact(ctx, p.tables.writers, repeatable, func(conn Conn) error {
-		_, err := conn.ExecContext(ctx, p.hold, d.Microseconds(), e.ID, 1)
+		_, err := conn.ExecContext(ctx, p.hold, d.Microseconds(), d == 0, e.ID)
 		return err
 	}))
 }

@@ -10,7 +10,7 @@ type ParkingStatements struct {
 
 	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule, remove string
 
-	due, probe, hold, readLeased string
+	due, probe, take, hold, readLeased string
 
 	miscount, processed string
 }
@@ -46,16 +46,16 @@ func parkingStatements(expand func(text string) string) ParkingStatements {
 		promote:   expand("update {schema}idempotency_parked set line_events = ?, line_bytes = ?, state = 'retrying', due_at = {now}, joined = ? where id = ?"),
 		setAside:  expand("update {schema}idempotency_parked set line = null, line_events = 1, line_bytes = bytes where id = ?"),
 		reschedule: expand(`update {schema}idempotency_parked set state = ?, error = ?, error_group = ?, joined = ?, attempts = ?, failures = ?,
-			despite_claim = ?, subscriber_id = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0 where id = ?`),
+			despite_claim = ?, subscriber_id = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
 		remove: expand("delete from {schema}idempotency_parked where id = ?"),
 
 		due: expand(`select id from {schema}idempotency_parked {by due}
 			where name = ? and state = 'retrying' and due_at <= {now} and held_until <= {now} order by due_at limit ?`),
 		probe: expand(`select id from {schema}idempotency_parked {by group}
 			where name = ? and state = 'unavailable' and error_group > ? and due_at <= {now} and held_until <= {now} order by error_group, due_at limit 1`),
-		// The last argument is 1 to change only a lease that Reschedule has not ended.
-		hold: expand("update {schema}idempotency_parked set held_until = {now} + ? where id = ? and held_until >= ?"),
-		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, line is null, despite_claim, {now} - parked_at,
+		take: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = leases + 1 where id = ?"),
+		hold: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = case when ? then 0 else leases end where id = ? and held_until > 0"),
+		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
 				{bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
 			from {schema}idempotency_parked where id = ? limit 1`),
 

@@ -31,6 +31,7 @@ create table if not exists {schema}idempotency_parked (
 	failed_at     bigint not null,
 	due_at        bigint not null,
 	held_until    bigint not null default 0,
+	leases        bigint not null default 0, -- since the last one that ended in order
 	subscriber_id varbinary(255) not null,
 	event_id      varbinary(1024) not null, -- empty for messages without one
 	error         longblob,
