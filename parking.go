@@ -84,7 +84,12 @@ func (d *delivery) checkGate() error {
 
 // mayPark reports whether the event is parked when no attempt follows in place.
 func (d *delivery) mayPark(fault Fault, err error) bool {
-	return d.ticket != nil && (d.isFinal(fault, err) || fault == faultService && !isClosed(d.msg.Nacked()))
+	if d.ticket == nil {
+		return false
+	}
+	// After its longest hold, a retry has no broker to go back to.
+	isHeldRetry := d.ticket.Retry() != nil && d.ctx.Err() == nil
+	return d.isFinal(fault, err) || (fault == faultService || isHeldRetry) && !isClosed(d.msg.Nacked())
 }
 
 // park stores the event, so that the router can ack it. If that fails, park holds the message and reports whether another attempt
@@ -126,7 +131,7 @@ func (d *delivery) verdict(fault Fault, err error) parked.Verdict {
 	switch {
 	case errors.Is(err, errBehind):
 		v.State = parked.Behind
-	case fault == faultService:
+	case fault == faultService, fault == FaultDatabase, fault == faultSetup:
 		v.State = parked.Unavailable
 	case errors.Is(err, errHalfDone):
 		v.State, v.DespiteClaim = parked.Stuck, true
