@@ -99,9 +99,7 @@ func (d *delivery) park(fault Fault, cause error) (mayRetry bool, err error) {
 		d.failedSince = time.Now()
 	}
 	for n := d.result.Attempt; ; n++ {
-		ctx, cancel := detached(d.ctx)
-		state, err := d.ticket.Park(ctx, d.verdict(fault, cause))
-		cancel()
+		state, err := d.saveVerdict(d.verdict(fault, cause))
 		if err == nil {
 			d.reportParked(state, fault, cause)
 			return false, nil
@@ -120,6 +118,18 @@ func (d *delivery) park(fault Fault, cause error) (mayRetry bool, err error) {
 			return false, d.fail(fault, cause)
 		}
 	}
+}
+
+func (d *delivery) saveVerdict(v parked.Verdict) (parked.State, error) {
+	ctx, cancel := detached(d.ctx)
+	defer cancel()
+	state, err := d.ticket.Park(ctx, v)
+	// A message that fails before its claim would never be recognised as a duplicate, so it is kept like a conflict.
+	if errors.Is(err, parked.ErrClaimed) && d.gate == nil {
+		v.IsAside, v.DespiteClaim = true, true
+		return d.ticket.Park(ctx, v)
+	}
+	return state, err
 }
 
 // verdict decides what the event waits for.
