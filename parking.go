@@ -13,7 +13,10 @@ import (
 
 // This file has the steps that a delivery adds for a subscriber of package parking.
 
-var errBehind = errors.New("an earlier event with the same key is parked")
+var (
+	errBehind     = errors.New("an earlier event with the same key is parked")
+	errSharedName = errors.New("two handlers get each other's parked events; give each its own name in Lot.Subscriber")
+)
 
 const roomToPark stallReason = "room in the parking lot"
 
@@ -40,6 +43,7 @@ func (d *delivery) takeTicket() bool {
 	}
 	d.ticket = ticket
 	if retry := ticket.Retry(); retry != nil {
+		d.ticket = retryTicket{ticket, d}
 		// The table has the schedule, so no retries in place are left.
 		d.retries = d.m.retries
 		// An event that was set aside may have had a claim, which has aged meanwhile.
@@ -48,6 +52,24 @@ func (d *delivery) takeTicket() bool {
 		}
 	}
 	return true
+}
+
+// retryTicket keeps a handler from taking the parked event of another, which would never get it.
+type retryTicket struct {
+	parked.Ticket
+	d *delivery
+}
+
+// Turn implements [parked.Ticket]. A handler in another process cannot be told from one that was renamed.
+func (t retryTicket) Turn(ctx context.Context) (done func(), err error) {
+	if owner := t.Retry().SubscriberID; owner != t.d.claim.SubscriberID {
+		if (subscriberKey{t.d.m.store.Identity(), owner}).isRunning() {
+			return func() {}, errSharedName
+		}
+		t.d.m.logger.Info("idempotency: another subscriber parked this event; unless it was renamed, give each its own name in Lot.Subscriber",
+			t.d.fields().Add(watermill.LogFields{"parked_by": owner}))
+	}
+	return t.Ticket.Turn(ctx)
 }
 
 // withGate lets the claim ask whether the key has parked events.
@@ -73,10 +95,6 @@ func (d *delivery) checkGate() error {
 		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", ErrConflict)
 	case d.gate.IsClosed && retry == nil:
 		return errBehind
-	}
-	if retry != nil && retry.SubscriberID != d.claim.SubscriberID {
-		d.m.logger.Info("idempotency: another subscriber parked this event; unless it was renamed, give each its own name in Lot.Subscriber",
-			d.fields().Add(watermill.LogFields{"parked_by": retry.SubscriberID}))
 	}
 	d.isAdmitted = true
 	return nil
@@ -141,6 +159,8 @@ func (d *delivery) verdict(fault Fault, err error) parked.Verdict {
 	switch {
 	case errors.Is(err, errBehind):
 		v.State = parked.Behind
+	case errors.Is(err, errSharedName):
+		v.State, v.SubscriberID = parked.Unavailable, d.ticket.Retry().SubscriberID
 	case fault == faultService, fault == FaultDatabase, fault == faultSetup:
 		v.State = parked.Unavailable
 	case errors.Is(err, errHalfDone):

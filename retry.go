@@ -105,6 +105,8 @@ func (d *delivery) blame(fault Fault, err error) Fault {
 		return faultMessage
 	case errors.Is(err, ErrSetup), errors.Is(err, ErrNoTx):
 		return faultSetup
+	case errors.Is(err, errSharedName):
+		return faultService
 	case fault == FaultDatabase:
 		// After a lost connection the series goes on, because claims fail while the server still runs the last statement.
 		if d.streak.losses+d.streak.abandoned == 0 {

@@ -86,7 +86,7 @@ func newArrival(e parked.Event, f parked.Failure) arrival {
 	if len(content) == 0 {
 		content = e.Message.Payload
 	}
-	a.contentHash, a.group = hashOf(string(content)), parked.GroupOf(a.Error)
+	a.contentHash, a.group = hashOf(e.SubscriberID, string(content)), parked.GroupOf(a.Error)
 	a.size = usage{1, int64(len(e.Key) + len(e.Context) + len(e.Message.UUID) + len(a.metadata) + len(e.Message.Payload))}
 	return a
 }

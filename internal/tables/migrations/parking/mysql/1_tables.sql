@@ -20,7 +20,7 @@ create table if not exists {schema}idempotency_parked (
 	line_bytes    bigint not null default 0,
 	bytes         bigint not null,
 	event_hash    varbinary(32) not null, -- of name and event ID
-	content_hash  varbinary(32) not null, -- of the fingerprint, or else of the payload
+	content_hash  varbinary(32) not null, -- of subscriber ID and fingerprint, or else payload
 	state         varbinary(32) not null,
 	error_group   varbinary(32) not null,
 	joined        bigint not null, -- the revision at which it joined the group

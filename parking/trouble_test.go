@@ -1,0 +1,155 @@
+package parking_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// abandon takes the due event n times, as instances do that die with it. It returns the last lease, which has ended.
+func (s *shop) abandon(n int) (last parked.Leased) {
+	s.Helper()
+	for range n {
+		events, err := s.store.ParkingTable().Lease(s.Context(), "ship", 1, -time.Second)
+		require.NoError(s, err)
+		require.Len(s, events, 1)
+		last = events[0]
+	}
+	return last
+}
+
+func TestEventThatKeepsKillingItsProcessWaitsForAPerson(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+	s.abandon(5)
+
+	s.start(s.failing("", nil))
+
+	s.awaitLog("level=ERROR", "may crash the process", "event_id=a1")
+	s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
+	s.awaitEffects("ship", "a1 a2")
+}
+
+func TestShutdownsAndAFewCrashesNeedNobody(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	s.leaveParked()
+	require.NoError(t, s.store.ParkingTable().Hold(t.Context(), s.abandon(4), 0))
+	s.abandon(4)
+
+	s.start(s.failing("", nil))
+
+	s.awaitEffects("ship", "a1 a2")
+}
+
+// downStore grants no claim until its shop is fixed.
+type downStore struct {
+	idempotency.Store
+	shop *shop
+}
+
+func (d downStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	if !d.shop.isFixed.Load() {
+		return nil, nil, errors.New("too many connections")
+	}
+	return d.Store.Claim(ctx, c)
+}
+
+func TestTroubleOfTheDatabaseUsesUpNoRetry(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	in := s.start(s.failing("a1", errBroken))
+	in.ship.send("b1", "a1")
+	in.ship.deliver(message.NewMessage("b1", []byte("a conflict")))
+	in.stop()
+	for _, e := range s.awaitParked(parking.Stuck, parking.Stuck) {
+		s.retry(e)
+	}
+	s.claims, s.middleware = downStore{s.store, s}, []idempotency.Option{idempotency.WithMaxHold(time.Millisecond)}
+
+	s.start(s.failing("", nil))
+
+	require.Contains(t, s.awaitParked(parking.Unavailable, parking.Unavailable)[0].Error, "too many connections")
+
+	s.exec("delete from %s.idempotency_claim")
+	s.isFixed.Store(true)
+
+	s.awaitParked(parking.Stuck)
+	s.awaitEffects("ship", "b1 a1")
+}
+
+func TestHandlersThatShareANameLoseNothing(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	start := func(name string, handle message.NoPublishHandlerFunc) *feed {
+		sub := newFeed(t)
+		s.run(func(router *message.Router, lot *parking.Lot) {
+			router.AddConsumerHandler(name, "orders", lot.Subscriber("shared", sub), func(msg *message.Message) error {
+				return errors.Join(s.write(name, msg), handle(msg))
+			})
+		})
+		return sub
+	}
+	ship, bill := start("ship", s.failing("a1", errBroken)), start("bill", s.failing("", nil))
+
+	bill.send("a1")
+	ship.send("a1", "a2")
+	bill.send("a2")
+	s.isFixed.Store(true)
+
+	s.awaitEffects("ship", "a1 a2")
+	s.awaitEffects("bill", "a1 a2")
+	s.awaitLog("level=ERROR", "its own name")
+}
+
+func TestUnreadableCopyOfAProcessedEventIsSetAside(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
+		if len(msg.Payload) > 0 {
+			return nil, errBroken
+		}
+		return nil, nil
+	}))
+	in := s.start(s.failing("", nil))
+
+	in.ship.send("a1")
+	in.ship.deliver(message.NewMessage("a1", []byte("garbled")))
+	in.ship.send("a2")
+
+	s.awaitParked(parking.Stuck)
+	s.awaitEffects("ship", "a1 a2")
+}
+
+func TestInvalidIDsAreSetAside(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithKey(nil))
+
+	s.start(s.failing("", nil)).ship.send("a\x00", "a\xff", strings.Repeat("a", 5000), "a1")
+
+	s.awaitParked(parking.Stuck, parking.Stuck, parking.Stuck)
+	s.awaitEffects("ship", "a1")
+}
+
+func TestParkedEventsSurviveAnotherFingerprint(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) { return []byte(msg.UUID), nil }))
+
+	s.start(s.failing("a1", errBroken)).ship.send("a1", "a2", "a3")
+	s.isFixed.Store(true)
+
+	s.awaitParked()
+	s.awaitEffects("ship", "a1 a2 a3")
+}
