@@ -153,3 +153,18 @@ func TestParkedEventsSurviveAnotherFingerprint(t *testing.T) {
 	s.awaitParked()
 	s.awaitEffects("ship", "a1 a2 a3")
 }
+
+func TestRepeatThatDiffersInAnIgnoredFieldIsParkedOnce(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.middleware = append(s.middleware, idempotency.WithIgnoredFields("sent_at"))
+	in := s.start(s.failing("a1", errBroken))
+
+	for _, payload := range []string{`{"n":1}`, `{ "n": 1 }`, `{"n":1,"sent_at":1}`, `{"n":1,"sent_at":2}`} {
+		in.ship.deliver(message.NewMessage("a1", []byte(payload)))
+	}
+
+	events, err := s.table.List(t.Context(), parking.Query{})
+	require.NoError(t, err)
+	require.Len(t, events, 1)
+}

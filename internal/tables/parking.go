@@ -19,6 +19,8 @@ const (
 	maxParkedBytes = 128 << 20
 	// maxParkedText bounds a stored error, and each text in a list.
 	maxParkedText = 4096
+	// comparedBytes is how many last bytes of a fingerprint all repeats of an event share, however they are spelled.
+	comparedBytes = 24
 )
 
 // Parking is the table of parked events, which need not exist.
@@ -82,7 +84,7 @@ func newArrival(e parked.Event, f parked.Failure) arrival {
 	if !f.IsAside && (e.Key != "" || e.EventID != "") {
 		a.line = lineOf(e.Name, e.Key, e.EventID)
 	}
-	content := e.Fingerprint
+	content := e.Fingerprint[max(0, len(e.Fingerprint)-comparedBytes):]
 	if len(content) == 0 {
 		content = e.Message.Payload
 	}
