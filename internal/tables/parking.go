@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -29,6 +30,8 @@ type Parking struct {
 	tables *Tables
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
 	events conns.Limit
+	// spareMissed is when the gate last got no second connection.
+	spareMissed atomic.Pointer[time.Time]
 }
 
 var _ parked.Table = (*Parking)(nil)

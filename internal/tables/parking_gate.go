@@ -47,21 +47,28 @@ func (p *Parking) AnswerGate(ctx context.Context, conn Conn, eventID string) err
 	return conn.Scan(ctx, text, args, &gate.IsClosed)
 }
 
-// spareWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
-const spareWait = time.Second
+const (
+	// spareWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
+	spareWait = time.Second
+	// spareRest is how long the gate does not wait again after it got none, because each event would take spareWait.
+	spareRest = time.Minute
+)
 
 // askBeside asks the gate on a second connection to MySQL. It reports whether it got an answer that is surely current. A proxy may
 // send the query to a replica, and a session without autocommit may have an old snapshot.
 func (p *Parking) askBeside(ctx context.Context, args []any, isClosed *bool) bool {
 	var isCurrent bool
 	err := p.tables.access(func(db *sql.DB) error {
-		if db.Stats().MaxOpenConnections == 1 {
+		pool, missed := db.Stats(), p.spareMissed.Load()
+		if pool.MaxOpenConnections == 1 || pool.InUse == pool.MaxOpenConnections && missed != nil && time.Since(*missed) < spareRest {
 			return nil
 		}
 		soon, cancel := context.WithTimeout(ctx, spareWait)
 		defer cancel()
 		conn, err := db.Conn(soon)
 		if err != nil {
+			now := time.Now()
+			p.spareMissed.Store(&now)
 			return err
 		}
 		defer func() { _ = conn.Close() }()
