@@ -93,9 +93,10 @@ func TestFailureIsDescribed(t *testing.T) {
 
 	out := s.run(t, "event", "--json", "controls")
 	require.Regexp(t, `^[ -~\n]+$`, out+s.run(t, "status", "--json"))
-	var events []struct{ Kind, Error string }
+	var events []struct{ Failed struct{ Error string } }
 	require.NoError(t, json.Unmarshal([]byte(out), &events))
-	require.Equal(t, []struct{ Kind, Error string }{{"failed", controls}}, events)
+	require.Equal(t, controls, events[0].Failed.Error)
+	require.Contains(t, out, `"Kind": "failed"`)
 
 	require.Contains(t, s.get(t, "?event=calls"), "has not failed since")
 	s.exec(t, `update idempotency_failure set times = 9, failed_at = now()`)

@@ -147,11 +147,13 @@ func TestParkedEventInCommand(t *testing.T) {
 	s.send(t, "paid/1", "O-1", "")
 	s.isFixed.Store(true)
 	var events []struct {
-		ID    json.Number
-		Ahead struct{ ID json.Number }
+		Parked struct {
+			ID    json.Number
+			Ahead struct{ ID json.Number }
+		}
 	}
 	require.NoError(t, json.Unmarshal([]byte(s.run(t, "event", "--json", "paid/1")), &events))
-	first, second := events[0].Ahead.ID.String(), events[0].ID.String()
+	first, second := events[0].Parked.Ahead.ID.String(), events[0].Parked.ID.String()
 
 	require.Regexp(t, `placed/1 +ship .* waiting for you +no rate for O-1`, s.run(t, "status"))
 	require.Contains(t, s.run(t, "event", "no rate"), "placed/1")

@@ -88,31 +88,30 @@ func (c *command) show(f *found) error {
 	return errors.Join(c.list(f.Open), f.Open.err())
 }
 
-// entries returns the events for JSON. The field Kind says which other fields an entry has.
-func (f *found) entries() []any {
+// entry is an event in JSON. Only a processed one has its fields at the top, because scripts take a subscriber ID there as proof.
+type entry struct {
+	Kind string
+	*idempotency.Record
+	Discarded *idempotency.Record `json:",omitempty"`
+	Failed    *failure            `json:",omitempty"`
+	Parked    *parkedEvent        `json:",omitempty"`
+}
+
+func (f *found) entries() []entry {
 	// An empty list must be [] in JSON, not null.
-	entries := []any{}
+	entries := []entry{}
 	for _, r := range f.Records {
-		kind := "processed"
 		if parking.IsDiscarded(r) {
-			kind = "discarded"
+			entries = append(entries, entry{Kind: "discarded", Discarded: r})
+		} else {
+			entries = append(entries, entry{Kind: "processed", Record: r})
 		}
-		entries = append(entries, struct {
-			Kind string
-			*idempotency.Record
-		}{kind, r})
 	}
 	for _, e := range append(f.Failed, f.FailedGroup...) {
-		entries = append(entries, struct {
-			Kind string
-			failure
-		}{"failed", e})
+		entries = append(entries, entry{Kind: "failed", Failed: &e})
 	}
 	for _, e := range append(f.Parked, f.Open.parkedEvents...) {
-		entries = append(entries, struct {
-			Kind string
-			parkedEvent
-		}{"parked", e})
+		entries = append(entries, entry{Kind: "parked", Parked: &e})
 	}
 	return entries
 }
