@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -16,6 +17,8 @@ const (
 	maxParked = 1000
 	// maxDetailed bounds the parked messages that one page shows in full.
 	maxDetailed = 5
+	// halfDone is how the middleware words that error.
+	halfDone = "the handler committed part of its work"
 )
 
 // onParking runs do if the store has a table of parked events.
@@ -33,8 +36,26 @@ func onParking(s Store, do func(table *parking.Table) error) error {
 // readParked reads one part from the table of parked events.
 func (s *status) readParked(ctx context.Context, store Store, what string, do func(ctx context.Context, table *parking.Table) error) {
 	s.read(ctx, what, func(ctx context.Context) error {
-		return onParking(store, func(table *parking.Table) error { return do(ctx, table) })
+		return onParking(store, func(table *parking.Table) error {
+			s.parkingErr = do(ctx, table)
+			return s.parkingErr
+		})
 	})
+}
+
+// missClosedParking says once that the role cannot see parked events.
+func (s *status) missClosedParking() {
+	if errors.Is(s.parkingErr, parked.ErrClosed) {
+		s.miss("parked events", parked.ErrClosed)
+	}
+}
+
+// parkingDoubt is no warning, because services without parking get it too.
+func (s *status) parkingDoubt() string {
+	if errors.Is(s.parkingErr, parked.ErrDenied) {
+		return " This database user cannot see parked events; if you use parking, grant access to its tables."
+	}
+	return ""
 }
 
 func (s *status) readParkingStats(ctx context.Context, store Store) {
@@ -218,6 +239,8 @@ func (e parkedEvent) Advice() string {
 		return "This event is parked until another service is back, and then goes on by itself."
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
+	case strings.Contains(e.Error, halfDone):
+		return "This event is half committed, so a retry would skip it. Complete its writes and discard it, or undo them, choose Process again and retry it."
 	case e.Call != "":
 		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
 	case e.IsAside:

@@ -64,6 +64,7 @@ func (by finder) search(ctx context.Context, text string) *found {
 			return slices.ContainsFunc(f.Parked, func(shown parkedEvent) bool { return shown.ID == e.ID })
 		})
 	}
+	open.missClosedParking()
 	if f.hasExact() {
 		open.Dropped = nil
 	} else if len(open.Dropped) > 0 {

@@ -56,6 +56,8 @@ type status struct {
 	// failedRows is Failed as the page lists it.
 	failedRows   []failureGroup
 	parkedEvents []parkedEvent
+	// parkingErr is the result of the last read of parked events.
+	parkingErr error
 }
 
 type call struct {
@@ -80,6 +82,7 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	st.failedRows = groupFailures(st.Failed)
 	st.readParkingStats(ctx, s)
 	st.readParkedGroups(ctx, s)
+	st.missClosedParking()
 	st.read(ctx, "subscribers", func(ctx context.Context) error {
 		stats, err := s.Stats(ctx)
 		for _, stat := range stats {
@@ -213,9 +216,9 @@ func (s *status) Headline() string {
 // Elsewhere says what is not in the database.
 func (s *status) Elsewhere() string {
 	if s.keepsFailures {
-		return "Events that wait for a lock, the database or a setting" + elsewhere
+		return "Events that wait for a lock, the database or a setting" + elsewhere + s.parkingDoubt()
 	}
-	return "Events that failed, or that wait for a lock, the database or a setting" + elsewhere
+	return "Events that failed, or that wait for a lock, the database or a setting" + elsewhere + s.parkingDoubt()
 }
 
 // ShownCalls returns the uncertain calls on this page.

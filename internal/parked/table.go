@@ -16,6 +16,13 @@ var (
 	ErrClaimed  = errors.New("another delivery has processed the event")
 )
 
+// These errors say that there may be parked events which the role cannot see.
+var (
+	ErrClosed = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; grant access")
+	// ErrDenied comes from MySQL, which does not tell such a user whether a table exists.
+	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing or closed to this user; run parking.Migrate, or grant access")
+)
+
 // Store is a store that can park events.
 type Store interface {
 	ParkingTable() Table

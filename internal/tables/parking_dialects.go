@@ -3,11 +3,14 @@ package tables
 import (
 	"context"
 	"database/sql"
+	"errors"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
@@ -21,8 +24,8 @@ type parkingDialect interface {
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
 	//   - gate reports whether a line or an event ID is closed.
 	macros() map[string]string
-	// hasParking reports whether the tables exist and the role may read them.
-	hasParking(ctx context.Context, db *sql.DB, schema string) (bool, error)
+	// findParking returns an error that wraps [errors.ErrUnsupported] unless the tables exist and the role may read them.
+	findParking(ctx context.Context, db *sql.DB, schema string) error
 	migrateParking(ctx context.Context, db *sql.DB, schema string) error
 }
 
@@ -64,11 +67,18 @@ func (PostgreSQL) macros() map[string]string {
 	}
 }
 
-// hasParking asks the catalogue, because each failed query would be a line in the server's log.
-func (PostgreSQL) hasParking(ctx context.Context, db *sql.DB, schema string) (has bool, err error) {
-	err = db.QueryRowContext(ctx, "select coalesce(has_table_privilege(to_regclass($1), 'select') and has_table_privilege(to_regclass($2), 'select'), false)",
-		schema+"idempotency_parked", schema+"idempotency_parked_name").Scan(&has)
-	return has, err
+// findParking asks the catalogue, because each failed query would be a line in the server's log.
+func (PostgreSQL) findParking(ctx context.Context, db *sql.DB, schema string) error {
+	var mayRead sql.NullBool
+	err := db.QueryRowContext(ctx, "select has_table_privilege(to_regclass($1), 'select') and has_table_privilege(to_regclass($2), 'select')",
+		schema+"idempotency_parked", schema+"idempotency_parked_name").Scan(&mayRead)
+	switch {
+	case err != nil, mayRead.Bool:
+		return err
+	case mayRead.Valid:
+		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrClosed)
+	}
+	return errNoParking
 }
 
 func (PostgreSQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
@@ -118,12 +128,15 @@ func (MySQL) macros() map[string]string {
 
 const touchParking = "select count(*) from {schema}idempotency_parked, {schema}idempotency_parked_name where id = 0 limit 1"
 
-func (MySQL) hasParking(ctx context.Context, db *sql.DB, schema string) (bool, error) {
+func (MySQL) findParking(ctx context.Context, db *sql.DB, schema string) error {
 	err := db.QueryRowContext(ctx, in(schema)(touchParking)).Scan(new(int))
-	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoTable || number == sqlstate.Denied {
-		return false, nil
+	switch number, _ := drivers.MySQLCode(err); number {
+	case sqlstate.NoTable:
+		return errNoParking
+	case sqlstate.Denied:
+		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrDenied)
 	}
-	return err == nil, err
+	return err
 }
 
 func (MySQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
@@ -150,13 +163,13 @@ func (SQLite) macros() map[string]string {
 	}
 }
 
-func (SQLite) hasParking(ctx context.Context, db *sql.DB, schema string) (bool, error) {
+func (SQLite) findParking(ctx context.Context, db *sql.DB, schema string) error {
 	err := untilFree(ctx, func() error { return db.QueryRowContext(ctx, in(schema)(touchParking)).Scan(new(int)) })
 	// SQLite reports a missing table with its generic code.
 	if drivers.SQLiteCode(err) == codeError {
-		return false, nil
+		return errNoParking
 	}
-	return err == nil, err
+	return err
 }
 
 func (d SQLite) migrateParking(ctx context.Context, db *sql.DB, schema string) error {

@@ -1,7 +1,6 @@
 package tables
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -12,12 +11,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-var errNoParking = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing or closed to this role; run parking.Migrate, or grant access",
-	errors.ErrUnsupported)
+var errNoParking = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; run parking.Migrate", errors.ErrUnsupported)
 
 // Migrate implements [parked.Table].
 func (p *Parking) Migrate(ctx context.Context) error {
-	if err := p.exists(ctx); !errors.Is(err, errNoParking) {
+	if err := p.exists(ctx); !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
 	return p.tables.access(func(db *sql.DB) error { return p.tables.migrateParking(ctx, db, p.tables.schema) })
@@ -25,13 +23,7 @@ func (p *Parking) Migrate(ctx context.Context) error {
 
 // exists asks the database each time, so that a migration needs no restart.
 func (p *Parking) exists(ctx context.Context) error {
-	return p.tables.access(func(db *sql.DB) error {
-		has, err := p.tables.hasParking(ctx, db, p.tables.schema)
-		if !has {
-			return cmp.Or(err, errNoParking)
-		}
-		return nil
-	})
+	return p.tables.access(func(db *sql.DB) error { return p.tables.findParking(ctx, db, p.tables.schema) })
 }
 
 // Check implements [parked.Table]. The database checks privileges when it plans a statement.
