@@ -117,9 +117,14 @@ func TestProtobufReportsMistakes(t *testing.T) {
 // BenchmarkComparison reports the median time of an event with 1 KB of JSON and an empty handler. The comparisons take turns, so
 // that other load affects all alike.
 func BenchmarkComparison(b *testing.B) {
+	b.Run("Memory", func(b *testing.B) { measure(b, idempotencytest.NewMemStore()) })
+	b.Run("PostgreSQL", func(b *testing.B) { measure(b, newStore(b)) })
+}
+
+func measure(b *testing.B, store idempotency.Store) {
+	b.Helper()
 	const item = `{"sku":"SKU-10442","name":"Blue ceramic mug","quantity":2,"price":12.50}`
 	payload := []byte(`{"sent_at":"2026-02-03T04:05:06Z","order":450000000000000001,"items":[` + strings.Repeat(item+",", 12) + item + `]}`)
-	store := newStore(b)
 	handlers := map[string]message.HandlerFunc{
 		"off":      newHandler(b, store, new(int), options{idempotency.WithFingerprint(nil)}),
 		"default":  newHandler(b, store, new(int), nil),
