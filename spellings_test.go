@@ -59,3 +59,17 @@ func TestBrokenJSONIsNamed(t *testing.T) {
 	_, err = idempotency.EventTime(msg, watermill.NewULID())
 	require.NoError(t, err, "the time in the ID is enough")
 }
+
+func TestBOMKeepsTheIDOfOlderReleases(t *testing.T) {
+	t.Parallel()
+	key := idempotency.FirstKey(idempotency.CloudEventKey, idempotency.MetadataKey("other"))
+	for want, metadata := range map[string][]string{
+		"7":          {"other", "7"},
+		"/binary 1":  {"other", "7", "ce_id", "1", "ce_source", "/binary"},
+		"/orders 42": nil,
+	} {
+		id, err := key(withMetadata(eventWithBOM, metadata...))
+		require.NoError(t, err)
+		require.Equal(t, want, id)
+	}
+}
