@@ -1,0 +1,2 @@
+// Package before has three ordinary services without the library.
+package before
