@@ -30,27 +30,24 @@ import (
 const root = "../.."
 
 var (
-	fence      = regexp.MustCompile("(?ms)^```(go|diff)\n(.*?)^```$")
+	fence      = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
 	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|import) `)
 	declared   = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
 )
 
-// TestCodeBlocks compiles all Go code of the documentation, and diffs before and after the change. Code may use what
+// TestCodeBlocks compiles all Go code of the documentation. Code may use what
 // given_test.go imports and declares. Then it runs the tests there, which call functions of the documentation.
 func TestCodeBlocks(t *testing.T) {
 	t.Parallel()
 	overlay := newOverlay(t)
 	for name, text := range pages(t) {
 		for _, at := range fence.FindAllStringSubmatchIndex(text, -1) {
-			language, code := text[at[2]:at[3]], text[at[4]:at[5]]
-			line := 1 + strings.Count(text[:at[4]], "\n")
+			code := text[at[2]:at[3]]
+			line := 1 + strings.Count(text[:at[2]], "\n")
 			switch {
 			case strings.HasPrefix(code, "package main"): // see TestREADME
 			case strings.HasPrefix(code, "import"):
 				overlay.add(t, name, line, strings.ReplaceAll(code, "\t\"", "\t_ \""))
-			case language == "diff":
-				overlay.add(t, name, line, oneSide(code, "+"))
-				overlay.add(t, name, line, oneSide(code, "-"))
 			default:
 				overlay.add(t, name, line, code)
 			}
@@ -91,7 +88,7 @@ func TestService(t *testing.T) {
 	schema := pgtest.Schema(t)
 	run := build(t, "docs/guides/service.md", strings.NewReplacer(`"orders`, `"`+schema+`.orders`, `"labels"`, `"`+schema+`.labels"`))
 	env := []string{
-		"DATABASE_URL=" + pgtest.URL(t, pgtest.URLVariable) + "&pool_max_conns=11&search_path=" + schema,
+		"DATABASE_URL=" + pgtest.URL(t, pgtest.URLVariable) + "&pool_max_conns=15&search_path=" + schema,
 		"AMQP_URL=" + os.Getenv("IDEMPOTENCY_AMQP_URL"),
 	}
 	conn, err := amqp091.Dial(os.Getenv("IDEMPOTENCY_AMQP_URL"))
@@ -155,23 +152,12 @@ func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env 
 // TestTroubleshooting looks for the messages that the guide explains in the code.
 func TestTroubleshooting(t *testing.T) {
 	t.Parallel()
-	var code strings.Builder
-	for _, pattern := range []string{"*.go", "*/*.go", "internal/*/*.go"} {
-		files, err := filepath.Glob(filepath.Join(root, pattern))
-		require.NoError(t, err)
-		for _, file := range files {
-			if !strings.HasSuffix(file, "_test.go") {
-				text, err := os.ReadFile(file)
-				require.NoError(t, err)
-				code.Write(text)
-			}
-		}
-	}
+	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*.go"), "")
 	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/guides/troubleshooting.md"], -1)
 	require.Greater(t, len(rows), 10)
 	for _, row := range rows {
 		begin := strings.Join(strings.Fields(row[1])[:3], " ") // the code may put the rest together
-		if !strings.Contains(code.String(), begin) {
+		if !strings.Contains(code, begin) {
 			t.Errorf("no Go file contains %q", begin)
 		}
 	}
@@ -255,17 +241,6 @@ func pages(t *testing.T) map[string]string {
 		}
 	}
 	return pages
-}
-
-// oneSide returns the lines of a diff with the sign and those that do not change.
-func oneSide(diff, sign string) string {
-	var code strings.Builder
-	for line := range strings.Lines(diff) {
-		if line == "\n" || line[:1] == " " || line[:1] == sign {
-			code.WriteString(strings.TrimPrefix(line[min(1, len(line)-1):], "\t"))
-		}
-	}
-	return code.String()
 }
 
 // overlay adds files to this folder for the go command.

@@ -38,7 +38,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/gowebpki/jcs"
 	pgx "github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/jmoiron/sqlx"
@@ -73,27 +72,26 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, gorm.Open, gormmysql.New, log.Fatal, gormpostgres.New, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
-	ctx         context.Context
-	pool        *pgxpool.Pool
-	store       *postgres.Store
-	acme        *postgres.Store
-	globex      *postgres.Store
-	idem        *idempotency.Middleware
-	router      *message.Router
-	logger      watermill.LoggerAdapter
-	publisher   message.Publisher
-	subscriber  message.Subscriber
-	poisonQueue message.HandlerMiddleware
-	handle      message.NoPublishHandlerFunc
-	payload     []byte
-	url         string
-	js          client.JetStreamContext
-	order       Order
-	labels      interface {
+	ctx        context.Context
+	pool       *pgxpool.Pool
+	store      *postgres.Store
+	acme       *postgres.Store
+	globex     *postgres.Store
+	idem       *idempotency.Middleware
+	router     *message.Router
+	logger     watermill.LoggerAdapter
+	publisher  message.Publisher
+	subscriber message.Subscriber
+	handle     message.NoPublishHandlerFunc
+	payload    []byte
+	url        string
+	js         client.JetStreamContext
+	order      Order
+	labels     interface {
 		Create(ctx context.Context, orderID string) error
 	}
 	processorConfig cqrs.EventProcessorConfig
@@ -105,19 +103,6 @@ var (
 	retention       time.Duration
 	onCall          []string
 	m               *metrics.Metrics
-
-	// db is a package that sqlc generates, and ent one of ent's.
-	db struct {
-		New func(pool interface {
-			Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
-			Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
-			QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
-		}) any
-	}
-	ent struct {
-		NewClient func(option any) any
-		Driver    func(driver dialect.Driver) any
-	}
 )
 
 type Order struct {
@@ -322,22 +307,27 @@ func TestRebuildCountsEachEventOnce(t *testing.T) {
 	require.Equal(t, []string{"order-totals-v1", "order-totals-v2"}, store.Effects())
 }
 
-// A failed handler leaves nothing behind, so the statement was in the message's transaction. The integration tests do the same
-// with other libraries.
-func TestBunAndEntJoinTheTransaction(t *testing.T) {
+// A failed handler leaves nothing behind, so the statement was in the message's transaction.
+func TestRepositoriesJoinTheTransaction(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table label (order_id text)")
 	std := stdlib.OpenDBFromPool(pool)
 	t.Cleanup(func() { require.NoError(t, std.Close()) })
 	store, err := sqlstore.New(t.Context(), std, sqlstore.PostgreSQL())
 	require.NoError(t, err)
-	withBun := bun.NewDB(store.DB(), pgdialect.New())
-	withEnt := entsql.OpenDB(dialect.Postgres, store.DB())
+	withSQLX, withBun, withEnt := repositories(store)
+	withGORM, err := gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: store.DB()}))
+	require.NoError(t, err)
+	require.NoError(t, withGORM.AutoMigrate(&Order{}))
 
 	const insert = "insert into label values ('O-104')"
 	for name, write := range map[string]func(ctx context.Context) error{
-		"bun": func(ctx context.Context) error { _, err := withBun.ExecContext(ctx, insert); return err },
-		"ent": func(ctx context.Context) error { return withEnt.Exec(ctx, insert, []any{}, nil) },
+		"gorm": func(ctx context.Context) error {
+			return saveOrder(withGORM, message.NewMessageWithContext(ctx, "1", []byte("O-104")))
+		},
+		"sqlx": func(ctx context.Context) error { _, err := withSQLX.ExecContext(ctx, insert); return err },
+		"bun":  func(ctx context.Context) error { _, err := withBun.ExecContext(ctx, insert); return err },
+		"ent":  func(ctx context.Context) error { return withEnt.Exec(ctx, insert, []any{}, nil) },
 	} {
 		idem, err := idempotency.New(store, idempotency.WithSubscriberID(name), idempotency.WithRetries(0))
 		require.NoError(t, err)
@@ -350,7 +340,8 @@ func TestBunAndEntJoinTheTransaction(t *testing.T) {
 		}
 	}
 
-	require.Equal(t, "2", query(t, pool, "select count(*)::text from label"))
+	require.Equal(t, "3", query(t, pool, "select count(*)::text from label"))
+	require.Equal(t, "1", query(t, pool, "select count(*)::text from orders"))
 }
 
 func TestRiverJobJoinsTheTransaction(t *testing.T) {

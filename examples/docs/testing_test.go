@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -39,12 +40,19 @@ func newService(ctx context.Context, pool *pgxpool.Pool, publisher message.Publi
 	if err != nil {
 		return nil, err
 	}
+	if err := parking.Migrate(ctx, store); err != nil {
+		return nil, err
+	}
+	lot, err := parking.New(ctx, store)
+	if err != nil {
+		return nil, err
+	}
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	if err != nil {
 		return nil, err
 	}
 	idem.Install(router)
-	router.AddHandler("create-label", "orders", subscriber, "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
+	router.AddHandler("create-label", "orders", lot.Subscriber("create-label", subscriber), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
 		_, err := store.DB().Exec(msg.Context(), "insert into label values ($1)", string(msg.Payload))
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), msg.Payload)}, err
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // TestPrivileges runs a service whose role has the privileges in the guide and no others.
@@ -25,7 +26,7 @@ func TestPrivileges(t *testing.T) {
 			t.Parallel()
 			config := pgtest.Config(t, 1).ConnConfig
 			config.Database = pgtest.Database(t, "")
-			newStore(t, config.Copy()) // creates the tables
+			require.NoError(t, parking.Migrate(t.Context(), newStore(t, config.Copy())))
 			db := stdlib.OpenDB(*config)
 			require.NoError(t, outbox.Migrate(t.Context(), db))
 			require.NoError(t, db.Close())

@@ -1,0 +1,61 @@
+//go:build !docs
+
+package docs
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestIndexListsEveryPage(t *testing.T) {
+	t.Parallel()
+	all := pages(t)
+
+	for name := range all {
+		page, inManual := strings.CutPrefix(name, "docs/")
+		if inManual && page != "README.md" && !strings.Contains(all["docs/README.md"], "]("+page+")") {
+			t.Errorf("docs/README.md lacks a link to %s", page)
+		}
+	}
+}
+
+func TestTableListsEveryOption(t *testing.T) {
+	t.Parallel()
+	clause := regexp.MustCompile(`(?m)^package (\w+)`)
+	option := regexp.MustCompile(`(?m)^func ([A-Z]\w*).*\) [\w.]*Option \{`)
+	var exported []string
+	for _, code := range sources(t, "*.go", "*/*.go") {
+		for _, match := range option.FindAllStringSubmatch(code, -1) {
+			exported = append(exported, clause.FindStringSubmatch(code)[1]+"."+match[1])
+		}
+	}
+
+	firstCells := regexp.MustCompile(`(?m)^\|[^|]+`).FindAllString(pages(t)["docs/guides/options.md"], -1)
+	listed := regexp.MustCompile(`\b[a-z]+\.\w+`).FindAllString(strings.Join(firstCells, ""), -1)
+
+	require.NotEmpty(t, exported)
+	require.ElementsMatch(t, exported, listed, "docs/guides/options.md must list each option once")
+}
+
+// sources returns the text of the library's files that match a pattern, without tests.
+func sources(t *testing.T, patterns ...string) []string {
+	t.Helper()
+	var texts []string
+	for _, pattern := range patterns {
+		files, err := filepath.Glob(filepath.Join(root, pattern))
+		require.NoError(t, err)
+		for _, file := range files {
+			if !strings.HasSuffix(file, "_test.go") {
+				text, err := os.ReadFile(file)
+				require.NoError(t, err)
+				texts = append(texts, string(text))
+			}
+		}
+	}
+	return texts
+}
