@@ -36,7 +36,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/google/uuid"
-	"github.com/gowebpki/jcs"
 	pgx "github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -72,7 +71,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, jcs.Transform, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
