@@ -72,6 +72,9 @@ func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, erro
 	if f.State == parked.Unavailable {
 		t.sub.log.error("parking: events wait for an unavailable service; they go on when a probe succeeds", v.Err)
 	}
+	if f.State == parked.Behind && t.event.Key == noKey && t.sub.key == nil {
+		t.sub.log.error("parking: all events without a key wait behind a failed one; set parking.WithKey, so that others go on", nil)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state = f.State

@@ -168,3 +168,12 @@ func TestRepeatThatDiffersInAnIgnoredFieldIsParkedOnce(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, events, 1)
 }
+
+func TestHandlerThatStandsForLackOfKeysIsLogged(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithKey(nil))
+
+	s.start(s.failing("a1", errBroken)).ship.send("a1", "b1", "c1")
+
+	require.Len(t, s.log.With("level=ERROR", "WithKey"), 1)
+}
