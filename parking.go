@@ -60,7 +60,7 @@ type retryTicket struct {
 	d *delivery
 }
 
-// Turn implements [parked.Ticket]. A handler in another process cannot be told from one that was renamed.
+// Turn implements [parked.Ticket]. A handler in another process looks like one that was renamed.
 func (t retryTicket) Turn(ctx context.Context) (done func(), err error) {
 	if owner := t.Retry().SubscriberID; owner != t.d.claim.SubscriberID {
 		if (subscriberKey{t.d.m.store.Identity(), owner}).isRunning() {

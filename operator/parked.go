@@ -50,7 +50,7 @@ func (s *status) missClosedParking() {
 	}
 }
 
-// parkingDoubt is no warning, because services without parking get it too.
+// parkingDoubt is not a warning, because services without parking also get it.
 func (s *status) parkingDoubt() string {
 	if errors.Is(s.parkingErr, parked.ErrDenied) {
 		return " This database user cannot see parked events; if you use parking, grant access to its tables."

@@ -19,7 +19,7 @@ var (
 // These errors say that there may be parked events which the role cannot see.
 var (
 	ErrClosed = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; grant access")
-	// ErrDenied comes from MySQL, which does not tell such a user whether a table exists.
+	// ErrDenied comes from MySQL, which hides from such a user whether a table exists.
 	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing or closed to this user; run parking.Migrate, or grant access")
 )
 
