@@ -15,7 +15,7 @@ import (
 
 var (
 	errBehind     = errors.New("an earlier event with the same key is parked")
-	errSharedName = errors.New("two handlers get each other's parked events; give each its own name in Lot.Subscriber")
+	errSharedName = errors.New("another handler got its parked event; give each its own name in Lot.Subscriber, or restore the subscriber ID")
 )
 
 const roomToPark stallReason = "room in the parking lot"
@@ -43,7 +43,6 @@ func (d *delivery) takeTicket() bool {
 	}
 	d.ticket = ticket
 	if retry := ticket.Retry(); retry != nil {
-		d.ticket = retryTicket{ticket, d}
 		// The table has the schedule, so no retries in place are left.
 		d.retries = d.m.retries
 		// An event that was set aside may have had a claim, which has aged meanwhile.
@@ -54,22 +53,13 @@ func (d *delivery) takeTicket() bool {
 	return true
 }
 
-// retryTicket keeps a handler from taking the parked event of another, which would never get it.
-type retryTicket struct {
-	parked.Ticket
-	d *delivery
-}
-
-// Turn implements [parked.Ticket]. A handler in another process looks like one that was renamed.
-func (t retryTicket) Turn(ctx context.Context) (done func(), err error) {
-	if owner := t.Retry().SubscriberID; owner != t.d.claim.SubscriberID {
-		if (subscriberKey{t.d.m.store.Identity(), owner}).isRunning() {
-			return func() {}, errSharedName
-		}
-		t.d.m.logger.Info("idempotency: another subscriber parked this event; unless it was renamed, give each its own name in Lot.Subscriber",
-			t.d.fields().Add(watermill.LogFields{"parked_by": owner}))
+// awaitTicket waits until an attempt may run. The caller must call done, even after an error.
+func (d *delivery) awaitTicket() (done func(), err error) {
+	// The subscriber that parked the event would never get it, or may have processed it already.
+	if retry := d.ticket.Retry(); retry != nil && retry.SubscriberID != d.claim.SubscriberID {
+		return func() {}, fmt.Errorf("subscriber %q: %w", retry.SubscriberID, errSharedName)
 	}
-	return t.Ticket.Turn(ctx)
+	return d.ticket.Turn(d.ctx)
 }
 
 // withGate lets the claim ask whether the key has parked events.
@@ -159,8 +149,6 @@ func (d *delivery) verdict(fault Fault, err error) parked.Verdict {
 	switch {
 	case errors.Is(err, errBehind):
 		v.State = parked.Behind
-	case errors.Is(err, errSharedName):
-		v.State, v.SubscriberID = parked.Unavailable, d.ticket.Retry().SubscriberID
 	case fault == faultService, fault == FaultDatabase, fault == faultSetup:
 		v.State = parked.Unavailable
 	case errors.Is(err, errHalfDone):

@@ -48,8 +48,10 @@ func New(ctx context.Context, store idempotency.Store, opts ...Option) (*Lot, er
 // Subscriber returns a subscriber for one handler. It delivers the messages of sub, and the events that are parked under name when
 // they are due. Closing it closes sub.
 //
-// All instances of the handler use the same name, and no other handler on the database may. Keep the name if you rename the handler
-// or its topic. If the name is invalid or in use in this Lot, Subscribe returns an error that wraps [idempotency.ErrSetup].
+// All instances of the handler use the same name, and no other handler on the database may. If you rename the handler or its
+// topic, keep the name and the subscriber ID.
+//
+// If the name is invalid or in use in this Lot, Subscribe returns an error that wraps [idempotency.ErrSetup].
 func (l *Lot) Subscriber(name string, sub message.Subscriber) message.Subscriber {
 	return &subscriber{lot: l, name: name, inner: sub}
 }

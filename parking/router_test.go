@@ -161,7 +161,7 @@ func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)
 	s.leaveParked()
-	s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond))
+	s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond), idempotency.WithSubscriberID("ship"))
 
 	s.run(func(router *message.Router, lot *parking.Lot) {
 		router.AddHandler("renamed", "moved", lot.Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
@@ -170,7 +170,6 @@ func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 			})
 	})
 
-	s.awaitLog("another subscriber parked this event")
 	s.awaitLog("parked for a retry", "cannot be published")
 	s.awaitEffects("ship", "a1")
 

@@ -123,9 +123,7 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 
 func (t *ticket) save(ctx context.Context, v parked.Verdict, f parked.Failure) (err error) {
 	if t.retry != nil {
-		e := *t.retry
-		e.SubscriberID = v.SubscriberID
-		return t.sub.table.Reschedule(ctx, e, f)
+		return t.sub.table.Reschedule(ctx, *t.retry, f)
 	}
 	e := t.event
 	e.SubscriberID, e.EventID, e.Fingerprint = v.SubscriberID, v.EventID, v.Fingerprint

@@ -112,6 +112,24 @@ func TestHandlersThatShareANameLoseNothing(t *testing.T) {
 	s.awaitLog("level=ERROR", "its own name")
 }
 
+func TestAnotherServiceWithTheSameNameLeavesEventsAlone(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveParked()
+
+	stop := s.run(func(router *message.Router, lot *parking.Lot) {
+		router.AddConsumerHandler("other", "orders", lot.Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
+	})
+
+	s.awaitLog("level=ERROR", "its own name")
+
+	stop()
+	s.start(s.failing("", nil))
+
+	s.awaitEffects("ship", "a1 a2")
+	s.awaitEffects("other", "")
+}
+
 func TestUnreadableCopyOfAProcessedEventIsSetAside(t *testing.T) {
 	t.Parallel()
 	s := newShop(t, parking.WithRetries(0))

@@ -50,7 +50,7 @@ type Table interface {
 	Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*Leased, error)
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
-	// Reschedule saves another failure and ends the lease. It also saves the event's subscriber ID, for a later discard.
+	// Reschedule saves another failure and ends the lease.
 	Reschedule(ctx context.Context, e Leased, f Failure) error
 	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it.
 	Finish(ctx context.Context, e Leased, lease time.Duration) (next *Leased, err error)

@@ -236,8 +236,7 @@ func (p *Parking) Reschedule(ctx context.Context, e parked.Leased, f parked.Fail
 		if r.group != group {
 			r.joined = t.revision
 		}
-		err = t.exec(ctx, p.reschedule, string(f.State), blob(f.Error), group, r.joined, f.Attempts, f.Failures, f.DespiteClaim,
-			cmp.Or(e.SubscriberID, r.claim.SubscriberID), f.Delay.Microseconds(), r.id)
+		err = t.exec(ctx, p.reschedule, string(f.State), blob(f.Error), group, r.joined, f.Attempts, f.Failures, f.DespiteClaim, f.Delay.Microseconds(), r.id)
 		if err != nil || !f.IsAside {
 			return err
 		}

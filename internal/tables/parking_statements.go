@@ -46,7 +46,7 @@ func parkingStatements(expand func(text string) string) ParkingStatements {
 		promote:   expand("update {schema}idempotency_parked set line_events = ?, line_bytes = ?, state = 'retrying', due_at = {now}, joined = ? where id = ?"),
 		setAside:  expand("update {schema}idempotency_parked set line = null, line_events = 1, line_bytes = bytes where id = ?"),
 		reschedule: expand(`update {schema}idempotency_parked set state = ?, error = ?, error_group = ?, joined = ?, attempts = ?, failures = ?,
-			despite_claim = ?, subscriber_id = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
+			despite_claim = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
 		remove: expand("delete from {schema}idempotency_parked where id = ?"),
 
 		due: expand(`select id from {schema}idempotency_parked {by due}
