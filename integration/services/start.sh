@@ -443,4 +443,5 @@ write_addresses() {
 	echo "running: ${names[*]}; their addresses are in $state/env"
 }
 
-main "$@"
+# The script that starts Vitess uses the functions above.
+[ "${BASH_SOURCE[0]}" != "$0" ] || main "$@"
