@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/session"
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
@@ -84,7 +85,9 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		}
 		switch {
 		case err != nil && e.conn.IsGone(ctx):
-			e.broken = errGone
+			err = sqlstate.Explain(err)
+			// Only the text is kept, or a handler that retries after a deadlock would never stop.
+			e.broken = fmt.Errorf("%w: %s", errGone, err.Error())
 		case effects.MayEnd && e.hasLostClaim(ctx):
 			e.broken = session.ErrEnded
 		case e.hasSnapshot() && e.snapshot.hidesRow(effects, text, args, isEmpty, err):

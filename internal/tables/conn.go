@@ -51,11 +51,17 @@ type Claimed struct {
 	Mark         string
 	At           time.Time
 	IsNewSession bool
+
+	// These fields are the query of [Claimed.Prove].
+	proof string
+	args  []any
 }
 
 // InsertClaim begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
 func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
-	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, ClaimArgs(c), isSerializable)
+	args := ClaimArgs(c)
+	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, isSerializable)
+	claimed.proof, claimed.args = t.proof, args
 	if t.IsDuplicate(err) {
 		err = sql.ErrNoRows
 	}
@@ -88,6 +94,7 @@ func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error
 	if err != nil {
 		_ = Rollback(ctx, d, conn)
 	}
+	Conn{conn, d}.Restore(ctx, true)
 	return err
 }
 

@@ -66,13 +66,15 @@ func isMissing(err error) bool {
 
 func (MySQL) lookUp(ctx context.Context, db *sql.DB, quoted string) (s mysqlState, err error) {
 	name := strings.ReplaceAll(quoted[1:len(quoted)-2], "``", "`")
-	err = db.QueryRowContext(ctx, strings.NewReplacer("{schema}", quoted, "{name}", literal(name)).Replace(`
+	err = db.QueryRowContext(ctx, in(quoted)(`
 		select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
-			@@innodb_flush_log_at_trx_commit, @@max_allowed_packet,
-			(select count(*) from information_schema.tables
-				where table_schema = convert({name} using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB')
+			@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
 		from {schema}idempotency_schema order by version desc limit 1`)).
-		Scan(&s.identity, &s.readOnly, &s.engineReadOnly, &s.autocommit, &s.isLogLate, &s.flush, &s.maxPacket, &s.otherEngines)
+		Scan(&s.identity, &s.readOnly, &s.engineReadOnly, &s.autocommit, &s.isLogLate, &s.flush, &s.maxPacket)
+	if err == nil {
+		err = db.QueryRowContext(ctx, bind(`select count(*) from information_schema.tables
+			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`, name)).Scan(&s.otherEngines)
+	}
 	return s, err
 }
 
@@ -99,6 +101,10 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 	if err != nil {
 		return nil, "", "", err
 	}
+	vitess, isVitess, err := FindVitess(ctx, db)
+	if err != nil {
+		return nil, "", "", err
+	}
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return nil, "", "", err
@@ -107,8 +113,13 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 	_, multiErr := conn.ExecContext(ctx, "do 1; do 1")
 	// A packet also needs room for the byte of the command.
 	d = MySQL{isMulti: multiErr == nil, maxLength: s.maxPacket - 2}
+	opened = d
+	if isVitess {
+		vitess.MySQL = d
+		opened = vitess
+	}
 	// The statement must really run, because EXPLAIN does not show that binlog_format = STATEMENT forbids READ COMMITTED.
-	err = InTx(ctx, d, conn, func() error {
+	err = InTx(ctx, opened, conn, func() error {
 		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", quoted))
 		return err
 	})
@@ -122,7 +133,7 @@ func (d MySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened D
 	case number == sqlstate.CannotLog:
 		err = fmt.Errorf("%w: the server cannot log deletions; set binlog_format to ROW or MIXED: %w", idempotency.ErrSetup, err)
 	}
-	return d, quoted, s.identity, err
+	return opened, quoted, s.identity, err
 }
 
 // Migrate implements [Dialect]. Each statement commits, and other instances may execute the same ones. So a step that stopped

@@ -38,7 +38,7 @@ func (p *Parking) AnswerGate(ctx context.Context, conn Conn, eventID string) err
 	text, args := p.Gate, GateArgs(gate, eventID)
 	// In a transaction of MySQL, a plain read would start the handler's snapshot. A locking read lets parking wait for the handler,
 	// so it is the last resort.
-	if _, isMySQL := p.tables.Dialect.(MySQL); isMySQL {
+	if _, isMySQL := p.tables.Dialect.(MySQL); isMySQL || conn.IsVitess() {
 		if p.askBeside(ctx, args, &gate.IsClosed) {
 			return nil
 		}

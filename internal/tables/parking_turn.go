@@ -104,7 +104,8 @@ func (p *Parking) look(ctx context.Context, do func(conn Conn) error) error {
 		return p.transact(ctx, nil, repeatable, do)
 	}
 	return p.tables.lend(ctx, nil, func(conn *sql.Conn) error {
-		return untilFree(ctx, func() error { return do(p.tables.On(conn)) })
+		on := p.tables.On(conn)
+		return on.unlimited(ctx, func() error { return untilFree(ctx, func() error { return do(on) }) })
 	})
 }
 

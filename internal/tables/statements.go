@@ -6,6 +6,8 @@ type Statements struct {
 	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns a mark of the transaction, the time of
 	// the claim and whether the session needs PrepareSession, or no row for a duplicate.
 	Claim, PrepareSession string
+	// proof takes the arguments of Claim, and returns the mark of the claim. Only Vitess has it.
+	proof string
 	// Record takes subscriber ID and event ID, and returns rows for [ReadRecord]. RecordEndsTx says that it rolls back first, which saves
 	// a round trip.
 	Record       string
