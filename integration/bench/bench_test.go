@@ -76,10 +76,10 @@ func process(b *testing.B, name string, atOnce int, fn func(ctx context.Context,
 
 // database is a schema with the tables of the store and of a handler.
 type database struct {
-	pool          *pgxpool.Pool
-	store         *postgres.Store
-	schema        string
-	insert, claim string
+	pool         *pgxpool.Pool
+	store        *postgres.Store
+	schema       string
+	write, claim string
 }
 
 func setup(b *testing.B, conns int, latency time.Duration) *database {
@@ -101,7 +101,7 @@ func openDatabase(tb testing.TB, config *pgxpool.Config) *database {
 	require.NoError(tb, err)
 	_, err = db.pool.Exec(tb.Context(), "create table "+db.schema+".label (order_id text primary key)")
 	require.NoError(tb, err)
-	db.insert = "insert into " + db.schema + ".label values ($1)"
+	db.write = "insert into " + db.schema + ".label values ($1)"
 	db.claim = "insert into " + db.schema + ".idempotency_claim (subscriber_id, event_id, topic) values ('shipping', $1, '') on conflict do nothing"
 	return db
 }
@@ -122,7 +122,7 @@ func (d distant) Write(data []byte) (int, error) {
 // plain runs the handler's statement in a transaction.
 func (db *database) plain(ctx context.Context, eventID string) error {
 	return pgx.BeginFunc(ctx, db.pool, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, db.insert, eventID)
+		_, err := tx.Exec(ctx, db.write, eventID)
 		return err
 	})
 }
@@ -132,18 +132,23 @@ func (db *database) byHand(ctx context.Context, eventID string) error {
 	return pgx.BeginFunc(ctx, db.pool, func(tx pgx.Tx) error {
 		tag, err := tx.Exec(ctx, db.claim, eventID)
 		if err == nil && tag.RowsAffected() == 1 {
-			_, err = tx.Exec(ctx, db.insert, eventID)
+			_, err = tx.Exec(ctx, db.write, eventID)
 		}
 		return err
 	})
+}
+
+// joined runs the handler's statement in the event's transaction.
+func (db *database) joined(ctx context.Context, eventID string) error {
+	_, err := db.store.DB().Exec(ctx, db.write, eventID)
+	return err
 }
 
 // middleware runs the handler's statement under the middleware.
 func (db *database) middleware(b *testing.B) func(ctx context.Context, eventID string) error {
 	b.Helper()
 	return deliver(b, db.store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
-		_, err := db.store.DB().Exec(ctx, db.insert, eventID)
-		return nil, err
+		return nil, db.joined(ctx, eventID)
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
@@ -21,17 +22,21 @@ func BenchmarkEndToEnd(b *testing.B) {
 		b.Run("broker="+name, func(b *testing.B) {
 			const events = 100 * brokers.AtOnce
 			one, two := setup(b, brokers.AtOnce, 0), setup(b, brokers.AtOnce, 0)
-			idem, err := idempotency.New(one.store, idempotency.WithSubscriberID(b.Name()), idempotency.WithLogger(watermill.NopLogger{}))
-			require.NoError(b, err)
 			compare(b, events,
-				serve(b, "middleware", broker, events, idem.Install, func(ctx context.Context, eventID string) error {
-					_, err := one.store.DB().Exec(ctx, one.insert, eventID)
-					return err
-				}),
-				serve(b, "plain", broker, events, func(*message.Router, ...string) {}, two.plain))
+				serve(b, "middleware", broker, events, protected(b, one.store), one.joined),
+				serve(b, "plain", broker, events, unprotected, two.plain))
 		})
 	}
 }
+
+func protected(b *testing.B, store idempotency.Store) func(r *message.Router, handlers ...string) {
+	b.Helper()
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID(b.Name()), idempotency.WithLogger(watermill.NopLogger{}))
+	require.NoError(b, err)
+	return idem.Install
+}
+
+func unprotected(*message.Router, ...string) {}
 
 // serve returns a contender that runs a service. Its messages wait at the broker until it takes a turn.
 func serve(b *testing.B, name string, broker brokers.Broker, events int, install func(r *message.Router, handlers ...string), handler func(ctx context.Context, eventID string) error) contender {
@@ -62,9 +67,12 @@ func serve(b *testing.B, name string, broker brokers.Broker, events int, install
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(context.WithoutCancel(b.Context())) }()
 	<-router.Running()
+	var publishing errgroup.Group
+	publishing.SetLimit(mostAtOnce)
 	for i := range events * (b.N + 1) {
-		require.NoError(b, publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))))
+		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))) })
 	}
+	require.NoError(b, publishing.Wait())
 	b.Cleanup(func() {
 		close(turns) // a message may have come twice
 		require.NoError(b, router.Close())

@@ -15,7 +15,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/go-sql-driver/mysql"
-	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
@@ -57,7 +56,7 @@ func BenchmarkSQLStore(b *testing.B) {
 	require.NoError(b, err)
 	compare(b, 200*conns,
 		process(b, "sqlstore", conns, deliver(b, store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
-			_, err := store.DB().ExecContext(ctx, one.insert, eventID)
+			_, err := store.DB().ExecContext(ctx, one.write, eventID)
 			return nil, err
 		})),
 		process(b, "plain", conns, two.plain))
@@ -160,7 +159,7 @@ func setupMySQL(b *testing.B, conns int, tables string) (*sql.DB, *sqlstore.Stor
 	return db, store
 }
 
-// What does a duplicate cost, beside a new event?
+// What does a duplicate in a replay cost, beside a new event?
 func BenchmarkDuplicate(b *testing.B) {
 	const conns = 8
 	one, two := setup(b, conns, 0), setup(b, conns, 0)
@@ -176,7 +175,7 @@ func BenchmarkProduced(b *testing.B) {
 	one, two := setup(b, conns, 0), setup(b, conns, 0)
 	compare(b, 200*conns,
 		process(b, "one-message", conns, deliver(b, one.store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
-			_, err := one.store.DB().Exec(ctx, one.insert, eventID)
+			_, err := one.store.DB().Exec(ctx, one.write, eventID)
 			return []*message.Message{message.NewMessage(eventID, make([]byte, 1<<10))}, err
 		})),
 		process(b, "none", conns, two.middleware(b)))
@@ -192,9 +191,6 @@ func BenchmarkMillionClaims(b *testing.B) {
 	} {
 		_, err := one.pool.Exec(b.Context(), fmt.Sprintf(statement, one.schema))
 		require.NoError(b, err)
-	}
-	random := func(handle func(ctx context.Context, eventID string) error) func(ctx context.Context, _ string) error {
-		return func(ctx context.Context, _ string) error { return handle(ctx, uuid.NewString()) }
 	}
 	compare(b, 200*conns,
 		process(b, "million", conns, random(one.middleware(b))),
@@ -214,7 +210,7 @@ func (db *database) pgbench(b *testing.B, conns int) contender {
 	require.NoError(b, os.WriteFile(file, []byte(strings.Join([]string{
 		`\set n random(1, 1000000000000)`,
 		`\startpipeline`, "begin;", claim + ";", `\endpipeline`,
-		strings.Replace(db.insert, "$1", eventID, 1) + ";",
+		strings.Replace(db.write, "$1", eventID, 1) + ";",
 		`\startpipeline`, strings.Replace(tables.Check, "$1", "extract(epoch from now())::numeric::text", 1) + ";", "commit;", `\endpipeline`,
 	}, "\n")), 0o600))
 	return contender{"pgbench", func(events int) time.Duration {
