@@ -72,7 +72,8 @@ func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) erro
 	return s.tables.DeleteProduced(ctx, keys)
 }
 
-// Claim implements [idempotency.Store]. BEGIN and the insert take one round trip. A duplicate takes another one.
+// Claim implements [idempotency.Store]. BEGIN and the insert take one round trip. A duplicate takes another one. In a replay,
+// Claim reads first, so a duplicate takes only one.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	conn, err := conns.AcquireSoon(ctx, s.limit, s.usage, s.pool.Acquire)
 	if err != nil {
@@ -81,15 +82,19 @@ func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx,
 	drivers.WatchSocket(conn.Conn().PgConn().Conn())
 	t := &tx{store: s, conn: conn, key: c.Key}
 	t.Event = s.levels.NewEvent(c.Key, &session.Session{Judge: s.tables.Judge}, t)
-	isNew, err := t.begin(ctx, c)
-	if isNew {
-		t.isUsed = true
-		return t, nil, nil
-	}
-	var record *idempotency.Record
-	var hasStandbys bool
-	if err == nil {
-		record, hasStandbys, err = t.duplicate(ctx)
+	s.tables.WarnOfHotRows(ctx, len(s.limit), func(text string) tables.Row { return conn.QueryRow(ctx, text) })
+	record, hasStandbys, err := s.tables.Peek(ctx, c.SubscriberID, t.readRecord)
+	if err == nil && record == nil {
+		var isNew bool
+		isNew, err = t.begin(ctx, c)
+		s.tables.CountClaim(c.SubscriberID, err == nil && !isNew)
+		if isNew {
+			t.isUsed = true
+			return t, nil, nil
+		}
+		if err == nil {
+			record, hasStandbys, err = t.duplicate(ctx)
+		}
 	}
 	err = tables.ClaimError(record, err)
 	if err == nil && hasStandbys {
@@ -137,6 +142,16 @@ func (t *tx) begin(ctx context.Context, c idempotency.Claim) (isNew bool, err er
 		_, err = t.exec(ctx, t.store.tables.PrepareSession)
 	}
 	return isNew && err == nil, err
+}
+
+// readRecord implements [tables.RecordReader].
+func (t *tx) readRecord(ctx context.Context, query string) (record *idempotency.Record, hasStandbys bool, err error) {
+	rows, err := t.conn.Query(ctx, query, t.key.SubscriberID, t.key.EventID)
+	if err != nil {
+		return nil, false, err
+	}
+	defer rows.Close()
+	return tables.ReadRecord(rows, t.key)
 }
 
 // duplicate reads the record and ends the transaction.

@@ -46,12 +46,7 @@ func (t *tx) IsGone(context.Context) bool { return t.conn.Conn().PgConn().TxStat
 
 // Record implements [nested.Conn].
 func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
-	rows, err := t.conn.Query(ctx, t.store.tables.Record, t.key.SubscriberID, t.key.EventID)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	record, _, err := tables.ReadRecord(rows, t.key)
+	record, _, err := t.readRecord(ctx, t.store.tables.Record)
 	return record, err
 }
 

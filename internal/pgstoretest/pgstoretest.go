@@ -56,6 +56,8 @@ func Run(t *testing.T, open Open) {
 		{"KeyThatTheDatabaseCannotStore", testInvalidKey},
 		{"HandlersThatAlsoUseThePool", testSecondConnection},
 		{"CallsAfterAHandlerLeftSessionState", testCalls},
+		{"Replay", testReplay},
+		{"HotRowIsLogged", testHotRow},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()

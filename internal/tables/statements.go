@@ -12,6 +12,9 @@ type Statements struct {
 	// a round trip.
 	Record       string
 	RecordEndsTx bool
+	// peek is Record for [Tables.Peek]. It returns no row on a replica, which may still have a claim that an operator has deleted.
+	// It is empty if the dialect cannot promise that.
+	peek string
 	// Produce takes what [Tables.ProducedArgs] returns. It inserts nothing if the marked transaction was rolled back.
 	Produce string
 	// produceSize is how many messages Produce inserts at once.
@@ -44,4 +47,7 @@ type Statements struct {
 	// selfWait finds a session that waits for a lock of an idle transaction, which holds the claim with the mark. It is empty
 	// if the dialect has no such query.
 	selfWait string
+	// rowWaits counts the open transactions of events and those that wait for a row, and returns the most frequent statement of
+	// the latter. It may be empty.
+	rowWaits string
 }

@@ -110,6 +110,18 @@ func (m *meter) operations(ctx context.Context) []operation {
 	return []operation{
 		{"new event", few, func() error { return process(key, message.NewMessage("1", nil)) }},
 		{"duplicate", few, func() error { return process(key) }},
+		{"replay, and the new event that ends it", 15 * few, func() (err error) {
+			for range 10 {
+				err = errors.Join(err, process(key))
+			}
+			return errors.Join(err, process(keys[1]), errorOf(m.Forget(ctx, keys[1])))
+		}},
+		{"WarnOfHotRows", few, func() error {
+			for range 200 {
+				m.tables.WarnOfHotRows(ctx, 32, func(text string) tables.Row { return m.Pool.QueryRowContext(ctx, text) })
+			}
+			return nil
+		}},
 		{"SelfWait", few, func() error { return m.tables.SelfWait(ctx, "0", nil) }},
 		{"Find", 2000, func() error { return errorOf(m.Find(ctx, key.EventID)) }},
 		{"Unpublished", 20 * backlog, func() error { return errorOf(m.Unpublished(ctx, "", 0, 10)) }},
