@@ -24,6 +24,8 @@
 //
 // # Guarantees
 //
+// The order and the limits below are the default. [WithKey] keeps an order for each key instead, which is much faster.
+//
 // Each committed message reaches the broker at least once. After a crash, another instance goes on within 10 seconds and forwards
 // up to 100 messages again. They keep their UUIDs, so the middleware of a consumer skips them.
 //

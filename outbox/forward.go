@@ -37,7 +37,8 @@ const (
 // it tries again every second. If that lasts for 10 seconds, Forward logs the reason once, and once when it is over. A nil
 // logger stands for the default of log/slog.
 //
-// All messages of the outbox go to one publisher. For a second one, see [WithName].
+// All messages of the outbox go to one publisher, one at a time. For a second publisher, see [WithName]. For several messages at
+// once, see [WithKey].
 //
 // Any number of instances may call Forward. One at a time has the lease. It gives that up if its publisher fails or takes
 // 10 seconds for a message. After a failure, it takes only messages that the others leave for a second.
@@ -56,6 +57,10 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 			"repair the broker, dead-letter the message in the publisher of Forward, or separate topics with WithName"},
 	}
 	defer f.register()()
+	if o.key != nil {
+		f.forwardByKey(ctx)
+		return nil
+	}
 	for ctx.Err() == nil {
 		pause(ctx, f.forwardBatch(ctx))
 	}
@@ -133,17 +138,23 @@ type stored struct {
 	envelope []byte
 }
 
-func readStored(rows *sql.Rows, err error) (all []stored, _ error) {
+func readStored(rows *sql.Rows, err error) ([]stored, error) {
+	return readAll(rows, err, func(s *stored) error { return rows.Scan(&s.offset, &s.envelope) })
+}
+
+func readEntries(rows *sql.Rows, err error) ([]entry, error) {
+	return readAll(rows, err, func(e *entry) error { return rows.Scan(&e.offset, &e.size) })
+}
+
+func readAll[T any](rows *sql.Rows, err error, scan func(*T) error) (all []T, _ error) {
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
-	for rows.Next() {
-		var s stored
-		if err := rows.Scan(&s.offset, &s.envelope); err != nil {
+	for row := new(T); rows.Next(); all = append(all, *row) {
+		if err := scan(row); err != nil {
 			return nil, err
 		}
-		all = append(all, s)
 	}
 	return all, rows.Err()
 }
@@ -206,17 +217,7 @@ func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease f
 	needed, withdraw := context.WithCancel(ctx)
 	defer withdraw()
 	msg.SetContext(needed)
-	answer := make(chan error, 1)
-	go func() {
-		err := errors.New("the publisher has ended its goroutine")
-		defer func() {
-			if r := recover(); r != nil {
-				err = fmt.Errorf("the publisher panicked: %v\n%s", r, debug.Stack())
-			}
-			answer <- err
-		}()
-		err = f.to.Publish(topic, msg)
-	}()
+	answer := f.send(topic, msg)
 
 	renewal := time.NewTicker(lease / 3)
 	defer renewal.Stop()
@@ -242,6 +243,22 @@ func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease f
 		}
 		return err
 	}
+}
+
+// send calls the publisher in a goroutine, which the publisher may end.
+func (f *forwarder) send(topic string, msg *message.Message) <-chan error {
+	answer := make(chan error, 1)
+	go func() {
+		err := errors.New("the publisher has ended its goroutine")
+		defer func() {
+			if r := recover(); r != nil {
+				err = fmt.Errorf("the publisher panicked: %v\n%s", r, debug.Stack())
+			}
+			answer <- err
+		}()
+		err = f.to.Publish(topic, msg)
+	}()
+	return answer
 }
 
 // isGone reports whether the message is known to have left the table.

@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -129,36 +130,45 @@ func (m mySQL) take(ctx context.Context, on querier) ([]stored, error) {
 	if err != nil || !isFree {
 		return nil, err
 	}
-	ids, err := m.next(ctx, on)
+	next, err := m.list(ctx, on, 0, math.MaxInt64, maxMessages)
+	ids := fit(next, maxMessages, maxBytes)
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
-	err = execute(ctx, on, m.text("update {table}_lease set message_id = %s, held_until = utc_timestamp(6) + interval %d second where id = 1",
+	err = execute(ctx, on, m.text("update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second where id = 1",
 		ids[0], lease/time.Second))
 	if err != nil {
 		return nil, err
 	}
-	return readStored(on.QueryContext(ctx, m.text("select id, envelope from {table} where id in (%s) order by id", strings.Join(ids, ", "))))
+	return m.load(ctx, on, ids)
 }
 
-// next rebatchs the messages of a batch.
-func (m mySQL) next(ctx context.Context, on querier) (ids []string, err error) {
-	rows, err := on.QueryContext(ctx, m.text("select id, size from {table} order by id limit %d", maxMessages))
-	if err != nil {
-		return nil, err
+func (m mySQL) last(ctx context.Context, on querier) (int64, error) {
+	var last sql.NullInt64
+	err := on.QueryRowContext(ctx, m.text("select max(id) from {table}")).Scan(&last)
+	return last.Int64, err
+}
+
+func (m mySQL) list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error) {
+	return readEntries(on.QueryContext(ctx, m.text("select id, size from {table} where id > %d and id <= %d order by id limit %d", after, last, limit)))
+}
+
+// load has a limit, which overrides sql_select_limit of the session.
+func (m mySQL) load(ctx context.Context, on querier, ids []int64) ([]stored, error) {
+	return readStored(on.QueryContext(ctx, m.text("select id, envelope from {table} where id in (%s) order by id limit %d", commas(ids), len(ids))))
+}
+
+func (m mySQL) hold(ctx context.Context, on querier, owner int64) (hasLease bool, err error) {
+	err = execute(ctx, on, m.text(`update {table}_lease set held_until = utc_timestamp(6) + interval %d second, message_id = %d
+		where id = 1 and (message_id = %[2]d or utc_timestamp(6) >= held_until)`, lease/time.Second, owner))
+	if err == nil {
+		err = on.QueryRowContext(ctx, m.text("select message_id = %d from {table}_lease where id = 1", owner)).Scan(&hasLease)
 	}
-	defer func() { _ = rows.Close() }()
-	for sum := 0; rows.Next(); {
-		var id string
-		var size int
-		if err := rows.Scan(&id, &size); err != nil {
-			return nil, err
-		}
-		if sum += size; sum <= maxBytes || len(ids) == 0 {
-			ids = append(ids, id)
-		}
-	}
-	return ids, rows.Err()
+	return hasLease, err
+}
+
+func (m mySQL) release(ctx context.Context, on querier, owner int64) error {
+	return m.setLease(ctx, on, owner, 0)
 }
 
 func (m mySQL) setLease(ctx context.Context, on querier, first int64, d time.Duration) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +22,8 @@ type Outbox struct {
 	table   string
 	place   atomic.Pointer[place]
 	checked *sync.Map
+	// key is nil if all messages have one order.
+	key func(topic string, msg *message.Message) string
 }
 
 var _ message.Publisher = (*Outbox)(nil)
@@ -47,6 +50,16 @@ type dialect interface {
 	// delete deletes messages, beginning with the first one of the batch, and releases the lease.
 	delete(ctx context.Context, on querier, published []int64) error
 	backlog(ctx context.Context, on querier) (messages int, seconds float64, err error)
+
+	// hold takes or renews the lease for an instance with keys, and reports whether that has it.
+	hold(ctx context.Context, on querier, owner int64) (bool, error)
+	release(ctx context.Context, on querier, owner int64) error
+	// last returns the offset of the last message, or zero.
+	last(ctx context.Context, on querier) (int64, error)
+	// list returns up to limit messages with offsets above after, up to last, in order.
+	list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error)
+	// load returns those of the messages that still exist, in order.
+	load(ctx context.Context, on querier, offsets []int64) ([]stored, error)
 }
 
 // querier is a [*sql.Conn] or a [*sql.Tx].
@@ -54,6 +67,11 @@ type querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// commas returns a list such as "1,2,3".
+func commas(offsets []int64) string {
+	return strings.ReplaceAll(strings.Trim(fmt.Sprint(offsets), "[]"), " ", ",")
 }
 
 // isMySQL reports whether the server is MySQL or MariaDB, whose versions begin with a number.
@@ -101,7 +119,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	if is {
 		open = openMySQL
 	}
-	o := &Outbox{checked: new(sync.Map), db: db}
+	o := &Outbox{checked: new(sync.Map), db: db, key: c.key}
 	if err == nil {
 		o.dialect, o.table, err = open(ctx, db, c)
 	}

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -91,7 +90,7 @@ func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 	if _, err := tx.ExecContext(ctx, "explain "+p.text(takeQuery), p.takeArgs()...); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, "explain "+p.text(deleteQuery), "[]")
+	_, err := tx.ExecContext(ctx, "explain "+p.text(deleteQuery), "")
 	return err
 }
 
@@ -169,11 +168,54 @@ func (p postgreSQL) setLease(ctx context.Context, on querier, first int64, d tim
 	return err
 }
 
-const deleteQuery = `delete from {table} where "offset" = any (array(select value::bigint from json_array_elements_text($1::text::json)))`
+// holdQuery puts the lease on the first message, where takeQuery finds it. Messages that were first before keep theirs until
+// releaseQuery or their deletion.
+const holdQuery = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
+	update {table} set metadata = (` + leased + `::jsonb || jsonb_build_object('owner', $3::text))::json
+	where "offset" = (select min("offset") from next having not bool_or(` + isLeased + ` and metadata ->> 'owner' is distinct from $3))`
+
+const releaseQuery = `update {table} set metadata = '{}'
+	where "offset" = any (array(select "offset" from {table} order by "offset" limit $1)) and metadata ->> 'owner' = $2`
+
+// hold waits for the lock of lockQuery, because an instance that only polls must not end the lease.
+func (p postgreSQL) hold(ctx context.Context, on querier, owner int64) (bool, error) {
+	if _, err := on.ExecContext(ctx, "select pg_advisory_xact_lock(hashtextextended($1, 0))", p.table); err != nil {
+		return false, err
+	}
+	result, err := on.ExecContext(ctx, p.text(holdQuery), lease.Seconds(), maxMessages, fmt.Sprint(owner))
+	if err != nil {
+		return false, err
+	}
+	rows, err := result.RowsAffected()
+	return rows > 0, err
+}
+
+func (p postgreSQL) release(ctx context.Context, on querier, owner int64) error {
+	_, err := on.ExecContext(ctx, p.text(releaseQuery), maxMessages, fmt.Sprint(owner))
+	return err
+}
+
+func (p postgreSQL) last(ctx context.Context, on querier) (last int64, err error) {
+	err = on.QueryRowContext(ctx, p.text(`select coalesce((select "offset" from {table} order by "offset" desc limit 1), 0)`)).Scan(&last)
+	return last, err
+}
+
+func (p postgreSQL) list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error) {
+	return readEntries(on.QueryContext(ctx, p.text(`select "offset", coalesce(octet_length(payload), 0) from {table}
+		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`), after, last, limit))
+}
+
+const (
+	isListed    = `"offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))`
+	deleteQuery = `delete from {table} where ` + isListed
+)
+
+func (p postgreSQL) load(ctx context.Context, on querier, offsets []int64) ([]stored, error) {
+	return readStored(on.QueryContext(ctx, p.text(`select "offset", payload from {table} where `+isListed+` order by "offset"`), commas(offsets)))
+}
 
 func (p postgreSQL) delete(ctx context.Context, on querier, published []int64) error {
-	offsets, _ := json.Marshal(published)
-	_, err := on.ExecContext(ctx, p.text(deleteQuery), string(offsets))
+	_, err := on.ExecContext(ctx, p.text(deleteQuery), commas(published))
 	return err
 }
 

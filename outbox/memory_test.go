@@ -1,0 +1,66 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestRunsCountBytes(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ running, sizes, want []int }{
+		"small messages":          {nil, []int{1, 30 << 10}, []int{16, 2}},
+		"large messages":          {nil, []int{15 << 20, 15 << 20, 15 << 20, 1}, []int{1, 1, 16}},
+		"one above the limit":     {nil, []int{40 << 20, 1 << 20}, []int{1}},
+		"beside a large one":      {[]int{40 << 20}, []int{1 << 20, 1}, []int{16}},
+		"behind one that waits":   {[]int{1 << 20}, []int{40 << 20, 1 << 20}, nil},
+		"beside many other calls": {make([]int, 127), []int{1, 1}, []int{16}},
+	} {
+		var k keyed
+		for _, size := range test.running {
+			k.runs = append(k.runs, &run{largeBytes: size})
+		}
+		for _, size := range test.sizes {
+			k.ready = append(k.ready, &queue{entries: slices.Repeat([]entry{{size: size}}, 20)})
+		}
+
+		var got []int
+		for _, r := range k.plan() {
+			got = append(got, len(r.offsets))
+		}
+
+		require.Equal(t, test.want, got, name)
+	}
+}
+
+func TestIndexCountsBytes(t *testing.T) {
+	t.Parallel()
+	x := index{pass: pass{last: 3}}
+	table := listed{entries: []entry{{1, 3 << 20}, {2, 3 << 20}, {3, 3 << 20}}}
+
+	s, err := x.read(t.Context(), table, nil)
+	require.NoError(t, err)
+	require.Len(t, s.found, 2)
+	require.EqualValues(t, 2, s.after)
+
+	x.known.count = 3_000_000
+	s, err = x.read(t.Context(), table, nil)
+	require.NoError(t, err)
+	require.Empty(t, s.found)
+}
+
+// listed is a table of one page.
+type listed struct {
+	dialect
+	entries []entry
+}
+
+func (l listed) list(context.Context, querier, int64, int64, int) ([]entry, error) {
+	return l.entries, nil
+}
+
+func (listed) load(_ context.Context, _ querier, offsets []int64) ([]stored, error) {
+	return make([]stored, len(offsets)), nil
+}
