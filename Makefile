@@ -256,6 +256,10 @@ bench-parking: ## Measure parking during an outage of another service, and with 
 	go test -run '^$$' -bench Outage -benchtime=1x ./integration/bench; \
 	go test -run '^$$' -bench Parked -benchtime=100x ./integration/bench
 
+.PHONY: bench-outbox
+bench-outbox: services ## Measure the outbox with brokers that are 10 ms away, and with a backlog of a million.
+	@. $(SERVICES)/env; IDEMPOTENCY_TEST_LONG=1 go test -run '^$$' -bench Outbox -benchtime=1x ./integration/bench
+
 .PHONY: model
 model: ## Check the model of the protocol with spin.
 	@docs/model/check.sh
