@@ -210,6 +210,19 @@ cluster: ## Kill the nodes of a Galera cluster and their consumers KILLS times.
 	@command -v wsrep_sst_rsync >/dev/null || integration/services/install.sh mariadb-server
 	@cd sqlstore/drivertest && IDEMPOTENCY_TEST_KILLS=$(KILLS) go test -count=1 -timeout 3h -v -run TestKills/Galera .
 
+# Packages share the keyspaces, so they run one at a time.
+.PHONY: vitess
+vitess: KILLS = 50
+vitess: ## Test on Vitess, kill its servers and consumers KILLS times, and split a shard. Needs micromamba.
+	@integration/services/start.sh mariadb rabbitmq
+	@export IDEMPOTENCY_VITESS_DIR=$(SERVICES)/vitess IDEMPOTENCY_TEST_KILLS=$(KILLS); \
+	down() { integration/vitess/cluster.sh down; IDEMPOTENCY_VITESS_DIR+=/split integration/vitess/cluster.sh down; }; \
+	trap down EXIT; down; \
+	integration/vitess/cluster.sh up {plain,other}/0 {sharded,numbers}/{-80,80-}; \
+	. $(SERVICES)/env; . $(SERVICES)/vitess/env; \
+	packages=$$(grep -rl --include='*_test.go' '^func TestVitess' . | xargs dirname | sort -ru); \
+	go test -race -count=1 -vet=off -timeout 2h -p 1 -parallel 4 -v -run '^TestVitess' $(TESTFLAGS) $$packages
+
 .PHONY: chaos-calls
 chaos-calls: services ## Kill consumers 300 times during 1,000 external calls, for each kind of service.
 	@. $(SERVICES)/env; cd integration && CALLS_OPERATIONS=1000 CALLS_KILLS=300 go test -count=1 -timeout 1h -v -run TestKills ./calls

@@ -86,13 +86,15 @@ start() {
 	await "$name"
 }
 
-# Each shard has one tablet. It stays the primary when it restarts.
+# Each shard has one tablet. It stays the primary when it restarts. A keyspace with shards gets a vindex if it has none.
 start_shard() {
 	local tablet=vttablet.${1/\//.}
 	start mysqld "$1"
 	start vttablet "$1"
 	[ ! -e "$data/$tablet/primary" ] || return 0
 	ctl TabletExternallyReparented "local-$(port_of "$tablet")" >/dev/null
+	[ "${1#*/}" = 0 ] || [[ $(ctl GetVSchema "${1%/*}") == *'"type"'* ]] ||
+		ctl ApplyVSchema --vschema '{"sharded": true, "vindexes": {"xxhash": {"type": "xxhash"}}}' "${1%/*}" >/dev/null
 	touch "$data/$tablet/primary"
 }
 
@@ -123,7 +125,7 @@ start_vttablet() {
 	run_vitess "$1" "$2" vttablet --grpc-port "$2" --service-map grpc-queryservice,grpc-tabletmanager,grpc-updatestream \
 		--tablet-path "local-$2" --tablet-hostname 127.0.0.1 --init-keyspace "${3%/*}" --init-shard="${3#*/}" --init-tablet-type replica \
 		--db-socket "$data/mysqld.${3/\//.}/socket" --health-check-interval 5s --vreplication-retry-delay 1s \
-		--queryserver-config-transaction-cap 100
+		--queryserver-config-transaction-cap 100 --queryserver-config-transaction-timeout "${VITESS_TRANSACTION_TIMEOUT:-30s}"
 }
 
 start_vtgate() {
