@@ -70,7 +70,12 @@ func (k *kafkaBroker) config() *sarama.Config {
 func (k *kafkaBroker) create(t *testing.T, topic string) {
 	t.Helper()
 	require.NoError(t, k.admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: k.Partitions, ReplicationFactor: 1}, false))
-	await(t, nil, func() error { return k.client.RefreshMetadata(topic) })
+	for partition := range k.Partitions {
+		await(t, nil, func() error {
+			_, err := k.client.GetOffset(topic, partition, sarama.OffsetNewest)
+			return err
+		})
+	}
 	t.Cleanup(func() {
 		_ = k.admin.DeleteTopic(topic)
 		_ = k.admin.DeleteConsumerGroup(topic)

@@ -56,7 +56,7 @@ func Kafka(partitions int32, atOnce int) Broker {
 			if err != nil {
 				return nil, err
 			}
-			if err := original.SubscribeInitialize(topic); err != nil || atOnce == 0 {
+			if err := AwaitingLeaders(original).SubscribeInitialize(topic); err != nil || atOnce == 0 {
 				return original, err
 			}
 			return kafkamessage.Parallel(config, atOnce/instances, nil)

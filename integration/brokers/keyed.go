@@ -45,10 +45,11 @@ var Keyed = map[string]KeyedBroker{
 			}, nil)
 		},
 		Subscriber: func(group Group) (Subscriber, error) {
-			return kafkamessage.Parallel(kafka.SubscriberConfig{
+			subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 				Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: group.Name, OverwriteSaramaConfig: kafkaConfig(),
 				InitializeTopicDetails: &sarama.TopicDetail{NumPartitions: AtOnce, ReplicationFactor: 1},
 			}, group.AtOnce, watermill.NewSlogLogger(nil))
+			return AwaitingLeaders(subscriber), err
 		},
 	},
 	"rabbitmq": {

@@ -20,6 +20,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -129,16 +130,8 @@ func publish(t *testing.T, topic string, events int) {
 		require.NoError(t, err)
 		require.NoError(t, errors.Join(admin.DeleteTopic(topic), admin.Close()))
 	})
-	client, err := sarama.NewClient(kafkaAddresses(), config)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, client.Close()) }()
-	for partition := range int32(partitions) {
-		require.Eventually(t, func() bool {
-			_, err := client.GetOffset(topic, partition, sarama.OffsetNewest)
-			return err == nil
-		}, patience, 20*time.Millisecond, "partition %d has no leader", partition)
-	}
-	producer, err := sarama.NewSyncProducerFromClient(client)
+	require.NoError(t, brokers.AwaitLeaders(topic))
+	producer, err := sarama.NewSyncProducer(kafkaAddresses(), config)
 	require.NoError(t, err)
 	var batch []*sarama.ProducerMessage
 	numbers := make(map[int]int)

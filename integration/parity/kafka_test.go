@@ -1,7 +1,6 @@
 package parity_test
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	clients "github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 )
 
@@ -22,11 +22,11 @@ var kafkaBroker = broker{
 	restarts: 2,
 	watermills: func(t *testing.T, c client) (subscriber, error) {
 		s, err := kafka.NewSubscriber(kafkaConfig(t, c), nil)
-		return awaitsLeaders{s, kafkaAddresses(t)}, err
+		return clients.AwaitingLeaders(s), err
 	},
 	ours: func(t *testing.T, c client) (subscriber, error) {
 		s, err := kafkamessage.Parallel(kafkaConfig(t, c), atOnce, c.log)
-		return awaitsLeaders{s, kafkaAddresses(t)}, err
+		return clients.AwaitingLeaders(s), err
 	},
 	publisher: func(t *testing.T) message.Publisher {
 		config := saramaConfig()
@@ -45,30 +45,6 @@ var kafkaBroker = broker{
 		_ = admin.DeleteTopic(topic)
 		require.NoError(t, admin.Close())
 	},
-}
-
-// awaitsLeaders is a subscriber whose new topics can be used at once. Retries of the publisher are not enough, because Sarama gives
-// them up when it looks for several topics at a time.
-type awaitsLeaders struct {
-	subscriber
-	addresses []string
-}
-
-func (s awaitsLeaders) SubscribeInitialize(topic string) error {
-	if err := s.subscriber.SubscribeInitialize(topic); err != nil {
-		return err
-	}
-	client, err := sarama.NewClient(s.addresses, saramaConfig())
-	if err != nil {
-		return err
-	}
-	deadline := time.Now().Add(patience)
-	for partition := int32(0); partition < partitions && time.Now().Before(deadline); time.Sleep(poll) {
-		if _, err = client.GetOffset(topic, partition, sarama.OffsetNewest); err == nil {
-			partition++
-		}
-	}
-	return errors.Join(err, client.Close())
 }
 
 func kafkaAddresses(t *testing.T) []string {
