@@ -181,7 +181,14 @@ chaos: ## Kill services, crash their servers and fail over for CHAOS_ROUNDS roun
 	cd integration && go run ./chaos -rounds $(CHAOS_ROUNDS)
 
 .PHONY: chaos-kafka
-chaos-kafka: ## Kill consumers 300 times and Kafka 10 times, while events fail, and check the order of effects.
+chaos-kafka: ## Kill leaders and the coordinator among three Kafka brokers KILLS times, restart each, and check the order of effects.
+	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/kafka-cluster; \
+	trap 'integration/services/stop.sh --purge' EXIT; \
+	integration/services/start.sh postgres kafka1 kafka2 kafka3; . $(SERVICES)/kafka-cluster/env; \
+	ORDER_BROKER_KILLS=$(KILLS) go test -race -count=1 -vet=off -timeout 2h -v -run TestKafkaCluster ./integration/order
+
+.PHONY: chaos-order
+chaos-order: ## Kill consumers 300 times and Kafka 10 times, while events fail, and check the order of effects.
 	@export IDEMPOTENCY_SERVICES_DIR=$(SERVICES)/chaos; \
 	trap '$(CURDIR)/integration/services/stop.sh --purge' EXIT; \
 	integration/services/start.sh postgres kafka; . $(SERVICES)/chaos/env; \

@@ -37,9 +37,13 @@ func consume(schema string) error {
 	if err != nil {
 		return err
 	}
+	var logger watermill.LoggerAdapter
+	if os.Getenv(brokerKillsVariable) != "" {
+		logger = watermill.NewSlogLogger(nil)
+	}
 	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 		Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: schema, OverwriteSaramaConfig: kafkaConfig(),
-	}, atOnce, watermill.NopLogger{})
+	}, atOnce, logger)
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,7 @@ services:
     profiles: [optional]
     ports: ["127.0.0.1:${rabbitmq313_port:-26674}:5672"]
 
-  kafka:
+  kafka: &kafka
     image: apache/kafka:4.1.0
     environment:
       KAFKA_PROCESS_ROLES: broker,controller
@@ -129,6 +129,41 @@ services:
       interval: 3s
       timeout: 15s
       retries: 30
+
+  kafka1: &kafka-node
+    <<: *kafka
+    profiles: [optional]
+    environment: &kafka-cluster
+      KAFKA_PROCESS_ROLES: broker,controller
+      KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka1:9093,2@kafka2:9093,3@kafka3:9093
+      KAFKA_LISTENERS: INTERNAL://:9092,CLIENT://:19092,CONTROLLER://:9093
+      KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
+      KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:PLAINTEXT,CLIENT:PLAINTEXT,CONTROLLER:PLAINTEXT
+      KAFKA_NUM_PARTITIONS: "6"
+      KAFKA_DEFAULT_REPLICATION_FACTOR: "3"
+      KAFKA_MIN_INSYNC_REPLICAS: "2"
+      KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS: "1000"
+      KAFKA_HEAP_OPTS: -Xmx512m
+      KAFKA_NODE_ID: "1"
+      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka1:9092,CLIENT://127.0.0.1:${kafka1_port:-29191}
+    ports: ["127.0.0.1:${kafka1_port:-29191}:19092"]
+
+  kafka2:
+    <<: *kafka-node
+    environment:
+      <<: *kafka-cluster
+      KAFKA_NODE_ID: "2"
+      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka2:9092,CLIENT://127.0.0.1:${kafka2_port:-29192}
+    ports: ["127.0.0.1:${kafka2_port:-29192}:19092"]
+
+  kafka3:
+    <<: *kafka-node
+    environment:
+      <<: *kafka-cluster
+      KAFKA_NODE_ID: "3"
+      KAFKA_ADVERTISED_LISTENERS: INTERNAL://kafka3:9092,CLIENT://127.0.0.1:${kafka3_port:-29193}
+    ports: ["127.0.0.1:${kafka3_port:-29193}:19092"]
 
   nats:
     image: nats:2-alpine

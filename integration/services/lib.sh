@@ -2,7 +2,7 @@
 # shellcheck shell=bash disable=SC2034
 
 all=(rabbitmq kafka nats postgres postgres18 mariadb redis) # the slowest first: they start while the others do
-optional=(mysql mysql84 mysql80 postgres13 rabbitmq42 rabbitmq313)                # these run only if they are named
+optional=(mysql mysql84 mysql80 postgres13 rabbitmq42 rabbitmq313 kafka1 kafka2 kafka3) # these run only if they are named
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd -P)
 state=${IDEMPOTENCY_SERVICES_DIR:-$(dirname "$(dirname "$here")")/.services}

@@ -7,6 +7,7 @@
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
+# kafka1, kafka2 and kafka3 form a cluster, so name all three the first time.
 #
 # If a Docker engine answers, the servers are containers (compose.yml). Otherwise they are processes of this machine,
 # which must run Debian: PostgreSQL, MariaDB and Redis come from its packages, RabbitMQ and MySQL from those of its next release,
@@ -280,29 +281,59 @@ run_rabbitmq() {
 }
 
 start_kafka() {
-	fetch_jars
 	cat >"$1/server.properties" <<-EOF
-		process.roles=broker,controller
 		node.id=1
 		controller.quorum.voters=1@127.0.0.1:$(($2 + 1))
 		listeners=PLAINTEXT://127.0.0.1:$2,LOGIN://127.0.0.2:$(($2 + 2)),CONTROLLER://127.0.0.1:$(($2 + 1))
 		listener.security.protocol.map=PLAINTEXT:PLAINTEXT,LOGIN:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
 		listener.name.login.sasl.enabled.mechanisms=PLAIN
 		listener.name.login.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_idempotency="idempotency";
-		controller.listener.names=CONTROLLER
-		log.dirs=$1/logs
 		num.partitions=12
 		offsets.topic.replication.factor=1
-		offsets.topic.num.partitions=4
 		transaction.state.log.replication.factor=1
 		transaction.state.log.min.isr=1
+		broker.session.timeout.ms=1000
+	EOF
+	run_kafka "$1"
+}
+
+start_kafka1() { join_kafka_cluster "$@" 1; }
+start_kafka2() { join_kafka_cluster "$@" 2; }
+start_kafka3() { join_kafka_cluster "$@" 3; }
+
+# join_kafka_cluster DIR PORT ID
+join_kafka_cluster() {
+	local id voters=''
+	for id in 1 2 3; do
+		[ -s "$data/kafka$id/port" ] || die "the cluster lacks kafka$id; start kafka1, kafka2 and kafka3 together"
+		voters+=",$id@127.0.0.1:$(($(port_of "kafka$id") + 1))"
+	done
+	cat >"$1/server.properties" <<-EOF
+		node.id=$3
+		controller.quorum.voters=${voters#,}
+		listeners=PLAINTEXT://127.0.0.1:$2,CONTROLLER://127.0.0.1:$(($2 + 1))
+		num.partitions=6
+		default.replication.factor=3
+		min.insync.replicas=2
+		broker.session.timeout.ms=3000
+	EOF
+	run_kafka "$1"
+}
+
+# run_kafka DIR adds the settings that all brokers share.
+run_kafka() {
+	fetch_jars
+	cat >>"$1/server.properties" <<-EOF
+		process.roles=broker,controller
+		controller.listener.names=CONTROLLER
+		log.dirs=$1/logs
+		offsets.topic.num.partitions=4
 		group.initial.rebalance.delay.ms=0
 		group.min.session.timeout.ms=1000
-		broker.session.timeout.ms=1000
 		broker.heartbeat.interval.ms=250
 	EOF
 	[ -f "$1/logs/meta.properties" ] ||
-		java -cp "$cached/*" kafka.tools.StorageTool format -t watermill-idempotencyA -c "$1/server.properties" >"$1/log" 2>&1 9>&- || fail kafka
+		java -cp "$cached/*" kafka.tools.StorageTool format -t watermill-idempotencyA -c "$1/server.properties" >"$1/log" 2>&1 9>&- || fail "${1##*/}"
 	background "$1" java -Xmx512m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
 		-cp "$cached/*" kafka.Kafka "$1/server.properties"
 }
@@ -435,6 +466,7 @@ write_addresses() {
 			echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$port'"
 			echo "export IDEMPOTENCY_KAFKA_LOGIN_BROKERS='127.0.0.2:$((port + 2))'"
 			;;
+		kafka3) echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$(port_of kafka1),127.0.0.1:$(port_of kafka2),127.0.0.1:$port'" ;;
 		nats) echo "export IDEMPOTENCY_NATS_URL='nats://127.0.0.1:$port'" ;;
 		redis) echo "export IDEMPOTENCY_REDIS_URL='redis://127.0.0.1:$port'" ;;
 		esac
