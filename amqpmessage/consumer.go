@@ -19,6 +19,8 @@ const (
 	// readAhead is how many messages a subscription holds for each one that it gives to the handler at once. With more, the handler
 	// seldom waits although several messages have the same key. With fewer, more are left for other consumers of the queue.
 	readAhead = 4
+	// stretchedBytes is about how much a consumer fetches to get past messages that wait for their shard.
+	stretchedBytes = 64 << 20
 	// defaultDeliveryLimit is that of RabbitMQ 4.
 	defaultDeliveryLimit = 20
 	// standbyPause lets a single active consumer that has just started widen before a standby can take its place.
@@ -48,6 +50,10 @@ type consumer struct {
 	prefetch   int
 	// held has the tags of the deliveries that are not settled.
 	held map[uint64]bool
+	// largest is the size of the largest payload so far.
+	largest int
+	// stretched replaces the usual window, unless it is 0.
+	stretched int
 }
 
 func (s *subscription) consume() (*consumer, error) {
@@ -140,6 +146,7 @@ func (c *consumer) hold(delivery amqp091.Delivery) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.held[delivery.DeliveryTag] = true
+	c.largest = max(c.largest, len(delivery.Body))
 	switch {
 	case c.prefetch > 1:
 	case c.isInDanger(delivery):
@@ -158,6 +165,25 @@ func (c *consumer) widen() {
 	if c.channel.Cancel(c.tag(), false) == nil {
 		_ = c.fetch(c.window())
 	}
+}
+
+// stretch widens a full window once, and reports whether it did. Only then is no message on its way, which could lose its place.
+func (c *consumer) stretch() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// Replacing the consumer would let another one in, delete the queue or rewind the stream.
+	queue, consume := c.config.Queue, c.config.Consume
+	if c.isSingleActive() || consume.Exclusive || queue.AutoDelete || queue.Arguments["x-queue-type"] == "stream" ||
+		consume.Arguments["x-stream-offset"] != nil {
+		return false
+	}
+	wider := min(lendersPerSlot*c.n, stretchedBytes/max(c.largest, 1))
+	if c.stretched > 0 || len(c.held) < c.window() || wider <= c.window() {
+		return false
+	}
+	c.stretched = wider
+	c.widen()
+	return true
 }
 
 // settle acks a delivery or rejects it for good.
@@ -224,7 +250,7 @@ func (c *consumer) release(isActive bool) {
 // tag identifies the consumer within its channel.
 func (c *consumer) tag() string { return cmp.Or(c.config.Consume.Consumer, c.queue) }
 
-func (c *consumer) window() int { return min(readAhead*c.n, math.MaxUint16) }
+func (c *consumer) window() int { return min(max(readAhead*c.n, c.stretched), math.MaxUint16) }
 
 func (c *consumer) isSingleActive() bool {
 	return c.config.Queue.Arguments["x-single-active-consumer"] == true

@@ -43,6 +43,8 @@ type subscription struct {
 	own       chan struct{}
 	rereading lanes
 	handling  lanes
+	// lenders counts the messages that wait for their shard.
+	lenders atomic.Int64
 	// decoding protects the marshaler and the key function from concurrent calls.
 	decoding sync.Mutex
 	// suspect is held while the handler has a message that may crash the service.
@@ -107,7 +109,13 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 				return
 			}
 		case <-time.After(stalled):
-			if c.isFull() && s.handling.keys() < s.n && time.Since(logged) > time.Minute {
+			lenders := int(s.lenders.Load())
+			if lenders > 0 && c.stretch() {
+				for delivery := range deliveries {
+					c.hold(delivery)
+					s.read(ctx, c, delivery)
+				}
+			} else if c.isFull() && s.handling.keys()-lenders < s.n && time.Since(logged) > time.Minute {
 				logged = time.Now()
 				s.logger.Error("A few keys stop the whole queue",
 					fmt.Errorf("their messages fill the prefetch limit of %d; find the message that hangs or fails", c.window()), s.fields)
@@ -149,15 +157,14 @@ func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.De
 // attempt reports whether the handler has acked the message. It waits for a free slot.
 func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Message) (acked bool) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	msg.SetContext(ctx)
-	select {
-	case s.own <- struct{}{}:
-		defer func() { <-s.own }()
-	case s.shared <- struct{}{}:
-		defer func() { <-s.shared }()
-	case <-ctx.Done():
+	place := &slot{
+		release:      s.takeSlot(ctx),
+		take:         func() func() { return s.takeSlot(ctx) },
+		countLenders: func(change int64) { s.lenders.Add(change) },
 	}
+	defer place.end()
+	defer cancel()
+	msg.SetContext(context.WithValue(ctx, slotKey{}, place.need))
 	if ctx.Err() != nil || c.channel.IsClosed() {
 		return false
 	}
@@ -177,6 +184,18 @@ func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Me
 		return true
 	default:
 		return false
+	}
+}
+
+// takeSlot returns nil if ctx ends before a slot is free.
+func (s *subscription) takeSlot(ctx context.Context) (release func()) {
+	select {
+	case s.own <- struct{}{}:
+		return func() { <-s.own }
+	case s.shared <- struct{}{}:
+		return func() { <-s.shared }
+	case <-ctx.Done():
+		return nil
 	}
 }
 

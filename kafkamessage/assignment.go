@@ -26,6 +26,7 @@ type assignment struct {
 	events   *partition
 	share    *share
 	finished chan result
+	lent     chan struct{}
 	// keyed is not nil while an event waits for the Unmarshaler to find its key.
 	keyed chan *event
 	// idleAt is the checkpoint's offset of a second ago.
@@ -54,7 +55,8 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 		share:  newShare(&m.slots),
 		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
 		// The channel has room for all results, because it has no reader after the session.
-		finished: make(chan result, events.limit),
+		finished: make(chan result, events.limit+lendersPerSlot*m.n),
+		lent:     make(chan struct{}, 1),
 	}
 	if err := a.begin(); err != nil {
 		return err
@@ -93,6 +95,7 @@ func (a *assignment) consume() error {
 		case e := <-a.keyed:
 			a.keyed = nil
 			a.start(a.events.add(e))
+		case <-a.lent:
 		case <-second.C:
 			a.share.review()
 			a.passMarkers()

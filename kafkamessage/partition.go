@@ -2,6 +2,7 @@ package kafkamessage
 
 import (
 	"bytes"
+	"sync/atomic"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -31,6 +32,8 @@ type partition struct {
 	startedBytes int
 	// limit bounds the events in progress. It may exceed n, because failing events pause between attempts.
 	limit int
+	// lenders counts the events that wait for their shard, which raise the limit. Any goroutine may change it.
+	lenders atomic.Int64
 	// inProgress maps the key of each event in progress to the events that wait for it.
 	inProgress map[string][]*event
 	// waitingBytes is the size of the events that wait for their key.
@@ -68,7 +71,8 @@ func (p *partition) hasRoom() bool {
 	_, delay := p.first()
 	fitsMemory := p.waitingBytes < maxWaiting && (p.startedBytes < maxStarted || len(p.inProgress) <= p.n)
 	fitsCheckpoint := p.last < p.checkpoint.offset+maxSpan
-	return len(p.inProgress) < p.limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
+	limit := p.limit + min(int(p.lenders.Load()), lendersPerSlot*p.n)
+	return len(p.inProgress) < limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
 }
 
 // first returns the offset of the first unfinished event, and for how long the others have waited for it.

@@ -1,0 +1,49 @@
+package kafkamessage
+
+import "sync"
+
+// slotKey finds [slot.need] for package shards. The type is unnamed, because neither module imports the other.
+type slotKey = struct{ IdempotencySlot bool }
+
+// lendersPerSlot bounds the messages that wait for a shard, for each one that handlers get at once.
+const lendersPerSlot = 100
+
+// slot is the place of a message among those that handlers have. A message that waits for its shard lends it to others.
+type slot struct {
+	// take waits for a slot. It returns nil once the message's context has ended.
+	take func() (release func())
+	// countLenders gets 1 when the slot is lent, and -1 when that ends.
+	countLenders func(change int64)
+
+	mu sync.Mutex
+	// release is nil while the slot is lent, and after the end.
+	release func()
+	isLent  bool
+}
+
+// need lends the slot, or waits to get it back.
+func (s *slot) need(isNeeded bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case isNeeded && s.isLent:
+		s.countLenders(-1)
+		s.release, s.isLent = s.take(), false
+	case !isNeeded && s.release != nil:
+		s.release()
+		s.release, s.isLent = nil, true
+		s.countLenders(1)
+	}
+}
+
+// end gives up the slot for good. The message's context must have ended, because need may be waiting.
+func (s *slot) end() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isLent {
+		s.countLenders(-1)
+	} else if s.release != nil {
+		s.release()
+	}
+	s.release, s.isLent = nil, false
+}
