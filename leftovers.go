@@ -170,7 +170,7 @@ type idleSubscribers struct {
 var errIdle = errors.New("their handler has received no event since the start; send it any event, even a duplicate")
 
 // logIdle logs the leftovers of idle subscribers, once for each subscriber.
-func (in *installation) logIdle(ctx context.Context) error {
+func (in *installation) logIdle(ctx context.Context) (firstErr error) {
 	if !in.idle.mayPublish.Load() {
 		return nil
 	}
@@ -179,13 +179,11 @@ func (in *installation) logIdle(ctx context.Context) error {
 			continue
 		}
 		events, err := in.m.operator.Unpublished(ctx, handler.id, orphanedAfter, 1)
-		if err != nil {
-			return err
-		}
+		firstErr = cmp.Or(firstErr, err)
 		if len(events) > 0 {
 			in.idle.settled.Store(handler.id, true)
 			in.m.logger.Error(notRecovered, errIdle, watermill.LogFields{"subscriber": handler.id})
 		}
 	}
-	return nil
+	return firstErr
 }

@@ -24,6 +24,8 @@ type publications struct {
 type publication struct {
 	acked, nacked <-chan struct{}
 	isDeleted     bool
+	// isOverdue reports whether a deletion has been tried.
+	isOverdue bool
 }
 
 // add makes the ack of a message delete the stored messages of an event.
@@ -65,22 +67,26 @@ func (p *publications) find(key Key) publication {
 
 // deletePublished deletes the stored messages of acked events. It reports whether the router publishes others, or soon may.
 func (p *publications) deletePublished(ctx context.Context) (areLeft bool, err error) {
-	var published []Key
+	var published, overdue []Key
 	areLeft = p.deliveries.Load() > 0
 	p.mu.Lock()
 	maps.DeleteFunc(p.events, func(key Key, e *publication) bool {
 		switch {
 		case e.isDeleted, isClosed(e.nacked):
 			return true
+		case e.isOverdue:
+			overdue = append(overdue, key)
 		case isClosed(e.acked):
-			published = append(published, key)
+			published, e.isOverdue = append(published, key), true
 		default:
 			areLeft = true
 		}
 		return false
 	})
 	p.mu.Unlock()
-	for keys := range slices.Chunk(published, deletionBatch) {
+	// Overdue events come last, in batches of their own, because their shard may be the only one that is down.
+	batches := slices.Collect(slices.Chunk(published, deletionBatch))
+	for _, keys := range slices.AppendSeq(batches, slices.Chunk(overdue, deletionBatch)) {
 		if err := guard(func() error { return p.store.DeleteProduced(ctx, keys) }); err != nil {
 			return areLeft, err
 		}

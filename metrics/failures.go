@@ -60,7 +60,8 @@ func (m *Metrics) removeHealed(ctx context.Context) {
 		return
 	}
 	// Many lookups must not make the database look down. The next scrape continues them.
-	ctx, cancel := context.WithTimeout(ctx, readTimeout/2)
+	deadline, _ := ctx.Deadline()
+	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
 	defer cancel()
 	for o, s := range m.allSeries {
 		for _, id := range s.failures.recent() {

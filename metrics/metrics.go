@@ -260,9 +260,7 @@ func (m *Metrics) read() []prometheus.Metric {
 	m.stored = []prometheus.Metric{value(storeUp, 0)}
 	select {
 	case a := <-answers:
-		if a.err == nil {
-			m.stored = append(a.metrics, value(storeUp, 1))
-		}
+		m.stored = append(a.metrics, flag(storeUp, a.err == nil))
 	case <-ctx.Done():
 	}
 	m.readAt = time.Now()
@@ -270,9 +268,10 @@ func (m *Metrics) read() []prometheus.Metric {
 }
 
 func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, err error) {
-	stats, err := m.store.Stats(ctx)
-	if err != nil {
-		return nil, err
+	// If a shard is down, the figures of the others come with an error.
+	stats, statsErr := m.store.Stats(ctx)
+	if statsErr != nil && len(stats) == 0 {
+		return nil, statsErr
 	}
 	if metrics, err = m.readParked(ctx); err != nil {
 		return nil, err
@@ -285,13 +284,16 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 		}
 	}
 	calls, err := m.store.OpenCalls(ctx, "", uncertainAfter, maxCalls)
+	if err != nil && len(calls) == 0 {
+		return metrics, err
+	}
 	uncertain := 0
 	for _, c := range calls {
 		if !c.IsUnderWay {
 			uncertain++
 		}
 	}
-	return append(metrics, value(uncertainCalls, float64(uncertain))), err
+	return append(metrics, value(uncertainCalls, float64(uncertain))), errors.Join(statsErr, err)
 }
 
 func value(d *prometheus.Desc, v float64, labels ...string) prometheus.Metric {

@@ -95,9 +95,11 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	for i := range st.Subscribers {
 		sub := &st.Subscribers[i]
 		activity, err := s.Activity(charts, sub.SubscriberID, shownPeriod, shownParts)
-		if err == nil {
+		// If a shard is down, the counts of the others come with an error.
+		if err == nil || len(activity) > 0 && slices.Max(activity) > 0 {
 			sub.Activity = activity
-		} else if charts.Err() == nil {
+		}
+		if err != nil && charts.Err() == nil {
 			st.miss("the chart of "+sub.SubscriberID, err)
 		}
 	}

@@ -1,5 +1,8 @@
 // Package shards makes one store of several databases, for example one for each tenant. Each event belongs to one of them, with its
-// claim, the handler's writes and the messages that the handler returns. If a database is down, the events of the others go on.
+// claim, the handler's writes and the messages that the handler returns.
+//
+// If a database is down, kafkamessage.Parallel and amqpmessage.ParallelByKey go on with the events of the others, as far as they can
+// read ahead. With [NewLazy], the service also starts. The package never moves data between databases.
 //
 // The event ID says which shard an event belongs to:
 //

@@ -11,25 +11,25 @@ import (
 
 // Lookup implements [idempotency.Operator].
 func (s *Store) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
-	shard, ok := s.shards[s.nameOf(key.EventID)]
-	if !ok {
-		return nil, nil
+	shard, err := s.ifKnown(ctx, key.EventID)
+	if shard == nil {
+		return nil, err
 	}
 	return shard.Lookup(ctx, key)
 }
 
 // Find implements [idempotency.Operator].
 func (s *Store) Find(ctx context.Context, eventID string) ([]*idempotency.Record, error) {
-	shard, ok := s.shards[s.nameOf(eventID)]
-	if !ok {
-		return nil, nil
+	shard, err := s.ifKnown(ctx, eventID)
+	if shard == nil {
+		return nil, err
 	}
 	return shard.Find(ctx, eventID)
 }
 
 // Forget implements [idempotency.Operator].
 func (s *Store) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	shard, err := s.of(key.EventID)
+	shard, err := s.of(ctx, key.EventID)
 	if err != nil {
 		return false, err
 	}
@@ -38,7 +38,7 @@ func (s *Store) Forget(ctx context.Context, key idempotency.Key) (existed bool, 
 
 // Unpublished implements [idempotency.Operator].
 func (s *Store) Unpublished(ctx context.Context, subscriberID string, olderThan time.Duration, limit int) ([]idempotency.UnpublishedEvent, error) {
-	events, err := gather(s, func(shard Shard) ([]idempotency.UnpublishedEvent, error) {
+	events, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.UnpublishedEvent, error) {
 		return shard.Unpublished(ctx, subscriberID, olderThan, limit)
 	})
 	return oldest(events, func(e idempotency.UnpublishedEvent) time.Time { return e.ClaimedAt }, limit), err
@@ -46,7 +46,7 @@ func (s *Store) Unpublished(ctx context.Context, subscriberID string, olderThan 
 
 // Stats implements [idempotency.Operator].
 func (s *Store) Stats(ctx context.Context) (stats []idempotency.SubscriberStats, err error) {
-	all, err := gather(s, func(shard Shard) ([]idempotency.SubscriberStats, error) { return shard.Stats(ctx) })
+	all, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.SubscriberStats, error) { return shard.Stats(ctx) })
 	slices.SortStableFunc(all, func(a, b idempotency.SubscriberStats) int { return cmp.Compare(a.SubscriberID, b.SubscriberID) })
 	for _, next := range all {
 		if len(stats) == 0 || stats[len(stats)-1].SubscriberID != next.SubscriberID {
@@ -74,23 +74,26 @@ func earlier(a, b time.Time) time.Time {
 
 // Activity implements [idempotency.Operator].
 func (s *Store) Activity(ctx context.Context, subscriberID string, period time.Duration, n int) ([]int64, error) {
-	sum := make([]int64, n)
-	_, err := gather(s, func(shard Shard) ([]int64, error) {
-		counts, err := shard.Activity(ctx, subscriberID, period, n)
-		for i, count := range counts {
-			sum[i] += count
-		}
-		return nil, err
+	counts, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]int64, error) {
+		return shard.Activity(ctx, subscriberID, period, n)
 	})
+	sum := make([]int64, n)
+	for i, count := range counts {
+		sum[i%n] += count
+	}
 	return sum, err
 }
 
-// Purge implements [idempotency.Operator].
+// Purge implements [idempotency.Operator]. It purges all shards at once, for as long as ctx allows.
 func (s *Store) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
-	_, err = gather(s, func(shard Shard) ([]int64, error) {
-		n, err := shard.Purge(ctx, subscriberID, olderThan)
-		deleted += n
-		return nil, err
+	counts, err := atOnce(s, func(m *member) ([]int64, error) {
+		return ask(ctx, m, func(ctx context.Context, shard Shard) ([]int64, error) {
+			n, err := shard.Purge(ctx, subscriberID, olderThan)
+			return []int64{n}, err
+		})
 	})
+	for _, n := range counts {
+		deleted += n
+	}
 	return deleted, err
 }

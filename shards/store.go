@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 )
@@ -22,7 +21,7 @@ type Shard interface {
 
 // Store is an [idempotency.Store] that consists of several. It is safe for concurrent use.
 type Store struct {
-	shards map[string]Shard
+	members map[string]*member
 	// names is sorted, so that all instances agree on the identity and on the first shard.
 	names  []string
 	nameOf func(id string) string
@@ -35,85 +34,107 @@ var _ Shard = (*Store)(nil)
 //
 // If the name is unknown, the middleware holds the message and logs the name. Lookups find nothing.
 func New(shards map[string]Shard, shard func(id string) string) (*Store, error) {
-	var errs []error
-	if len(shards) == 0 {
-		errs = append(errs, errors.New("no shards; add one for each database"))
-	}
-	if shard == nil {
-		errs = append(errs, errors.New("the function is nil"))
-	}
-	s := &Store{shards: maps.Clone(shards), names: slices.Sorted(maps.Keys(shards)), nameOf: shard}
+	s, err := newStore(slices.Collect(maps.Keys(shards)), nil, shard)
 	for _, name := range s.names {
-		if s.shards[name] == nil {
-			errs = append(errs, fmt.Errorf("shard %q is nil", name))
+		store := shards[name]
+		if store == nil {
+			err = errors.Join(err, fmt.Errorf("shard %q is nil", name))
 		}
+		s.members[name].shard.Store(&store)
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err != nil {
 		return nil, fmt.Errorf("shards: New: %w", err)
 	}
 	return s, nil
 }
 
-// of returns the shard of an event ID or a call's key.
-func (s *Store) of(id string) (Shard, error) {
-	name := s.nameOf(id)
-	if shard, ok := s.shards[name]; ok {
-		return shard, nil
+// NewLazy is like [New], but opens each shard at its first use. So a service starts while a database is down.
+//
+// The store calls open for a name until it succeeds, one call at a time, with a context that ends after 30 seconds at most. Within
+// a process, stores with the same names count as the same databases, so their handlers need different subscriber IDs.
+func NewLazy(names []string, open func(ctx context.Context, name string) (Shard, error), shard func(id string) string) (*Store, error) {
+	s, err := newStore(names, open, shard)
+	if open == nil {
+		err = errors.Join(err, errors.New("open is nil"))
 	}
-	return nil, fmt.Errorf("%w: %q belongs to shard %q, which does not exist; add it to New", idempotency.ErrSetup, id, name)
+	if err != nil {
+		return nil, fmt.Errorf("shards: NewLazy: %w", err)
+	}
+	return s, nil
+}
+
+func newStore(names []string, open func(context.Context, string) (Shard, error), nameOf func(string) string) (_ *Store, err error) {
+	if len(names) == 0 {
+		err = errors.New("no shards; add one for each database")
+	}
+	if nameOf == nil {
+		err = errors.Join(err, errors.New("the function is nil"))
+	}
+	members := make(map[string]*member)
+	for _, name := range names {
+		members[name] = &member{name: name, open: open, opening: make(chan struct{}, 1)}
+	}
+	return &Store{members: members, names: slices.Sorted(maps.Keys(members)), nameOf: nameOf}, err
+}
+
+// Shard returns the shard of that name, and opens it if necessary. In a handler, the shard of the event is always open.
+func (s *Store) Shard(ctx context.Context, name string) (Shard, error) {
+	m, err := s.member(name)
+	if err != nil {
+		return nil, err
+	}
+	shard, err := m.get(ctx)
+	return shard, m.named(err)
 }
 
 // Identity implements [idempotency.Store].
 func (s *Store) Identity() string {
-	identities := make([]string, len(s.names))
+	// The identity must not change when a shard opens, so a lazy one has only its name.
+	identities := slices.Clone(s.names)
 	for i, name := range s.names {
-		identities[i] = s.shards[name].Identity()
+		if m := s.members[name]; m.open == nil {
+			identities[i] = (*m.shard.Load()).Identity()
+		}
 	}
 	return strings.Join(identities, "\n")
 }
 
-// Claim implements [idempotency.Store].
-func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	shard, err := s.of(c.EventID)
-	if err != nil {
-		return nil, nil, err
-	}
-	return shard.Claim(ctx, c)
-}
-
 // DeleteProduced implements [idempotency.Store]. If a shard is down, it deletes the messages in the others.
 func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
-	byShard := make(map[string][]idempotency.Key)
-	var errs []error
+	keysOf := make(map[*member][]idempotency.Key)
+	var unknown error
 	for _, key := range keys {
-		name := s.nameOf(key.EventID)
-		byShard[name] = append(byShard[name], key)
-	}
-	for _, keys := range byShard {
-		shard, err := s.of(keys[0].EventID)
-		if err != nil {
-			errs = append(errs, err)
-			continue
+		if m, err := s.member(s.nameOf(key.EventID)); err != nil {
+			unknown = err
+		} else {
+			keysOf[m] = append(keysOf[m], key)
 		}
-		errs = append(errs, shard.DeleteProduced(ctx, keys))
 	}
-	return errors.Join(errs...)
+	_, err := atOnce(s, func(m *member) ([]struct{}, error) {
+		if len(keysOf[m]) == 0 {
+			return nil, nil
+		}
+		return askBriefly(ctx, m, func(ctx context.Context, shard Shard) ([]struct{}, error) {
+			return nil, shard.DeleteProduced(ctx, keysOf[m])
+		})
+	})
+	return errors.Join(unknown, err)
 }
 
-// gather asks all shards. If some are down, it returns the answers of the others with the error.
-func gather[T any](s *Store, ask func(shard Shard) ([]T, error)) (all []T, err error) {
-	for _, name := range s.names {
-		some, askErr := ask(s.shards[name])
-		if askErr != nil {
-			err = errors.Join(err, fmt.Errorf("shard %q: %w", name, askErr))
-		}
-		all = append(all, some...)
+// of returns the shard of an event ID or a call's key.
+func (s *Store) of(ctx context.Context, id string) (Shard, error) { return s.Shard(ctx, s.nameOf(id)) }
+
+// ifKnown is like of, but an unknown shard is nil without an error.
+func (s *Store) ifKnown(ctx context.Context, id string) (Shard, error) {
+	if s.members[s.nameOf(id)] == nil {
+		return nil, nil
 	}
-	return all, err
+	return s.of(ctx, id)
 }
 
-// oldest sorts the answers of all shards by time, and returns at most limit of them.
-func oldest[T any](all []T, at func(T) time.Time, limit int) []T {
-	slices.SortStableFunc(all, func(a, b T) int { return at(a).Compare(at(b)) })
-	return all[:min(limit, len(all))]
+func (s *Store) member(name string) (*member, error) {
+	if m := s.members[name]; m != nil {
+		return m, nil
+	}
+	return nil, fmt.Errorf("%w: shard %q does not exist; add it to the store", idempotency.ErrSetup, name)
 }

@@ -78,8 +78,7 @@ var (
 	ctx        context.Context
 	pool       *pgxpool.Pool
 	store      *postgres.Store
-	acme       *postgres.Store
-	globex     *postgres.Store
+	pools      map[string]*pgxpool.Pool
 	idem       *idempotency.Middleware
 	router     *message.Router
 	logger     watermill.LoggerAdapter

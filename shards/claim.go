@@ -1,0 +1,72 @@
+package shards
+
+import (
+	"context"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// slowClaim is how long a claim keeps its slot. A healthy database answers sooner.
+const slowClaim = time.Second
+
+// slotKey finds a func(isNeeded bool) in the messages of kafkamessage.Parallel and amqpmessage.ParallelByKey. With false, the
+// subscriber gives the message's slot to another one. With true, the function waits until the message has a slot or is recalled.
+type slotKey = struct{ IdempotencySlot bool }
+
+// Claim implements [idempotency.Store]. While a message waits for its shard, it leaves its slot in the subscriber to others.
+func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	needSlot, hasSlots := ctx.Value(slotKey{}).(func(bool))
+	// A nested handler must keep the slot, because the messages that would take it may wait for its caller's locks.
+	if _, err := idempotency.TxFromContext[any](ctx); err == nil || !hasSlots {
+		needSlot, hasSlots = func(bool) {}, false
+	}
+	m, err := s.member(s.nameOf(c.EventID))
+	if err != nil {
+		needSlot(false)
+		return nil, nil, err
+	}
+	if hasSlots && m.isTroubled.Load() {
+		needSlot(false)
+		if err := m.probe(ctx, c); err != nil {
+			return nil, nil, err
+		}
+	}
+	needSlot(true)
+	if err := ctx.Err(); err != nil {
+		return nil, nil, err
+	}
+
+	freed := make(chan struct{})
+	slow := time.AfterFunc(slowClaim, func() {
+		defer close(freed)
+		m.isTroubled.Store(true)
+		needSlot(false)
+	})
+	tx, record, err := m.claim(ctx, c)
+	if !slow.Stop() {
+		<-freed
+	}
+	needSlot(err == nil)
+	return tx, record, err
+}
+
+// probe tries a claim and gives it back. Otherwise, the messages of an outage would use up the pool while they wait for slots.
+func (m *member) probe(ctx context.Context, c idempotency.Claim) error {
+	tx, record, err := m.claim(ctx, c)
+	if err != nil || record != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSilence)
+	defer cancel()
+	return m.named(tx.Rollback(ctx))
+}
+
+func (m *member) claim(ctx context.Context, c idempotency.Claim) (tx idempotency.Tx, record *idempotency.Record, err error) {
+	shard, err := m.get(ctx)
+	if err == nil {
+		tx, record, err = shard.Claim(ctx, c)
+	}
+	m.isTroubled.Store(err != nil)
+	return tx, record, m.named(err)
+}
