@@ -16,6 +16,7 @@ type capabilities struct {
 	operator Operator
 	ledger   CallLedger
 	failures FailureLog
+	sharded  shardedStore
 }
 
 // findCapabilities logs what a store lacks. It refuses nothing, because events are processed once without any of them.
@@ -26,6 +27,7 @@ func (c *config) findCapabilities(store Store) capabilities {
 		ledger:   expect[CallLedger](store, &missing, "no Call.Once"),
 		failures: expect[FailureLog](store, &missing, "no saved errors"),
 	}
+	found.sharded, _ = capability[shardedStore](store)
 	text := "idempotency: the store lacks " + strings.Join(missing, ", ") + "; if it wraps another, add the method Unwrap() idempotency.Store"
 	switch fields := (watermill.LogFields{"type": fmt.Sprintf("%T", store)}); {
 	case c.retention != nil && found.operator == nil:

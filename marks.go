@@ -88,7 +88,7 @@ func (d *delivery) isNested() bool {
 func (d *delivery) finalError() error {
 	if d.arrival.permanent != nil {
 		// Outer middleware may split a message into several events.
-		if id, _ := eventID(d.m.key, d.msg); id == d.arrival.permanentID {
+		if id, _, _ := d.m.storedID(d.msg); id == d.arrival.permanentID {
 			return d.arrival.permanent
 		}
 	}

@@ -129,7 +129,7 @@ func (d *delivery) blame(fault Fault, err error) Fault {
 	return FaultDatabase
 }
 
-var refusals = []error{ErrMissingKey, ErrInvalidKey, ErrConflict, ErrTooOld, ErrUnpublishable, ErrUncertain, errOtherRequest, errUnused, errNewKey, errHalfDone}
+var refusals = []error{ErrMissingKey, ErrInvalidKey, ErrShardKey, ErrConflict, ErrTooOld, ErrUnpublishable, ErrUncertain, errOtherRequest, errUnused, errNewKey, errHalfDone}
 
 // isRefusal reports whether err says that the message can never succeed.
 func isRefusal(err error) bool {

@@ -101,7 +101,11 @@ func (t *Tables) upsertFailure(ctx context.Context, conn Conn, e idempotency.Fai
 
 // dropExcessFailures deletes the oldest failures of a full list, and counts those whose events are not processed.
 func (t *Tables) dropExcessFailures(ctx context.Context, subscriberID string) error {
-	excess, err := t.readFailureRows(ctx, excessFailures, subscriberID, failures.OverflowID)
+	query := excessFailures
+	if t.Sharded != nil {
+		query = shardedExcessFailures
+	}
+	excess, err := t.readFailureRows(ctx, query, subscriberID, failures.OverflowID)
 	for i := 0; i < len(excess) && err == nil; i++ {
 		// Each row needs its own transaction, or events that fail at the same time would deadlock.
 		err = t.write(ctx, func(conn Conn) error {

@@ -15,7 +15,7 @@ var errNoParking = fmt.Errorf("%w: the tables idempotency_parked and idempotency
 
 // Migrate implements [parked.Table].
 func (p *Parking) Migrate(ctx context.Context) error {
-	if err := p.exists(ctx); !errors.Is(err, errors.ErrUnsupported) {
+	if err := p.exists(ctx); !errors.Is(err, errors.ErrUnsupported) || p.tables.Sharded != nil {
 		return err
 	}
 	return p.tables.access(func(db *sql.DB) error { return p.tables.migrateParking(ctx, db, p.tables.schema) })
@@ -23,6 +23,9 @@ func (p *Parking) Migrate(ctx context.Context) error {
 
 // exists asks the database each time, so that a migration needs no restart.
 func (p *Parking) exists(ctx context.Context) error {
+	if p.tables.Sharded != nil {
+		return errShardedParking
+	}
 	return p.tables.access(func(db *sql.DB) error { return p.tables.findParking(ctx, db, p.tables.schema) })
 }
 

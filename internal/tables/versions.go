@@ -38,6 +38,13 @@ type versioned interface {
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
 // them. So if the tables work as they are, it only logs its error.
 func Migrate(ctx context.Context, d Dialect, db *sql.DB, config Config) error {
+	sharded, err := findSharded(ctx, d, db, config)
+	if err != nil {
+		return err
+	}
+	if sharded != nil {
+		return migrateSharded(ctx, d, db, config.Schema)
+	}
 	if config.RequireLatest {
 		return d.Migrate(ctx, db, config.Schema)
 	}

@@ -60,9 +60,9 @@ func (d Vitess) statements(in func(text string) string) Statements {
 	return s
 }
 
-// Begin implements [Dialect].
+// Begin implements [Dialect]. The count of dropped failures may be on another shard than they are.
 func (d Vitess) Begin(ctx context.Context, conn *sql.Conn) error {
-	_, err := Conn{conn, d}.ExecContext(ctx, "set session transaction isolation level read committed;\nstart transaction read write")
+	_, err := Conn{conn, d}.ExecContext(ctx, "set transaction_mode = 'multi';\nset session transaction isolation level read committed;\nstart transaction read write")
 	return err
 }
 

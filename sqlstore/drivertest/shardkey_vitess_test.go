@@ -1,0 +1,105 @@
+package drivertest
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+func TestVitessShardKey(t *testing.T) {
+	for name, test := range shardKeyTests {
+		t.Run(name, func(t *testing.T) { test(t, openShop(t, twoShards(t, "transaction_mode=%27single%27"), "bigint")) })
+	}
+}
+
+func TestVitessShardsHoldClaimsBesideRows(t *testing.T) {
+	numbers := []any{0, 1, 2, 3, 4, 5, -1, -2, -3, -4, int64(math.MinInt64), int64(math.MaxInt64)}
+	texts := []any{"a", "B", "ann@example.org", "it's", "50% + $1", "é", "Ü", "日本", "007", "-1", "{shardKey}"}
+	for _, c := range []struct {
+		vindex, column string
+		customers      []any
+	}{
+		{"hash", "bigint", numbers},
+		{"xxhash", "bigint", numbers},
+		{"unicode_loose_xxhash", "varchar(50)", texts},
+		{"xxhash", "varbinary(255)", append([]any{"\x00\xff", strings.Repeat("\xfe", 255)}, texts...)},
+	} {
+		t.Run(c.vindex+" "+c.column, func(t *testing.T) {
+			s := openShop(t, twoShards(t, "", `"hash"`, `"`+c.vindex+`"`), c.column)
+
+			for _, customer := range append(c.customers, c.customers...) {
+				produced, err := s.deliver(t, strings.Repeat("E", idempotency.MaxEventIDLength), fmt.Sprint(customer), func(msg *message.Message) ([]*message.Message, error) {
+					return []*message.Message{message.NewMessage("1", nil)}, s.insert(msg.Context(), customer, "box")
+				})
+				require.NoError(t, err, "customer %q", customer)
+				require.Len(t, produced, 1)
+			}
+
+			s.requireRows(t, len(c.customers), "label")
+		})
+	}
+}
+
+func TestVitessShardsFailEventsWhole(t *testing.T) {
+	s := openShop(t, twoShards(t, "transaction_mode=%27multi%27"), "bigint")
+
+	for _, statement := range []string{"insert into label (customer_id) values (4)", "update label set name = 'all'"} {
+		for _, isIgnored := range []bool{false, true} {
+			_, err := s.deliver(t, "E-7", lowCustomer, func(msg *message.Message) ([]*message.Message, error) {
+				require.NoError(t, s.insert(msg.Context(), lowCustomer, "before"))
+				if _, err := s.DB().ExecContext(msg.Context(), statement); !isIgnored {
+					return nil, err
+				}
+				_ = s.insert(msg.Context(), lowCustomer, "after")
+				return nil, nil
+			})
+			require.ErrorContains(t, err, "the handler used a second shard")
+		}
+	}
+	for _, customer := range []string{"ann", "007", "1.5"} {
+		_, err := s.deliver(t, "E-7", customer, s.createLabel)
+		require.ErrorIs(t, err, idempotency.ErrShardKey)
+	}
+
+	s.requireRows(t, 0, "label")
+	s.requireRows(t, 0, "idempotency_claim")
+}
+
+func TestVitessShardsLeaveThePoolAsItWas(t *testing.T) {
+	s := openShop(t, twoShards(t, ""), "bigint")
+	s.Pool.SetMaxOpenConns(1)
+
+	s.process(t, "E-7", lowCustomer)
+	_, err := s.Stats(t.Context())
+
+	require.NoError(t, err)
+	s.Exec(t, "insert into label (customer_id) values (1), (4)")
+	s.requireRows(t, 3, "label")
+}
+
+func TestVitessShardsNeedTheirVSchema(t *testing.T) {
+	const failure = `failure": {"column_vindexes": [{"column": "shard_key", "name": `
+	for want, mistake := range map[string][]string{
+		"idempotency_claim needs the vindex of your tables":  {"idempotency_claim", "other"},
+		"idempotency_schema needs the vindex of your tables": {"shard_key", "event_id"},
+		"idempotency_failure needs the same vindex":          {failure + `"customer"`, failure + `"idempotency_call_key"`},
+		"idempotency_call needs a vindex of type xxhash":     {"xxhash", "hash"},
+	} {
+		t.Run(want, func(t *testing.T) {
+			db := twoShards(t, "", mistake...)
+
+			_, err := sqlstore.New(t.Context(), db, sqlstore.MySQL(), byCustomer)
+
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+			require.ErrorContains(t, err, want)
+			require.ErrorContains(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL(), byCustomer), want)
+		})
+	}
+}

@@ -1,0 +1,29 @@
+package sqlstore
+
+import (
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// ShardSuffix returns the text that the middleware appends to the event ID of a message. It is empty without [WithShardKey].
+func (s *Store) ShardSuffix(msg *message.Message) (string, error) {
+	if s.tables.Sharded == nil {
+		return "", nil
+	}
+	return s.tables.Sharded.Suffix(msg)
+}
+
+// checkShardKey refuses a claim that could not be on the shard of its handler.
+func (s *Store) checkShardKey(eventID string) error {
+	if s.tables.Sharded == nil {
+		return nil
+	}
+	if _, ok := tables.ShardKeyOf(eventID); !ok {
+		return fmt.Errorf("%w: event ID %q lacks its shard key; if your store wraps this one, add the method Unwrap() idempotency.Store", idempotency.ErrSetup, eventID)
+	}
+	return nil
+}
