@@ -68,13 +68,13 @@ func (c *command) show(f *found) error {
 	}
 	c.describeGroup(f.ParkedGroup, f.FailedGroup)
 	for _, r := range f.Records {
-		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", visible(r.SubscriberID), recordState(r, "it"), exactTime(r.ClaimedAt), visible(r.Topic))
+		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", f.Heading(r.Key), recordState(r, "it"), exactTime(r.ClaimedAt), visible(r.Topic))
 		if len(r.Produced) > 0 {
 			fmt.Fprintf(c.out, "  %s not published yet\n", plural(len(r.Produced), "message"))
 		}
 	}
 	for _, e := range f.Failed {
-		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", visible(e.SubscriberID), ago(e.FailedAt), exactTime(e.FailedAt), visible(e.Topic))
+		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", f.Heading(e.Key), ago(e.FailedAt), exactTime(e.FailedAt), visible(e.Topic))
 		c.field("error", e.Error)
 		fmt.Fprintf(c.out, "  %s\n  %s\n", e.State(), e.Advice())
 	}

@@ -127,7 +127,7 @@ func (f *found) readEvent(ctx context.Context) {
 	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
 		f.Failed, _, err = readFailed(ctx, f.store, f.Text, maxItems)
 		// For an empty ID, the store returns all failed events.
-		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return e.EventID != f.Text || e.IsOverflow() })
+		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return f.Text == "" && e.EventID != "" || e.IsOverflow() })
 		for i := range f.Failed {
 			f.Failed[i].Call = f.confirmCall(ctx, f.Failed[i].Call)
 		}
@@ -195,6 +195,14 @@ func (f *found) MessagesEach() int {
 		publishers += min(len(r.Produced), 1)
 	}
 	return perPage / max(publishers, 1)
+}
+
+// Heading names the subscriber of an event. If the search left out a shard key, it adds the whole ID, which actions need.
+func (f *found) Heading(key idempotency.Key) string {
+	if strings.HasPrefix(key.EventID, f.Text+"@") {
+		return visible(key.SubscriberID) + " (" + visible(key.EventID) + ")"
+	}
+	return visible(key.SubscriberID)
 }
 
 // isStorable reports whether databases take the text. They return an error for others.
