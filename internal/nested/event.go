@@ -75,6 +75,7 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		e.HasSetAutocommit = e.HasSetAutocommit || effects.SetsAutocommit
 
 		isEmpty, err := execute()
+		err = sqlstate.Explain(err)
 
 		// A single statement that fails leaves nothing behind.
 		if effects.MayWrite && (err == nil || effects.Verb == "" || effects.MayEnd) {
@@ -85,7 +86,6 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		}
 		switch {
 		case err != nil && e.conn.IsGone(ctx):
-			err = sqlstate.Explain(err)
 			// Only the text is kept, or a handler that retries after a deadlock would never stop.
 			e.broken = fmt.Errorf("%w: %s", errGone, err.Error())
 		case effects.MayEnd && e.hasLostClaim(ctx):

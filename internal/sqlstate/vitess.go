@@ -15,25 +15,31 @@ var (
 		`|operation not allowed in state|(wrong|invalid) tablet type|not serving|being resharded|reparent operation|enforce denied tables` +
 		`|Connection Closed|connection pool|primary buffer|buffer full|transaction \d+: not found`)
 	vitessRowLimit = regexp.MustCompile(`[rR]ow count exceeded`)
-	twoShards      = regexp.MustCompile(`multi-db transaction attempted.*?` + target + `.*` + target)
+	vitessShard    = regexp.MustCompile(`keyspace: *"([^"]*)" +shard: *"([^"]*)"`)
 )
 
-const target = `keyspace: *"([^"]*)" +shard: *"([^"]*)"`
+const secondShard = "multi-db transaction attempted"
 
 // Explain adds the remedy to the error with which vtgate refuses a second shard. It returns other errors as they are.
 func Explain(err error) error {
-	if twoShards.MatchString(vitessText(err)) && Fault(err) == handler {
-		return fmt.Errorf("the handler used a second shard or keyspace, so Vitess rolled back the event; use only rows on the shard of its claim: %w", err)
+	if strings.Contains(vitessText(err), secondShard) && Fault(err) == handler {
+		return fmt.Errorf("the handler used a second shard or keyspace; use only rows on the shard of its claim: %w", err)
 	}
 	return err
 }
 
 func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
 	text := vitessText(err)
-	if m := twoShards.FindStringSubmatch(text); m != nil {
+	if text == "" {
+		return handler, false
+	}
+	if strings.Contains(text, secondShard) {
 		// Two shards share rows only if resharding has replaced the first one during the transaction.
-		if m[1] == m[3] && beginsBeforeEnd(m[2], m[4]) && beginsBeforeEnd(m[4], m[2]) {
-			return database, true
+		shards := vitessShard.FindAllStringSubmatch(text, -1)
+		for i, s := range shards {
+			if first := shards[0]; i > 0 && s[1] == first[1] && beginsBeforeEnd(s[2], first[2]) && beginsBeforeEnd(first[2], s[2]) {
+				return database, true
+			}
 		}
 		return handler, true
 	}

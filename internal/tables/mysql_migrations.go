@@ -153,6 +153,10 @@ func (d MySQL) Migrate(ctx context.Context, db *sql.DB, schema string) error {
 
 // MigrateMySQL executes the steps, whose statements end with a semicolon and a new line. schema is quoted, with a dot.
 func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string) error {
+	_, isVitess, err := FindVitess(ctx, db)
+	if err != nil {
+		return err
+	}
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return err
@@ -161,7 +165,12 @@ func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string
 	// The pool must not reuse a session with the short timeout below.
 	defer drivers.Discard(conn)
 	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
-	if _, err := conn.ExecContext(ctx, "set session lock_wait_timeout = 1"); err != nil {
+	setting := "set session lock_wait_timeout = 1"
+	if isVitess {
+		// Vitess ignores that timeout. With another strategy, it would answer before it has made a table.
+		setting = "set ddl_strategy = 'direct'"
+	}
+	if _, err := conn.ExecContext(ctx, setting); err != nil {
 		return err
 	}
 	for _, step := range steps {

@@ -35,11 +35,11 @@ func (MySQL) Check(context.Context, *sql.Conn, string) error { return nil }
 // Commit implements [Dialect]. Statements such as CREATE TABLE end the transaction and its savepoint. A handler may have set
 // completion_type, so that COMMIT and ROLLBACK would begin another transaction.
 func (d MySQL) Commit(ctx context.Context, conn *sql.Conn) error {
-	return d.commitWith(ctx, conn, "commit and no chain no release")
+	_, err := Conn{conn, d}.ExecContext(ctx, "release savepoint idempotency_claim;\ncommit and no chain no release")
+	return endedWithoutSavepoint(err)
 }
 
-func (d MySQL) commitWith(ctx context.Context, conn *sql.Conn, commit string) error {
-	_, err := Conn{conn, d}.ExecContext(ctx, "release savepoint idempotency_claim;\n"+commit)
+func endedWithoutSavepoint(err error) error {
 	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoSavepoint {
 		return session.ErrEnded
 	}

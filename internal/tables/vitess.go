@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
 // Vitess is the dialect of MySQL behind vtgate. Settings last for the whole session there, so each use of a connection ends with
@@ -18,21 +20,27 @@ type Vitess struct {
 	MySQL
 	// These statements give a session the settings of the pool again. Only resetLevel needs a tablet.
 	reset, resetLevel string
+	// level is the isolation level of the pool, as the server spells it.
+	level string
 }
 
 // FindVitess reports whether a pool for MySQL leads to vtgate. It reads variables that only vtgate has, because a flag sets the
 // version.
 func FindVitess(ctx context.Context, db *sql.DB) (d Vitess, isFound bool, err error) {
-	var mode, workload, level string
-	err = db.QueryRowContext(ctx, "select @@transaction_mode, @@workload").Scan(&mode, &workload)
+	var mode, workload string
+	var takesSettings bool
+	err = db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings").Scan(&mode, &workload, &takesSettings)
 	if number, _ := drivers.MySQLCode(err); number != 0 {
 		return d, false, nil
 	}
+	if err == nil && !takesSettings {
+		err = fmt.Errorf("%w: vtgate would ignore isolation levels; start it with --enable-system-settings", idempotency.ErrSetup)
+	}
 	if err == nil {
-		err = db.QueryRowContext(ctx, "select @@transaction_isolation").Scan(&level)
+		err = db.QueryRowContext(ctx, "select @@transaction_isolation").Scan(&d.level)
 	}
 	d.reset = fmt.Sprintf("set autocommit = 1, transaction_mode = '%s', workload = '%s'", mode, cmp.Or(workload, "unspecified"))
-	d.resetLevel = "set session transaction isolation level " + nested.ParseLevel(level).String()
+	d.resetLevel = "set session transaction isolation level " + nested.ParseLevel(d.level).String()
 	return d, err == nil, err
 }
 
@@ -52,6 +60,8 @@ const streamResults = "set autocommit = 1, workload = 'olap'"
 // statements implements [Dialect].
 func (d Vitess) statements(in func(text string) string) Statements {
 	s := d.MySQL.statements(in)
+	// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
+	s.Claim = strings.Replace(s.Claim, "@@wait_timeout > 1800", "@@transaction_isolation <> '"+d.level+"'", 1)
 	s.Record = "rollback;\n" + streamResults + s.Record[strings.Index(s.Record, ";\n"):]
 	// A plain read would start the handler's snapshot. If another transaction has the lock, this one has lost the claim.
 	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2 limit 1 for update nowait`)
@@ -75,14 +85,23 @@ func (d Vitess) beginWithClaim(ctx context.Context, conn Conn, text string, args
 		text = "set session transaction isolation level serializable;\n" + text
 	}
 	c, err := d.MySQL.beginWithClaim(ctx, conn, text, args, false)
-	// Tablets end abandoned transactions by themselves.
+	if c.IsNewSession && !isSerializable {
+		c, err = d.MySQL.beginWithClaim(ctx, conn, "rollback;\n"+d.reset+";\n"+d.resetLevel+";\n"+text, args, false)
+	}
 	c.IsNewSession = false
 	return c, err
 }
 
+// Check implements [Dialect]. If the handler has only read a second shard, this is the first statement that vtgate refuses.
+func (Vitess) Check(ctx context.Context, conn *sql.Conn, _ string) error {
+	_, err := conn.ExecContext(ctx, "release savepoint idempotency_claim")
+	return endedWithoutSavepoint(sqlstate.Explain(err))
+}
+
 // Commit implements [Dialect].
-func (d Vitess) Commit(ctx context.Context, conn *sql.Conn) error {
-	return d.commitWith(ctx, conn, "commit")
+func (Vitess) Commit(ctx context.Context, conn *sql.Conn) error {
+	_, err := conn.ExecContext(ctx, "commit")
+	return err
 }
 
 // IsGone implements [Dialect]. It serves only after a failed COMMIT, when vtgate has forgotten the transaction. Before that,
@@ -91,6 +110,14 @@ func (Vitess) IsGone(context.Context, *sql.Conn) bool { return true }
 
 // Rollback implements [Dialect].
 func (Vitess) Rollback() string { return "rollback" }
+
+// Judge implements [Dialect]. A claim is lost after an error that nobody has reported, or after resharding.
+func (d Vitess) Judge(err error) idempotency.Fault {
+	if errors.Is(err, errClaimLost) {
+		return idempotency.FaultUnclear
+	}
+	return d.MySQL.Judge(err)
+}
 
 // IsVitess reports whether the connection leads to vtgate.
 func (c Conn) IsVitess() bool {
@@ -125,7 +152,7 @@ func (c Conn) unlimited(ctx context.Context, queries func() error) error {
 	return queries()
 }
 
-var errClaimLost = errors.New("vtgate has rolled back the transaction; return the errors of all statements")
+var errClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
 
 // Prove returns an error if Vitess has rolled back the claim. Only the row shows that, because vtgate accepts COMMIT without a
 // transaction, and RELEASE SAVEPOINT in an empty one. On other databases, Prove does nothing.

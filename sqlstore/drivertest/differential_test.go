@@ -18,20 +18,23 @@ import (
 // The flag -rapid.checks sets the number of programs.
 func TestDifferential(t *testing.T) {
 	t.Parallel()
-	onDrivers(t, "", func(t *testing.T, s subject) {
-		s.createTables(t)
-		rapid.Check(t, func(r *rapid.T) {
-			g := generator{subject: s, isForHandler: rapid.Bool().Draw(r, "for a handler")}
-			g.level = rapid.SampledFrom(levels).Draw(r, "level")
-			p := rapid.SliceOfN(rapid.Custom(g.step), 1, 6).Draw(r, "program")
+	onDrivers(t, "", compareWithPool)
+}
 
-			want := s.observe(r, p, s.Pool)
+func compareWithPool(t *testing.T, s subject) {
+	t.Helper()
+	s.createTables(t)
+	rapid.Check(t, func(r *rapid.T) {
+		g := generator{subject: s, isForHandler: rapid.Bool().Draw(r, "for a handler")}
+		g.level = rapid.SampledFrom(levels).Draw(r, "level")
+		p := rapid.SliceOfN(rapid.Custom(g.step), 1, 6).Draw(r, "program")
 
-			require.Equal(r, want, s.observe(r, p, s.DB()), "outside of a handler")
-			if g.isForHandler {
-				require.Equal(r, want, s.observe(r, p, nil), "in a handler")
-			}
-		})
+		want := s.observe(r, p, s.Pool)
+
+		require.Equal(r, want, s.observe(r, p, s.DB()), "outside of a handler")
+		if g.isForHandler {
+			require.Equal(r, want, s.observe(r, p, nil), "in a handler")
+		}
 	})
 }
 
@@ -98,6 +101,11 @@ func (s subject) requireIdle(t require.TestingT) {
 		require.NoError(t, err)
 		defer func() { _ = conn.Close() }()
 		_, err = conn.ExecContext(ctx, probe)
+		if s.is("Vitess") {
+			// Vitess accepts the probe above even in a transaction.
+			_, _ = conn.ExecContext(ctx, "savepoint probe")
+			require.Error(t, errorOf(conn.ExecContext(ctx, "release savepoint probe")), "a connection of the pool is in a transaction")
+		}
 		require.NoError(t, err, "a connection of the pool is in a transaction")
 	}
 }

@@ -159,14 +159,17 @@ func upsert(clause string) func(s *script, meet func()) {
 // TestInvariants leaves out SQLite, where no two handlers run at once.
 func TestInvariants(t *testing.T) {
 	t.Parallel()
-	onDrivers(t, "PostgreSQL MySQL", func(t *testing.T, s subject) {
-		s.createConcert(t)
-		for _, i := range invariants {
-			if s.is(i.drivers) {
-				t.Run(i.name, func(t *testing.T) { s.requireSold(t, i.tickets, i.buy) })
-			}
+	onDrivers(t, "PostgreSQL MySQL", keepInvariants)
+}
+
+func keepInvariants(t *testing.T, s subject) {
+	t.Helper()
+	s.createConcert(t)
+	for _, i := range invariants {
+		if s.is(i.drivers) {
+			t.Run(i.name, func(t *testing.T) { s.requireSold(t, i.tickets, i.buy) })
 		}
-	})
+	}
 }
 
 func TestMySQLFunctionThatCounts(t *testing.T) {
