@@ -138,27 +138,6 @@ type stored struct {
 	envelope []byte
 }
 
-func readStored(rows *sql.Rows, err error) ([]stored, error) {
-	return readAll(rows, err, func(s *stored) error { return rows.Scan(&s.offset, &s.envelope) })
-}
-
-func readEntries(rows *sql.Rows, err error) ([]entry, error) {
-	return readAll(rows, err, func(e *entry) error { return rows.Scan(&e.offset, &e.size) })
-}
-
-func readAll[T any](rows *sql.Rows, err error, scan func(*T) error) (all []T, _ error) {
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = rows.Close() }()
-	for row := new(T); rows.Next(); all = append(all, *row) {
-		if err := scan(row); err != nil {
-			return nil, err
-		}
-	}
-	return all, rows.Err()
-}
-
 // take leases the next batch and returns its messages, or none.
 func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 	err = f.inTx(ctx, func(conn *sql.Conn) error {

@@ -33,6 +33,13 @@ func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table stri
 	if err == nil && m.maxLength == 0 {
 		err = fmt.Errorf("%w: there is no table %s; run Migrate", idempotency.ErrSetup, m.table)
 	}
+	if err != nil {
+		return nil, "", err
+	}
+	v, err := findVitess(ctx, db, m)
+	if v != nil {
+		return v, m.table, err
+	}
 	return m, m.table, err
 }
 
@@ -46,6 +53,8 @@ func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
 	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength)
 	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
 		err = nil
+	} else if number == unknownError && strings.HasSuffix(err.Error(), "_lease not found") {
+		err = fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, c.table())
 	}
 	return m, err
 }
@@ -56,22 +65,28 @@ func (m mySQL) text(statement string, args ...any) string {
 }
 
 func (m mySQL) insert(ctx context.Context, tx any, envelopes [][]byte) (place, error) {
-	handlers, ok := tx.(*sql.Tx)
-	if !ok {
-		return place{}, fmt.Errorf("%w; want a *sql.Tx on MySQL, not a %T", idempotency.ErrNoTx, tx)
-	}
-	rows := make([]string, len(envelopes))
-	for i, envelope := range envelopes {
-		rows[i] = "(utc_timestamp(6), from_base64(_binary'" + base64.StdEncoding.EncodeToString(envelope) + "'))"
-	}
-	query := m.text("insert into {table} (created_at, envelope) values %s", strings.Join(rows, ", "))
-	if len(query) > m.maxLength {
-		return place{}, errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
-	}
-	if _, err := handlers.ExecContext(ctx, query); err != nil {
+	handlers, err := m.insertWith(ctx, tx, envelopes, "", "")
+	if err != nil {
 		return place{}, err
 	}
 	return m.locate(ctx, handlers)
+}
+
+// insertWith can fill a further column. Its name and its value begin with a comma.
+func (m mySQL) insertWith(ctx context.Context, tx any, envelopes [][]byte, column, value string) (*sql.Tx, error) {
+	handlers, ok := tx.(*sql.Tx)
+	if !ok {
+		return nil, fmt.Errorf("%w; want a *sql.Tx on MySQL, not a %T", idempotency.ErrNoTx, tx)
+	}
+	rows := make([]string, len(envelopes))
+	for i, envelope := range envelopes {
+		rows[i] = "(utc_timestamp(6), from_base64(_binary'" + base64.StdEncoding.EncodeToString(envelope) + "')" + value + ")"
+	}
+	query := m.text("insert into {table} (created_at, envelope%s) values %s", column, strings.Join(rows, ", "))
+	if len(query) > m.maxLength {
+		return nil, errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
+	}
+	return handlers, execute(ctx, handlers, query)
 }
 
 // locate needs a statement of its own. MySQL has no RETURNING, and a condition in the insert could be false on a replica.
@@ -108,15 +123,6 @@ func (mySQL) commit(ctx context.Context, conn *sql.Conn) error {
 
 func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "rollback and no chain no release", restoreSession)
-}
-
-func execute(ctx context.Context, on querier, statements ...string) error {
-	for _, statement := range statements {
-		if _, err := on.ExecContext(ctx, statement); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func (m mySQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {

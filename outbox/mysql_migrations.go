@@ -10,19 +10,31 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
 const mysqlTables = `create table {table} (
 		id         bigint auto_increment primary key,
 		created_at datetime(6) not null, -- UTC
 		envelope   longblob not null,    -- JSON
 		size       integer as (length(envelope)) stored
 	) engine = InnoDB, row_format = dynamic;
-	create table {table}_lease (
+	` + leaseTable
+
+// A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and Forward would delete both messages.
+const shardedTables = `create table {table} (
+		id         bigint primary key,
+		shard_key  varbinary(255) not null,
+		created_at datetime(6) not null,
+		envelope   longblob not null,
+		size       integer default (length(envelope))
+	) engine = InnoDB, row_format = dynamic;
+	` + leaseTable
+
+// The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
+const leaseTable = `create table {table}_lease (
 		id         integer primary key,
 		message_id bigint not null, -- the first one of the turn
 		held_until datetime(6) not null
 	) engine = InnoDB;
-	insert into {table}_lease values (1, 0, utc_timestamp(6))`
+	insert into {table}_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6))`
 
 // MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds
 // of columns, so this step may fail. It always fails before MySQL 8.0.13.
@@ -38,7 +50,7 @@ const (
 func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
-		err = tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(mysqlTables)})
+		err = m.create(ctx, db)
 	}
 	if err != nil {
 		return err
@@ -48,6 +60,18 @@ func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 			"statement", m.text(plainSize), "err", err)
 	}
 	return nil
+}
+
+func (m mySQL) create(ctx context.Context, db *sql.DB) error {
+	v, err := findVitess(ctx, db, m)
+	if err != nil {
+		return err
+	}
+	statements := m.text(mysqlTables)
+	if v != nil && v.isSharded {
+		statements = m.text(shardedTables)
+	}
+	return tables.MigrateMySQL(ctx, db, m.schema, []string{statements})
 }
 
 func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
 )
 
 // Outbox is a [message.Publisher] that stores messages in the transaction of a handler. It is safe for concurrent use.
@@ -60,18 +60,6 @@ type dialect interface {
 	list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error)
 	// load returns those of the messages that still exist, in order.
 	load(ctx context.Context, on querier, offsets []int64) ([]stored, error)
-}
-
-// querier is a [*sql.Conn] or a [*sql.Tx].
-type querier interface {
-	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
-}
-
-// commas returns a list such as "1,2,3".
-func commas(offsets []int64) string {
-	return strings.ReplaceAll(strings.Trim(fmt.Sprint(offsets), "[]"), " ", ",")
 }
 
 // isMySQL reports whether the server is MySQL or MariaDB, whose versions begin with a number.
@@ -127,6 +115,10 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
 	if err := o.rehearse(ctx); err != nil {
+		// A server that is read-only during a failover needs no change of the setup.
+		if ctx.Err() != nil || sqlstate.Fault(err) == idempotency.FaultDatabase {
+			return nil, fmt.Errorf("outbox: New: %w", err)
+		}
 		return nil, fmt.Errorf("outbox: New: %w: %w", idempotency.ErrSetup, err)
 	}
 	return o, nil
@@ -134,7 +126,12 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 
 // rehearse stores a message and rolls back.
 func (o *Outbox) rehearse(ctx context.Context) error {
-	tx, err := o.db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
+	if _, ok := o.dialect.(*vitess); ok {
+		// The level would stay in the session. All vindexes accept this key.
+		options, ctx = nil, OnShard(ctx, "0")
+	}
+	tx, err := o.db.BeginTx(ctx, options)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -15,7 +16,11 @@ import (
 )
 
 // postgreSQL is the [dialect] on PostgreSQL.
-type postgreSQL struct{ table, database string }
+type postgreSQL struct {
+	table, database string
+	// payloadType is bytea, unless the user has changed the column, which the first release allowed.
+	payloadType string
+}
 
 // createQuery makes the same table as watermill-sql, which older versions use. Sessions differ in their time zones.
 const createQuery = `create table {table} (
@@ -38,14 +43,28 @@ func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
 func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
 	schema, err := tables.Find(ctx, db, c.schema, c.table())
 	p := postgreSQL{table: schema + c.table()}
+	var lacksLease bool
 	if err == nil {
-		err = db.QueryRowContext(ctx, "select current_database()").Scan(&p.database)
+		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
+	}
+	if lacksLease {
+		slog.ErrorContext(ctx, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table", "table", p.table)
+		return unleased{p}, p.table, err
 	}
 	return p, p.table, err
 }
 
+// inspectQuery needs no privilege, unlike a cast to regclass.
+const inspectQuery = `select current_database(), coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
+		bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') and not has_column_privilege(attrelid, attnum, 'update'))
+	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
+	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
+
 // text returns a statement on the table.
 func (p postgreSQL) text(statement string) string {
+	if strings.HasPrefix(p.payloadType, "json") {
+		statement = strings.ReplaceAll(statement, "octet_length(payload)", "octet_length(payload::text)")
+	}
 	return strings.ReplaceAll(statement, "{table}", p.table)
 }
 
@@ -64,7 +83,7 @@ func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (at 
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
 		args = append(args, envelope)
-		rows[i] = fmt.Sprintf("($%d::bytea)", len(args))
+		rows[i] = fmt.Sprintf("($%d::%s)", len(args), p.payloadType)
 	}
 	query := p.text(fmt.Sprintf(insertQuery, strings.Join(rows, ", ")))
 	switch tx := tx.(type) {
@@ -182,12 +201,7 @@ func (p postgreSQL) hold(ctx context.Context, on querier, owner int64) (bool, er
 	if _, err := on.ExecContext(ctx, "select pg_advisory_xact_lock(hashtextextended($1, 0))", p.table); err != nil {
 		return false, err
 	}
-	result, err := on.ExecContext(ctx, p.text(holdQuery), lease.Seconds(), maxMessages, fmt.Sprint(owner))
-	if err != nil {
-		return false, err
-	}
-	rows, err := result.RowsAffected()
-	return rows > 0, err
+	return hasChanged(on.ExecContext(ctx, p.text(holdQuery), lease.Seconds(), maxMessages, fmt.Sprint(owner)))
 }
 
 func (p postgreSQL) release(ctx context.Context, on querier, owner int64) error {

@@ -26,8 +26,10 @@ const (
 
 // run publishes the first messages of a queue, one after another.
 type run struct {
-	queue      *queue
-	offsets    []int64
+	queue   *queue
+	offsets []int64
+	// messages has a zero value for each offset that has left the table since the last pass.
+	messages   []stored
 	largeBytes int
 	began      time.Time
 	withdraw   func()
@@ -71,15 +73,15 @@ func (k *keyed) start(ctx, longer context.Context, planned []*run, loaded []stor
 		byOffset[s.offset] = s
 	}
 	for _, r := range planned {
-		messages := make([]stored, len(r.offsets))
+		r.messages = make([]stored, len(r.offsets))
 		for i, offset := range r.offsets {
-			messages[i] = byOffset[offset]
+			r.messages[i] = byOffset[offset]
 		}
 		needed, withdraw := context.WithCancel(longer)
 		r.queue.run, r.began, r.withdraw = r, time.Now(), withdraw
 		go func() {
 			defer withdraw()
-			r.err = k.publishRun(ctx, needed, r, messages)
+			r.err = k.publishRun(ctx, needed, r)
 			r.isOver.Store(true)
 			select {
 			case k.wake <- struct{}{}:
@@ -91,12 +93,11 @@ func (k *keyed) start(ctx, longer context.Context, planned []*run, loaded []stor
 	k.ready = slices.DeleteFunc(k.ready, func(q *queue) bool { return q.run != nil })
 }
 
-func (k *keyed) publishRun(ctx, needed context.Context, r *run, messages []stored) error {
-	for i, s := range messages {
+func (k *keyed) publishRun(ctx, needed context.Context, r *run) error {
+	for i, s := range r.messages {
 		if ctx.Err() != nil || needed.Err() != nil || i > 0 && time.Since(r.began) >= runTime {
 			break
 		}
-		// A message without an offset has left the table since the last pass.
 		if s.offset != 0 {
 			topic, msg, err := unwrap(s.envelope)
 			if err != nil {
@@ -118,7 +119,9 @@ func (k *keyed) collect() {
 	k.runs = slices.DeleteFunc(k.runs, func(r *run) bool {
 		isOver := r.isOver.Load()
 		for ; r.collected < r.published.Load(); r.collected++ {
-			k.published = append(k.published, r.offsets[r.collected])
+			if offset := r.messages[r.collected].offset; offset != 0 {
+				k.published = append(k.published, offset)
+			}
 			k.remove(r.queue, r.offsets[r.collected])
 		}
 		switch {

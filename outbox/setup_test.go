@@ -2,8 +2,10 @@ package outbox_test
 
 import (
 	"context"
+	"database/sql"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -54,16 +56,7 @@ func TestNewFindsMistakes(t *testing.T) {
 func TestNewFindsMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
-	role := s.schema + "_role"
-	s.exec(t, "create role "+role)
-	t.Cleanup(func() {
-		_, err := s.db.ExecContext(context.WithoutCancel(t.Context()), "drop owned by "+role+"; drop role "+role)
-		require.NoError(t, err)
-	})
-	s.exec(t, "grant "+role+" to current_user")
-	config := pgtest.Config(t, 1)
-	config.ConnConfig.RuntimeParams["role"] = role
-	db := openDB(t, pgtest.Open(t, config))
+	role, db := s.newRole(t)
 
 	for _, missing := range []string{
 		"usage on schema " + s.schema, "insert on {table}", "usage on sequence {table}_offset_seq", "update on {table}", "delete on {table}", "select on {table}",
@@ -76,4 +69,62 @@ func TestNewFindsMissingPrivileges(t *testing.T) {
 	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(s.schema)), "the role needs no privilege to create")
 	_, err := outbox.New(t.Context(), db, outbox.WithSchema(s.schema))
 	require.NoError(t, err)
+}
+
+// The first release started with these tables and privileges.
+func TestNewAcceptsOlderSetups(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct{ payload, update string }{
+		"json":       {"json", "update"},
+		"jsonb":      {"jsonb", "update"},
+		"text":       {"text", "update"},
+		"one column": {"bytea", "update (uuid)"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := setup(t)
+			role, db := s.newRole(t)
+			s.exec(t, "alter table {table} alter payload type "+test.payload+" using null")
+			for _, privilege := range []string{"usage on schema " + s.schema, "usage on {table}_offset_seq", "select, insert, delete, " + test.update + " on {table}"} {
+				s.exec(t, "grant "+privilege+" to "+role)
+			}
+
+			for _, key := range []func(string, *message.Message) string{nil, func(topic string, _ *message.Message) string { return topic }} {
+				var err error
+				s.Outbox, err = outbox.New(t.Context(), db, outbox.WithSchema(s.schema), outbox.WithKey(key))
+				require.NoError(t, err)
+				want, broker := s.publish(t, "1", "2"), newBroker()
+				stop := s.forward(t, broker)
+				require.Equal(t, want, broker.uuids(t, 2))
+				s.requireAllForwarded(t)
+				stop()
+			}
+		})
+	}
+}
+
+func TestNewOnAReadOnlyServer(t *testing.T) {
+	t.Parallel()
+	config := pgtest.Config(t, 1)
+	config.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
+
+	_, err := outbox.New(t.Context(), openDB(t, pgtest.Open(t, config)), outbox.WithSchema(setup(t).schema))
+
+	require.ErrorContains(t, err, "read-only")
+	require.NotErrorIs(t, err, idempotency.ErrSetup)
+}
+
+// newRole returns a role without privileges, and a pool that uses it.
+func (s *service) newRole(t *testing.T) (string, *sql.DB) {
+	t.Helper()
+	role := s.schema + "_role"
+	s.exec(t, "create role "+role)
+	t.Cleanup(func() {
+		_, err := s.db.ExecContext(context.WithoutCancel(t.Context()), "drop owned by "+role+"; drop role "+role)
+		require.NoError(t, err)
+	})
+	s.exec(t, "grant "+role+" to current_user")
+	config := pgtest.Config(t, 1)
+	config.ConnConfig.RuntimeParams["role"] = role
+	return role, openDB(t, pgtest.Open(t, config))
 }
