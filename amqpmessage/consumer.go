@@ -167,7 +167,7 @@ func (c *consumer) widen() {
 	}
 }
 
-// stretch widens a full window once, and reports whether it did. Only then is no message on its way, which could lose its place.
+// stretch widens a full window once, and reports whether it did. With room in the window, a message on its way could lose its place.
 func (c *consumer) stretch() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
