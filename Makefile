@@ -269,6 +269,17 @@ bench: services ## Run all benchmarks BENCHCOUNT times and compare the implement
 	done | tee $(SERVICES)/bench.txt; \
 	$(BENCHSTAT) $(SERVICES)/bench.txt
 
+.PHONY: bench-report
+bench-report: ## Measure all figures of docs/performance.md. Run it on an idle machine.
+	@integration/services/start.sh postgres mariadb kafka rabbitmq
+	@. $(SERVICES)/env; export IDEMPOTENCY_TEST_LONG=1; { \
+		go test -run '^$$' -bench 'New|Distance|SQLStore|MySQL|Serializable|EndToEnd|Kafka|HotRow|Replay|Sizing' -benchtime=7x ./integration/bench; \
+		go test -run '^$$' -bench 'Outage/breaker=yes|OutboxRate/db=postgresql' -benchtime=1x ./integration/bench; \
+		go test -run '^$$' -bench Once -benchtime=25x ./integration/calls; \
+		go test -run '^$$' -bench 'Parked/=(0|100000)$$/=(1|100000)$$' -benchtime=50x ./integration/bench; \
+		go test -run '^$$' -bench MillionClaims -benchtime=7x ./integration/bench; \
+	} | tee $(SERVICES)/report.txt
+
 .PHONY: bench-parking
 bench-parking: ## Measure parking during an outage of another service, and with up to 100,000 parked events.
 	@integration/services/start.sh postgres kafka

@@ -23,7 +23,7 @@ import (
 // its own. Half of them need the service.
 func BenchmarkOutage(b *testing.B) {
 	if !isLong() {
-		b.Skip("takes 80 seconds; run: make bench-report")
+		b.Skip("takes 80 seconds; run: make bench-parking")
 	}
 	b.Run("breaker=yes", func(b *testing.B) { benchmarkOutage(b, new(parking.Breaker).Do) })
 	b.Run("breaker=no", func(b *testing.B) {
