@@ -1,12 +1,12 @@
 package pgstoretest
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/logtest"
@@ -27,22 +27,23 @@ func testHotRow(t *testing.T, open Open) {
 			s := setup(t, open, pgtest.Config(t, 11))
 			s.execute(t, "create table {schema}.total as select 0 as n")
 			require.NoError(t, s.requireNew(t, "done").Commit(t.Context(), nil))
-			var waiters sync.WaitGroup
-			defer waiters.Wait()
 			holder := s.requireNew(t, "holder")
-			defer func() { assert.NoError(t, holder.Rollback(t.Context())) }()
+			var waiters sync.WaitGroup
+			errs := make([]error, 8)
+			defer func() {
+				require.NoError(t, holder.Rollback(t.Context()))
+				waiters.Wait()
+				require.NoError(t, errors.Join(errs...))
+			}()
 			require.NoError(t, s.handle(holder, test.statement))
-			for i := range 8 {
+			for i := range errs {
 				tx := s.requireNew(t, fmt.Sprint(i))
-				waiters.Go(func() {
-					assert.NoError(t, s.handle(tx, test.statement))
-					assert.NoError(t, tx.Rollback(t.Context()))
-				})
+				waiters.Go(func() { errs[i] = errors.Join(s.handle(tx, test.statement), tx.Rollback(t.Context())) })
 			}
 			require.Eventually(t, func() bool {
 				var waiting int
 				err := s.beside.QueryRow(t.Context(), "select count(*) from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0", s.Schema).Scan(&waiting)
-				return err == nil && waiting == 8
+				return err == nil && waiting == len(errs)
 			}, time.Minute, 10*time.Millisecond)
 
 			s.repeat(t, "done", 900)
