@@ -4,7 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"math"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -83,8 +85,14 @@ func (s subject) observe(t require.TestingT, p program, db *sql.DB) []string {
 	s.requireIdle(t)
 	call{Text: "select * from item order by id", IsQuery: true}.run(ctx, r, s.Pool)
 	call{Text: "select * from note order by n", IsQuery: true}.run(ctx, r, s.Pool)
+	for i, line := range r.lines {
+		r.lines[i] = rpcPrefix.ReplaceAllString(line, "")
+	}
 	return r.lines
 }
+
+// rpcPrefix is a part of Vitess' errors that it leaves out for the first statement of a transaction.
+var rpcPrefix = regexp.MustCompile(`rpc error: code = \w+ desc = `)
 
 // requireIdle checks that all connections are back in the pool, and that none is in a transaction.
 func (s subject) requireIdle(t require.TestingT) {
@@ -212,6 +220,10 @@ func (g generator) call(t *rapid.T, inTx bool) call {
 		{drivers: "MySQL", text: "call broken()", isQuery: true, mayFail: true},
 		{drivers: "SQLite", text: "select name from item where id = :id", args: []any{sql.Named("id", id)}, isQuery: true},
 	}, func(s template) bool {
+		// Vitess refuses procedures that return rows.
+		if g.is("Vitess") && strings.HasPrefix(s.text, "call ") {
+			return true
+		}
 		return !g.is(s.drivers) || s.mayFail && g.isForHandler && !inTx && g.is("PostgreSQL") && known("an ignored error")
 	})
 	s := rapid.SampledFrom(templates).Draw(t, "statement")
