@@ -98,7 +98,10 @@ func newCluster(t *testing.T) *cluster {
 	require.NoError(t, err)
 	require.NoError(t, brokers.AwaitingLeaders(subscriber).SubscribeInitialize(topic))
 	require.NoError(t, subscriber.Close())
-	return &cluster{T: t, topic: topic, pool: open(t, topic)}
+	pool := open(t, topic)
+	_, err = pool.Exec(t.Context(), "create index on effect (event_key, number)")
+	require.NoError(t, err)
+	return &cluster{T: t, topic: topic, pool: pool}
 }
 
 // startPublishing uses the settings of docs/guides/kafka.md. Like the outbox, it repeats a failed event before the next of its key.
@@ -157,11 +160,14 @@ func (c *cluster) awaitEachKey() {
 }
 
 func (c *cluster) awaitEvent(key int, number int64) {
+	// The steps show whether a key that misses the limit is slow or stuck.
+	var steps []int64
 	require.EventuallyWithT(c, func(t *assert.CollectT) {
 		var last int64
 		require.NoError(t, c.pool.QueryRow(c.Context(), "select max(number) from effect where event_key = $1", strconv.Itoa(key)).Scan(&last))
-		require.GreaterOrEqual(t, last, number, "key %d is published up to %d", key, c.published[key].Load())
-	}, patience, 50*time.Millisecond)
+		steps = slices.Compact(append(steps, last))
+		require.GreaterOrEqual(t, last, number, "key %d went through %v and is published up to %d", key, steps, c.published[key].Load())
+	}, patience, 250*time.Millisecond)
 }
 
 // roles holds the IDs of brokers.

@@ -38,11 +38,13 @@ func consume(schema string) error {
 		return err
 	}
 	var logger watermill.LoggerAdapter
+	config := kafkaConfig()
+	// The cluster's test kills no consumers, so it needs no short sessions and uses the defaults of the guide.
 	if os.Getenv(brokerKillsVariable) != "" {
-		logger = watermill.NewSlogLogger(nil)
+		logger, config = watermill.NewSlogLogger(nil), nil
 	}
 	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
-		Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: schema, OverwriteSaramaConfig: kafkaConfig(),
+		Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: schema, OverwriteSaramaConfig: config,
 	}, atOnce, logger)
 	if err != nil {
 		return err
