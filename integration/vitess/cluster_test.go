@@ -1,0 +1,116 @@
+package vitess_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+const keyspace = "shop"
+
+// A cluster is a Vitess that belongs to one test.
+type cluster struct {
+	t   *testing.T
+	dir string
+	// The shards serve the keyspace, and the next ones will replace them.
+	shards, next []string
+}
+
+// startCluster returns a cluster with the one shard "0".
+func startCluster(t *testing.T, dir string) *cluster {
+	t.Helper()
+	c := &cluster{t: t, dir: dir, shards: []string{"0"}}
+	c.run("down")
+	t.Cleanup(func() { c.run("down") })
+	c.up()
+	return c
+}
+
+// up starts the servers that do not run.
+func (c *cluster) up() {
+	args := []string{"up", "sequences/0"}
+	for _, shard := range slices.Concat(c.shards, c.next) {
+		args = append(args, keyspace+"/"+shard)
+	}
+	c.run(args...)
+}
+
+// kill sends SIGKILL to a server, which must be running, and waits for its end.
+func (c *cluster) kill(server string) {
+	pid := must(strconv.Atoi(c.read(server, "pid")))
+	require.NoError(c.t, syscall.Kill(pid, syscall.SIGKILL), server)
+	await(c.t, "the end of "+server, func() bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
+}
+
+// copyTo lets new shards copy and follow the serving ones.
+func (c *cluster) copyTo(shards ...string) {
+	c.next = shards
+	c.up()
+	c.reshard("create", "--source-shards="+strings.Join(c.shards, ","), "--target-shards="+strings.Join(c.next, ","))
+}
+
+// switchShards moves the traffic to the new shards, and removes the old ones with their servers.
+func (c *cluster) switchShards() {
+	for _, shard := range c.next {
+		await(c.t, "the copy on shard "+shard, func() bool {
+			return c.count(shard, "select count(*) from _vt.vreplication where state = 'Running' and pos <> ''") == len(c.shards)
+		})
+	}
+	c.reshard("switchtraffic", "--timeout="+patience.String(), "--max-replication-lag-allowed="+patience.String())
+	c.reshard("complete")
+	for _, shard := range c.shards {
+		c.kill(ofShard("vttablet", shard))
+		c.kill(ofShard("mysqld", shard))
+	}
+	c.shards, c.next = c.next, nil
+}
+
+func (c *cluster) reshard(args ...string) string {
+	return c.run(append([]string{"ctl", "Reshard", "--workflow=move", "--target-keyspace=" + keyspace}, args...)...)
+}
+
+func (c *cluster) address() string {
+	return "root@tcp(127.0.0.1:" + c.read("vtgate", "port") + ")/" + keyspace
+}
+
+// count runs a query on the MySQL server of a shard, so that the result does not depend on vtgate's routing.
+func (c *cluster) count(shard, query string) (n int) {
+	socket := must(filepath.EvalSymlinks(filepath.Join(c.dir, "data", ofShard("mysqld", shard), "socket")))
+	db := must(sql.Open("mysql", "root@unix("+socket+")/vt_"+keyspace))
+	defer db.Close()
+	require.NoError(c.t, db.QueryRowContext(c.t.Context(), query).Scan(&n))
+	return n
+}
+
+func (c *cluster) sum(query string) (n int) {
+	for _, shard := range c.shards {
+		n += c.count(shard, query)
+	}
+	return n
+}
+
+func (c *cluster) run(args ...string) string {
+	cmd := exec.CommandContext(context.WithoutCancel(c.t.Context()), "./cluster.sh", args...)
+	// The transactions of a killed vtgate hold their claims until the timeout, so a short one saves minutes.
+	cmd.Env = append(os.Environ(), "IDEMPOTENCY_VITESS_DIR="+c.dir, "VITESS_TRANSACTION_TIMEOUT=5s")
+	output, err := cmd.CombinedOutput()
+	require.NoError(c.t, err, "%v: %s", args, output)
+	return string(output)
+}
+
+func (c *cluster) read(server, file string) string {
+	return strings.TrimSpace(string(must(os.ReadFile(filepath.Join(c.dir, "data", server, file)))))
+}
+
+// ofShard returns the name that cluster.sh has for a server of a shard.
+func ofShard(program, shard string) string { return program + "." + keyspace + "." + shard }

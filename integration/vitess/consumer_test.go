@@ -1,0 +1,106 @@
+package vitess_test
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"fmt"
+	mathrand "math/rand/v2"
+	"strconv"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	_ "github.com/go-sql-driver/mysql"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// An event has four effects. Its handler writes two, and sends a message for each of the others.
+const debit, credit, returned, forwarded = "debit", "credit", "returned", "forwarded"
+
+// No unique key hides a second effect.
+const createEffects = `create table effects (
+	id char(26) primary key, customer bigint not null, kind varchar(16) not null, event bigint not null)`
+
+var byCustomer = sqlstore.WithShardKey(customer)
+
+func customer(msg *message.Message) string { return msg.Metadata.Get("customer") }
+
+// consume runs an instance of the service. The names of its queues begin with queue.
+func consume(address, queue string) error {
+	ctx := context.Background()
+	pool := must(sql.Open("mysql", address))
+	pool.SetMaxOpenConns(24)
+	pool.SetMaxIdleConns(24)
+	store := must(sqlstore.New(ctx, pool, sqlstore.MySQL(), byCustomer))
+	box := must(outbox.New(ctx, store.DB(), outbox.WithKey(func(_ string, msg *message.Message) string { return customer(msg) })))
+	write := func(msg *message.Message, kind string) error {
+		_, err := store.DB().ExecContext(msg.Context(), "insert into effects (id, customer, kind, event) values (?, ?, ?, ?)",
+			rand.Text(), must(strconv.Atoi(customer(msg))), kind, string(msg.Payload))
+		return err
+	}
+	pay := func(msg *message.Message) ([]*message.Message, error) {
+		if err := write(msg, debit); err != nil {
+			return nil, err
+		}
+		// The pause makes kills and the split fall between two statements.
+		<-time.After(mathrand.N(time.Second))
+		if err := write(msg, credit); err != nil {
+			return nil, err
+		}
+		return []*message.Message{followUp(msg)}, box.Publish(queue+forwarded, followUp(msg))
+	}
+
+	log, rabbitMQ := watermill.NewSlogLogger(nil), brokers.All["rabbitmq"]
+	publisher := must(rabbitMQ.Publisher())
+	router := must(message.NewRouter(message.RouterConfig{}, nil))
+	// Without retries, an event fails as soon as its handler gets the blame for an outage.
+	must(idempotency.New(store, idempotency.WithLogger(log), idempotency.WithRetries(0), idempotency.WithObserver(reportFailure))).Install(router)
+	router.AddMiddleware(reportDelivery)
+	router.AddHandler("pay", queue, must(rabbitMQ.Subscriber(queue, instances)), queue+returned, publisher, pay)
+	for _, kind := range []string{returned, forwarded} {
+		router.AddConsumerHandler(kind, queue+kind, must(rabbitMQ.Subscriber(queue+kind, instances)), func(msg *message.Message) error {
+			return write(msg, kind)
+		})
+	}
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return box.Forward(ctx, publisher, log) })
+	group.Go(func() error { return router.Run(ctx) })
+	return group.Wait()
+}
+
+// followUp has a new ID in each attempt, so a message of a failed attempt would double an effect.
+func followUp(msg *message.Message) *message.Message {
+	next := message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), msg.Payload)
+	next.Metadata.Set("customer", customer(msg))
+	return next
+}
+
+// An instance reports to the test in lines that begin with one of these words.
+const began, ended, done, retried, failed = "began", "ended", "done", "retried", "failed"
+
+func reportDelivery(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		fmt.Println(began)
+		defer fmt.Println(ended)
+		produced, err := next(msg)
+		if id := msg.Metadata.Get("copy"); err == nil && id != "" {
+			fmt.Println(done, id)
+		}
+		return produced, err
+	}
+}
+
+func reportFailure(_ context.Context, result idempotency.Result) {
+	if result.Outcome == idempotency.Retried {
+		fmt.Printf("%s %q\n", retried, result.Err)
+	} else if result.Err != nil {
+		fmt.Printf("%s %q\n", failed, result.Err)
+	}
+}
