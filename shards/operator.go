@@ -1,12 +1,11 @@
 package shards
 
 import (
-	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // Lookup implements [idempotency.Operator].
@@ -45,31 +44,9 @@ func (s *Store) Unpublished(ctx context.Context, subscriberID string, olderThan 
 }
 
 // Stats implements [idempotency.Operator].
-func (s *Store) Stats(ctx context.Context) (stats []idempotency.SubscriberStats, err error) {
+func (s *Store) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
 	all, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.SubscriberStats, error) { return shard.Stats(ctx) })
-	slices.SortStableFunc(all, func(a, b idempotency.SubscriberStats) int { return cmp.Compare(a.SubscriberID, b.SubscriberID) })
-	for _, next := range all {
-		if len(stats) == 0 || stats[len(stats)-1].SubscriberID != next.SubscriberID {
-			stats = append(stats, next)
-			continue
-		}
-		sum := &stats[len(stats)-1]
-		sum.Claims += next.Claims
-		sum.Unpublished += next.Unpublished
-		sum.Oldest, sum.OldestUnpublished = earlier(sum.Oldest, next.Oldest), earlier(sum.OldestUnpublished, next.OldestUnpublished)
-		if next.Newest.After(sum.Newest) {
-			sum.Newest = next.Newest
-		}
-	}
-	return stats, err
-}
-
-// earlier returns the earlier time. It ignores the zero time, which a shard without such events reports.
-func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
+	return tables.SumStats(all), err
 }
 
 // Activity implements [idempotency.Operator].
