@@ -48,7 +48,8 @@ func (s subject) createTables(t *testing.T) {
 	}
 	s.Exec(t, "create table item (id integer primary key, name varchar(20), price decimal(8, 2), weight float(20), made date, data "+blob+")")
 	s.Exec(t, "create table note (n integer)")
-	if s.is("MySQL") {
+	// Vitess calls no procedure in a sharded keyspace.
+	if s.is("MySQL") && !s.is("shards") {
 		s.Exec(t, "create procedure report() begin select id from item order by id; select 1 from item where false; select name, price from item order by id; end")
 		s.Exec(t, "create procedure clear() delete from item")
 		s.Exec(t, "create procedure broken() begin select id from item order by id; signal sqlstate '45000'; end")
@@ -62,7 +63,7 @@ func (s subject) observe(t require.TestingT, p program, db *sql.DB) []string {
 	transaction{Body: program{
 		call{Text: "delete from item"},
 		call{Text: "delete from note"},
-		call{Text: "insert into item values (1, 'tea', 2.50, 1.2345678, '2020-02-29', ''), (2, null, null, null, null, null)"},
+		call{Text: "insert into item (id, name, price, weight, made, data) values (1, 'tea', 2.50, 1.2345678, '2020-02-29', ''), (2, null, null, null, null, null)"},
 	}}.run(ctx, r, s.Pool)
 	require.Contains(t, r.lines, "Commit true\n")
 
@@ -186,7 +187,7 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 }
 
 func (g generator) note(t *rapid.T) call {
-	return call{Text: g.bind("insert into note values (?)"), Args: []any{rapid.IntRange(0, 9).Draw(t, "n")}}
+	return call{Text: g.bind("insert into note (n) values (?)"), Args: []any{rapid.IntRange(0, 9).Draw(t, "n")}}
 }
 
 // template is a statement for the drivers that are named, or for all.

@@ -50,7 +50,7 @@ func TestVitessShardsHoldClaimsBesideRows(t *testing.T) {
 func TestVitessShardsFailEventsWhole(t *testing.T) {
 	s := openShop(t, twoShards(t, "transaction_mode=%27multi%27"), "bigint")
 
-	for _, statement := range []string{"insert into label (customer_id) values (4)", "update label set name = 'all'"} {
+	for _, statement := range []string{"insert into label (customer_id) values (4)", "update label set name = 'all'", "select name from label"} {
 		for _, isIgnored := range []bool{false, true} {
 			_, err := s.deliver(t, "E-7", lowCustomer, func(msg *message.Message) ([]*message.Message, error) {
 				require.NoError(t, s.insert(msg.Context(), lowCustomer, "before"))
@@ -102,4 +102,18 @@ func TestVitessShardsNeedTheirVSchema(t *testing.T) {
 			require.ErrorContains(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL(), byCustomer), want)
 		})
 	}
+}
+
+// The generated statements name no shard key, so their tables are pinned to the shard of the claim.
+func TestVitessShardsDifferential(t *testing.T) {
+	db := twoShards(t, "", `"vindexes": {`, `"vindexes": {"first": {"type": "null"},`, `"tables": {`, `"tables": {
+		"item": {"pinned": "00", "column_vindexes": [{"column": "id", "name": "first"}]},
+		"note": {"pinned": "00", "column_vindexes": [{"column": "n", "name": "first"}]},`)
+	s := subject{openShop(t, db, "bigint").Backend, "MySQL-Vitess-shards"}
+	var err error
+	s.Store, err = sqlstore.New(t.Context(), db, sqlstore.MySQL(), sqlstore.WithShardKey(func(*message.Message) string { return lowCustomer }))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.DB().Close()) })
+
+	compareWithPool(t, s)
 }
