@@ -9,13 +9,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/drivers"
 )
 
-// Vitess has three numbers for most of its own errors, so only their texts tell them apart.
+// Vitess has four numbers for most of its own errors, so only their texts tell them apart.
 var (
 	vitessOutage = regexp.MustCompile(`VT15001|VT09032|VT1400[1-3]|code = (Unavailable|Code\(1[78]\))|no healthy tablet|is either down or nonexistent` +
 		`|operation not allowed in state|(wrong|invalid) tablet type|not serving|being resharded|reparent operation|enforce denied tables` +
 		`|Connection Closed|connection pool|primary buffer|buffer full|transaction \d+: not found`)
-	vitessRowLimit = regexp.MustCompile(`[rR]ow count exceeded`)
-	vitessShard    = regexp.MustCompile(`keyspace: *"([^"]*)" +shard: *"([^"]*)"`)
+	vitessLimit = regexp.MustCompile(`[rR]ow count exceeded|message larger than max`)
+	vitessShard = regexp.MustCompile(`keyspace: *"([^"]*)" +shard: *"([^"]*)"`)
 )
 
 const secondShard = "multi-db transaction attempted"
@@ -43,7 +43,7 @@ func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
 		}
 		return handler, true
 	}
-	if vitessRowLimit.MatchString(text) {
+	if vitessLimit.MatchString(text) {
 		return handler, true
 	}
 	return database, vitessOutage.MatchString(text)
@@ -51,8 +51,8 @@ func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
 
 // vitessText returns the text of an error that may be Vitess' own, without the statement and its values.
 func vitessText(err error) string {
-	const unknown, interrupted, internal = 1105, 1317, 1815
-	if number, _ := drivers.MySQLCode(err); number != unknown && number != interrupted && number != internal {
+	const unknown, exhausted, interrupted, internal = 1105, 1203, 1317, 1815
+	if number, _ := drivers.MySQLCode(err); number != unknown && number != exhausted && number != interrupted && number != internal {
 		return ""
 	}
 	text, _, _ := strings.Cut(err.Error(), "Sql: ")

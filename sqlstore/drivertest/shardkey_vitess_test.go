@@ -117,3 +117,14 @@ func TestVitessShardsDifferential(t *testing.T) {
 
 	compareWithPool(t, s)
 }
+
+func TestVitessShardsBlameTooLargeMessages(t *testing.T) {
+	s := openShop(t, twoShards(t, ""), "bigint")
+	tx, _, err := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "E-7@1"}})
+	require.NoError(t, err)
+
+	err = tx.Commit(t.Context(), []*message.Message{message.NewMessage("1", []byte(strings.Repeat("x", 17<<20)))})
+
+	require.ErrorIs(t, err, idempotency.ErrRolledBack)
+	require.Equal(t, idempotency.FaultHandler, tx.Fault(err), "%v", err)
+}
