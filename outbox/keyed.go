@@ -50,7 +50,7 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 	for ctx.Err() == nil {
 		k.collect()
 		if k.shouldYield() {
-			k.release(longer, runTime)
+			k.release(longer, k.lastStart().Add(runTime))
 			pause(ctx, 2*pollInterval)
 			continue
 		}
@@ -63,7 +63,8 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 		k.database.end()
 		k.await(ctx, wait)
 	}
-	k.release(longer, grace-time.Second)
+	// The last second is for the database.
+	k.release(longer, time.Now().Add(grace-time.Second))
 }
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
@@ -182,7 +183,7 @@ func (k *keyed) fail(err error) {
 func (k *keyed) checkRecovery() {
 	isRetried := func(q *queue) bool { return q.backoff > 0 }
 	isStuck := func(r *run) bool { return r.queue.run == r && (isRetried(r.queue) || time.Since(r.began) >= lease) }
-	if len(k.runs) == maxRuns && time.Since(k.runs[maxRuns-1].began) >= lease {
+	if len(k.runs) == maxRuns && time.Since(k.lastStart()) >= lease {
 		k.fail(fmt.Errorf("%d calls of the publisher have not returned", maxRuns))
 	} else if len(k.delayed) == 0 && !slices.ContainsFunc(k.ready, isRetried) && !slices.ContainsFunc(k.runs, isStuck) {
 		k.broker.end()
@@ -198,14 +199,18 @@ func (k *keyed) shouldYield() bool {
 	return !k.heldSince.IsZero() && (k.hasFailed && held >= lease || k.seemsBroken() && held >= retryInterval)
 }
 
-// release lets each run reach the given age, deletes what is published and releases the lease. If that fails, the lease expires.
-func (k *keyed) release(ctx context.Context, age time.Duration) {
-	for k.collect(); len(k.runs) > 0 && ctx.Err() == nil; k.collect() {
-		left := age - time.Since(k.runs[len(k.runs)-1].began)
-		if left <= 0 {
-			break
-		}
-		k.await(ctx, left)
+// lastStart returns when the newest run began, or zero.
+func (k *keyed) lastStart() time.Time {
+	if len(k.runs) == 0 {
+		return time.Time{}
+	}
+	return k.runs[len(k.runs)-1].began
+}
+
+// release waits for the runs until the deadline, deletes what is published and releases the lease. If that fails, the lease expires.
+func (k *keyed) release(ctx context.Context, deadline time.Time) {
+	for k.collect(); len(k.runs) > 0 && ctx.Err() == nil && time.Now().Before(deadline); k.collect() {
+		k.await(ctx, time.Until(deadline))
 	}
 	if !k.heldSince.IsZero() || len(k.published) > 0 {
 		_ = k.afterDelete(ctx, func(conn *sql.Conn) error { return k.dialect.release(ctx, conn, k.owner) })

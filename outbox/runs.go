@@ -111,7 +111,7 @@ func (k *keyed) publishRun(ctx, needed context.Context, r *run) error {
 		}
 		r.published.Add(1)
 	}
-	return nil
+	return nil //nolint:nilerr // A run that is stopped has not failed.
 }
 
 // collect notes how far the runs have come.

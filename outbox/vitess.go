@@ -52,7 +52,7 @@ func findVitess(ctx context.Context, db *sql.DB, m mySQL) (*vitess, error) {
 		name      string
 		isSharded bool
 	}
-	rows, err := db.QueryContext(ctx, "show vschema keyspaces") //nolint:rowserrcheck // readAll checks it.
+	rows, err := db.QueryContext(ctx, "show vschema keyspaces")
 	all, err := readAll(rows, err, func(k *keyspace) error { return rows.Scan(&k.name, &k.isSharded, new(any), new(any)) })
 	isSharded := slices.ContainsFunc(all, func(k keyspace) bool { return k.isSharded && "`"+k.name+"`." == m.schema })
 	return &vitess{m, session, isSharded}, err

@@ -36,12 +36,13 @@ var byUUID = outbox.WithKey(func(_ string, msg *message.Message) string { return
 // How many messages of 1,000 keys reach a broker that is 10 ms away?
 func BenchmarkOutboxRate(b *testing.B) {
 	onOutboxServers(b, func(b *testing.B, s outboxServer) {
+		b.Helper()
 		for name, connect := range map[string]func(*testing.B, string) message.Publisher{"rabbitmq": distantRabbitMQ, "kafka": distantKafka} {
 			b.Run("broker="+name, func(b *testing.B) {
 				db, topic := s.open(b), "bench_"+watermill.NewShortUUID()
 				to := connect(b, topic)
 				defer func() { require.NoError(b, to.Close()) }()
-				s.fill(b, db, topic, 1000, 32)
+				s.fill(b, db, topic, 32)
 
 				total := sendRate(b, to, 200, forwarding(b, db))
 				theirs := sendRate(b, to, 200, s.watermill(b, db, topic))
@@ -60,21 +61,22 @@ func BenchmarkOutboxRate(b *testing.B) {
 // Does the rate hold in a backlog of a million, and behind a million messages of a refused key? The publisher only waits.
 func BenchmarkOutboxBacklog(b *testing.B) {
 	onOutboxServers(b, func(b *testing.B, s outboxServer) {
+		b.Helper()
 		to := publishFunc(func(topic string, _ ...*message.Message) error {
-			time.Sleep(brokerDistance)
+			<-time.After(brokerDistance)
 			if topic == "refused" {
 				return errors.New("no such queue")
 			}
 			return nil
 		})
 		small, large := s.open(b), s.open(b)
-		s.fill(b, small, "labels", 1000, 32)
-		s.fill(b, large, "refused", 1000, 1000)
+		s.fill(b, small, "labels", 32)
+		s.fill(b, large, "refused", 1000)
 		accepting := publishFunc(func(string, ...*message.Message) error { return to("labels") })
 		b.ReportMetric(sendRate(b, to, 20_000, forwarding(b, small, byUUID)), "small-msgs/s")
 		b.ReportMetric(sendRate(b, accepting, 20_000, forwarding(b, large, byUUID)), "million-msgs/s")
 
-		s.fill(b, large, "labels", 1000, 32)
+		s.fill(b, large, "labels", 32)
 		began := time.Now()
 		report := sync.OnceFunc(func() {
 			b.ReportMetric(time.Since(began).Seconds(), "behind-first-s")
@@ -144,6 +146,7 @@ func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 	}
 	b.Run("db=postgresql", func(b *testing.B) {
 		run(b, outboxServer{func(b *testing.B) *sql.DB {
+			b.Helper()
 			db, err := sql.Open("pgx", pgtest.URL(b, pgtest.URLVariable)+"&search_path="+pgtest.Schema(b))
 			require.NoError(b, err)
 			b.Cleanup(func() { require.NoError(b, db.Close()) })
@@ -152,6 +155,7 @@ func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 	})
 	b.Run("db=mysql", func(b *testing.B) {
 		run(b, outboxServer{func(b *testing.B) *sql.DB {
+			b.Helper()
 			db, _ := setupMySQL(b, 4, "do 0")
 			return db
 		}, "created_at, envelope", "id", watermillsql.DefaultMySQLSchema{}, watermillsql.DefaultMySQLOffsetsAdapter{}})
@@ -159,8 +163,9 @@ func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 }
 
 // fill stores n messages of 200 bytes for each key.
-func (s outboxServer) fill(b *testing.B, db *sql.DB, topic string, keys, n int) {
+func (s outboxServer) fill(b *testing.B, db *sql.DB, topic string, n int) {
 	b.Helper()
+	const keys = 1000
 	require.NoError(b, outbox.Migrate(b.Context(), db))
 	box, err := outbox.New(b.Context(), db)
 	require.NoError(b, err)
@@ -277,7 +282,7 @@ func (delayLine) Dial(network, address string) (net.Conn, error) {
 	answers, line := io.Pipe()
 	go func() {
 		for p := range packets {
-			time.Sleep(time.Until(p.due))
+			<-time.After(time.Until(p.due))
 			_, _ = line.Write(p.data)
 		}
 		_ = line.Close()

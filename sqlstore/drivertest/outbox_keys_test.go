@@ -23,8 +23,8 @@ func TestOutboxKeyHoldsUpNoOther(t *testing.T) {
 	t.Parallel()
 	onOutboxServers(t, func(t *testing.T, db *sql.DB) {
 		box := openOutbox(t, db, byLetter)
-		refused := numbered("r", 2100)
-		publish(t, db, box, refused...)
+		refused := numbered("r", 1001)
+		publishMany(t, db, box, refused)
 		publish(t, db, box, "h1", "h2", "a1", "a2")
 		broken, repair := context.WithCancel(t.Context())
 		defer repair()
@@ -67,7 +67,7 @@ func TestOutboxKeyKeepsItsOrderAfterALateCommit(t *testing.T) {
 		late, err := db.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		require.NoError(t, box.Publish("labels", message.NewMessageWithContext(outbox.InTx(t.Context(), late), "a1", nil)))
-		publish(t, db, box, numbered("bcdefgh", 150)...)
+		publishMany(t, db, box, numbered("bcdefgh", 150))
 		to := newBroker()
 
 		forward(t, box, to)
@@ -84,10 +84,10 @@ func TestOutboxKeysShareTheLease(t *testing.T) {
 	t.Parallel()
 	onOutboxServers(t, func(t *testing.T, db *sql.DB) {
 		box := openOutbox(t, db, byLetter)
-		publish(t, db, box, numbered("abc", 100)...)
+		publishMany(t, db, box, numbered("abc", 100))
 		to := newBroker()
 		to.refuse = func(*message.Message) error {
-			time.Sleep(10 * time.Millisecond)
+			<-time.After(10 * time.Millisecond)
 			return nil
 		}
 
@@ -188,6 +188,19 @@ func TestOutboxKeysFinishTheirMessagesAtShutdown(t *testing.T) {
 		require.ElementsMatch(t, numbered("abc", 1), to.uuids(t, 3))
 		require.Equal(t, 3, backlog(t, box))
 	})
+}
+
+// publishMany takes a tenth of the statements of publish.
+func publishMany(t *testing.T, db *sql.DB, box *outbox.Outbox, uuids []string) {
+	t.Helper()
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	messages := make([]*message.Message, len(uuids))
+	for i, uuid := range uuids {
+		messages[i] = message.NewMessageWithContext(outbox.InTx(t.Context(), tx), uuid, nil)
+	}
+	require.NoError(t, box.Publish("labels", messages...))
+	require.NoError(t, tx.Commit())
 }
 
 // numbered returns n UUIDs for each letter.
