@@ -35,7 +35,10 @@ var shardKeyTests = map[string]func(t *testing.T, s shop){
 func TestShardKey(t *testing.T) {
 	t.Parallel()
 	for name, test := range shardKeyTests {
-		t.Run(name, func(t *testing.T) { test(t, openShop(t, openDB(t, "mysql", mySQL(t, "").FormatDSN(), 4), "bigint")) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, openShop(t, openDB(t, "mysql", mySQL(t, "").FormatDSN(), 4), "bigint"))
+		})
 	}
 }
 
@@ -51,6 +54,7 @@ func TestShardKeyNeedsItsOwnTables(t *testing.T) {
 }
 
 func testCopiesWithOtherKeys(t *testing.T, s shop) {
+	t.Helper()
 	id, horizon := watermill.NewULID(), idempotency.WithReplayHorizon(time.Hour, idempotency.EventTime)
 	// Customer 2 shares the shard of the first.
 	s.process(t, id, lowCustomer, horizon)
@@ -65,6 +69,7 @@ func testCopiesWithOtherKeys(t *testing.T, s shop) {
 }
 
 func testMessageWithoutShardKey(t *testing.T, s shop) {
+	t.Helper()
 	for _, customer := range []string{"", strings.Repeat("1", 256)} {
 		_, err := s.deliver(t, "mail@example", customer, s.createLabel)
 		require.ErrorIs(t, err, idempotency.ErrShardKey)
@@ -78,6 +83,7 @@ func testMessageWithoutShardKey(t *testing.T, s shop) {
 }
 
 func testCallAcrossShards(t *testing.T, s shop) {
+	t.Helper()
 	calls := 0
 	capture := idempotency.Call[int, int]{Name: "capture", Do: func(context.Context, string, int) (int, error) { calls++; return 0, nil }}
 	keys := []string{"P-1", "P-2", "é", "ü'", "ö"}
@@ -99,6 +105,7 @@ func testCallAcrossShards(t *testing.T, s shop) {
 }
 
 func testLeftoversOfShards(t *testing.T, s shop) {
+	t.Helper()
 	left := []string{s.process(t, "E-1", lowCustomer), s.process(t, "E-2", highCustomer)}
 	s.Exec(t, "update /*vt+ MULTI_SHARD_AUTOCOMMIT */ idempotency_claim set topic = 'orders', claimed_at = claimed_at - interval 1 day")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -137,6 +144,7 @@ func testLeftoversOfShards(t *testing.T, s shop) {
 }
 
 func testFailuresOfShards(t *testing.T, s shop) {
+	t.Helper()
 	rows := make([]string, 1010)
 	for i := range rows {
 		rows[i] = fmt.Sprintf("('%d', 'shipping', 'E@%[1]d', '', 'failed', '', '2020-01-01 00:00:00.%06[1]d')", i)
@@ -152,6 +160,7 @@ func testFailuresOfShards(t *testing.T, s shop) {
 }
 
 func testOperatorsOfShards(t *testing.T, s shop) {
+	t.Helper()
 	s.process(t, "E-7", lowCustomer)
 	s.process(t, "E-7@other", lowCustomer)
 	failure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "billing", EventID: "E-7@4"}, Outcome: idempotency.Failed, Error: "no such card"}
@@ -180,6 +189,7 @@ func testOperatorsOfShards(t *testing.T, s shop) {
 }
 
 func testShardKeyMistakes(t *testing.T, s shop) {
+	t.Helper()
 	_, noOption := sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
 	_, _, noSuffix := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "E-7"}})
 	_, noParking := parking.New(t.Context(), s.Store, parking.WithKey(func(*message.Message) string { return "" }))
