@@ -65,6 +65,8 @@ func tenantOf(id string) string {
 }
 
 // troubledShards also returns pools that the outage does not affect.
+//
+//nolint:contextcheck // The pools outlast the outage.
 func troubledShards(outage context.Context, t *testing.T) (*shards.Store, map[string]*pgxpool.Pool) {
 	t.Helper()
 	tenants, direct, affected := []string{"down", "silent", "healthy"}, map[string]*pgxpool.Pool{}, map[string]*pgxpool.Pool{}

@@ -9,7 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/drivers"
 )
 
-// Vitess has four numbers for most of its own errors, so only their texts tell them apart.
+// Vitess has four numbers for most of its own errors, so only their texts distinguish them.
 var (
 	vitessOutage = regexp.MustCompile(`VT15001|VT09032|VT1400[1-3]|code = (Unavailable|Code\(1[78]\))|no healthy tablet|is either down or nonexistent` +
 		`|operation not allowed in state|(wrong|invalid) tablet type|not serving|being resharded|reparent operation|enforce denied tables` +

@@ -86,9 +86,9 @@ func TestVitessTransactionKiller(t *testing.T) {
 		"Idle": func(context.Context, *sql.Tx) {},
 		"Prepare": func(ctx context.Context, tx *sql.Tx) {
 			query, _ := tx.PrepareContext(ctx, "select name from effect")
+			defer func() { _ = query.Close() }()
 			_, _ = query.ExecContext(ctx)
 			_, _ = tx.ExecContext(ctx, insertEffect)
-			_ = query.Close()
 		},
 		"Savepoints": func(ctx context.Context, _ *sql.Tx) {
 			for range 2 {
