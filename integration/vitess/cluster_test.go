@@ -61,9 +61,12 @@ func (c *cluster) copyTo(shards ...string) {
 
 // switchShards moves the traffic to the new shards, and removes the old ones with their servers.
 func (c *cluster) switchShards() {
+	// Vitess refuses the switch while a stream still has the error of the last kill.
+	const healthyStreams = `select count(*) from _vt.vreplication where state = 'Running' and pos <> ''
+		and cast(message as char) not like '%error%'`
 	for _, shard := range c.next {
 		await(c.t, "the copy on shard "+shard, func() bool {
-			return c.count(shard, "select count(*) from _vt.vreplication where state = 'Running' and pos <> ''") == len(c.shards)
+			return c.count(shard, healthyStreams) == len(c.shards)
 		})
 	}
 	c.reshard("switchtraffic", "--timeout="+patience.String(), "--max-replication-lag-allowed="+patience.String())
