@@ -78,8 +78,8 @@ func (c *cluster) switchShards() {
 	c.shards, c.next = c.next, nil
 }
 
-func (c *cluster) reshard(args ...string) string {
-	return c.run(append([]string{"ctl", "Reshard", "--workflow=move", "--target-keyspace=" + keyspace}, args...)...)
+func (c *cluster) reshard(args ...string) {
+	c.run(append([]string{"ctl", "Reshard", "--workflow=move", "--target-keyspace=" + keyspace}, args...)...)
 }
 
 func (c *cluster) address() string {
@@ -90,7 +90,7 @@ func (c *cluster) address() string {
 func (c *cluster) count(shard, query string) (n int) {
 	socket := must(filepath.EvalSymlinks(filepath.Join(c.dir, "data", ofShard("mysqld", shard), "socket")))
 	db := must(sql.Open("mysql", "root@unix("+socket+")/vt_"+keyspace))
-	defer db.Close()
+	defer func() { require.NoError(c.t, db.Close()) }()
 	require.NoError(c.t, db.QueryRowContext(c.t.Context(), query).Scan(&n))
 	return n
 }

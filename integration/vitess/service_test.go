@@ -16,7 +16,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
@@ -80,7 +79,6 @@ func (s *service) startInstance() *instance {
 	i := &instance{}
 	var reader sync.WaitGroup
 	reader.Go(func() {
-		defer reports.Close()
 		for lines := bufio.NewScanner(reports); lines.Scan(); {
 			s.record(i, lines.Text())
 		}
@@ -90,6 +88,7 @@ func (s *service) startInstance() *instance {
 			s.t.Errorf("an instance has ended with %v:\n%s", cmd.ProcessState, &log)
 		}
 		reader.Wait()
+		require.NoError(s.t, reports.Close())
 	})
 	s.t.Cleanup(i.kill)
 	return i
@@ -137,10 +136,13 @@ func (s *service) publish(event int) {
 	id := rand.Text()
 	s.pending.Store(id, nil)
 	s.sent.Add(1)
-	assert.NoError(s.t, s.channel.Publish("", s.queue, false, false, amqp091.Publishing{
+	err := s.channel.Publish("", s.queue, false, false, amqp091.Publishing{
 		MessageId: strconv.Itoa(event), Body: []byte(strconv.Itoa(event)),
 		Headers: amqp091.Table{"copy": id, "customer": strconv.Itoa(event % customers)},
-	}))
+	})
+	if err != nil {
+		s.t.Error(err)
+	}
 }
 
 func (s *service) deliverAgain(events int) {

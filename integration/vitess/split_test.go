@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -104,7 +103,7 @@ func createTables(t *testing.T, c *cluster) {
 	c.run("ctl", "ApplyVSchema", `--vschema={"tables": {"idempotency_outbox_seq": {"type": "sequence"}}}`, "sequences")
 	c.run("ctl", "ApplyVSchema", "--vschema-file=testdata/vschema.json", keyspace)
 	db := must(sql.Open("mysql", c.address()))
-	defer db.Close()
+	defer func() { require.NoError(t, db.Close()) }()
 	await(t, "the VSchema", func() bool {
 		_, err := db.ExecContext(t.Context(), "show vschema vindexes on effects")
 		return err == nil
@@ -143,7 +142,7 @@ func checkEffects(t *testing.T, c *cluster, s *service, events int) {
 	for _, kind := range []string{debit, credit, returned, forwarded} {
 		effects := " from effects where kind = '" + kind + "'"
 		await(t, "lost effects of kind "+kind, func() bool { return c.sum("select count(distinct event)"+effects) >= events })
-		assert.Equal(t, events, c.sum("select count(*)"+effects), "effects of kind %s are doubled", kind)
+		require.Equal(t, events, c.sum("select count(*)"+effects), "effects of kind %s are doubled", kind)
 	}
 }
 
