@@ -102,13 +102,12 @@ func (c *cluster) sum(query string) (n int) {
 	return n
 }
 
-func (c *cluster) run(args ...string) string {
+func (c *cluster) run(args ...string) {
 	cmd := exec.CommandContext(context.WithoutCancel(c.t.Context()), "./cluster.sh", args...)
 	// The transactions of a killed vtgate hold their claims until the timeout, so a short one saves minutes.
 	cmd.Env = append(os.Environ(), "IDEMPOTENCY_VITESS_DIR="+c.dir, "VITESS_TRANSACTION_TIMEOUT=5s")
 	output, err := cmd.CombinedOutput()
 	require.NoError(c.t, err, "%v: %s", args, output)
-	return string(output)
 }
 
 func (c *cluster) read(server, file string) string {
