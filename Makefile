@@ -50,7 +50,8 @@ $(GOTESTSUM) --format pkgname-and-test-fails --format-hide-empty-pkg \
 	-- -count=1 -vet=off -timeout 30m -p 4 -parallel 4 $(1) $(TESTFLAGS)
 endef
 
-# These packages and tests are slow, or need more programs. "make test-rest" runs them, and "make test" runs all others.
+# These packages and tests are slow, or need more programs. "make test-rest" runs them, and "make test" runs all others
+# except those of "make vitess".
 REST_PACKAGES := /examples/(docs|nats|redis)$$|/integration/(adoption.*|availability|bench|calls|chaos|install|order|parity|seats)$$|/ncruces$$
 REST_TESTS    := Test(Brokers|NATS|Redis|PageInBrowser|Prometheus|Rules|OldMySQLDriver)
 
@@ -61,7 +62,7 @@ TEST_SERVERS := rabbitmq kafka postgres postgres18 mariadb
 test: ## Test each package on PostgreSQL, MariaDB, SQLite, Kafka and RabbitMQ, with the race detector.
 	@integration/services/start.sh $(TEST_SERVERS)
 	@. $(SERVICES)/env; packages=$$(go list work | grep -Ev '$(REST_PACKAGES)' | sort -r); \
-	$(call go-test,-race -skip '^$(REST_TESTS)' $$packages)
+	$(call go-test,-race -skip '^$(REST_TESTS)|^TestVitess' $$packages)
 
 .PHONY: test-rest
 test-rest: services ## Run what "make test" leaves out: installs, docs, the browser, Prometheus, kills and the comparisons of brokers.

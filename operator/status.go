@@ -95,12 +95,15 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	for i := range st.Subscribers {
 		sub := &st.Subscribers[i]
 		activity, err := s.Activity(charts, sub.SubscriberID, shownPeriod, shownParts)
-		// If a shard is down, the counts of the others come with an error.
-		if err == nil || len(activity) > 0 && slices.Max(activity) > 0 {
+		switch {
+		case err == nil:
 			sub.Activity = activity
-		}
-		if err != nil && charts.Err() == nil {
+		case charts.Err() == nil:
 			st.miss("the chart of "+sub.SubscriberID, err)
+			// If a shard is down, the counts of the others come with the error.
+			if len(activity) > 0 && slices.Max(activity) > 0 {
+				sub.Activity = activity
+			}
 		}
 	}
 	return st
