@@ -57,7 +57,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 			"repair the broker, dead-letter the message in the publisher of Forward, or separate topics with WithName"},
 	}
 	defer f.register()()
-	if o.key != nil {
+	if o.key != nil && *o.key != nil {
 		f.forwardByKey(ctx)
 		return nil
 	}

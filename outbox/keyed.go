@@ -153,7 +153,7 @@ func (k *keyed) keyOf(s stored) uint64 {
 				fmt.Errorf("message %s: %v\n%s", msg.UUID, r, debug.Stack()), watermill.LogFields{"table": k.table})
 		}
 	}()
-	return maphash.String(k.seed, k.key(topic, msg))
+	return maphash.String(k.seed, (*k.key)(topic, msg))
 }
 
 // standBy returns how long an instance without the lease waits. Its index stays for the next lease, unless the table is empty.

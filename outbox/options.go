@@ -14,7 +14,8 @@ type Option func(*config)
 
 type config struct {
 	schema, name string
-	key          func(topic string, msg *message.Message) string
+	// key is a pointer, so that released types stay comparable.
+	key *func(topic string, msg *message.Message) string
 }
 
 // WithSchema names the schema of the table on PostgreSQL, or its database on MySQL. The default is the first schema of the search
@@ -34,7 +35,7 @@ func WithName(name string) Option { return func(c *config) { c.name = name } }
 // Forward calls fn with stored messages, so fn may depend only on topic, UUID, metadata and payload. A key spans topics, and ""
 // is a key like any other. The publisher must be safe for concurrent use.
 func WithKey(fn func(topic string, msg *message.Message) string) Option {
-	return func(c *config) { c.key = fn }
+	return func(c *config) { c.key = &fn }
 }
 
 // A valid name needs no quotes, and no server folds its case or shortens the names that derive from it.

@@ -23,7 +23,7 @@ type Outbox struct {
 	place   atomic.Pointer[place]
 	checked *sync.Map
 	// key is nil if all messages have one order.
-	key func(topic string, msg *message.Message) string
+	key *func(topic string, msg *message.Message) string
 }
 
 var _ message.Publisher = (*Outbox)(nil)

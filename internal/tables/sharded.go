@@ -19,7 +19,7 @@ import (
 // shard and combine the answers. If a shard is down, the answers of the others come with an error.
 type Sharded struct {
 	*Tables
-	shardKey func(msg *message.Message) string
+	shardKey *func(msg *message.Message) string
 	// keyspace is empty on plain MySQL, and vindex is empty unless the keyspace is sharded.
 	keyspace string
 	vindex   vindex

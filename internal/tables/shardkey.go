@@ -23,7 +23,7 @@ func (s *Sharded) Suffix(msg *message.Message) (string, error) {
 	if s.shardKey == nil {
 		return "@", nil
 	}
-	shardKey := s.shardKey(msg)
+	shardKey := (*s.shardKey)(msg)
 	switch {
 	case shardKey == "":
 		return "", errors.New("the function of WithShardKey found none; set it in the producer")
