@@ -189,12 +189,14 @@ listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 take_port() {
 	local taken=${XDG_CACHE_HOME:-$HOME/.cache}/watermill-idempotency/ports port=20000
 	mkdir -p "$taken"
-	until {
-		[ -e "$taken/$port" ] || rm -f "$taken/$port"
-		ln -sn "$1" "$taken/$port"
-	} 2>/dev/null && ! listens "$port" && ! listens $((port + 1)) && ! listens $((port + 2)); do
-		port=$((port + 3))
-	done
+	{
+		# Without the lock, two scripts could both find a port free.
+		! command -v flock >/dev/null || flock 8
+		while [ -e "$taken/$port" ] || listens "$port" || listens $((port + 1)) || listens $((port + 2)); do
+			port=$((port + 3))
+		done
+		ln -sfn "$1" "$taken/$port"
+	} 8>"$taken.lock"
 	echo "$port" >"$1/port"
 }
 
