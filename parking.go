@@ -193,6 +193,5 @@ func (d *delivery) waitToPark(err error, wait time.Duration, n int) bool {
 		return false
 	}
 	d.report(Retried, err)
-	left := d.m.maxHold - time.Since(d.failedSince)
-	return sleep(d.ctx, min(wait, left)) && wait < left && pause(d.ctx, firstHandlerPause, n)
+	return d.pauseWithinHold(wait, n)
 }

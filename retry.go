@@ -78,12 +78,18 @@ func (d *delivery) waitForService(err error) bool {
 		return false
 	}
 	// The wait may be long, so log and metrics show it from its start.
-	wait, left := retryAfter(err), d.m.maxHold-time.Since(d.failedSince)
+	wait := retryAfter(err)
 	if wait >= noticeable {
 		d.waitFor(aService, err)
 	}
 	d.report(Retried, err)
-	return sleep(d.ctx, min(wait, left)) && wait < left && pause(d.ctx, firstHandlerPause, d.result.Attempt)
+	return d.pauseWithinHold(wait, d.result.Attempt)
+}
+
+// pauseWithinHold sleeps for wait and then for the nth backoff. It reports whether the message may still be held.
+func (d *delivery) pauseWithinHold(wait time.Duration, n int) bool {
+	left := d.m.maxHold - time.Since(d.failedSince)
+	return sleep(d.ctx, min(wait, left)) && wait < left && pause(d.ctx, firstHandlerPause, n)
 }
 
 // hold reports whether the message may wait any longer, see [WithMaxHold]. A wrong setup is logged at once.
