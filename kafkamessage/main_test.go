@@ -44,6 +44,7 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	}
 	config := kafka.DefaultSaramaSubscriberConfig()
 	config.Version = sarama.V2_1_0_0
+	config.Metadata.AllowAutoTopicCreation = false
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Offsets.AutoCommit.Interval = 100 * time.Millisecond
 	config.Consumer.Group.Heartbeat.Interval = 200 * time.Millisecond
@@ -55,6 +56,9 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin, logger: watermill.NewCaptureLogger()}
 	topic.create(partitions)
 	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("the subscribers logged: %+v", topic.logger.Captured())
+		}
 		require.NoError(t, admin.DeleteTopic(topic.name))
 		require.NoError(t, admin.Close())
 	})
@@ -69,20 +73,22 @@ func (t *topic) create(partitions int32) {
 	require.Eventually(t, func() bool { // Kafka may still be deleting an old topic of that name
 		return t.admin.CreateTopic(t.name, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false) == nil
 	}, patience, 20*time.Millisecond)
-	t.awaitPartitions(partitions)
+	for partition := range partitions {
+		t.awaitEmpty(partition)
+	}
 }
 
-func (t *topic) awaitPartitions(partitions int32) {
+// awaitEmpty waits until the broker serves a new partition. An answer is not enough, because a busy broker serves a deleted topic
+// for a while, and then deletes the events that it has accepted.
+func (t *topic) awaitEmpty(partition int32) {
 	t.Helper()
 	client, err := sarama.NewClient(brokers(), t.config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
-	for partition := range partitions {
-		require.Eventually(t, func() bool {
-			_, err := client.GetOffset(t.name, partition, sarama.OffsetNewest)
-			return err == nil
-		}, patience, 10*time.Millisecond)
-	}
+	require.Eventually(t, func() bool {
+		end, err := client.GetOffset(t.name, partition, sarama.OffsetNewest)
+		return err == nil && end == 0
+	}, patience, 10*time.Millisecond)
 }
 
 // publish publishes events such as "a1", whose key is "a". Those such as "1" have no key.

@@ -1,6 +1,8 @@
 package kafkamessage_test
 
 import (
+	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,6 +74,44 @@ func TestALongerRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 	require.Len(t, topic.logged("created again"), 1)
 }
 
+func TestTheTopicIsWatchedAfterAFailedLookup(t *testing.T) {
+	t.Parallel()
+	topic := newTopic(t, 1)
+	topic.publish(series(50, "a")...)
+	config, network := *topic.config, &withoutTopicIDs{}
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
+	messages := topic.subscribe(topic.subscriber(1, func(c *kafka.SubscriberConfig) { c.OverwriteSaramaConfig = &config }))
+	receive(t, messages) // keeps Sarama from fetching
+
+	require.NoError(t, topic.admin.DeleteTopic(topic.name))
+	topic.create(1)
+	topic.publish(series(60, "b")...)
+	network.isRepaired.Store(true)
+
+	require.Equal(t, series(60, "b"), take(t, 60, messages))
+}
+
+// withoutTopicIDs is a network that fails the requests for topic IDs until it is repaired.
+type withoutTopicIDs struct{ isRepaired atomic.Bool }
+
+func (n *withoutTopicIDs) Dial(network, address string) (net.Conn, error) {
+	conn, err := net.Dial(network, address)
+	if err != nil || n.isRepaired.Load() {
+		return conn, err
+	}
+	return connWithoutTopicIDs{conn}, nil
+}
+
+type connWithoutTopicIDs struct{ net.Conn }
+
+func (c connWithoutTopicIDs) Write(request []byte) (int, error) {
+	const metadataVersion10 = "\x00\x03\x00\x0a"
+	if string(request[4:8]) == metadataVersion10 {
+		return 0, net.ErrClosed
+	}
+	return c.Conn.Write(request)
+}
+
 // A consumer can commit after its topic was recreated.
 func TestAnOffsetOfADeletedTopicIsIgnored(t *testing.T) {
 	t.Parallel()
@@ -132,7 +172,7 @@ func TestNewPartitionsAreRead(t *testing.T) {
 	take(t, 1, messages)
 
 	require.NoError(t, topic.admin.CreatePartitions(topic.name, 2, nil, false))
-	topic.awaitPartitions(2)
+	topic.awaitEmpty(1)
 	topic.publish("a2", "b1")
 
 	require.ElementsMatch(t, []string{"a2", "b1"}, take(t, 2, messages))

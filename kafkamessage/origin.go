@@ -21,6 +21,15 @@ func (m *member) watchOrigin(session context.Context, address string) origin {
 		m.warnNoOrigin.Do(func() {
 			m.logger.Info("kafkamessage: cannot read the topic's ID; stop consumers before you recreate the topic", watermill.LogFields{"err": err.Error()})
 		})
+		m.handlers.Go(func() {
+			// The pauses grow, because an old Kafka never answers. The next session checks the offsets, and watches.
+			for pause := time.Second; sleep(session, pause); pause *= 2 {
+				if _, err := m.askOrigin(broker); err == nil {
+					_ = broker.Close()
+					endSession()
+				}
+			}
+		})
 		return origin{}
 	}
 	m.handlers.Go(func() {

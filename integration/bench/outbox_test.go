@@ -25,6 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/internal/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -248,6 +249,7 @@ func distantKafka(b *testing.B, topic string) message.Publisher {
 		require.NoError(b, err)
 		require.NoError(b, errors.Join(admin.DeleteTopic(topic), admin.Close()))
 	})
+	require.NoError(b, brokers.AwaitLeaders(topic))
 	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers: addresses, OverwriteSaramaConfig: config,
 		Marshaler: kafka.NewWithPartitioningMarshaler(func(_ string, msg *message.Message) (string, error) { return msg.UUID, nil }),
