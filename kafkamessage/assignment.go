@@ -52,7 +52,7 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 	events := newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}))
 	a := &assignment{
 		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, events: events,
-		share:  newShare(&m.slots),
+		share:  newShare(&m.slots, m.ticket),
 		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
 		// The channel has room for all results, because it has no reader after the session.
 		finished: make(chan result, events.limit+lendersPerSlot*m.n),

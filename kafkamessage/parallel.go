@@ -34,8 +34,8 @@ type Subscriber struct {
 // With n = 1, handlers get one event of each partition at a time, in the order of the partition. So does the subscriber of
 // watermill-kafka.
 //
-// If handlers are at the limit and finish nothing for three seconds, each partition without a running event goes on with one at a
-// time. To leave room for that, each subscription after the first lowers the limit by one, by up to a quarter of n.
+// A topic leaves one of the n to each other topic, up to a quarter in all, so a slow topic does not stop them. If handlers are at the
+// limit and finish nothing for three seconds, each partition without a running event goes on with one at a time.
 //
 // A pool of database connections needs one for each event, and one more.
 //
@@ -57,7 +57,7 @@ func Parallel(config kafka.SubscriberConfig, n int, logger watermill.LoggerAdapt
 		return nil, fmt.Errorf("kafkamessage: Parallel: %w", err)
 	}
 	s := &Subscriber{config: config, n: n, logger: logger, original: original}
-	s.slots.taken = make(chan struct{}, n)
+	s.slots.taken, s.slots.reserved = make(chan struct{}, n), make(chan struct{}, n)
 	s.closing, s.close = context.WithCancel(context.Background())
 	return s, nil
 }
@@ -78,7 +78,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	ctx, cancel := context.WithCancel(ctx)
 	sub := &subscription{
 		Subscriber: s, topic: topic, ctx: ctx, messages: make(chan *message.Message),
-		seat: s.takeSeat(topic), decoder: decoder{unmarshaler: s.config.Unmarshaler},
+		seat: s.takeSeat(topic), decoder: decoder{unmarshaler: s.config.Unmarshaler}, ticket: make(chan struct{}, 1),
 		logger: s.logger.With(watermill.LogFields{"provider": "kafka", "topic": topic, "consumer_group": s.config.ConsumerGroup}),
 	}
 	m, err := sub.connect()

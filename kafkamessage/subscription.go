@@ -21,6 +21,8 @@ type subscription struct {
 	handlers sync.WaitGroup
 	seat     seat
 	decoder  decoder
+	// ticket has an element while an event of the topic has a reserved slot or waits for one.
+	ticket chan struct{}
 
 	// metadataRefused says that the server has refused a checkpoint, because its offset.metadata.max.bytes is low.
 	metadataRefused atomic.Bool
