@@ -22,8 +22,9 @@ import (
 // The order holds for one consumer of a queue. If the service has several instances, declare the queue with
 // x-single-active-consumer. A pool of database connections needs one for each message that handlers have, and one more.
 //
-// If the marshaler fails, it gets the message again for a minute. Meanwhile, key is also called with messages that have only their
-// headers, to find those that must wait. After that, the message goes to the queue's dead-letter exchange, if there is one.
+// If the marshaler fails, it gets the message again for a minute, or for 15 if it seems to be down. Meanwhile, key is also called with
+// messages that have only their headers, to find those that must wait. After that, the message goes to the queue's dead-letter
+// exchange, if there is one.
 //
 // ParallelByKey takes the configuration of amqp.NewSubscriber, and logs the settings that it ignores. It opens nothing.
 func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string, logger watermill.LoggerAdapter) (*Subscriber, error) {

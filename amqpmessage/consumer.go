@@ -29,7 +29,7 @@ const (
 
 // consumer is a channel with a single consumer. It decides how many messages to fetch, and how to return them.
 //
-// A quorum queue counts a crash against every fetched message, and drops those with too many. So a consumer that finds a backlog
+// A quorum queue counts a crash against every fetched message, and drops those with too many. So a consumer that may get a backlog
 // starts narrow, with one message, and widens unless that message is in danger.
 //
 // The queue redelivers messages in the order in which they came back. So their order survives only if all come back together, and
@@ -78,6 +78,9 @@ func (c *consumer) start() error {
 	if c.mayBeQuorum() && c.deliveryLimit() >= 0 && !prefersOrder {
 		now := time.Now()
 		switch queue := c.connection.inspect(c.queue); {
+		// Another consumer may hold a backlog, which comes back if it crashes.
+		case queue.Messages == 0 && queue.Consumers > 0 && !c.isSingleActive():
+			return c.fetch(1)
 		case queue.Messages == 0:
 		case c.isSingleActive() && queue.Consumers > 0:
 			pause(c.closing, standbyPause)

@@ -58,6 +58,24 @@ func TestACrashLoopDropsNoMessages(t *testing.T) {
 	})
 }
 
+// Each instance starts while the other one holds all messages, so it finds the queue empty.
+func TestACrashLoopOfTwoInstancesDropsNoMessages(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 6})
+	sent := q.fill(make([]string, 6)...)
+	running := q.subscribe(2)
+
+	for range 8 {
+		running.next()
+		next := q.subscribe(2)
+		running.sockets.breakAll()
+		_ = running.Close()
+		running = next
+	}
+
+	require.ElementsMatch(t, sent, running.ack(len(sent)))
+}
+
 func TestAFewCrashesKeepTheOrder(t *testing.T) {
 	t.Parallel()
 	eachQuorumQueue(t, 20, func(q *queue) {

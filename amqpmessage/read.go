@@ -4,16 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"net"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
+	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
 const (
-	// rereadFor is how long later messages wait for one that the marshaler cannot read. A schema registry can restart in that time.
+	// rereadFor is how long later messages wait for one that is unreadable for an unknown reason. A broken message stays broken.
 	rereadFor = time.Minute
+	// maxOutage is how long messages wait for a marshaler that is down. The middleware waits as long for a database.
+	maxOutage = 15 * time.Minute
 	// rereadPause is the time between two attempts to read a message.
 	rereadPause = 500 * time.Millisecond
 )
@@ -30,40 +35,59 @@ func (s *subscription) read(ctx context.Context, c *consumer, delivery amqp091.D
 			return
 		}
 	}
-	deadline := time.Now().Add(rereadFor)
+	received := time.Now()
 	s.rereading.enqueue(s.headerKey(delivery), func() {
 		if err == nil {
 			err = s.dispatch(ctx, c, delivery)
 		}
 		if err != nil {
-			s.reread(ctx, c, delivery, err, deadline)
+			s.reread(ctx, c, delivery, err, received)
 		}
 	})
 }
 
 // dispatch decodes a delivery and puts it into the lane of its key.
-func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp091.Delivery) (err error) {
+func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp091.Delivery) error {
 	s.decoding.Lock()
 	defer s.decoding.Unlock()
 	if ctx.Err() != nil || c.channel.IsClosed() {
 		// RabbitMQ redelivers the message.
 		return nil
 	}
+	msg, key, err := s.decode(delivery)
+	if err != nil {
+		return err
+	}
+	if s.sample == nil && len(delivery.Body) > 0 {
+		sample := delivery
+		s.sample = &sample
+	}
+	s.handling.enqueue(key, func() { s.handle(context.WithValue(ctx, orderKey{}, key), c, delivery, msg) })
+	return nil
+}
+
+// decode calls the marshaler and the key function. The caller holds s.decoding.
+func (s *subscription) decode(delivery amqp091.Delivery) (_ *message.Message, key string, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("%w: the marshaler or the key function panicked: %v", ErrMalformed, cause)
 		}
 	}()
 	msg, err := s.config.Marshaler.Unmarshal(delivery)
+	// A quorum queue adds numbers to the headers, which the marshalers of watermill-amqp refuse. One crash would stop all fetched messages.
+	if err != nil && delivery.Redelivered {
+		delivery.Headers = maps.Clone(delivery.Headers)
+		delete(delivery.Headers, "x-delivery-count")
+		delete(delivery.Headers, "x-acquired-count")
+		msg, err = s.config.Marshaler.Unmarshal(delivery)
+	}
 	if err != nil {
-		return err
+		return nil, "", err
 	}
 	if msg == nil {
-		return errors.New("the marshaler returned neither a message nor an error")
+		return nil, "", errors.New("the marshaler returned neither a message nor an error")
 	}
-	key := s.key(msg)
-	s.handling.enqueue(key, func() { s.handle(context.WithValue(ctx, orderKey{}, key), c, delivery, msg) })
-	return nil
+	return msg, s.key(msg), nil
 }
 
 // headerKey returns the key of a delivery without its payload. If the key function needs the payload, all deliveries get the same
@@ -74,18 +98,26 @@ func (s *subscription) headerKey(delivery amqp091.Delivery) string {
 	defer func() { _ = recover() }()
 	delivery.Body = nil
 	msg, _ := Marshaler{}.Unmarshal(delivery)
-	return s.key(msg)
+	// A key function may fall back to the UUID only because the payload is missing.
+	if key := s.key(msg); key != msg.UUID {
+		return key
+	}
+	return ""
 }
 
 // reread returns when later messages may go on. The handler never gets the bytes. A dead-letter exchange keeps them as they came,
 // while a PoisonQueue would marshal them a second time.
-func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091.Delivery, err error, deadline time.Time) {
+func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091.Delivery, err error, received time.Time) {
 	fields := s.fields.Add(watermill.LogFields{"message_uuid": text(delivery.Headers[uuidHeader]), "message_id": delivery.MessageId})
 	if s.mayBeTemporary(err) {
-		s.logger.Error("Cannot read message; trying again for a minute", err, fields)
+		s.logger.Error("Cannot read message; trying again", err, fields)
 	}
-	for err != nil && s.mayBeTemporary(err) && time.Now().Before(deadline) {
-		pause(ctx, rereadPause)
+	for mayWait := true; mayWait && err != nil && s.mayBeTemporary(err); {
+		// The verdict comes before the last attempt, because an outage may end between the two.
+		waited := time.Since(received)
+		if mayWait = waited < rereadFor || waited < maxOutage && s.isDown(err); mayWait {
+			pause(ctx, rereadPause)
+		}
 		err = s.dispatch(ctx, c, delivery)
 	}
 	switch {
@@ -101,6 +133,20 @@ func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091
 			}
 		})
 	}
+}
+
+// isDown reports whether the network caused err, or the marshaler now fails on a delivery that it has decoded before.
+func (s *subscription) isDown(err error) bool {
+	if errors.As(err, new(net.Error)) {
+		return true
+	}
+	s.decoding.Lock()
+	defer s.decoding.Unlock()
+	if s.sample == nil {
+		return false
+	}
+	_, _, err = s.decode(*s.sample)
+	return err != nil
 }
 
 // mayBeTemporary reports whether the marshaler may succeed at another attempt.

@@ -1,10 +1,13 @@
 package amqpmessage_test
 
 import (
+	"cmp"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -47,19 +50,40 @@ func TestAnUnreadableMessageStopsOnlyItsKey(t *testing.T) {
 
 func TestKeysOfThePayloadWaitForAnUnreadableMessage(t *testing.T) {
 	t.Parallel()
-	q, decoder := newQueue(t, nil), &decoder{}
-	q.config.Marshaler = decoder
-	sent := q.fill("a1", "a2", "a3")
-	subscriber, err := amqpmessage.ParallelByKey(q.config, 2, func(msg *message.Message) string { return string(msg.Payload[0]) }, nil)
-	require.NoError(t, err)
-	messages, err := subscriber.Subscribe(t.Context(), q.name)
-	require.NoError(t, err)
+	for name, key := range map[string]func(*message.Message) string{
+		"Panics": func(msg *message.Message) string { return string(msg.Payload[0]) },
+		"FallsBack": func(msg *message.Message) string {
+			return cmp.Or(strings.TrimRight(string(msg.Payload), "123"), msg.UUID)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			q, decoder := newQueue(t, nil), &decoder{}
+			q.config.Marshaler = decoder
+			sent := q.fill("a1", "a2", "a3")
+			subscriber, err := amqpmessage.ParallelByKey(q.config, 2, key, nil)
+			require.NoError(t, err)
+			messages, err := subscriber.Subscribe(t.Context(), q.name)
+			require.NoError(t, err)
 
-	require.Eventually(t, func() bool { return decoder.failures.Load() > 1 }, patience, patience/1000)
-	decoder.isRepaired.Store(true)
+			require.Eventually(t, func() bool { return decoder.failures.Load() > 1 }, patience, patience/1000)
+			decoder.isRepaired.Store(true)
 
-	require.Equal(t, sent, (&instance{q: q, messages: messages}).ack(3))
-	require.NoError(t, subscriber.Close())
+			require.Equal(t, sent, (&instance{q: q, messages: messages}).ack(3))
+			require.NoError(t, subscriber.Close())
+		})
+	}
+}
+
+func TestTheDefaultMarshalerReadsRedeliveries(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum"})
+	q.config.Marshaler = amqp.DefaultMarshaler{}
+	q.publish(message.NewMessage("0", nil), message.NewMessage("1", nil))
+
+	q.crash(2)
+
+	require.Equal(t, []string{"0", "1"}, q.subscribe(2).ack(2))
 }
 
 func TestAnUnreadableDeadLetterCanBeReplayed(t *testing.T) {

@@ -47,6 +47,8 @@ type subscription struct {
 	lenders atomic.Int64
 	// decoding protects the marshaler and the key function from concurrent calls.
 	decoding sync.Mutex
+	// sample is the first decoded delivery that has a body. It is guarded by decoding.
+	sample *amqp091.Delivery
 	// suspect is held while the handler has a message that may crash the service.
 	suspect sync.Mutex
 }
