@@ -26,6 +26,9 @@ const (
 	maxMessages = 100
 	maxBytes    = 8 << 20
 
+	// slow is the time for a message after which other instances go first. A healthy broker is much faster.
+	slow = time.Second
+
 	// logAfter is how long trouble lasts before it is logged.
 	logAfter = 10 * time.Second
 
@@ -41,7 +44,7 @@ const (
 // once, see [WithKey].
 //
 // Any number of instances may call Forward. One at a time has the lease. It gives that up if its publisher fails or takes
-// 10 seconds for a message. After a failure, it takes only messages that the others leave for a second.
+// 10 seconds for a message. After a failure or a message that took a second, it takes only messages that the others leave.
 //
 // When ctx is done, Forward finishes the message on its way and returns nil. After 5 seconds, it ends the message's context and
 // returns, and the next instance publishes that message again.
@@ -76,6 +79,8 @@ type forwarder struct {
 	refused int64
 	// failure is the error of the publisher's last call.
 	failure error
+	// isSlow reports whether that call was slow.
+	isSlow bool
 	// seen is the offset of the message that was first at the last poll.
 	seen int64
 }
@@ -98,6 +103,8 @@ func (f *forwarder) forwardBatch(ctx context.Context) time.Duration {
 	case f.failure != nil:
 		// Healthy instances poll more often, so one of them gets the next lease.
 		return retryInterval
+	case len(next) == 0 && f.isSlow:
+		return 2 * pollInterval
 	case len(next) == 0:
 		return pollInterval
 	}
@@ -123,7 +130,10 @@ func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 		if ctx.Err() != nil || time.Since(began) >= lease/3 {
 			return
 		}
-		if f.failure = f.publish(ctx, s, next[0], releaseLease); f.failure != nil {
+		called := time.Now()
+		f.failure = f.publish(ctx, s, next[0], releaseLease)
+		f.isSlow = time.Since(called) >= slow
+		if f.failure != nil {
 			f.refused, f.seen = s.offset, s.offset
 			f.broker.note(f.failure)
 			return
@@ -148,9 +158,9 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 		if !first.Valid || first.Int64 > f.refused {
 			f.broker.end()
 		}
-		// Each lease of an instance with a broken publisher would hold up the others.
-		standsBy := f.failure != nil && first.Int64 != f.seen
-		if standsBy && f.seen == f.refused {
+		// Each lease of an instance with a broken or slow publisher would hold up the others.
+		standsBy := (f.failure != nil || f.isSlow) && first.Int64 != f.seen
+		if standsBy && f.failure != nil && f.seen == f.refused {
 			f.logger.Info("idempotency: outbox stands by while other instances publish", watermill.LogFields{"table": f.table, "failure": f.failure})
 		}
 		f.seen = first.Int64

@@ -77,6 +77,29 @@ func TestOutboxGoesOnBesideAHangingInstance(t *testing.T) {
 	})
 }
 
+// The slow instance would take the lease again in the moment in which it releases it.
+func TestOutboxGoesOnBesideASlowInstance(t *testing.T) {
+	t.Parallel()
+	onOutboxServers(t, func(t *testing.T, db *sql.DB) {
+		box, slow, healthy := openOutbox(t, db), newBroker(), newBroker()
+		publish(t, db, box, "1", "2", "3", "4", "5")
+		entered := make(chan *message.Message, 5)
+		slow.refuse = func(msg *message.Message) error {
+			entered <- msg
+			<-time.After(4 * time.Second)
+			return nil
+		}
+		forwardWith(t, box, slow, nil)
+		<-entered
+
+		forwardWith(t, box, healthy, nil)
+
+		for healthy.next(t).UUID != "5" {
+			continue
+		}
+	})
+}
+
 // The publisher succeeds after the instance has given up its turn.
 func TestOutboxWaitsForASlowPublisher(t *testing.T) {
 	t.Parallel()
