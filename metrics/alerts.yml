@@ -81,12 +81,12 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more"
       description: |-
-        For 5 minutes, the parked events have been at a limit, in all or for one key.
+        For 5 minutes, the parked events have been at a limit, in all or for one key, or a message has been too large to park.
 
         Affected: The held messages and those behind them at the broker, even with other keys. None is lost.
 
         1. Open the operator page. Fix the cause of the largest group of parked events, and retry it.
-        2. If that takes long, raise the limits of `parking.New`.
+        2. If that takes long or a message is too large, raise the limit that the log names.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkingfull
   - alert: IdempotencyConflict
     expr: |-
@@ -106,7 +106,7 @@ groups:
 
         1. Open the operator page, which shows both events.
         2. If the events are different, fix the producer, and publish the second one with an ID of its own.
-        3. If they are the same, nothing is missing. Let `WithFingerprint` leave out what changes.
+        3. If they are the same, nothing is missing. Name the fields that change in `WithIgnoredFields`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyconflict
   - alert: IdempotencyWaiting
     expr: |-

@@ -98,7 +98,8 @@ func (s *status) Warnings() (warnings []string) {
 				visible(p.Name), plural(p.Events, "parked event")))
 		}
 		if p.IsFull {
-			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", so further messages wait in the broker. Retry or discard events, or raise the limits.")
+			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", or a message is too large for it. Further messages wait in the broker. "+
+				"Retry or discard events, or raise the limit that the log names.")
 		}
 	}
 	return warnings
@@ -244,7 +245,7 @@ func (e parkedEvent) Advice() string {
 	case e.Call != "":
 		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
 	case e.IsAside:
-		return "This event was refused and is parked, while its key goes on. If it is valid, publish it under a new ID. Then discard this one."
+		return "This event was refused and is parked, while its key goes on. If it is valid and has had no effect, publish it under a new ID. Then discard this one."
 	}
 	return "This event is parked and waits for you. Fix the cause of the error, then retry it."
 }

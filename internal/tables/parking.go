@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -48,7 +49,7 @@ func (p *Parking) expand(text string) string { return expand(p.tables.Dialect, p
 func (p *Parking) Park(ctx context.Context, e parked.Event, f parked.Failure, limits parked.Limits) error {
 	a := newArrival(e, f)
 	if most := min(cmp.Or(limits.Bytes, maxParkedBytes), maxParkedBytes); a.size.bytes > most {
-		return fmt.Errorf("%w: it has %d bytes, and the limit is %d", parked.ErrTooLarge, a.size.bytes, most)
+		return p.tooLarge(ctx, a, fmt.Sprint("and the limit is ", most))
 	}
 	// An event that is declined is not an error of the transaction, which would cost its connection.
 	var declined error
@@ -68,9 +69,15 @@ func (p *Parking) Park(ctx context.Context, e parked.Event, f parked.Failure, li
 		return declined
 	})
 	if errors.Is(err, errTooLong) {
-		return fmt.Errorf("%w: it has %d bytes, which may count twice; raise max_allowed_packet of the server", parked.ErrTooLarge, a.size.bytes)
+		return p.tooLarge(ctx, a, "which may count twice; raise max_allowed_packet of the server")
 	}
 	return cmp.Or(describe("park an event", err), declined)
+}
+
+// tooLarge marks the name as full, because the held message shows nowhere else on the page.
+func (p *Parking) tooLarge(ctx context.Context, a arrival, limit string) error {
+	err := p.inTurn(ctx, a.Name, repeatable, func(t turn) error { return t.exec(ctx, p.noteFull, a.Name) })
+	return errors.Join(fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, a.size.bytes, limit), describe("park an event", err))
 }
 
 // arrival is an event with all that can be computed before its turn.
@@ -91,7 +98,7 @@ func newArrival(e parked.Event, f parked.Failure) arrival {
 	if len(content) == 0 {
 		content = e.Message.Payload
 	}
-	a.contentHash, a.group = hashOf(e.SubscriberID, string(content)), parked.GroupOf(a.Error)
+	a.contentHash, a.group = hashOf(e.SubscriberID, string(content)), groupOf(a.Failure)
 	a.size = usage{1, int64(len(e.Key) + len(e.Context) + len(e.Message.UUID) + len(a.metadata) + len(e.Message.Payload))}
 	return a
 }
@@ -103,6 +110,15 @@ func storable(f parked.Failure) parked.Failure {
 	}
 	f.Error = f.Error[:min(len(f.Error), maxParkedText)]
 	return f
+}
+
+// groupOf keeps events that may succeed by themselves apart from stuck ones, which a person may discard as a group. Their errors
+// may differ only in a status code.
+func groupOf(f parked.Failure) string {
+	if f.State == parked.Stuck {
+		return parked.GroupOf(f.Error)
+	}
+	return parked.GroupOf(string(f.State) + ": " + strings.TrimSpace(f.Error))
 }
 
 // awaitClaim waits for other deliveries of the event, and makes later ones wait for this transaction. It reports whether one has
@@ -121,8 +137,10 @@ func (p *Parking) awaitClaim(ctx context.Context, conn Conn, key idempotency.Key
 // admit inserts the event unless it has a copy. The turn has written a row in any case, so its COMMIT waits for the standbys.
 func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error {
 	if a.EventID != "" {
-		var copies int
-		if err := t.conn.Scan(ctx, t.countCopies, []any{a.eventHash, a.contentHash}, &copies); err != nil || copies > 0 {
+		var copies, inLine int
+		err := t.conn.Scan(ctx, t.countCopies, []any{a.eventHash, a.contentHash}, &copies, &inLine)
+		// A refused copy cannot stand in for an accepted one, whose metadata may be corrected and whose key must wait.
+		if err != nil || inLine > 0 || copies > 0 && a.IsAside {
 			return err
 		}
 	}
@@ -227,7 +245,7 @@ func (p *Parking) Hold(ctx context.Context, e parked.Leased, d time.Duration) er
 // Reschedule implements [parked.Table].
 func (p *Parking) Reschedule(ctx context.Context, e parked.Leased, f parked.Failure) error {
 	f = storable(f)
-	group := parked.GroupOf(f.Error)
+	group := groupOf(f)
 	return describe("reschedule a parked event", p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
 		r, err := t.rowOf(ctx, e)
 		if r == nil {

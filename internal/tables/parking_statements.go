@@ -35,7 +35,7 @@ func parkingStatements(expand func(text string) string) ParkingStatements {
 		noteFull:   expand("update {schema}idempotency_parked_name set full_at = {now} where name = ?"),
 		noteServed: expand("update {schema}idempotency_parked_name set served_at = {now} where name = ?"),
 
-		countCopies: expand("select count(*) from {schema}idempotency_parked {by event} where event_hash = ? and content_hash = ? limit 1"),
+		countCopies: expand("select count(*), count(line) from {schema}idempotency_parked {by event} where event_hash = ? and content_hash = ? limit 1"),
 		insert: expand(`insert into {schema}idempotency_parked (name, line, place, line_events, line_bytes, bytes, event_hash, content_hash,
 				state, error_group, joined, attempts, failures, despite_claim, parked_at, failed_at, due_at,
 				subscriber_id, event_id, error, fingerprint, topic, event_key, uuid, context, metadata, payload)

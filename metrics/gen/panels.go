@@ -145,11 +145,11 @@ var panels = []panel{
 		about: "1 if a limit keeps messages from being parked.",
 		alert: "IdempotencyParkingFull", when: "> 0", period: "5m", severity: "critical",
 		summary:  "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more",
-		happened: "For 5 minutes, the parked events have been at a limit, in all or for one key.",
+		happened: "For 5 minutes, the parked events have been at a limit, in all or for one key, or a message has been too large to park.",
 		affected: "The held messages and those behind them at the broker, even with other keys. None is lost.",
 		steps: []string{
 			"Open the operator page. Fix the cause of the largest group of [parked events](#parked-events), and retry it.",
-			"If that takes long, raise the limits of `parking.New`.",
+			"If that takes long or a message is too large, raise the limit that the log names.",
 		},
 	}, {
 		title: "Same ID, different content", unit: "short",
@@ -162,7 +162,7 @@ var panels = []panel{
 		steps: []string{
 			"Open the operator page, which shows both events.",
 			"If the events are different, fix the producer, and publish the second one with an ID of its own.",
-			"If they are the same, nothing is missing. Let `WithFingerprint` leave out what changes.",
+			"If they are the same, nothing is missing. Name the fields that change in `WithIgnoredFields`.",
 		},
 	}, {
 		title: "Oldest event in progress", unit: "s",

@@ -152,6 +152,7 @@ func TestMySQLCannotParkMoreThanAPacket(t *testing.T) {
 	y := migratedYard(t, b.Store)
 	var packet int
 	y.NoError(b.Pool.QueryRowContext(y.ctx, "select @@max_allowed_packet").Scan(&packet))
+	y.NoError(y.Serve(y.ctx, y.name))
 	e := y.event("a1")
 	e.Message.Payload = make([]byte, packet/2)
 
@@ -159,5 +160,6 @@ func TestMySQLCannotParkMoreThanAPacket(t *testing.T) {
 
 	y.ErrorIs(err, parked.ErrTooLarge)
 	y.ErrorContains(err, "max_allowed_packet")
+	y.True(y.stats().IsFull)
 	y.False(y.isClosed("a", "a1"))
 }

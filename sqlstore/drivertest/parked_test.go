@@ -62,6 +62,9 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"KeepsOrder":          yard.keepsOrder,
 		"LeasesOnce":          yard.leasesOnce,
 		"SetsAside":           yard.setsAside,
+		"KeepsCorrections":    yard.keepsCorrections,
+		"GroupsByState":       yard.groupsByState,
+		"ShowsTooLarge":       yard.showsTooLarge,
 		"KeepsLimits":         yard.keepsLimits,
 		"ProbesInTurn":        yard.probesInTurn,
 		"ActsOnWhatWasSeen":   yard.actsOnWhatWasSeen,
@@ -282,6 +285,40 @@ func (y yard) setsAside() {
 	y.NoError(errorOf(y.Finish(y.ctx, y.take("a2")[0], 0)))
 	y.False(y.isClosed("a", "a3"))
 	y.EqualValues(2, y.stats().Stuck)
+}
+
+// keepsCorrections has an event whose correction differs only in its metadata.
+func (y yard) keepsCorrections() {
+	aside := parked.Failure{State: parked.Stuck, Error: "no time", IsAside: true}
+	y.park(aside, "a1", "a1")
+
+	y.park(retrying, "a1", "a1", "b1")
+	y.park(aside, "b1")
+
+	y.True(y.isClosed("a", "a2"))
+	y.take("a1", "b1")
+	y.EqualValues(3, y.stats().Events)
+}
+
+func (y yard) groupsByState() {
+	y.park(parked.Failure{State: parked.Stuck, Error: "status 422"}, "a1")
+	y.park(parked.Failure{State: parked.Unavailable, Error: "status 503"}, "b1")
+	y.park(parked.Failure{State: parked.Retrying, Error: "status 500"}, "c1", "d1")
+	y.NoError(y.Reschedule(y.ctx, y.take("c1", "d1")[0], parked.Failure{State: parked.Unavailable, Error: "status 502"}))
+	groups := y.groups()
+
+	y.Equal(1, y.count(y.operator.DiscardGroup(y.ctx, groups[0].Token)))
+
+	y.Len(groups, 3)
+	y.EqualValues(2, groups[1].Unavailable)
+}
+
+func (y yard) showsTooLarge() {
+	y.NoError(y.Serve(y.ctx, y.name))
+
+	y.ErrorIs(y.Park(y.ctx, y.event("a1"), stuck, parked.Limits{Bytes: 1}), parked.ErrTooLarge)
+
+	y.True(y.stats().IsFull)
 }
 
 func (y yard) keepsLimits() {
