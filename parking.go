@@ -45,8 +45,8 @@ func (d *delivery) takeTicket() bool {
 	if retry := ticket.Retry(); retry != nil {
 		// The table has the schedule, so no retries in place are left.
 		d.retries = d.m.retries
-		// An event that was set aside may have had a claim, which has aged meanwhile.
-		if !retry.IsAside {
+		// If the event may have had a claim, that has aged meanwhile.
+		if !retry.IsAside && !retry.DespiteClaim {
 			d.waited = retry.Waited
 		}
 	}
@@ -83,6 +83,9 @@ func (d *delivery) checkGate() error {
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
 		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", ErrConflict)
+	// Within the retention, a missing claim means that a person wants the event processed again.
+	case retry != nil && retry.DespiteClaim && d.m.retention != nil && retry.Waited >= *d.m.retention:
+		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; check its effects, and discard it", ErrTooOld)
 	case d.gate.IsClosed && retry == nil:
 		return errBehind
 	}

@@ -126,7 +126,7 @@ func (s *subscription) renew(ctx context.Context, e parked.Leased) {
 // parkAgain keeps an event whose retry ended outside of the middleware.
 func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) error {
 	_, isProcessed := t.outcome()
-	v := parked.Verdict{State: parked.Retrying, Err: errReturned, DespiteClaim: isProcessed || t.retry.DespiteClaim}
+	v := parked.Verdict{State: parked.Retrying, Err: errReturned, DespiteClaim: isProcessed}
 	// The handler may have run without a claim, so only a person may repeat that.
 	if isAcked && !isClosed(t.begun) {
 		v.State, v.Err = parked.Stuck, errBypassed

@@ -106,8 +106,8 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 	f := parked.Failure{State: v.State, Error: v.Err.Error(), IsAside: v.IsAside, DespiteClaim: v.DespiteClaim}
 	if t.retry != nil {
 		f.Attempts, f.Failures = t.retry.Attempts, t.retry.Failures
-		// A conflict stays one, whatever its retry has failed with.
-		f.DespiteClaim = f.DespiteClaim || t.retry.IsAside && t.retry.DespiteClaim
+		// The row must remember a claim, which may be purged before the next retry.
+		f.DespiteClaim = f.DespiteClaim || t.retry.DespiteClaim
 	}
 	f.Attempts++
 	if v.State == parked.Unavailable {

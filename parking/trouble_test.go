@@ -149,6 +149,25 @@ func TestUnreadableCopyOfAProcessedEventIsSetAside(t *testing.T) {
 	s.awaitEffects("ship", "a1 a2")
 }
 
+func TestCorrectionOfADiscardedEventWithoutAFingerprintIsAConflict(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, parking.WithRetries(0))
+	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
+		if len(msg.Payload) == 0 {
+			return nil, errBroken
+		}
+		return msg.Payload, nil
+	}))
+	in := s.start(s.failing("", nil))
+	in.ship.send("a1")
+	_, err := s.table.Discard(t.Context(), s.awaitParked(parking.Stuck)[0].ID)
+	require.NoError(t, err)
+
+	in.ship.deliver(message.NewMessage("a1", []byte("corrected")))
+
+	require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, idempotency.ErrConflict.Error())
+}
+
 func TestInvalidIDsAreSetAside(t *testing.T) {
 	t.Parallel()
 	s := newShop(t, parking.WithKey(nil))

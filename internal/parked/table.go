@@ -103,7 +103,7 @@ type Failure struct {
 	Attempts, Failures int
 	// IsAside says that no event waits for this one, as after a conflict. That lasts as long as the event is parked.
 	IsAside bool
-	// DespiteClaim parks an event even if it has a committed claim, as a conflict has.
+	// DespiteClaim parks an event even if it has a committed claim, as a conflict has. Later failures must keep it.
 	DespiteClaim bool
 }
 

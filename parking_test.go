@@ -1,0 +1,49 @@
+package idempotency_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// retryTicket marks a message as the retry of a parked event. Package parking needs a database, which has no simulated clock.
+type retryTicket struct{ parked.Ticket }
+
+func (retryTicket) Begin(*message.Message) bool          { return true }
+func (retryTicket) Turn(context.Context) (func(), error) { return func() {}, nil }
+func (retryTicket) Gate() *parked.Gate                   { return &parked.Gate{IsAnswered: true} }
+func (retryTicket) End(bool)                             {}
+
+func (retryTicket) Retry() *parked.Leased {
+	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}
+}
+
+func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b, r := setup(t, idempotency.WithSubscriberID("shipping"), idempotency.WithRetention(24*time.Hour)), newRouter(t)
+		r.addConsumer("shipping", "orders", createLabel)
+		b.Install(r.Router)
+		r.start(t)
+		r.publish(t, "orders", order("unacked"))
+		wait(48 * time.Hour)
+		retry := order("parked")
+		retry.SetContext(context.WithValue(t.Context(), parked.TicketKey{}, retryTicket{}))
+
+		_, err := b.Middleware.Middleware(createLabel)(retry)
+		wait(3 * time.Hour)
+
+		require.NoError(t, err)
+		require.Len(t, b.store.Effects(), 2)
+		record, err := b.store.Lookup(t.Context(), idempotency.Key{SubscriberID: "shipping", EventID: "unacked"})
+		require.NoError(t, err)
+		require.NotNil(t, record)
+	})
+}
