@@ -18,6 +18,8 @@ const (
 	maxFailures = 1000
 	// beyondHealing stands for all events whose failure no claim can end. No event has this ID.
 	beyondHealing = ""
+	// maxWrappers ends the search in a store whose Unwrap method returns its own receiver.
+	maxWrappers = 100
 )
 
 var failuresHealed = gauge("failures_healed", "1 if all events that this process gave up in the last 15 minutes were processed after all, else 0.", "subscriber", "topic")
@@ -55,8 +57,8 @@ func (f *failures) recent() []string {
 
 // removeHealed asks the store for claims, because any instance may get a redelivery. A failure stays if the store cannot answer.
 func (m *Metrics) removeHealed(ctx context.Context) {
-	store, ok := m.store.(idempotency.Operator)
-	if !ok {
+	store := operatorOf(m.store)
+	if store == nil {
 		return
 	}
 	// Many lookups must not make the database look down. The next scrape continues them.
@@ -73,4 +75,19 @@ func (m *Metrics) removeHealed(ctx context.Context) {
 			s.failures.remove(id)
 		}
 	}
+}
+
+// operatorOf returns nil unless the store or one that it wraps is an [idempotency.Operator].
+func operatorOf(store any) idempotency.Operator {
+	for range maxWrappers {
+		switch s := store.(type) {
+		case idempotency.Operator:
+			return s
+		case interface{ Unwrap() idempotency.Store }:
+			store = s.Unwrap()
+		case interface{ Unwrap() idempotency.Operator }:
+			store = s.Unwrap()
+		}
+	}
+	return nil
 }

@@ -92,3 +92,26 @@ func TestFailuresHeal(t *testing.T) {
 		})
 	}
 }
+
+// wrapper hides the optional interfaces of a store.
+type wrapper[T any] struct {
+	metrics.Store
+	inner T
+}
+
+func (w wrapper[T]) Unwrap() T { return w.inner }
+
+func TestFailuresHealBehindAWrapper(t *testing.T) {
+	t.Parallel()
+	store := idempotencytest.NewMemStore()
+	tx, _, err := store.Claim(t.Context(), idempotency.Claim{Key: processed.Key})
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit(t.Context(), nil))
+
+	for _, wrapped := range []metrics.Store{wrapper[idempotency.Store]{store, store}, wrapper[idempotency.Operator]{store, store}} {
+		m := metrics.New(wrapped, 0)
+		m.Observe(t.Context(), idempotency.Result{Outcome: idempotency.Failed, Key: processed.Key, Err: errCarrier})
+
+		require.Equal(t, 1, scrape(t, m)["idempotency_failures_healed"])
+	}
+}

@@ -69,7 +69,7 @@ var actions = map[string]action{
 			return err
 		},
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
-			return s.(idempotency.FailureLog).ForgetFailure(ctx, c.Failure.Key) //nolint:forcetypeassert // read had a failure from it
+			return failureLogOf(s).ForgetFailure(ctx, c.Failure.Key)
 		},
 	},
 	"dismiss-group": {
@@ -216,7 +216,7 @@ func applyToGroup(do func(*parking.Table, context.Context, string) (int64, error
 
 func dismissGroup(ctx context.Context, s Store, c *change) (bool, error) {
 	for _, f := range c.FailedGroup.seenWith(c.token) {
-		existed, err := s.(idempotency.FailureLog).ForgetFailure(ctx, f.Key) //nolint:forcetypeassert // read had failures from it
+		existed, err := failureLogOf(s).ForgetFailure(ctx, f.Key)
 		if err != nil {
 			return false, err
 		}

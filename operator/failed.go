@@ -26,8 +26,8 @@ type failure struct {
 
 // readFailed returns failed events, and reports whether the store keeps them. Older tables do not.
 func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []failure, areKept bool, _ error) {
-	log, ok := s.(idempotency.FailureLog)
-	if !ok {
+	log := failureLogOf(s)
+	if log == nil {
 		return nil, false, nil
 	}
 	events, err := log.Failed(ctx, eventID, limit)
@@ -40,6 +40,24 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 		failed[i].Error = forOperators(e.Error)
 	}
 	return failed, true, err
+}
+
+// maxWrappers ends the search in a store whose Unwrap method returns its own receiver.
+const maxWrappers = 100
+
+// failureLogOf returns nil unless the store or one that it wraps keeps failures.
+func failureLogOf(store any) idempotency.FailureLog {
+	for range maxWrappers {
+		switch s := store.(type) {
+		case idempotency.FailureLog:
+			return s
+		case interface{ Unwrap() idempotency.Store }:
+			store = s.Unwrap()
+		case interface{ Unwrap() idempotency.Operator }:
+			store = s.Unwrap()
+		}
+	}
+	return nil
 }
 
 // IsOverflow reports whether the entry only counts the failures that a full list has dropped.

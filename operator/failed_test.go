@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
@@ -121,4 +122,26 @@ func TestFailureWithoutEventID(t *testing.T) {
 	require.Equal(t, http.StatusOK, code)
 	_, body = request(t, http.MethodGet, s.url, nil)
 	require.NotContains(t, body, "Without an event ID")
+}
+
+// wrapper hides the optional interfaces of a store.
+type wrapper[T any] struct {
+	operator.Store
+	inner T
+}
+
+func (w wrapper[T]) Unwrap() T { return w.inner }
+
+func TestWrappedStoreKeepsItsFailures(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	store := wrapper[idempotency.Operator]{s.store, wrapper[idempotency.Store]{s.store, s.store}}
+	s.fail(t, "order/7", "no rate")
+	s.fail(t, "order/8", "no rate")
+
+	for _, args := range [][]string{{"dismiss", "billing", "order/7"}, {"dismiss-group", "billing", parked.GroupOf("no rate")}} {
+		require.NoError(t, operator.Run(t.Context(), store, args, strings.NewReader("yes\n"), new(strings.Builder)))
+	}
+
+	require.NotContains(t, s.run(t, "status"), "no rate")
 }

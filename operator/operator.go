@@ -16,6 +16,7 @@ import (
 
 // Store is what the page and the command need. The stores in packages postgres and sqlstore implement it. If the store is an
 // [idempotency.FailureLog], they also show failed events. If its database has the table of package parking, they show parked events.
+// A wrapper keeps both if it has the method Unwrap() idempotency.Store.
 type Store interface {
 	idempotency.Operator
 	DeleteProduced(ctx context.Context, keys []idempotency.Key) error
