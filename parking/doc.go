@@ -14,13 +14,15 @@
 // The handler's error decides when a parked event runs again:
 //   - After a plain error, any instance retries it with backoff. After the last retry it waits for a person, see [WithRetries].
 //   - After [idempotency.Unavailable], it waits without a limit. About one event a second probes the service, and the others follow
-//     when that succeeds. A [Breaker] spares the service the first call of each new event.
+//     when that succeeds. Name the service in the error, in a word without digits, because events with the same text share their
+//     probes. A [Breaker] spares the service the first call of each new event.
 //   - After [idempotency.Permanent], it waits for a person at once.
 //
 // A message that is unreadable, has no ID, is too old or conflicts with a processed event waits for a person. Its key goes on.
 // A retry does not decode a message again, so publish an unreadable one again and discard it.
 //
-// Errors of outer middleware are not parked, so keep a PoisonQueue if there can be any.
+// Errors of outer middleware are not parked, so keep a PoisonQueue if there can be any. Otherwise the broker redelivers the
+// message without a pause.
 //
 // # Retries
 //
