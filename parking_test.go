@@ -25,20 +25,30 @@ func (retryTicket) Retry() *parked.Leased {
 	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}
 }
 
+type (
+	parkingStore struct{ *faultyStore }
+	emptyTable   struct{ parked.Table }
+)
+
+func (parkingStore) ParkingTable() parked.Table                  { return emptyTable{} }
+func (emptyTable) Stats(context.Context) ([]parked.Stats, error) { return nil, nil }
+
 func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b, r := setup(t, idempotency.WithSubscriberID("shipping"), idempotency.WithRetention(24*time.Hour)), newRouter(t)
+		b, r := setup(t), newRouter(t)
+		idem, err := idempotency.New(parkingStore{b.store}, idempotency.WithSubscriberID("shipping"), idempotency.WithRetention(24*time.Hour))
+		require.NoError(t, err)
 		r.addConsumer("shipping", "orders", createLabel)
-		b.Install(r.Router)
+		idem.Install(r.Router)
 		r.start(t)
 		r.publish(t, "orders", order("unacked"))
 		wait(48 * time.Hour)
 		retry := order("parked")
 		retry.SetContext(context.WithValue(t.Context(), parked.TicketKey{}, retryTicket{}))
 
-		_, err := b.Middleware.Middleware(createLabel)(retry)
-		wait(3 * time.Hour)
+		_, err = idem.Middleware(createLabel)(retry)
+		wait(24 * time.Hour)
 
 		require.NoError(t, err)
 		require.Len(t, b.store.Effects(), 2)

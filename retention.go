@@ -2,8 +2,11 @@ package idempotency
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // purge deletes old claims of a subscriber. After an outage of the service or the broker, events are redelivered whose acks were
@@ -54,6 +57,12 @@ func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue b
 // hasRunBetween reports whether any instance processed events of the subscriber in the middle third of the retention. If so, older
 // events were already redelivered, and even a process that lives for minutes may purge.
 func (m *Middleware) hasRunBetween(ctx context.Context, subscriberID string) bool {
+	// Retries of parked events leave claims while the broker is down.
+	if store, ok := capability[parked.Store](m.store); ok {
+		if _, err := store.ParkingTable().Stats(ctx); !errors.Is(err, errors.ErrUnsupported) {
+			return false
+		}
+	}
 	var events []int64
 	err := guard(func() (err error) {
 		events, err = m.operator.Activity(ctx, subscriberID, *m.retention, 3)
