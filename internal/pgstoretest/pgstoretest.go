@@ -294,7 +294,8 @@ func testFault(t *testing.T, open Open) {
 		t.Parallel()
 		s := setup(t, open, pgtest.Config(t, 1))
 		sleep := func(tx idempotency.Tx) error {
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+			// A shorter deadline can pass before the statement is sent, which leaves the connection open.
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			return s.Exec(ctx, tx.Raw(), "select pg_sleep(10)")
 		}
