@@ -88,6 +88,24 @@ func TestSearchPath(t *testing.T) {
 		require.NotEqual(t, "public", start(t, connect(t, `"$user", public`, "none")))
 	})
 
+	// A new tenant in the same group looks the same, so only a grant by name keeps the tables.
+	for test, grantee := range map[string]string{"GrantToAGroup": "pg_monitor", "GrantToAll": "public"} {
+		run(test, func(t *testing.T) {
+			start(t, admin)
+			role := name + "_member"
+			admin.exec(t, "create role "+role+" in role pg_monitor")
+			defer admin.exec(t, "drop owned by "+role+"; drop role "+role)
+			admin.exec(t, "grant all on all tables in schema public to "+grantee+"; create schema authorization "+role)
+			db := connect(t, `"$user", public`, role)
+
+			_, err := db.open(t)
+			require.ErrorContains(t, err, "is in schema public")
+
+			admin.exec(t, "grant insert on all tables in schema public to "+role)
+			require.Equal(t, "public", start(t, db))
+		})
+	}
+
 	run("SaysWhenItCannotKeepThem", func(t *testing.T) {
 		start(t, admin)
 		admin.exec(t, "grant all on all tables in schema public to pg_monitor")
