@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
+	"log/slog"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/nested"
@@ -25,23 +27,43 @@ type conn struct {
 	isHealthy bool
 }
 
-// join finds the message that ctx belongs to. A message of another database does not concern this pool.
+var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; get a new one in each handler", idempotency.ErrTxEnded)
+
+// join binds c to the message that ctx belongs to. A connection that is bound stays so, because its user may rely on its session.
 func (c *conn) join(ctx context.Context) error {
-	if c.eventTx != nil || c.own != nil {
+	if c.source != (nested.Source{}) {
 		return nil
 	}
-	handlerTx, err := idempotency.TxFromContext[*sql.Tx](ctx)
-	if errors.Is(err, idempotency.ErrTxEnded) {
-		return err
-	}
-	found, _ := handlerTxs.Load(handlerTx)
-	if eventTx, ok := found.(*tx); ok && eventTx.store.db == c.store.db {
+	eventTx, err := c.store.txOf(ctx)
+	switch {
+	case c.own == nil && c.eventTx == nil:
 		c.eventTx = eventTx
-	} else if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrTxEnded) {
-		// The handler has returned in the meantime, and its goroutine must not write on the pool.
 		return err
+	case eventTx == nil || eventTx == c.eventTx:
+		return nil
+	case c.eventTx != nil:
+		return errOtherEvent
 	}
+	c.store.warnUnjoined.Do(func() {
+		slog.ErrorContext(ctx,
+			"idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; get a new one in each handler",
+			"subscriber", eventTx.key.SubscriberID)
+	})
 	return nil
+}
+
+// txOf returns the transaction of the message that ctx belongs to, or nil. A message of another database does not concern this pool.
+func (s *Store) txOf(ctx context.Context) (*tx, error) {
+	handlerTx, _ := idempotency.TxFromContext[*sql.Tx](ctx)
+	found, _ := handlerTxs.Load(handlerTx)
+	if eventTx, ok := found.(*tx); ok && eventTx.store.db == s.db {
+		return eventTx, nil
+	}
+	// The handler may have returned in the meantime, and its goroutine must not write on the pool.
+	if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrTxEnded) {
+		return nil, err
+	}
+	return nil, nil
 }
 
 // run executes a statement where it belongs. execute reports whether it found or changed no row.
