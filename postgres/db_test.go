@@ -154,6 +154,46 @@ func TestDB(t *testing.T) {
 		b.requireEffects(t, map[string]int{"label": 1})
 	})
 
+	t.Run("SavepointOfATransactionDropsNoWriteBesideIt", func(t *testing.T) {
+		t.Parallel()
+		b := open(t, pgtest.Config(t, 2))
+		// deliver writes between two savepoints, and rolls back one of them.
+		deliver := func(undone int) error {
+			return b.deliver(t, func(ctx context.Context, _ pgx.Tx) error {
+				return pgx.BeginFunc(ctx, b.DB(), func(tx pgx.Tx) error {
+					first, err := tx.Begin(ctx)
+					require.NoError(t, err)
+					_, err = b.DB().Exec(ctx, "insert into "+b.schema+".effect values ('beside')")
+					require.NoError(t, err)
+					second, err := tx.Begin(ctx)
+					require.NoError(t, err)
+					require.NoError(t, b.write(ctx, second, "undone"))
+					return []pgx.Tx{first, second}[undone].Rollback(ctx)
+				})
+			})
+		}
+
+		require.ErrorContains(t, deliver(0), "beside its transaction")
+		require.NoError(t, deliver(1))
+
+		b.requireEffects(t, map[string]int{"beside": 1})
+	})
+
+	t.Run("SavepointOfTheHandlerCoversRepositories", func(t *testing.T) {
+		t.Parallel()
+		b := open(t, pgtest.Config(t, 2))
+
+		err := b.deliver(t, func(ctx context.Context, tx pgx.Tx) error {
+			savepoint, err := tx.Begin(ctx)
+			require.NoError(t, err)
+			require.NoError(t, b.writeAll(ctx, b.DB()))
+			return savepoint.Rollback(ctx)
+		})
+
+		require.NoError(t, err)
+		b.requireEffects(t, map[string]int{})
+	})
+
 	t.Run("TransactionGetsALevelThatProtectsIt", func(t *testing.T) {
 		t.Parallel()
 		levels := []pgx.TxIsoLevel{pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable}

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 	"errors"
 	"strings"
@@ -51,6 +52,8 @@ type joined struct {
 	pgx.Tx
 	eventTx *tx
 	source  nested.Source
+	// name stands for the name of the savepoint, which pgx does not show.
+	name string
 }
 
 func (j joined) run(ctx context.Context, text string, execute func() error) error {
@@ -72,24 +75,25 @@ func (j joined) LargeObjects() pgx.LargeObjects {
 }
 
 func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {
-	err = j.run(ctx, "savepoint", func() error {
+	name := "s" + rand.Text()
+	err = j.run(ctx, "savepoint "+name, func() error {
 		savepoint, err = j.Tx.Begin(ctx)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return joined{savepoint, j.eventTx, j.source}, nil
+	return joined{savepoint, j.eventTx, j.source, name}, nil
 }
 
 func (j joined) Commit(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	return j.eventTx.Do(ctx, func() error { return j.Tx.Commit(ctx) })
+	return j.run(ctx, "release "+j.name, func() error { return j.Tx.Commit(ctx) })
 }
 
 func (j joined) Rollback(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	return j.eventTx.Do(ctx, func() error { return j.Tx.Rollback(ctx) })
+	return j.run(ctx, "rollback to "+j.name, func() error { return j.Tx.Rollback(ctx) })
 }
 
 func (j joined) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {

@@ -33,7 +33,9 @@ type tx struct {
 }
 
 // Raw implements [idempotency.Tx].
-func (t *tx) Raw() any { return handlerTx{joined{t.tx, t, nested.Source{IsDirect: true}}} }
+func (t *tx) Raw() any {
+	return handlerTx{joined{Tx: t.tx, eventTx: t, source: nested.Source{IsDirect: true}}}
+}
 
 // Control implements [nested.Conn].
 func (t *tx) Control(ctx context.Context, statements string) error {

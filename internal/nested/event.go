@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -48,6 +49,8 @@ type Event struct {
 
 	begun int
 	open  []*Savepoint
+	// writes has the source of each write that was made while a savepoint was open.
+	writes []Source
 	// hasDropped says that a rollback has undone an inner transaction that the pool would have kept.
 	hasDropped bool
 	// broken keeps the handler from going on, and the event from committing.
@@ -68,6 +71,7 @@ var errGone = errors.New("a failed statement has rolled back the transaction; re
 func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute func() (isEmpty bool, err error)) error {
 	return e.do(ctx, func() error {
 		effects := e.levels.Syntax.Effects(text)
+		effects.MayRead = effects.MayRead || e.hasSnapshot() && e.levels.hidesRead(text)
 		if err := e.admit(ctx, from.Savepoint, effects); err != nil {
 			return err
 		}
@@ -78,8 +82,13 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		err = sqlstate.Explain(err)
 
 		// A single statement that fails leaves nothing behind.
-		if effects.MayWrite && (err == nil || effects.Verb == "" || effects.MayEnd) {
-			e.noteWrite(from)
+		if len(e.open) > 0 && (err == nil || effects.Verb == "" || effects.MayEnd) {
+			if effects.MayWrite {
+				e.writes = append(e.writes, from)
+			}
+			if from.Savepoint != nil {
+				from.Savepoint.follow(effects.Savepoints)
+			}
 		}
 		if in := from.Savepoint; in != nil && err == nil && !effects.MayWrite {
 			in.hasRead, in.hasCalled = true, in.hasCalled || effects.MayCall
@@ -123,7 +132,7 @@ func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effect
 		return e.broken
 	case effects.Commits != "":
 		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)
-	case e.hasSnapshot() && (effects.MayRead || e.levels.RoutinesRead) && !e.snapshot.use(in):
+	case e.hasSnapshot() && effects.MayRead && !e.snapshot.use(in):
 		return e.restart(true)
 	case in != nil && in.options.ReadOnly && effects.MayWrite && e.levels.Syntax == sqltext.PostgreSQL:
 		// The setting comes this late because it would also refuse writes beside the savepoint.
@@ -158,7 +167,7 @@ func (e *Event) Settle(ctx context.Context) error {
 		return err
 	}
 	for _, s := range e.open {
-		if s.writers[Source{Savepoint: s}] {
+		if slices.Contains(e.writes[s.since:], Source{Savepoint: s}) {
 			return errForgotten
 		}
 	}

@@ -3,9 +3,11 @@ package nested
 import (
 	"database/sql"
 	"errors"
+	"iter"
 	"log/slog"
 	"strings"
 	"sync"
+	"unicode"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/session"
@@ -20,6 +22,8 @@ type Levels struct {
 	Default sql.IsolationLevel
 	// RoutinesRead says that any statement may read from the snapshot, through a trigger or a function.
 	RoutinesRead bool
+	// readers has the names that make a statement count as such a read.
+	readers map[string]bool
 
 	// Both maps say whether the next attempt is Serializable. An event has an entry between two attempts, so that the other
 	// events of its subscriber cannot take its level away each time.
@@ -34,6 +38,35 @@ func ParseLevel(name string) sql.IsolationLevel {
 		}
 	}
 	return sql.LevelDefault
+}
+
+// AddReader notes a view, or a database with triggers or functions that read. A statement that names it may read from the snapshot,
+// even with a locking clause. Call AddReader before the first event.
+func (l *Levels) AddReader(name string) {
+	if l.readers == nil {
+		l.readers = make(map[string]bool)
+	}
+	for part := range nameParts(name) {
+		l.readers[part] = true
+		break
+	}
+}
+
+// hidesRead reports whether a text may read from the snapshot, although its own queries lock.
+func (l *Levels) hidesRead(text string) bool {
+	if len(l.readers) > 0 {
+		for part := range nameParts(text) {
+			if l.readers[part] {
+				return true
+			}
+		}
+	}
+	return l.RoutinesRead
+}
+
+// nameParts ignores quotes, because names may have them.
+func nameParts(text string) iter.Seq[string] {
+	return strings.FieldsFuncSeq(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 }
 
 // NewEvent returns the state of an attempt whose transaction is about to begin on conn.

@@ -6,8 +6,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/sqltext"
 )
 
 // Savepoint stands for a repository's transaction. On a pool, transactions are independent of each other, but a rollback to a
@@ -19,13 +20,21 @@ type Savepoint struct {
 	name    string
 	options sql.TxOptions
 
-	writers map[Source]bool
+	// since is the number of the event's writes that a rollback keeps.
+	since   int
+	marks   []mark
 	hasRead bool
 	// hasCalled says that a statement may have called a function, which may have written.
 	hasCalled bool
 	isUndone  bool
 	// err is what later statements and Commit return.
 	err error
+}
+
+// mark is a savepoint that the repository has set in its transaction, as GORM does for a nested one.
+type mark struct {
+	name  string
+	since int
 }
 
 var (
@@ -36,14 +45,14 @@ var (
 
 // Begin begins a repository's transaction. It is rolled back when ctx ends.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
-	s := &Savepoint{event: e, ctx: ctx, options: options, writers: make(map[Source]bool)}
+	s := &Savepoint{event: e, ctx: ctx, options: options}
 	return s, e.do(ctx, func() error {
 		s.options.Isolation = cmp.Or(options.Isolation, e.levels.Default)
 		if err := e.provide(s.options.Isolation); err != nil {
 			return err
 		}
 		e.begun++
-		s.number, s.name = e.begun, fmt.Sprint("idempotency_", e.begun)
+		s.number, s.name, s.since = e.begun, fmt.Sprint("idempotency_", e.begun), len(e.writes)
 		alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
 		if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {
 			return err
@@ -95,15 +104,59 @@ func (s *Savepoint) release(ctx context.Context) error {
 
 func (s *Savepoint) undo(ctx context.Context) error {
 	e := s.event
-	maps.DeleteFunc(s.writers, func(w Source, _ bool) bool { return w.Savepoint != nil && w.Savepoint.isUndone })
-	isOwn := func(w Source) bool { return w.Savepoint == s || w.IsDirect }
-	writers := slices.Collect(maps.Keys(s.writers))
+	writers := e.writersSince(s.since)
 	// A transaction that has only read has nothing to undo, so the writes of others can stay.
-	mayHaveWritten := s.hasCalled || e.isExposed.Load() || slices.ContainsFunc(writers, isOwn)
+	mayHaveWritten := s.hasCalled || e.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
 	if len(writers) > 0 && !mayHaveWritten && s.release(ctx) == nil {
 		return nil
 	}
-	for _, w := range slices.DeleteFunc(writers, isOwn) {
+	s.drop(writers)
+	statements := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
+	for _, later := range s.later() {
+		statements += ";\nsavepoint " + later.name
+		later.since = len(e.writes)
+		if later.hasRead {
+			// The rollback has freed the locks of the later savepoint.
+			later.err = errOverlap
+		}
+	}
+	s.isUndone = true
+	s.close()
+	e.broken = cmp.Or(e.control(ctx, statements, "rollback"), e.broken)
+	return e.broken
+}
+
+// follow notes what the repository's SQL has done with savepoints of its own.
+func (s *Savepoint) follow(statements []sqltext.Savepoint) {
+	for _, statement := range statements {
+		if statement.Verb == "savepoint" {
+			s.marks = append(s.marks, mark{statement.Name, len(s.event.writes)})
+			continue
+		}
+		for i, m := range slices.Backward(s.marks) {
+			if m.name != statement.Name {
+				continue
+			}
+			if s.marks = s.marks[:i]; statement.Verb == "rollback" {
+				s.drop(s.event.writersSince(m.since))
+				s.marks = append(s.marks, m)
+			}
+			break
+		}
+	}
+}
+
+func (e *Event) writersSince(n int) []Source {
+	return slices.DeleteFunc(slices.Clone(e.writes[n:]), func(w Source) bool { return w.Savepoint != nil && w.Savepoint.isUndone })
+}
+
+// covers reports whether the writer expects a rollback of s to undo its writes.
+func (s *Savepoint) covers(w Source) bool { return w.Savepoint == s || w.IsDirect }
+
+// drop notes that a rollback of s undoes the writes of these sources, which the pool would keep unless s covers them.
+func (s *Savepoint) drop(writers []Source) {
+	e := s.event
+	for _, w := range slices.DeleteFunc(writers, s.covers) {
 		switch {
 		case slices.Contains(e.open, w.Savepoint):
 			w.Savepoint.err = errOverlap
@@ -114,19 +167,6 @@ func (s *Savepoint) undo(ctx context.Context) error {
 			e.broken = errDropped
 		}
 	}
-	statements := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
-	for _, later := range s.later() {
-		statements += ";\nsavepoint " + later.name
-		clear(later.writers)
-		if later.hasRead {
-			// The rollback has freed the locks of the later savepoint.
-			later.err = errOverlap
-		}
-	}
-	s.isUndone = true
-	s.close()
-	e.broken = cmp.Or(e.control(ctx, statements, "rollback"), e.broken)
-	return e.broken
 }
 
 // control executes the statements of a savepoint. If a procedure has committed the event, it executes those of a transaction.
@@ -147,12 +187,6 @@ func (s *Savepoint) later() []*Savepoint { return s.event.open[slices.Index(s.ev
 func (s *Savepoint) close() {
 	s.err = cmp.Or(s.ctx.Err(), sql.ErrTxDone)
 	s.event.open = slices.DeleteFunc(s.event.open, func(open *Savepoint) bool { return open == s })
-}
-
-func (e *Event) noteWrite(from Source) {
-	for _, s := range e.open {
-		s.writers[from] = true
-	}
 }
 
 // undoCancelled rolls back the savepoints whose context has ended. database/sql does that in the background, so it could undo

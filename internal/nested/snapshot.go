@@ -18,8 +18,8 @@ type snapshot struct {
 
 	// queries holds hashes, which take less memory than texts.
 	queries map[uint64]bool
-	// missed is the verb of the last write if that changed nothing.
-	missed string
+	// hasMissed says that a write has changed nothing since the first query, and hasCollided that it was an INSERT.
+	hasMissed, hasCollided bool
 }
 
 func (e *Event) hasSnapshot() bool {
@@ -37,13 +37,13 @@ func (s *snapshot) use(in *Savepoint) bool {
 
 var seed = maphash.MakeSeed()
 
-// hidesRow notes the result of a statement. It reports whether the handler looks in vain for a row that its last write has met.
+// hidesRow notes the result of a statement. It reports whether the handler looks in vain for a row that one of its writes has met.
 // A version check repeats its query after an UPDATE that missed. An upsert does not find the row that refused its INSERT.
 func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, isEmpty bool, err error) bool {
 	if effects.MayWrite {
-		s.missed = ""
 		if number, _ := drivers.MySQLCode(err); isEmpty || number == sqlstate.Duplicate {
-			s.missed = effects.Verb
+			s.hasCollided = s.hasCollided || effects.Verb == "insert"
+			s.hasMissed = s.hasMissed || s.hasCollided || effects.Verb == "update" || effects.Verb == "delete"
 		}
 		return false
 	}
@@ -51,10 +51,10 @@ func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, is
 		return false
 	}
 	if s.queries == nil {
-		s.queries, s.missed = make(map[uint64]bool), ""
+		s.queries, s.hasMissed, s.hasCollided = make(map[uint64]bool), false, false
 	}
 	query := maphash.String(seed, fmt.Sprint(text, args))
 	isRepeated := s.queries[query]
 	s.queries[query] = true
-	return s.missed == "update" && isRepeated || s.missed == "insert" && (isRepeated || isEmpty)
+	return s.hasMissed && isRepeated || s.hasCollided && isEmpty
 }

@@ -30,7 +30,12 @@ type Effects struct {
 	MayRead bool
 	// SetsAutocommit says that later statements on the connection may no longer commit by themselves.
 	SetsAutocommit bool
+	// Savepoints are the statements that set a savepoint, release it or roll back to it.
+	Savepoints []Savepoint
 }
+
+// Savepoint is a statement about a savepoint. Verb is "savepoint", "release" or "rollback". Name is in lower case and has no quotes.
+type Savepoint struct{ Verb, Name string }
 
 // Effects returns what text may do.
 func (s Syntax) Effects(text string) Effects {
@@ -67,6 +72,9 @@ func (s Syntax) effects(text string, backslashEscapes bool) (e Effects) {
 		e.MayRead = e.MayRead || isOpaque || words.reads()
 		e.MayWrite = e.MayWrite || words.mayWrite()
 		e.SetsAutocommit = e.SetsAutocommit || words.is("set") && words.has("autocommit")
+		if words.is("savepoint", "release", "rollback") && !words.ends() {
+			e.Savepoints = append(e.Savepoints, Savepoint{words[0], strings.Trim(words[len(words)-1], quotes)})
+		}
 		words, isFirst = words[:0], false
 	}
 	return e
@@ -117,9 +125,11 @@ func (s statement) ends() bool {
 	return s.is("commit", "end", "abort") || s.is("rollback") && !s.has("to") || s.startsWith("prepare", "transaction")
 }
 
-// reads reports whether a query takes no locks. The locking clause of a query does not cover its subqueries.
+// reads reports whether a query takes no locks. The locking clause of a query does not cover its subqueries. With OF, it covers
+// only some tables.
 func (s statement) reads() bool {
-	return s.has("from") && s.count("select") > s.count("for", "update")+s.count("for", "share")+s.count("in", "share", "mode")
+	locks := s.count("for", "update") + s.count("for", "share") + s.count("in", "share", "mode")
+	return s.has("from") && (s.count("select")+s.count("table") > locks || s.count("update", "of")+s.count("share", "of") > 0)
 }
 
 func (s statement) mayWrite() bool {

@@ -5,14 +5,19 @@ import (
 	"strings"
 )
 
+const quotes = "'\"`[]"
+
 // words yields the words of a text in lower case, its opening parentheses, and a semicolon after each statement.
-// It skips comments and all that is quoted.
+// It skips comments and all that is quoted, except where the name of a savepoint may be.
 func (s Syntax) words(text string, backslashEscapes bool) iter.Seq[string] {
 	return func(yield func(string) bool) {
+		mayBeName := false
 		for rest := strings.ToLower(text); rest != ""; {
 			word := rest[:wordLength(rest)]
 			if rest[0] == ';' || rest[0] == '(' {
 				word = rest[:1]
+			} else if mayBeName && strings.ContainsAny(rest[:1], quotes) {
+				word = rest[:len(rest)-len(s.skip(rest, backslashEscapes))]
 			}
 			switch {
 			case word == "":
@@ -20,7 +25,7 @@ func (s Syntax) words(text string, backslashEscapes bool) iter.Seq[string] {
 			case s == PostgreSQL && strings.HasPrefix(rest, "e'"):
 				rest = afterQuote(rest[1:], true)
 			case yield(word):
-				rest = rest[len(word):]
+				rest, mayBeName = rest[len(word):], word == "savepoint" || word == "release" || word == "to"
 			default:
 				return
 			}

@@ -89,11 +89,36 @@ func (MySQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
 	err := db.QueryRowContext(ctx, "show variables where variable_name in ('transaction_isolation', 'tx_isolation')").Scan(&variable, &name)
 	levels := &nested.Levels{Syntax: sqltext.MySQL, Default: nested.ParseLevel(name)}
 	routinesErr := db.QueryRowContext(ctx, `select
-		exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call') or
-		exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION'
-			and lower(coalesce(routine_definition, 'select')) regexp 'select|call')`).Scan(&levels.RoutinesRead)
-	levels.RoutinesRead = levels.RoutinesRead || routinesErr != nil
+		exists (select 1 from information_schema.triggers where event_object_schema = database() and `+triggerReads+`) or
+		exists (select 1 from information_schema.routines where routine_schema = database() and `+functionReads+`)`).Scan(&levels.RoutinesRead)
+	levels.RoutinesRead = levels.RoutinesRead || routinesErr != nil || addReaders(ctx, db, levels) != nil
 	return levels, err
+}
+
+// A body may read if it has a query, calls a procedure, or calls a function of another database.
+const (
+	bodyReads     = " regexp 'select|call|[.][a-z0-9_`]+[(]'"
+	triggerReads  = `lower(action_statement)` + bodyReads
+	functionReads = `routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select'))` + bodyReads
+)
+
+// addReaders searches all databases, because a statement may name any of them.
+func addReaders(ctx context.Context, db *sql.DB, levels *nested.Levels) error {
+	rows, err := db.QueryContext(ctx, `select event_object_schema from information_schema.triggers where `+triggerReads+`
+		union all select routine_schema from information_schema.routines where `+functionReads+`
+		union all select table_name from information_schema.views where table_schema not in ('mysql', 'sys')`)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = rows.Close() }()
+	for rows.Next() {
+		var name string
+		if err := rows.Scan(&name); err != nil {
+			return err
+		}
+		levels.AddReader(name)
+	}
+	return rows.Err()
 }
 
 // Judge implements [Dialect].
