@@ -63,7 +63,20 @@ var differences = map[string]struct {
 	"`ReadOnly`": {"pgx", func(subject) step {
 		return transaction{Options: sql.TxOptions{ReadOnly: true}, Body: program{call{Text: "select n from note for update"}}}
 	}},
-	"`COMMIT` as SQL":    {"pgx", func(subject) step { return call{Text: "begin; commit"} }},
+	"`COMMIT` as SQL": {"pgx", func(subject) step { return call{Text: "begin; commit"} }},
+	"`BEGIN` as SQL":  {"mattn", func(subject) step { return call{Text: "begin immediate; delete from note; commit"} }},
+	"`PRAGMA`": {"mattn", func(subject) step {
+		read := call{Text: "pragma foreign_keys", IsQuery: true}
+		return connection{Body: program{call{Text: "pragma foreign_keys = off"}, read, call{Text: "pragma foreign_keys = on"}, read}}
+	}},
+	"a `Conn` that you keep": {"pgx", func(subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			if conn, err := r.db.Conn(ctx); r.ok("Conn", err) {
+				readNotes.run(ctx, r, conn)
+				r.kept = conn
+			}
+		})
+	}},
 	"DDL and `TRUNCATE`": {"multi", func(subject) step { return call{Text: "truncate note"} }},
 	"unread rows": {"mattn", func(subject) step {
 		return call{Text: "select abs(-9223372036854775806 - id) from item", IsQuery: true, Limit: 1}

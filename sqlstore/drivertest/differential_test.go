@@ -82,6 +82,10 @@ func (s subject) observe(t require.TestingT, p program, db *sql.DB) []string {
 	if r.forgotten != nil {
 		_ = r.forgotten.Rollback()
 	}
+	if r.kept != nil {
+		readNotes.run(ctx, r, r.kept)
+		_ = r.kept.Close()
+	}
 
 	s.requireIdle(t)
 	call{Text: "select * from item order by id", IsQuery: true}.run(ctx, r, s.Pool)
@@ -165,6 +169,11 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 	}
 	if g.is("SQLite") || rapid.Bool().Draw(t, "alone") {
 		tx.Body = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step { return g.call(t, true) }), 0, 4).Draw(t, "body")
+		if rapid.Bool().Draw(t, "savepoint") {
+			end := rapid.SampledFrom([]string{"release savepoint a", "rollback to savepoint a"}).Draw(t, "end of the savepoint")
+			at := rapid.IntRange(0, len(tx.Body)).Draw(t, "its place")
+			tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: "savepoint a"})), call{Text: end})
+		}
 		if g.is("pq") && rapid.Bool().Draw(t, "copy") {
 			tx.Body = slices.Insert(tx.Body, 0, step(copyIn{1, 2}))
 		}
@@ -182,6 +191,13 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 		tx.Body = append(tx.Body, transaction{Options: tx.Options, Body: program{g.note(t)}, End: end})
 	default:
 		tx.Overlap = program{g.note(t)}
+	}
+	if allows("a write beside a transaction", g.isForHandler && tx.End != "commit") && rapid.Bool().Draw(t, "savepoint") {
+		at := len(tx.Body)
+		if allows("a write beside a transaction", g.isForHandler) {
+			at = rapid.IntRange(0, at).Draw(t, "its place")
+		}
+		tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: "savepoint a"})), g.note(t), call{Text: "rollback to savepoint a"})
 	}
 	return tx
 }

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 
@@ -12,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -119,19 +121,8 @@ var invariants = []struct {
 			}
 		})
 	}},
-	{"VersionCheck", "", 2, func(s *script, meet func()) {
-		for range 10 {
-			seats := s.number(readConcert)
-			if meet(); seats == 0 {
-				return
-			}
-			if s.exec(fmt.Sprint("update concert set seats = seats - 1 where id = 1 and seats = ", seats)) == 1 {
-				s.exec(sellTicket)
-				return
-			}
-		}
-		s.err = errors.Join(s.err, errors.New("the version stays old"))
-	}},
+	{"VersionCheck", "", 2, versionCheck(func(*script) {})},
+	{"VersionCheckThatLogs", "", 2, versionCheck(func(s *script) { s.exec(writeLabel) })},
 	{"Upsert", "MySQL", 4, upsert("on duplicate key update id = id")},
 	{"Upsert", "PostgreSQL", 4, upsert("on conflict do nothing")},
 	{"SkipLocked", "", 4, func(s *script, meet func()) {
@@ -144,6 +135,23 @@ var invariants = []struct {
 			}
 		})
 	}},
+}
+
+func versionCheck(onConflict func(s *script)) func(s *script, meet func()) {
+	return func(s *script, meet func()) {
+		for range 10 {
+			seats := s.number(readConcert)
+			if meet(); seats == 0 {
+				return
+			}
+			if s.exec(fmt.Sprint("update concert set seats = seats - 1 where id = 1 and seats = ", seats)) == 1 {
+				s.exec(sellTicket)
+				return
+			}
+			onConflict(s)
+		}
+		s.err = errors.Join(s.err, errors.New("the version stays old"))
+	}
 }
 
 func upsert(clause string) func(s *script, meet func()) {
@@ -172,25 +180,64 @@ func keepInvariants(t *testing.T, s subject) {
 	}
 }
 
+// TestMySQLFunctionThatCounts runs statements that read tickets from the snapshot, although their texts do not show that.
 func TestMySQLFunctionThatCounts(t *testing.T) {
 	t.Parallel()
-	s := subject{openMySQL(t, ""), "MySQL"}
+	const function = "create function {db}.sold() returns integer reads sql data return (select count(*) from {own}.ticket)"
+	for name, c := range map[string]struct{ create, count string }{
+		"OwnDatabase":   {strings.ReplaceAll(function, "{db}", "{own}"), "select sold() from concert for update"},
+		"OtherDatabase": {function, "select `{db}`.sold()"},
+		"Relay":         {function + "; create function relay() returns integer reads sql data return {db}.sold()", "select relay()"},
+		"View":          {"create view Sales as select (select count(*) from ticket) as n from concert", "select n from Sales for update"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := subject{openMySQL(t, ""), "MySQL"}
+			names := strings.NewReplacer("{own}", s.Schema, "{db}", mySQL(t, "").DBName)
+			s.createConcert(t)
+			for statement := range strings.SplitSeq(names.Replace(c.create), ";") {
+				s.Exec(t, statement)
+			}
+			var err error
+			s.Store, err = sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
+			require.NoError(t, err)
+			defer func() { require.NoError(t, s.DB().Close()) }()
+
+			s.requireSold(t, 2, func(s *script, meet func()) {
+				s.number(readConcert)
+				meet()
+				s.inTx(sql.LevelDefault, func() {
+					if s.number(readConcert+" for update") > s.number(names.Replace(c.count)) {
+						s.exec(sellTicket)
+					}
+				})
+			})
+		})
+	}
+}
+
+func TestMySQLTriggerWithoutADatabaseInTheAddress(t *testing.T) {
+	t.Parallel()
+	config := mySQL(t, "")
+	s := subject{sqltest.Open(t, openDB(t, "mysql", config.FormatDSN(), 4), sqlstore.MySQL(), config.DBName), "MySQL"}
 	s.createConcert(t)
-	s.Exec(t, "create function sold() returns integer reads sql data begin declare n integer; select count(*) into n from ticket; return n; end")
+	s.Exec(t, "create trigger counts before insert on seat for each row set new.id = (select count(*) from ticket)")
+	config = config.Clone()
+	config.DBName = ""
 	var err error
-	s.Store, err = sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
+	s.Store, err = sqlstore.New(t.Context(), openDB(t, "mysql", config.FormatDSN(), 4), sqlstore.MySQL(), sqlstore.WithSchema(s.Schema))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.DB().Close()) }()
+	schema, runs := s.Schema, 0
 
-	s.requireSold(t, 2, func(s *script, meet func()) {
-		s.number(readConcert)
-		meet()
-		s.inTx(sql.LevelDefault, func() {
-			if s.number(readConcert+" for update") > s.number("select sold() from concert for update") {
-				s.exec(sellTicket)
-			}
-		})
-	})
+	err = s.subscribe(t, scripted(func(s *script) {
+		runs++
+		s.number("select seats from " + schema + ".concert")
+		s.inTx(sql.LevelDefault, func() { s.exec("insert into " + schema + ".seat values (1)") })
+	}))("1")
+
+	require.NoError(t, err)
+	require.Equal(t, 2, runs)
 }
 
 func (s subject) createConcert(t *testing.T) {

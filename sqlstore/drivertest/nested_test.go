@@ -1,19 +1,24 @@
 package drivertest
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
+	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -36,7 +41,16 @@ func TestRunsOfThreeEvents(t *testing.T) {
 				s.inTx(0, func() { s.number(readConcert + " for update"); s.exec(sellTicket) })
 			}},
 			"an old snapshot": {"MySQL", 4, func(s *script) { s.number(readConcert); s.inTx(0, s.lockThenCount) }},
-			"a hidden error":  {"", 4, func(s *script) { s.inTx(sql.LevelSerializable, s.lockThenCount); s.err = nil }},
+			"an upsert that writes before it looks": {"MySQL", 4, func(s *script) {
+				s.number(readConcert)
+				s.exec("insert ignore into concert values (1, 2)")
+				s.exec(sellTicket)
+				if s.number("select id from seat"); errors.Is(s.err, sql.ErrNoRows) {
+					s.err = nil
+				}
+			}},
+			"a version check that deletes": {"MySQL", 4, func(s *script) { s.number(readConcert); s.exec("delete from seat"); s.number(readConcert) }},
+			"a hidden error":               {"", 4, func(s *script) { s.inTx(sql.LevelSerializable, s.lockThenCount); s.err = nil }},
 		} {
 			if !s.is(c.drivers) {
 				continue
@@ -58,7 +72,9 @@ func TestReadCommittedAfterSerializable(t *testing.T) {
 		high := func(s *script) { s.inTx(sql.LevelSerializable, func() { note(s) }) }
 		low := func(s *script) { s.inTx(sql.LevelDefault, func() { note(s) }) }
 		var handler func(s *script)
-		deliver := s.subscribe(t, scripted(func(s *script) { handler(s) }))
+		var key idempotency.Key
+		log := logtest.Default()
+		deliver := s.subscribe(t, scripted(func(s *script) { key, _ = idempotency.KeyFromContext(s.ctx); handler(s) }))
 
 		for i, next := range []func(s *script){high, low, high, note} {
 			handler = next
@@ -66,6 +82,7 @@ func TestReadCommittedAfterSerializable(t *testing.T) {
 		}
 
 		requireEffects(t, s.Backend, map[string]int{"serializable": 2, "read committed": 2})
+		require.Len(t, log.With("events now run as Serializable", key.SubscriberID), 1)
 	})
 }
 
@@ -158,8 +175,126 @@ func TestTransactionsThatMustNotCommit(t *testing.T) {
 	})
 }
 
+func TestSavepointsAsSQL(t *testing.T) {
+	t.Parallel()
+	onDrivers(t, "pgx multi mattn", func(t *testing.T, s subject) {
+		const dropped, kept = "beside its transaction", ""
+		for want, programs := range map[string][]string{
+			dropped: {
+				"savepoint a, beside, rollback to savepoint a",
+				"savepoint a, beside, savepoint b, ROLLBACK TO A",
+				"savepoint `a`, beside, savepoint `b`, rollback to savepoint `a`",
+				"savepoint a; savepoint b, beside, rollback to a; release savepoint a",
+			},
+			kept: {
+				"beside, savepoint a, write, rollback to a",
+				"savepoint a, beside, savepoint b, write, rollback to b",
+				"savepoint `a`, beside, savepoint `b`, write, rollback to `b`",
+				"savepoint a, beside, savepoint a, write, rollback to a",
+				"savepoint a, beside, release savepoint a",
+			},
+		} {
+			for _, program := range programs {
+				s.Exec(t, "delete from effect")
+				if program = strings.ReplaceAll(program, "write", writeLabel); !s.is("MySQL") {
+					program = strings.ReplaceAll(program, "`", `"`)
+				}
+
+				err := s.subscribe(t, scripted(func(s *script) {
+					s.inTx(0, func() {
+						for statement := range strings.SplitSeq(program, ", ") {
+							if statement == "beside" {
+								require.NoError(t, errorOf(s.db.ExecContext(s.ctx, writeLabel)))
+							} else {
+								s.exec(statement)
+							}
+						}
+					})
+				}))("1")
+
+				if want == kept {
+					require.NoError(t, err, program)
+					requireEffects(t, s.Backend, map[string]int{"label": 1})
+				} else {
+					require.ErrorContains(t, err, want, program)
+					requireEffects(t, s.Backend, map[string]int{})
+				}
+			}
+		}
+	})
+}
+
+func TestNestedTransactionsOfGORM(t *testing.T) {
+	t.Parallel()
+	onDrivers(t, "pgx MySQL-default mattn", func(t *testing.T, s subject) {
+		database, _, _ := strings.Cut(s.name, "-")
+		orm, err := gorm.Open(engines[database].gorm(s.DB()))
+		require.NoError(t, err)
+
+		err = s.subscribe(t, func(ctx context.Context, db *sql.DB) error {
+			return orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+				for _, result := range []error{nil, io.EOF, nil, io.EOF} {
+					err := tx.Transaction(func(tx *gorm.DB) error { return cmp.Or(tx.Create(&label{Name: "nested"}).Error, result) })
+					require.Equal(t, result, err)
+					require.NoError(t, errorOf(db.ExecContext(ctx, writeLabel)))
+				}
+				return nil
+			})
+		})("1")
+
+		require.NoError(t, err)
+		requireEffects(t, s.Backend, map[string]int{"nested": 2, "label": 4})
+	})
+}
+
+func TestKeptConn(t *testing.T) {
+	// The log line has no name that sets it apart from those of parallel tests.
+	s, log := subject{openFile(t, "sqlite"), "SQLite"}, logtest.Default()
+	defer func() { require.NoError(t, s.DB().Close()) }()
+	keep := func() *sql.Conn {
+		conn, err := s.DB().Conn(t.Context())
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, conn.Close()) })
+		return conn
+	}
+	const line = "first used without the message's context"
+	before, conn := len(log.With(line)), keep()
+	statement := writeLabel
+	deliver := s.subscribe(t, func(ctx context.Context, _ *sql.DB) error { return errorOf(conn.ExecContext(ctx, statement)) })
+
+	require.NoError(t, deliver("1"))
+	require.ErrorIs(t, deliver("2"), idempotency.ErrTxEnded)
+	require.Len(t, log.With(line), before)
+
+	conn, statement = keep(), "select * from own"
+	require.NoError(t, errorOf(conn.ExecContext(t.Context(), "create temp table own (n integer)")))
+	require.NoError(t, errors.Join(deliver("3"), deliver("4")))
+	require.Len(t, log.With(line), before+1)
+}
+
+func TestConnOfARunningEvent(t *testing.T) {
+	t.Parallel()
+	onDrivers(t, "pgx", func(t *testing.T, s subject) {
+		err := s.subscribe(t, func(ctx context.Context, db *sql.DB) error {
+			conn, err := db.Conn(ctx)
+			require.NoError(t, err)
+			write := func(ctx context.Context, _ *sql.DB) error { return errorOf(conn.ExecContext(ctx, writeLabel)) }
+			require.NoError(t, write(ctx, db))
+			require.ErrorContains(t, s.subscribe(t, write)("2"), "belongs to another event")
+			return conn.Close()
+		})("1")
+
+		require.NoError(t, err)
+		requireEffects(t, s.Backend, map[string]int{"label": 1})
+	})
+}
+
 func TestLimitOnDB(t *testing.T) {
 	t.Parallel()
+	const line = "limits on store.DB() are ignored"
+	log := logtest.Default()
+	before := len(log.With(line))
+	t.Cleanup(func() { require.Len(t, log.With(line), before+2, "one for each store") })
 	onDrivers(t, "pgx multi", func(t *testing.T, s subject) {
 		s.createConcert(t)
 		s.DB().SetMaxOpenConns(2)
@@ -167,6 +302,7 @@ func TestLimitOnDB(t *testing.T) {
 
 		require.NoError(t, deliver("first"))
 		require.Zero(t, s.DB().Stats().MaxOpenConnections)
+		s.DB().SetMaxOpenConns(2)
 		var events sync.WaitGroup
 		for i := range 10 {
 			events.Go(func() { _ = deliver(fmt.Sprint(i)) })

@@ -27,6 +27,7 @@ type recording struct {
 	db        *sql.DB
 	lines     []string
 	forgotten *sql.Tx
+	kept      *sql.Conn
 }
 
 func (r *recording) note(values ...any) { r.lines = append(r.lines, fmt.Sprintln(values...)) }
