@@ -78,6 +78,7 @@ func (p *proof) judgeRepetition(again *run) *finding {
 		}
 	}
 	p.ignored.learn(p.baseline.content, again.content)
+	p.ignored.learnPayloads(p.baseline, again)
 	if rows := p.ignored.differ(p.baseline.content, again.content); len(rows) > 0 {
 		return &finding{promise: "the same event left something else after a new start", rows: rows, cause: p.cause(again, rows)}
 	}
@@ -87,14 +88,17 @@ func (p *proof) judgeRepetition(again *run) *finding {
 // judge compares a disturbed run with the undisturbed one.
 func (p *proof) judge(r *run) *finding {
 	f := p.compare(r)
-	if f == nil || len(f.rows) == 0 || p.hasLearnedSeconds {
+	if f != nil && len(f.rows) > 0 && !p.hasLearnedSeconds {
+		// Times in whole seconds were the same in the first two runs.
+		p.hasLearnedSeconds = true
+		awaitNextSecond(p.baselineAt)
+		p.ignored.learn(p.baseline.content, p.play(disturbance{}).content)
+		f = p.compare(r)
+	}
+	if f != nil {
 		return f
 	}
-	// Times in whole seconds were the same in the first two runs.
-	p.hasLearnedSeconds = true
-	awaitNextSecond(p.baselineAt)
-	p.ignored.learn(p.baseline.content, p.play(disturbance{}).content)
-	return p.compare(r)
+	return p.judgePayloads(r)
 }
 
 // awaitNextSecond returns when a time in whole seconds differs from t.
@@ -109,7 +113,7 @@ func (p *proof) compare(r *run) *finding {
 			cause:   r.lastError() + "; let nothing of a failed attempt stay in memory or outside the transaction",
 		}
 	}
-	if r.content.claims() == p.before.claims() {
+	if r.content.claims() < p.baseline.content.claims() {
 		return &finding{promise: "after one failure, the event was acked without a claim, so it is lost", cause: r.lastError()}
 	}
 	if r.remains != nil {
@@ -161,15 +165,23 @@ func ignoredError(st *statement) string {
 
 // topics returns the topic of each different message.
 func topics(messages []published) (topics []string) {
+	for _, msg := range distinct(messages) {
+		topics = append(topics, msg.topic)
+	}
+	slices.Sort(topics)
+	return topics
+}
+
+// distinct leaves out repeats, because consumers skip them.
+func distinct(messages []published) (first []published) {
 	seen := make(map[string]bool)
 	for _, msg := range messages {
 		if id := msg.topic + " " + msg.uuid; !seen[id] {
 			seen[id] = true
-			topics = append(topics, msg.topic)
+			first = append(first, msg)
 		}
 	}
-	slices.Sort(topics)
-	return topics
+	return first
 }
 
 // cause finds the statement that wrote to the tables without the protection of the claim.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -22,10 +24,12 @@ import (
 //   - The message's context ends while the handler runs, as when the service shuts down.
 //   - Another event with the same content is processed between two statements.
 //
-// Each time, it compares all tables, the published messages and the effects that [Service.Effect] has recorded. If they differ
-// from those of the undisturbed run, the test fails. The failure names the statement that caused it.
+// Each time, it compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
+// recorded. If they differ from those of the undisturbed run, the test fails. The failure names the statement that caused it.
+// Run logs "not compared" with the columns and fields that it ignores, such as times.
 //
 // Run checks that each scenario happened. If one did not, it logs "not tried" with the reason, and the test does not fail.
+// The same holds for an event that is skipped, parked or dead-lettered, if another event is processed.
 //
 // server is one of these:
 //
@@ -57,6 +61,10 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	defer func() { p.check(p.db.close()) }()
 	if f := p.find(); f != nil {
 		tb.Error(f)
+	}
+	if len(p.ignored) > 0 {
+		tb.Logf("idempotencytest: not compared: %s; they differ without a failure, or MayDiffer names them",
+			strings.Join(slices.Sorted(maps.Keys(p.ignored)), ", "))
 	}
 }
 
@@ -105,6 +113,7 @@ func (p *proof) find() *finding {
 	if f := p.judgeBaseline(); f != nil {
 		return f
 	}
+	p.logUnprocessed()
 	if !slices.ContainsFunc(p.baseline.statements, statement.writesOutside) {
 		p.quiet = 3 * time.Millisecond
 	}
@@ -116,8 +125,12 @@ func (p *proof) find() *finding {
 	if f := p.findCrash(); f != nil {
 		return f
 	}
-	if f := p.findShutdown(); f != nil || p.db.hasOneWriter() {
+	if f := p.findShutdown(); f != nil {
 		return f
+	}
+	if p.db.hasOneWriter() {
+		p.untried("two events at once", "SQLite has one writer")
+		return nil
 	}
 	for i := range p.events {
 		if f := p.findRace(i); f != nil {
@@ -125,6 +138,20 @@ func (p *proof) find() *finding {
 		}
 	}
 	return nil
+}
+
+// logUnprocessed names the events that left no claim. The test does not fail, because it may deliver a duplicate or a bad event
+// on purpose.
+func (p *proof) logUnprocessed() {
+	reason := "it was skipped as a duplicate, parked or dead-lettered"
+	if errs := p.baseline.errors; len(errs) > 0 {
+		reason += fmt.Sprintf("; the errors of all events were %q", slices.Compact(slices.Clone(errs)))
+	}
+	for i := range p.events {
+		if p.baseline.stages[i+1].claims() == p.baseline.stages[i].claims() {
+			p.untried(fmt.Sprintf("event %d", i+1), reason)
+		}
+	}
 }
 
 // findCrash ends the process after each statement, and lets each statement fail.
@@ -207,7 +234,7 @@ type run struct {
 }
 
 type published struct {
-	topic, uuid string
+	topic, uuid, payload string
 	// isEarly is true if the event's transaction was still open.
 	isEarly bool
 }

@@ -99,8 +99,8 @@ func (s *Service) Effects() []string {
 	return slices.Clone(s.run.effects)
 }
 
-// MayDiffer names tables, or columns as "table.column", that may differ after a crash, such as a counter of attempts. Run
-// itself finds columns with times, random values and generated IDs.
+// MayDiffer names tables, or columns as "table.column", that may differ after a crash, such as a counter of attempts. A field
+// of published messages has a name such as "topic:orders.attempt". Run itself finds times, random values and generated IDs.
 func (s *Service) MayDiffer(names ...string) {
 	for _, name := range names {
 		s.proof.ignored[name] = true
@@ -241,7 +241,7 @@ func (b broker) Publish(topic string, messages ...*message.Message) error {
 			b.s.run.returned++
 			b.s.run.errors = append(b.s.run.errors, reason)
 		}
-		b.s.run.published = append(b.s.run.published, published{topic, msg.UUID, isEarly})
+		b.s.run.published = append(b.s.run.published, published{topic, msg.UUID, string(msg.Payload), isEarly})
 	}
 	return nil
 }
