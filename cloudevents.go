@@ -2,11 +2,10 @@ package idempotency
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -40,20 +39,22 @@ func CloudEventKey(msg *message.Message) (string, error) {
 	return escapeSource.Replace(source) + " " + id, nil
 }
 
-// inReleasedOrder returns the functions of [FirstKey] in the order to try them. In older releases, [CloudEventKey] found no ID
-// behind a byte order mark. The claims of such events have the ID of a later function, which must still win.
-func inReleasedOrder(fns []KeyFunc, msg *message.Message) []KeyFunc {
-	if !bytes.HasPrefix(msg.Payload, []byte(canonical.BOM)) {
-		return fns
-	}
-	others := slices.DeleteFunc(slices.Clone(fns), func(fn KeyFunc) bool {
-		return reflect.ValueOf(fn).Pointer() == reflect.ValueOf(CloudEventKey).Pointer()
-	})
-	if _, err := CloudEventKey(&message.Message{Metadata: msg.Metadata}); len(others) == len(fns) || !errors.Is(err, ErrMissingKey) {
-		return fns
-	}
-	return append(others, CloudEventKey)
+func hasBOM(msg *message.Message) bool { return bytes.HasPrefix(msg.Payload, []byte(canonical.BOM)) }
+
+type asBeforeKey struct{}
+
+// readAsBefore returns a copy in which [CloudEventKey] does not read behind a byte order mark. The context carries that through
+// nested key functions.
+func readAsBefore(msg *message.Message) *message.Message {
+	marked := msg.Copy()
+	marked.SetContext(context.WithValue(msg.Context(), asBeforeKey{}, true))
+	return marked
 }
+
+func isReadAsBefore(msg *message.Message) bool { return msg.Context().Value(asBeforeKey{}) != nil }
+
+// mayBeStructured reports whether the payload may be a CloudEvent in JSON. It is much faster than parsing.
+func mayBeStructured(payload []byte) bool { return bytes.Contains(payload, []byte(`"specversion"`)) }
 
 // escapeSource makes the first plain space the end of the source.
 var escapeSource = strings.NewReplacer(`\`, `\\`, ` `, `\ `)
@@ -78,16 +79,20 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 			}
 		}
 	}
-	if payload := canonical.TrimStart(msg.Payload); len(attributes) == 0 && bytes.HasPrefix(payload, []byte("{")) {
+	if len(attributes) > 0 || hasBOM(msg) && isReadAsBefore(msg) {
+		return attributes, nil
+	}
+	payload := canonical.TrimStart(msg.Payload)
+	if bytes.HasPrefix(payload, []byte("{")) || bytes.HasPrefix(payload, []byte("[")) || mayBeStructured(payload) {
 		return structuredAttributes(payload, names)
 	}
 	return attributes, nil
 }
 
-// structuredAttributes reads the named members of an event in JSON. An object without "specversion" is not a CloudEvent.
+// structuredAttributes reads the named members of an event in JSON. Only an object with "specversion" is a CloudEvent.
 func structuredAttributes(payload []byte, names []string) (map[string]string, error) {
 	var event map[string]json.RawMessage
-	if err := json.Unmarshal(payload, &event); err != nil {
+	if err := json.Unmarshal(payload, &event); errors.As(err, new(*json.SyntaxError)) {
 		return nil, fmt.Errorf("%w: %w", errBrokenJSON, err)
 	}
 	if event["specversion"] == nil {

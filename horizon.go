@@ -59,7 +59,7 @@ func EventTime(msg *message.Message, eventID string) (time.Time, error) {
 
 // timeParts finds date, time of day and zone. Go's Time.String adds the zone's name and a monotonic clock to the offset, and Java
 // adds a region. A name such as CST is ambiguous without an offset.
-var timeParts = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)(?:[T ]([\d:.,]+))? ?(?:(UTC|GMT)|(Z|[+-][\d:]+)(?: [\w+-]+(?: M=\S+)?|\[\S+\])?)?$`)
+var timeParts = regexp.MustCompile(`^(\d{4}-\d\d-\d\d|\d{8})(?:[T ]([\d:.,]+))? ?(?:(UTC|GMT)|(Z|[+-][\d:]+)(?: [\w+-]+(?: M=\S+)?|\[\S+\])?)?$`)
 
 // parseTime reads RFC 3339, and the spellings of it that databases and other languages write.
 func parseTime(value string) (time.Time, error) {
@@ -72,9 +72,11 @@ func parseTime(value string) (time.Time, error) {
 		if !isUTC && zone == "" {
 			return time.Time{}, fmt.Errorf("time %q has no time zone; let the producer add Z or an offset such as +01:00", value)
 		}
-		for _, layout := range []string{"15:04:05Z07:00", "15:04:05Z0700", "15:04:05Z07", "15:04Z07:00"} {
-			if at, err := time.Parse("2006-01-02T"+layout, date+"T"+clock+cmp.Or(zone, "Z")); err == nil {
-				return at, nil
+		for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04", "20060102T150405"} {
+			for _, offset := range []string{"Z07:00", "Z0700", "Z07"} {
+				if at, err := time.Parse(layout+offset, date+"T"+clock+cmp.Or(zone, "Z")); err == nil {
+					return at, nil
+				}
 			}
 		}
 	}

@@ -43,9 +43,9 @@ func UUIDKey(msg *message.Message) (string, error) {
 // FirstKey returns a function that tries several functions in order. It returns the first event ID that is present, even if
 // that ID is invalid.
 func FirstKey(fns ...KeyFunc) KeyFunc {
-	return func(msg *message.Message) (string, error) {
+	first := func(msg *message.Message) (string, error) {
 		var missing []error
-		for _, fn := range inReleasedOrder(fns, msg) {
+		for _, fn := range fns {
 			id, err := fn(msg)
 			if !errors.Is(err, ErrMissingKey) {
 				return id, err
@@ -53,6 +53,15 @@ func FirstKey(fns ...KeyFunc) KeyFunc {
 			missing = append(missing, err)
 		}
 		return "", errors.Join(missing...)
+	}
+	return func(msg *message.Message) (string, error) {
+		// In older releases, CloudEventKey found no ID behind a byte order mark. The ID that they stored instead must still win.
+		if hasBOM(msg) && !isReadAsBefore(msg) {
+			if id, err := eventID(first, readAsBefore(msg)); err == nil {
+				return id, nil
+			}
+		}
+		return first(msg)
 	}
 }
 

@@ -1,12 +1,14 @@
 package idempotency
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/canonical"
 	"github.com/watermill-idempotency/idempotency/internal/unjoined"
 )
 
@@ -14,7 +16,7 @@ import (
 
 // warnings keeps each warning to one log line for a subscriber.
 type warnings struct {
-	hasLoggedContext, hasLoggedID, hasReadPayload atomic.Bool
+	hasLoggedContext, hasLoggedID atomic.Bool
 
 	statements unjoined.Watcher
 }
@@ -42,28 +44,46 @@ func (d *delivery) watchHandler(tc *txContext) (produced []*message.Message, err
 	return produced, err
 }
 
-// warnOfUnusedID logs if the default key has taken the UUID of a message that has another ID. Stored claims depend on the key, so
-// only the user can change it.
+// warnOfUnusedID logs if the key has passed over an ID of the message. Stored claims depend on the key, so only the user can
+// change it.
 func (d *delivery) warnOfUnusedID() {
 	w := d.registration.warnings
-	if d.m.hasOwnKey || d.msg.Metadata[EventIDMetadata] != "" || w.hasLoggedID.Load() {
+	if w.hasLoggedID.Load() {
 		return
 	}
-	found, key := unusedID(d.msg)
-	// Parsing every payload would slow down healthy events.
-	if found == "" && !w.hasReadPayload.Swap(true) {
-		if id, err := CloudEventKey(d.msg); err == nil && !strings.HasSuffix(id, " "+d.msg.UUID) {
-			found, key = "a CloudEvents ID", "CloudEventKey"
+	var warning string
+	if d.m.hasOwnKey {
+		if d.bomChangesID() {
+			warning = "idempotency: a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice; " +
+				"remove the mark in the producer, or set WithKey(CloudEventKey)"
 		}
+	} else if found, key := unusedID(d.msg); found != "" {
+		warning = fmt.Sprintf("idempotency: using the UUID although the message has %s, so repeats may be processed twice; "+
+			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key)
 	}
-	if found != "" && !w.hasLoggedID.Swap(true) {
-		d.m.logger.Error(fmt.Sprintf("idempotency: using the UUID although the message has %s, so repeats may be processed twice; "+
-			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key), nil, d.fields())
+	if warning != "" && !w.hasLoggedID.Swap(true) {
+		d.m.logger.Error(warning, nil, d.fields())
 	}
 }
 
-// unusedID describes metadata that looks like an event ID, and the [KeyFunc] for it. It finds none if the UUID is such an ID.
+// bomChangesID reports whether a structured CloudEvent would have another ID without its byte order mark, as with [FirstKey].
+func (d *delivery) bomChangesID() bool {
+	if !hasBOM(d.msg) || !mayBeStructured(d.msg.Payload) {
+		return false
+	}
+	plain := d.msg.Copy()
+	plain.SetContext(d.msg.Context())
+	plain.Payload = canonical.TrimStart(plain.Payload)
+	id, err := eventID(d.m.key, plain)
+	return err == nil && id != d.plainID
+}
+
+// unusedID describes an event ID that the default key does not take, and the [KeyFunc] for it. It finds none if the UUID is
+// such an ID.
 func unusedID(msg *message.Message) (found, key string) {
+	if msg.Metadata[EventIDMetadata] != "" {
+		return "", ""
+	}
 	var first string
 	for name, value := range msg.Metadata {
 		switch {
@@ -75,6 +95,12 @@ func unusedID(msg *message.Message) (found, key string) {
 		}
 	}
 	if first == "" {
+		// Parsing every payload would slow down healthy events. If a CloudEvent contains the UUID, its repeats keep that UUID.
+		if mayBeStructured(msg.Payload) && !bytes.Contains(msg.Payload, []byte(`"`+msg.UUID+`"`)) {
+			if id, err := CloudEventKey(msg); err == nil && !strings.HasSuffix(id, " "+msg.UUID) {
+				return "a CloudEvents ID", "CloudEventKey"
+			}
+		}
 		return "", ""
 	}
 	found = fmt.Sprintf("metadata %q", first)
@@ -84,7 +110,8 @@ func unusedID(msg *message.Message) (found, key string) {
 	return found, fmt.Sprintf("MetadataKey(%q)", first)
 }
 
-// isIDName reports whether producers use the name for an event's ID, in any case and with any separators.
+// isIDName reports whether producers use the name for an event's ID, in any case and with any separators. Names such as
+// Idempotency-Key and Message-Id do not count, because correct services copy them from one request or mail onto several events.
 func isIDName(name string) bool {
 	letters := make([]byte, 0, 64)
 	for _, c := range []byte(name) {
@@ -96,7 +123,7 @@ func isIDName(name string) bool {
 		}
 	}
 	switch string(letters) {
-	case "eventid", "xeventid", "eventuuid", "xeventuuid", "ceid", "cloudeventsid", "idempotencykey", "xidempotencykey":
+	case "eventid", "xeventid", "eventuuid", "xeventuuid", "ceid", "cloudeventsid":
 		return true
 	}
 	return false

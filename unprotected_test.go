@@ -24,7 +24,8 @@ func TestUnusedID(t *testing.T) {
 		"binary CloudEvent":     {metadata: message.Metadata{"ce-id": "E", "ce-source": "/s"}, wantKey: "CloudEventKey"},
 		"structured CloudEvent": {payload: `{"specversion":"1.0","id":"E","source":"/s"}`, wantKey: "CloudEventKey"},
 
-		"ID is the UUID":            {metadata: message.Metadata{"Event-Id": "U", "Idempotency-Key": "K"}},
+		"ID is the UUID":            {metadata: message.Metadata{"Event-Id": "U", "ce_id": "E"}},
+		"IDs that events may share": {metadata: message.Metadata{"Idempotency-Key": "K", "X-Idempotency-Key": "K", "message_id": "M", "Nats-Msg-Id": "N"}},
 		"structured ID is the UUID": {payload: `{"specversion":"1.0","id":"U","source":"/s"}`},
 		"event_id is set":           {metadata: message.Metadata{"event_id": "U", "ce_id": "E"}},
 		"key is chosen":             {metadata: message.Metadata{"Event-Id": "E"}, key: idempotency.UUIDKey},
@@ -71,6 +72,42 @@ func TestUnusedID(t *testing.T) {
 			}
 
 			require.Len(t, b.logs.all(), test.lines)
+		})
+	}
+}
+
+func TestUnusedIDOfALaterPayload(t *testing.T) {
+	t.Parallel()
+	const event = `{"specversion":"1.0","id":"42","source":"/orders"}`
+	cloudEventFirst := idempotency.WithKey(idempotency.FirstKey(idempotency.CloudEventKey, idempotency.UUIDKey))
+	for name, test := range map[string]struct {
+		option        idempotency.Option
+		payload, want string
+	}{
+		"default key": {subscriber, event, "set WithKey(CloudEventKey)"},
+		"BOM":         {cloudEventFirst, eventWithBOM, "remove the mark in the producer"},
+
+		"no BOM":               {cloudEventFirst, event, ""},
+		"BOM, other JSON":      {cloudEventFirst, "\ufeff{}", ""},
+		"BOM, CloudEventKey":   {idempotency.WithKey(idempotency.FirstKey(idempotency.MetadataKey("first"), idempotency.CloudEventKey)), eventWithBOM, ""},
+		"BOM, UUID goes first": {idempotency.WithKey(idempotency.FirstKey(idempotency.UUIDKey, idempotency.CloudEventKey)), eventWithBOM, ""},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			b := setup(t, subscriber, test.option)
+			first := label("A")
+			first.Metadata.Set("first", "A")
+
+			for _, msg := range []*message.Message{first, message.NewMessage("B", []byte(test.payload)), message.NewMessage("C", []byte(test.payload))} {
+				_, err := b.Middleware.Middleware(createLabel)(msg)
+				require.NoError(t, err)
+			}
+
+			if test.want == "" {
+				require.Empty(t, b.logs.all())
+				return
+			}
+			require.Len(t, b.logs.all(), 1)
+			require.Contains(t, b.logs.all()[0], test.want)
 		})
 	}
 }
