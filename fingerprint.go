@@ -25,7 +25,8 @@ func WithIgnoredFields(paths ...string) Option {
 
 // WithFingerprint sets the function that returns the content of an event. If an event ID is reused with different content, the
 // message is refused with [ErrConflict]. The default content is the type, the source and the payload, and JSON is compared by
-// value. Prefer [WithIgnoredFields] and [WithProtobuf], which build on the default.
+// value. The type is a CloudEvents type in the metadata, or else metadata "name". Prefer [WithIgnoredFields] and
+// [WithProtobuf], which build on the default.
 //
 // Only the function's result is compared, so include the event's type. Its errors count as the handler's. Give nil to compare
 // nothing. If you change the function, events that were processed before it look like conflicts when they are redelivered.
