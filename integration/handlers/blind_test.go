@@ -117,7 +117,8 @@ func TestPayloadsAreCompared(t *testing.T) {
 		// The order of a small protobuf map is mostly the same.
 		"rare change": {service: publishing(func(int, int) string {
 			sent++
-			return fmt.Sprint(sent == 3)
+			// The fourth attempt is the redelivery after the first crash.
+			return fmt.Sprint(sent == 4)
 		})},
 		"MayDiffer": {service: publishing(func(total, _ int) string { return fmt.Sprintf(`{"total":%d}`, total) }, "topic:produced.total")},
 	} {
