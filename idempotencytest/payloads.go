@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// payloads has the sorted values of the published messages, by names such as "topic:orders.items.price". JSON is split into
-// its fields, so that a time does not hide the field beside it.
+// payloads has the sorted values of the published messages, under names such as "topic:orders.items.price" for a nested field.
+// JSON is split into its fields, so that a time does not hide the field beside it.
 type payloads map[string][]string
 
 func payloadsOf(r *run) payloads {

@@ -81,7 +81,7 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more"
       description: |-
-        For 5 minutes, the parked events have been at a limit, in all or for one key, or a message has been too large to park.
+        For 5 minutes, the parked events have been at a limit, in all or for one key. Or a message has been too large to park.
 
         Affected: The held messages and those behind them at the broker, even with other keys. None is lost.
 

@@ -145,7 +145,7 @@ var panels = []panel{
 		about: "1 if a limit keeps messages from being parked.",
 		alert: "IdempotencyParkingFull", when: "> 0", period: "5m", severity: "critical",
 		summary:  "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more",
-		happened: "For 5 minutes, the parked events have been at a limit, in all or for one key, or a message has been too large to park.",
+		happened: "For 5 minutes, the parked events have been at a limit, in all or for one key. Or a message has been too large to park.",
 		affected: "The held messages and those behind them at the broker, even with other keys. None is lost.",
 		steps: []string{
 			"Open the operator page. Fix the cause of the largest group of [parked events](#parked-events), and retry it.",

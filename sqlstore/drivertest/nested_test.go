@@ -275,12 +275,15 @@ func TestKeptConn(t *testing.T) {
 func TestConnOfARunningEvent(t *testing.T) {
 	t.Parallel()
 	onDrivers(t, "pgx", func(t *testing.T, s subject) {
-		err := s.subscribe(t, func(ctx context.Context, db *sql.DB) error {
-			conn, err := db.Conn(ctx)
+		var conn *sql.Conn
+		write := func(ctx context.Context, _ *sql.DB) error { return errorOf(conn.ExecContext(ctx, writeLabel)) }
+		deliverOther := s.subscribe(t, write)
+
+		err := s.subscribe(t, func(ctx context.Context, db *sql.DB) (err error) {
+			conn, err = db.Conn(ctx)
 			require.NoError(t, err)
-			write := func(ctx context.Context, _ *sql.DB) error { return errorOf(conn.ExecContext(ctx, writeLabel)) }
 			require.NoError(t, write(ctx, db))
-			require.ErrorContains(t, s.subscribe(t, write)("2"), "belongs to another event")
+			require.ErrorContains(t, deliverOther("2"), "belongs to another event")
 			return conn.Close()
 		})("1")
 
