@@ -116,9 +116,9 @@ func isLeftOut(scenario, broker string) bool {
 const withoutRace = "WithoutRace"
 
 // raceSuffix returns [withoutRace] if the adapter has a data race of its own in a scenario. watermill-amqp has one when it reconnects,
-// and watermill-nats when an event arrives while it closes.
+// and watermill-nats when an event arrives while it closes, which can happen at the end of any scenario.
 func raceSuffix(scenario, broker string) string {
-	if scenario == restart && (broker == rabbitMQ || broker == rabbitMQ3) || scenario == "Shutdown" && broker == natsName {
+	if scenario == restart && (broker == rabbitMQ || broker == rabbitMQ3) || broker == natsName {
 		return withoutRace
 	}
 	return ""
