@@ -56,7 +56,13 @@ func (c *cluster) kill(server string) {
 func (c *cluster) copyTo(shards ...string) {
 	c.next = shards
 	c.up()
-	c.reshard("create", "--source-shards="+strings.Join(c.shards, ","), "--target-shards="+strings.Join(c.next, ","))
+	create := reshardArgs("create", "--source-shards="+strings.Join(c.shards, ","), "--target-shards="+strings.Join(c.next, ","))
+	// A new primary opens its replication engine in the background.
+	await(c.t, "the new primaries", func() bool {
+		output, err := c.try(create...)
+		require.True(c.t, err == nil || strings.Contains(output, "vreplication engine is closed"), "%v: %s", err, output)
+		return err == nil
+	})
 }
 
 // switchShards moves the traffic to the new shards, and removes the old ones with their servers.
@@ -69,8 +75,8 @@ func (c *cluster) switchShards() {
 			return c.count(shard, healthyStreams) == len(c.shards)
 		})
 	}
-	c.reshard("switchtraffic", "--timeout="+patience.String(), "--max-replication-lag-allowed="+patience.String())
-	c.reshard("complete")
+	c.run(reshardArgs("switchtraffic", "--timeout="+patience.String(), "--max-replication-lag-allowed="+patience.String())...)
+	c.run(reshardArgs("complete")...)
 	for _, shard := range c.shards {
 		c.kill(ofShard("vttablet", shard))
 		c.kill(ofShard("mysqld", shard))
@@ -78,8 +84,8 @@ func (c *cluster) switchShards() {
 	c.shards, c.next = c.next, nil
 }
 
-func (c *cluster) reshard(args ...string) {
-	c.run(append([]string{"ctl", "Reshard", "--workflow=move", "--target-keyspace=" + keyspace}, args...)...)
+func reshardArgs(args ...string) []string {
+	return append([]string{"ctl", "Reshard", "--workflow=move", "--target-keyspace=" + keyspace}, args...)
 }
 
 func (c *cluster) address() string {
@@ -103,11 +109,16 @@ func (c *cluster) sum(query string) (n int) {
 }
 
 func (c *cluster) run(args ...string) {
+	output, err := c.try(args...)
+	require.NoError(c.t, err, "%v: %s", args, output)
+}
+
+func (c *cluster) try(args ...string) (string, error) {
 	cmd := exec.CommandContext(context.WithoutCancel(c.t.Context()), "./cluster.sh", args...)
 	// The transactions of a killed vtgate hold their claims until the timeout, so a short one saves minutes.
 	cmd.Env = append(os.Environ(), "IDEMPOTENCY_VITESS_DIR="+c.dir, "VITESS_TRANSACTION_TIMEOUT=5s")
 	output, err := cmd.CombinedOutput()
-	require.NoError(c.t, err, "%v: %s", args, output)
+	return string(output), err
 }
 
 func (c *cluster) read(server, file string) string {
