@@ -98,11 +98,12 @@ func (s *subscription) headerKey(delivery amqp091.Delivery) string {
 	defer func() { _ = recover() }()
 	delivery.Body = nil
 	msg, _ := Marshaler{}.Unmarshal(delivery)
+	key := s.key(msg)
 	// A key function may fall back to the UUID only because the payload is missing.
-	if key := s.key(msg); key != msg.UUID {
-		return key
+	if msg.UUID += "'"; s.key(msg) != key {
+		return ""
 	}
-	return ""
+	return key
 }
 
 // reread returns when later messages may go on. The handler never gets the bytes. A dead-letter exchange keeps them as they came,

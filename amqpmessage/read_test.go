@@ -39,7 +39,8 @@ func TestAnUnreadableMessageStopsOnlyItsKey(t *testing.T) {
 	t.Parallel()
 	q, decoder := newQueue(t, nil), &decoder{}
 	q.config.Marshaler = decoder
-	q.fill("a", "a", "b")
+	// The first key equals the UUID of its message, as a correlation ID often does.
+	q.fill("0", "0", "b")
 	s := q.subscribe(2)
 
 	require.Equal(t, []string{"2"}, s.ack(1))
