@@ -40,16 +40,20 @@ func ParseLevel(name string) sql.IsolationLevel {
 	return sql.LevelDefault
 }
 
-// AddReader notes a view, or a database with triggers or functions that read. A statement that names it may read from the snapshot,
+// AddReader notes a view, or a database with views, triggers or functions that read. A statement that names it may read from the snapshot,
 // even with a locking clause. Call AddReader before the first event.
 func (l *Levels) AddReader(name string) {
 	if l.readers == nil {
 		l.readers = make(map[string]bool)
 	}
+	// A short part, as in order-summary, is more likely to be another word of a statement.
+	var longest string
 	for part := range nameParts(name) {
-		l.readers[part] = true
-		break
+		if len(part) > len(longest) {
+			longest = part
+		}
 	}
+	l.readers[longest] = true
 }
 
 // hidesRead reports whether a text may read from the snapshot, although its own queries lock.

@@ -47,7 +47,8 @@ func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, is
 		}
 		return false
 	}
-	if !effects.MayRead || err != nil {
+	// With routines that read, every statement counts as a read, even one that looks for no row.
+	if !effects.MayRead || err != nil || len(effects.Savepoints) > 0 || effects.Verb == "set" {
 		return false
 	}
 	if s.queries == nil {

@@ -91,7 +91,8 @@ func (MySQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
 	routinesErr := db.QueryRowContext(ctx, `select
 		exists (select 1 from information_schema.triggers where event_object_schema = database() and `+triggerReads+`) or
 		exists (select 1 from information_schema.routines where routine_schema = database() and `+functionReads+`)`).Scan(&levels.RoutinesRead)
-	levels.RoutinesRead = levels.RoutinesRead || routinesErr != nil || addReaders(ctx, db, levels) != nil
+	levels.RoutinesRead = levels.RoutinesRead || routinesErr != nil ||
+		addReaders(ctx, db, levels, ownViews) != nil || addReaders(ctx, db, levels, readingDatabases) != nil
 	return levels, err
 }
 
@@ -102,11 +103,16 @@ const (
 	functionReads = `routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select'))` + bodyReads
 )
 
-// addReaders searches all databases, because a statement may name any of them.
-func addReaders(ctx context.Context, db *sql.DB, levels *nested.Levels) error {
-	rows, err := db.QueryContext(ctx, `select event_object_schema from information_schema.triggers where `+triggerReads+`
-		union all select routine_schema from information_schema.routines where `+functionReads+`
-		union all select table_name from information_schema.views where table_schema not in ('mysql', 'sys')`)
+// A statement reaches the objects of another database only by that database's name. A view there may be named like an own table.
+const (
+	ownViews         = `select table_name from information_schema.views where table_schema = database()`
+	readingDatabases = `select event_object_schema from information_schema.triggers where ` + triggerReads + `
+		union all select routine_schema from information_schema.routines where ` + functionReads + `
+		union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''))`
+)
+
+func addReaders(ctx context.Context, db *sql.DB, levels *nested.Levels, query string) error {
+	rows, err := db.QueryContext(ctx, query)
 	if err != nil {
 		return err
 	}

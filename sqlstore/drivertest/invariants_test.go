@@ -187,7 +187,8 @@ func TestMySQLFunctionThatCounts(t *testing.T) {
 	for name, c := range map[string]struct{ create, count string }{
 		"OwnDatabase":   {strings.ReplaceAll(function, "{db}", "{own}"), "select sold() from concert for update"},
 		"OtherDatabase": {function, "select `{db}`.sold()"},
-		"Relay":         {function + "; create function relay() returns integer reads sql data return {db}.sold()", "select relay()"},
+		"Relay":         {function + "; create function sold_elsewhere() returns integer reads sql data return {db}.sold()", "select sold_elsewhere()"},
+		"OtherView":     {"create view {db}.sales as select (select count(*) from {own}.ticket) as n from {own}.concert", "select n from {db}.sales for update"},
 		"View":          {"create view Sales as select (select count(*) from ticket) as n from concert", "select n from Sales for update"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -212,6 +213,38 @@ func TestMySQLFunctionThatCounts(t *testing.T) {
 					}
 				})
 			})
+		})
+	}
+}
+
+func TestMySQLRestartsNoHandlerInVain(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		create  string
+		handler func(s *script)
+	}{
+		"ViewNamedLikeATable": {"create view {db}.ticket as select 1 as n", func(s *script) { s.inTx(0, func() { s.exec(sellTicket) }) }},
+		"SavepointAfterACollision": {"create function sold() returns integer reads sql data return (select count(*) from ticket)", func(s *script) {
+			s.exec("insert ignore into concert values (1, 2)")
+			s.exec("savepoint own")
+			s.exec("set @own = 1")
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := subject{openMySQL(t, ""), "MySQL"}
+			s.createConcert(t)
+			s.Exec(t, strings.ReplaceAll(c.create, "{db}", mySQL(t, "").DBName))
+			var err error
+			s.Store, err = sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
+			require.NoError(t, err)
+			defer func() { require.NoError(t, s.DB().Close()) }()
+			runs := 0
+
+			err = s.subscribe(t, scripted(func(s *script) { runs++; s.number(readConcert); c.handler(s) }))("1")
+
+			require.NoError(t, err)
+			require.Equal(t, 1, runs)
 		})
 	}
 }
