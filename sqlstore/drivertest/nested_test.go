@@ -10,6 +10,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -296,9 +297,11 @@ func TestLimitOnDB(t *testing.T) {
 	t.Parallel()
 	const line = "limits on store.DB() are ignored"
 	log := logtest.Default()
-	before := len(log.With(line))
-	t.Cleanup(func() { require.Len(t, log.With(line), before+2, "one for each store") })
+	var lines atomic.Int64
+	lines.Store(int64(len(log.With(line))))
+	t.Cleanup(func() { require.Len(t, log.With(line), int(lines.Load()), "one for each store") })
 	onDrivers(t, "pgx multi", func(t *testing.T, s subject) {
+		lines.Add(1)
 		s.createConcert(t)
 		s.DB().SetMaxOpenConns(2)
 		deliver := s.subscribe(t, scripted(func(s *script) { s.exec("update concert set seats = seats + 1"); s.exec(writeLabel) }))
