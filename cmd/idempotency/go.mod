@@ -7,7 +7,7 @@ require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20261225190716-d8c680465512
+	github.com/watermill-idempotency/idempotency v0.0.0-20261225195146-5354e07716d8
 	modernc.org/sqlite v1.38.2
 )
 
