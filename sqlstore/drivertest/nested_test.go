@@ -299,7 +299,12 @@ func TestLimitOnDB(t *testing.T) {
 	log := logtest.Default()
 	var lines atomic.Int64
 	lines.Store(int64(len(log.With(line))))
-	t.Cleanup(func() { require.Len(t, log.With(line), int(lines.Load()), "one for each store") })
+	t.Cleanup(func() {
+		// After parallel subtests, FailNow would hide which test has failed.
+		if got := log.With(line); len(got) != int(lines.Load()) {
+			t.Errorf("want one line for each store, got %q", got)
+		}
+	})
 	onDrivers(t, "pgx multi", func(t *testing.T, s subject) {
 		lines.Add(1)
 		s.createConcert(t)
