@@ -3,6 +3,7 @@ package drivertest
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"math"
 	"regexp"
 	"slices"
@@ -17,7 +18,7 @@ import (
 )
 
 // TestDifferential runs generated programs on the pool and on store.DB(). A failure prints the smallest program and its seed.
-// The flag -rapid.checks sets the number of programs.
+// The flag -rapid.checks sets the number of programs, and -rapid.seed=0 draws new ones.
 func TestDifferential(t *testing.T) {
 	t.Parallel()
 	onDrivers(t, "", compareWithPool)
@@ -27,7 +28,7 @@ func compareWithPool(t *testing.T, s subject) {
 	t.Helper()
 	s.createTables(t)
 	rapid.Check(t, func(r *rapid.T) {
-		g := generator{subject: s, isForHandler: rapid.Bool().Draw(r, "for a handler")}
+		g := generator{subject: s, isForHandler: rapid.Bool().Draw(r, "for a handler"), savepoints: new(int)}
 		g.level = rapid.SampledFrom(levels).Draw(r, "level")
 		p := rapid.SliceOfN(rapid.Custom(g.step), 1, 6).Draw(r, "program")
 
@@ -130,6 +131,15 @@ type generator struct {
 	subject
 	isForHandler bool
 	level        sql.IsolationLevel
+	savepoints   *int
+}
+
+// savepoint returns a name for the savepoint of a transaction.
+func (g generator) savepoint() string {
+	if !allows("`BEGIN` as SQL", g.isForHandler) {
+		*g.savepoints++
+	}
+	return fmt.Sprint("savepoint a", *g.savepoints)
 }
 
 // allows reports whether a program may be drawn, which it may not if it meets a known difference.
@@ -170,9 +180,10 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 	if g.is("SQLite") || rapid.Bool().Draw(t, "alone") {
 		tx.Body = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step { return g.call(t, true) }), 0, 4).Draw(t, "body")
 		if rapid.Bool().Draw(t, "savepoint") {
-			end := rapid.SampledFrom([]string{"release savepoint a", "rollback to savepoint a"}).Draw(t, "end of the savepoint")
+			savepoint := g.savepoint()
+			end := rapid.SampledFrom([]string{"release ", "rollback to "}).Draw(t, "end of the savepoint") + savepoint
 			at := rapid.IntRange(0, len(tx.Body)).Draw(t, "its place")
-			tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: "savepoint a"})), call{Text: end})
+			tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: savepoint})), call{Text: end})
 		}
 		if g.is("pq") && rapid.Bool().Draw(t, "copy") {
 			tx.Body = slices.Insert(tx.Body, 0, step(copyIn{1, 2}))
@@ -197,7 +208,8 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 		if allows("a write beside a transaction", g.isForHandler) {
 			at = rapid.IntRange(0, at).Draw(t, "its place")
 		}
-		tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: "savepoint a"})), g.note(t), call{Text: "rollback to savepoint a"})
+		savepoint := g.savepoint()
+		tx.Body = append(slices.Insert(tx.Body, at, step(call{Text: savepoint})), g.note(t), call{Text: "rollback to " + savepoint})
 	}
 	return tx
 }

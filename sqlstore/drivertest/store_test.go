@@ -3,6 +3,7 @@ package drivertest
 
 import (
 	"database/sql"
+	"flag"
 	"log"
 	"os"
 	"path/filepath"
@@ -23,6 +24,10 @@ import (
 func TestMain(m *testing.M) {
 	if address := os.Getenv(consumerVariable); address != "" {
 		log.Fatal(consume(address))
+	}
+	// A fixed seed makes each run of a commit test the same programs. The command line overrides it.
+	if err := flag.Set("rapid.seed", "1"); err != nil {
+		log.Fatal(err)
 	}
 	// GORM never ends the goroutine of its cache of prepared statements.
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
