@@ -57,7 +57,6 @@ func TestWatermillSQL4(t *testing.T) {
 			idem.Install(router)
 			runs := make(chan struct{}, 100)
 			router.AddConsumerHandler("create-label", "orders", subscriber, func(msg *message.Message) error {
-				runs <- struct{}{}
 				tx, ok := wsql.TxFromContext(msg.Context())
 				if !ok {
 					return errors.New("no transaction in the context")
@@ -67,8 +66,12 @@ func TestWatermillSQL4(t *testing.T) {
 						return fmt.Errorf("twice as long as the broker waits for the ack: %w", err)
 					}
 				}
-				_, err := tx.ExecContext(msg.Context(), "insert into effect values ($1)", msg.UUID)
-				return err
+				if _, err := tx.ExecContext(msg.Context(), "insert into effect values ($1)", msg.UUID); err != nil {
+					return err
+				}
+				// Only whole runs count, because a deadline that passes during the claim cancels the handler.
+				runs <- struct{}{}
+				return nil
 			})
 			publisher, err := wsql.NewPublisher(topics, wsql.PublisherConfig{SchemaAdapter: wsql.DefaultPostgreSQLSchema{}}, watermill.NopLogger{})
 			require.NoError(t, err)
