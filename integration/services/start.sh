@@ -282,7 +282,11 @@ run_rabbitmq() {
 		sh -c "epmd & exec '$4/rabbitmq-server'"
 }
 
+# A broker that stalls for longer than its session loses the lead of all partitions, so a busy machine needs a long session.
+# After a kill the session is short, because the new broker waits for the end of the old one.
 start_kafka() {
+	local session=45000
+	[ ! -d "$1/logs" ] || [ -e "$1/logs/.kafka_cleanshutdown" ] || session=1000
 	cat >"$1/server.properties" <<-EOF
 		node.id=1
 		controller.quorum.voters=1@127.0.0.1:$(($2 + 1))
@@ -294,7 +298,7 @@ start_kafka() {
 		offsets.topic.replication.factor=1
 		transaction.state.log.replication.factor=1
 		transaction.state.log.min.isr=1
-		broker.session.timeout.ms=1000
+		broker.session.timeout.ms=$session
 	EOF
 	run_kafka "$1"
 }
