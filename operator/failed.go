@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/failures"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/wrapped"
 )
 
 // failure is a failed event that is not parked, so the broker has its message.
@@ -42,22 +43,10 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 	return failed, true, err
 }
 
-// maxWrappers ends the search in a store whose Unwrap method returns its own receiver.
-const maxWrappers = 100
-
 // failureLogOf returns nil unless the store or one that it wraps keeps failures.
-func failureLogOf(store any) idempotency.FailureLog {
-	for range maxWrappers {
-		switch s := store.(type) {
-		case idempotency.FailureLog:
-			return s
-		case interface{ Unwrap() idempotency.Store }:
-			store = s.Unwrap()
-		case interface{ Unwrap() idempotency.Operator }:
-			store = s.Unwrap()
-		}
-	}
-	return nil
+func failureLogOf(s Store) idempotency.FailureLog {
+	log, _ := wrapped.Find[idempotency.FailureLog](s)
+	return log
 }
 
 // IsOverflow reports whether the entry only counts the failures that a full list has dropped.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/wrapped"
 )
 
 // Table lets operators see, retry and discard the parked events of a store. It is safe for concurrent use.
@@ -172,23 +173,13 @@ type Content struct {
 	IsCut bool
 }
 
-// maxWrappers ends the search for a table if an Unwrap method returns its own receiver.
-const maxWrappers = 100
-
 func findTable(store any) (parked.Table, error) {
-	inner := store
-	for range maxWrappers {
-		switch s := inner.(type) {
-		case parked.Store:
-			return s.ParkingTable(), nil
-		case interface{ Unwrap() idempotency.Store }:
-			inner = s.Unwrap()
-		case interface{ Unwrap() idempotency.Operator }:
-			inner = s.Unwrap()
-		}
+	found, ok := wrapped.Find[parked.Store](store)
+	if !ok {
+		return nil, fmt.Errorf("%w: a %T cannot park events; use a store of postgres or sqlstore, or add the method Unwrap() idempotency.Store",
+			errors.ErrUnsupported, store)
 	}
-	return nil, fmt.Errorf("%w: a %T cannot park events; use a store of postgres or sqlstore, or add the method Unwrap() idempotency.Store",
-		errors.ErrUnsupported, store)
+	return found.ParkingTable(), nil
 }
 
 func convert[From, To any](list []From, one func(From) To) []To {
