@@ -89,7 +89,7 @@ SERVERS ?= mysql80 mysql84 postgres13 rabbitmq313 rabbitmq42
 # These tests of drivertest do not use the server that is replaced. The patterns say what to leave out, so a new test runs by default.
 # The first alternative that matches decides, so those for subtests come last.
 ON_SQLITE    := ^Test(Durability|IdentityOfAFile|UnversionedTables)$$|/^(SQLite|sqlite|modernc|mattn)
-NOT_MYSQL    := ^Test(Settings|StatsAreNeverCompiled|MySQLThatMayLoseCommits)$$|$(ON_SQLITE)|/^(PostgreSQL|pgx$$|pq$$|lib$$)
+NOT_MYSQL    := ^Test(Settings|ClaimEndsAlthough.*|StatsAreNeverCompiled|MySQLThatMayLoseCommits)$$|$(ON_SQLITE)|/^(PostgreSQL|pgx$$|pq$$|lib$$)
 NOT_POSTGRES := MySQL|^TestOutbox$$|$(ON_SQLITE)|/^(MySQL|PostgreSQL18)
 
 .PHONY: test-versions

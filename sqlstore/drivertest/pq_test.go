@@ -1,0 +1,67 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/lib/pq"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// dialer is a [pq.Dialer].
+type dialer func(network, address string) (net.Conn, error)
+
+func (d dialer) Dial(network, address string) (net.Conn, error) { return d(network, address) }
+
+func (d dialer) DialTimeout(network, address string, _ time.Duration) (net.Conn, error) {
+	return d(network, address)
+}
+
+func TestClaimEndsAlthoughTheCancelRequestIsLost(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	address := pgtest.URL(t, pgtest.URLVariable)
+	connector, err := pq.NewConnector(address)
+	require.NoError(t, err)
+	// A cancel request needs a new connection, and this dialer makes none after the cancellation.
+	connector.Dialer(dialer(func(network, address string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}))
+	db := sql.OpenDB(connector)
+	defer func() { require.NoError(t, db.Close()) }()
+	other := sqltest.Open(t, openDB(t, "postgres", address, 4), sqlstore.PostgreSQL(), pgtest.Schema(t))
+	store, err := sqlstore.New(t.Context(), db, sqlstore.PostgreSQL(), sqlstore.WithSchema(other.Schema))
+	require.NoError(t, err)
+	claim := idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}}
+	holder, _, err := other.Claim(t.Context(), claim)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, holder.Rollback(t.Context())) }()
+	ended := make(chan error, 1)
+	go func() {
+		_, _, err := store.Claim(ctx, claim)
+		ended <- err
+	}()
+	require.Eventually(t, func() (isWaiting bool) {
+		const query = "select exists (select from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0)"
+		return other.Pool.QueryRowContext(t.Context(), query, other.Schema).Scan(&isWaiting) == nil && isWaiting
+	}, patience, 10*time.Millisecond)
+
+	cancel()
+
+	select {
+	case err := <-ended:
+		require.ErrorIs(t, err, context.Canceled)
+	case <-time.After(patience):
+		require.FailNow(t, "the claim does not return")
+	}
+	require.Zero(t, db.Stats().InUse)
+}
