@@ -29,26 +29,68 @@ func TestOnlyBrokenMessagesBecomeDeadLettersAfterAMinute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				config := amqp.NewDurableQueueConfig("amqp://localhost")
-				config.Queue.Arguments, config.Marshaler = amqp091.Table{"x-dead-letter-exchange": ""}, &c.registry
-				subscriber, err := ParallelByKey(config, 2, func(*message.Message) string { return "" }, nil)
-				require.NoError(t, err)
-				s := &subscription{Subscriber: subscriber, out: make(chan *message.Message)}
-				defer s.wait()
-				consumer, answers := &consumer{subscription: s, channel: &amqp091.Channel{}}, make(answers, 2)
-				s.read(t.Context(), consumer, amqp091.Delivery{Acknowledger: answers, Body: []byte("old")})
-				(<-s.out).Ack()
-				<-answers
+				deliver := subscribeWith(t, &c.registry)
+				require.True(t, <-deliver("a", "old"))
 
 				c.registry.failsSince = time.Now()
-				s.read(t.Context(), consumer, amqp091.Delivery{Acknowledger: answers, Body: []byte("new")})
-				if c.isProcessed {
-					(<-s.out).Ack()
-				}
 
-				require.Equal(t, c.isProcessed, <-answers)
+				require.Equal(t, c.isProcessed, <-deliver("a", "new"))
 			})
 		})
+	}
+}
+
+func TestAStartDuringAnOutageMakesNoDeadLetters(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		keys, bodies []string
+		areProcessed []bool
+	}{
+		"AllFail":        {[]string{"a", "b", "c"}, []string{"new", "new", "new"}, []bool{true, true, true}},
+		"AllOfAKeyFail":  {[]string{"a", "a", "a"}, []string{"new", "new", "new"}, []bool{true, true, true}},
+		"OnlyTwoFail":    {[]string{"a", "a", "a"}, []string{"new", "new", "old"}, []bool{false, false, true}},
+		"OnlyOneArrives": {[]string{"a"}, []string{"new"}, []bool{false}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				deliver := subscribeWith(t, &registry{err: errors.New("status 503"), failsSince: time.Now(), lasts: 5 * time.Minute, hasCache: true})
+
+				var delivered []answers
+				for i, body := range c.bodies {
+					delivered = append(delivered, deliver(c.keys[i], body))
+				}
+
+				for i, answer := range delivered {
+					require.Equal(t, c.areProcessed[i], <-answer, "message %d", i)
+				}
+			})
+		})
+	}
+}
+
+// subscribeWith returns a function that delivers a message to a subscriber whose handler acks all.
+func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) answers) {
+	t.Helper()
+	config := amqp.NewDurableQueueConfig("amqp://localhost")
+	config.Queue.Arguments, config.Marshaler = amqp091.Table{"x-dead-letter-exchange": ""}, r
+	subscriber, err := ParallelByKey(config, 2, func(msg *message.Message) string { return msg.Metadata.Get("key") }, nil)
+	require.NoError(t, err)
+	s := &subscription{Subscriber: subscriber, out: make(chan *message.Message)}
+	go func() {
+		for msg := range s.out {
+			msg.Ack()
+		}
+	}()
+	t.Cleanup(func() {
+		s.wait()
+		close(s.out)
+	})
+	consumer := &consumer{subscription: s, channel: &amqp091.Channel{}}
+	return func(key, body string) answers {
+		answer := make(answers, 1)
+		s.read(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})
+		return answer
 	}
 }
 

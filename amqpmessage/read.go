@@ -36,12 +36,13 @@ func (s *subscription) read(ctx context.Context, c *consumer, delivery amqp091.D
 		}
 	}
 	received := time.Now()
+	s.noteWaiting(&delivery)
 	s.rereading.enqueue(s.headerKey(delivery), func() {
 		if err == nil {
 			err = s.dispatch(ctx, c, delivery)
 		}
 		if err != nil {
-			s.reread(ctx, c, delivery, err, received)
+			s.reread(ctx, c, &delivery, err, received)
 		}
 	})
 }
@@ -108,7 +109,7 @@ func (s *subscription) headerKey(delivery amqp091.Delivery) string {
 
 // reread returns when later messages may go on. The handler never gets the bytes. A dead-letter exchange keeps them as they came,
 // while a PoisonQueue would marshal them a second time.
-func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091.Delivery, err error, received time.Time) {
+func (s *subscription) reread(ctx context.Context, c *consumer, delivery *amqp091.Delivery, err error, received time.Time) {
 	fields := s.fields.Add(watermill.LogFields{"message_uuid": text(delivery.Headers[uuidHeader]), "message_id": delivery.MessageId})
 	if s.mayBeTemporary(err) {
 		s.logger.Error("Cannot read message; trying again", err, fields)
@@ -116,38 +117,50 @@ func (s *subscription) reread(ctx context.Context, c *consumer, delivery amqp091
 	for mayWait := true; mayWait && err != nil && s.mayBeTemporary(err); {
 		// The verdict comes before the last attempt, because an outage may end between the two.
 		waited := time.Since(received)
-		if mayWait = waited < rereadFor || waited < maxOutage && s.isDown(err); mayWait {
+		if mayWait = waited < rereadFor || waited < maxOutage && s.isDown(delivery, err); mayWait {
 			pause(ctx, rereadPause)
 		}
-		err = s.dispatch(ctx, c, delivery)
+		err = s.dispatch(ctx, c, *delivery)
 	}
 	switch {
 	case err == nil:
 	case hasDeadLetterExchange(s.config) || s.config.Consume.NoRequeueOnNack:
 		s.logger.Error("Cannot read message; rejecting it for the dead-letter exchange", err, fields)
-		c.settle(delivery, false)
+		c.settle(*delivery, false)
 	default:
 		s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange", err, fields)
 		s.rereading.Go(func() {
-			for s.dispatch(ctx, c, delivery) != nil {
+			for s.dispatch(ctx, c, *delivery) != nil {
 				pause(ctx, rereadPause)
 			}
 		})
 	}
 }
 
-// isDown reports whether the network caused err, or the marshaler now fails on a delivery that it has decoded before.
-func (s *subscription) isDown(err error) bool {
+// isDown reports whether the network caused err, or the marshaler also fails on another delivery. It prefers one that the marshaler
+// has decoded before.
+func (s *subscription) isDown(failed *amqp091.Delivery, err error) bool {
 	if errors.As(err, new(net.Error)) {
 		return true
 	}
 	s.decoding.Lock()
 	defer s.decoding.Unlock()
-	if s.sample == nil {
-		return false
+	for _, other := range []*amqp091.Delivery{s.sample, s.waiting[0], s.waiting[1]} {
+		if other != nil && other != failed {
+			_, _, err = s.decode(*other)
+			return err != nil
+		}
 	}
-	_, _, err = s.decode(*s.sample)
-	return err != nil
+	return false
+}
+
+// noteWaiting keeps a delivery for [subscription.isDown].
+func (s *subscription) noteWaiting(delivery *amqp091.Delivery) {
+	s.decoding.Lock()
+	defer s.decoding.Unlock()
+	if s.sample == nil && len(delivery.Body) > 0 {
+		s.waiting[0], s.waiting[1] = delivery, s.waiting[0]
+	}
 }
 
 // mayBeTemporary reports whether the marshaler may succeed at another attempt.

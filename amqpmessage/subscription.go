@@ -49,6 +49,8 @@ type subscription struct {
 	decoding sync.Mutex
 	// sample is the first decoded delivery that has a body. It is guarded by decoding.
 	sample *amqp091.Delivery
+	// waiting has the two newest deliveries with a body that arrived before the sample. It is guarded by decoding.
+	waiting [2]*amqp091.Delivery
 	// suspect is held while the handler has a message that may crash the service.
 	suspect sync.Mutex
 }
