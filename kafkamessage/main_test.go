@@ -55,6 +55,7 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	require.NoError(t, err)
 	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin, logger: watermill.NewCaptureLogger()}
 	topic.create(partitions)
+	topic.awaitCoordinator()
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the subscribers logged: %+v", topic.logger.Captured())
@@ -89,6 +90,15 @@ func (t *topic) awaitEmpty(partition int32) {
 		end, err := client.GetOffset(t.name, partition, sarama.OffsetNewest)
 		return err == nil && end == 0
 	}, patience, 10*time.Millisecond)
+}
+
+// awaitCoordinator waits until the broker serves the group. A new broker names a coordinator before it has loaded its offsets.
+func (t *topic) awaitCoordinator() {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		_, err := t.admin.ListConsumerGroupOffsets(t.name, map[string][]int32{t.name: {0}})
+		return err == nil
+	}, patience, 20*time.Millisecond)
 }
 
 // publish publishes events such as "a1", whose key is "a". Those such as "1" have no key.
