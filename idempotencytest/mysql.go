@@ -103,7 +103,8 @@ func (m *mysql) open(s *statements) (dsn, driver string, closeAll func(), err er
 	if err != nil {
 		return "", "", nil, err
 	}
-	id := rand.Text()
+	// The letter keeps the server from reading an ID such as 7E763 as a number.
+	id := "s" + rand.Text()
 	// Error 1205 is a lock timeout, and 1927 is a killed connection.
 	start := p.start(id, s, mysqlError{Number: 1205}, mysqlError{Number: 1927})
 	return m.server + m.name + "?" + m.options + startOption + id, driverPrefix + "mysql", start.close, nil
