@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"net"
-	"reflect"
 )
 
 // wrapper is a connection of a store's DB. Its Raw leads to the driver's connection.
@@ -61,8 +60,8 @@ func onDriver(conn *sql.Conn, do func(driverConn any) error) {
 func socketOf(driverConn any) net.Conn {
 	// MySQL's driver keeps it in unexported fields. With TLS, only rawConn is the socket.
 	for _, name := range []string{"rawConn", "netConn"} {
-		if f := field(driverConn, name); f.Kind() == reflect.Interface && !f.IsNil() && f.Elem().Type() == reflect.TypeFor[*net.TCPConn]() {
-			return (*net.TCPConn)(f.Elem().UnsafePointer())
+		if tcp, ok := socketIn(driverConn, name).(*net.TCPConn); ok {
+			return tcp
 		}
 	}
 	socket, _ := get(driverConn, "Conn", "PgConn", "Conn").(net.Conn)

@@ -31,10 +31,5 @@ func pqSocket(driverConn any) net.Conn {
 	if reflect.TypeOf(driverConn).String() != "*pq.conn" {
 		return nil
 	}
-	f := field(driverConn, "c")
-	if f.Kind() != reflect.Interface || f.Elem().Kind() != reflect.Pointer {
-		return nil
-	}
-	socket, _ := reflect.NewAt(f.Elem().Type().Elem(), f.Elem().UnsafePointer()).Interface().(net.Conn)
-	return socket
+	return socketIn(driverConn, "c")
 }

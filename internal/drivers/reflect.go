@@ -1,6 +1,9 @@
 package drivers
 
-import "reflect"
+import (
+	"net"
+	"reflect"
+)
 
 // field returns a field of the struct that v is or points to. It returns the zero Value if there is no such field.
 func field(v any, name string) reflect.Value {
@@ -9,6 +12,16 @@ func field(v any, name string) reflect.Value {
 		return reflect.Value{}
 	}
 	return fields.FieldByName(name)
+}
+
+// socketIn returns the network connection in a [field], even in an unexported one. It returns nil if there is none.
+func socketIn(v any, name string) net.Conn {
+	f := field(v, name)
+	if f.Kind() != reflect.Interface || f.Elem().Kind() != reflect.Pointer {
+		return nil
+	}
+	socket, _ := reflect.NewAt(f.Elem().Type().Elem(), f.Elem().UnsafePointer()).Interface().(net.Conn)
+	return socket
 }
 
 // get calls a chain of methods without arguments and returns the last result. It returns nil if a method is missing.
