@@ -29,12 +29,18 @@ func TestOnlyBrokenMessagesBecomeDeadLettersAfterAMinute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				deliver := subscribeWith(t, &c.registry)
-				require.True(t, <-deliver("a", "old"))
+				deliver, messages := subscribeWith(t, &c.registry)
+				answer := deliver("a", "old")
+				(<-messages).Ack()
+				require.True(t, <-answer)
 
 				c.registry.failsSince = time.Now()
+				answer = deliver("a", "new")
+				if c.isProcessed {
+					(<-messages).Ack()
+				}
 
-				require.Equal(t, c.isProcessed, <-deliver("a", "new"))
+				require.Equal(t, c.isProcessed, <-answer)
 			})
 		})
 	}
@@ -54,11 +60,16 @@ func TestAStartDuringAnOutageMakesNoDeadLetters(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				deliver := subscribeWith(t, &registry{err: errors.New("status 503"), failsSince: time.Now(), lasts: 5 * time.Minute, hasCache: true})
+				deliver, messages := subscribeWith(t, &registry{err: errors.New("status 503"), failsSince: time.Now(), lasts: 5 * time.Minute, hasCache: true})
 
 				var delivered []answers
 				for i, body := range c.bodies {
 					delivered = append(delivered, deliver(c.keys[i], body))
+				}
+				for _, isProcessed := range c.areProcessed {
+					if isProcessed {
+						(<-messages).Ack()
+					}
 				}
 
 				for i, answer := range delivered {
@@ -69,29 +80,21 @@ func TestAStartDuringAnOutageMakesNoDeadLetters(t *testing.T) {
 	}
 }
 
-// subscribeWith returns a function that delivers a message to a subscriber whose handler acks all.
-func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) answers) {
+// subscribeWith returns a function that delivers a message to a subscriber, and the messages that its handler gets.
+func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) answers, messages <-chan *message.Message) {
 	t.Helper()
 	config := amqp.NewDurableQueueConfig("amqp://localhost")
 	config.Queue.Arguments, config.Marshaler = amqp091.Table{"x-dead-letter-exchange": ""}, r
 	subscriber, err := ParallelByKey(config, 2, func(msg *message.Message) string { return msg.Metadata.Get("key") }, nil)
 	require.NoError(t, err)
 	s := &subscription{Subscriber: subscriber, out: make(chan *message.Message)}
-	go func() {
-		for msg := range s.out {
-			msg.Ack()
-		}
-	}()
-	t.Cleanup(func() {
-		s.wait()
-		close(s.out)
-	})
+	t.Cleanup(s.wait)
 	consumer := &consumer{subscription: s, channel: &amqp091.Channel{}}
 	return func(key, body string) answers {
 		answer := make(answers, 1)
 		s.read(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})
 		return answer
-	}
+	}, s.out
 }
 
 // registry is a marshaler that fails for a while. With a cache, it still reads the body "old".
