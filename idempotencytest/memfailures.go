@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/failures"
+	"github.com/watermill-idempotency/idempotency/internal/database/failures"
 )
 
 var _ idempotency.FailureLog = (*MemStore)(nil)

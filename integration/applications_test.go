@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 )
 
 // application is the shape of a real service in small.

@@ -24,7 +24,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -58,11 +59,11 @@ func setup(t *testing.T, broker string, change ...func(p *place)) *shop {
 	id := strings.ToLower(rand.Text())
 	p := place{
 		Broker: broker, Address: address(t, brokers[broker].server), AckDeadline: 30 * time.Second,
-		Repository: "pgx", Server: pgtest.URL(t, pgtest.URLVariable), Conns: 8, Partitions: 1,
+		Repository: "pgx", Server: pgtest.URL(t), Conns: 8, Partitions: 1,
 		Orders: "orders_" + id, Labels: "labels_" + id, DeadLetters: filepath.Join(t.TempDir(), "dead letters"),
 	}
 	if broker == watermillSQL || broker == watermillSQL4 { // which delivers nothing while an older transaction is open, such as one of another package's test
-		p.Server = pgtest.URL(t, pgtest.URL18Variable)
+		p.Server = servers.Address(t, pgtest.URL18Variable)
 	}
 	for _, fn := range change {
 		if fn != nil {

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/failures"
-	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/wrapped"
+	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/database/failures"
+	"github.com/watermill-idempotency/idempotency/internal/database/wrapped"
 )
 
 // failure is a failed event that is not parked, so the broker has its message.

@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
 )
 
 const mysqlTables = `create table {table} (

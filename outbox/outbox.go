@@ -11,7 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 // Outbox is a [message.Publisher] that stores messages in the transaction of a handler. It is safe for concurrent use.

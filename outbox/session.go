@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/conns"
-	"github.com/watermill-idempotency/idempotency/internal/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/conns"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
 // inTx runs do in a short transaction. If it fails, the pool replaces the session, which a handler may have left with another

@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/nested"
-	"github.com/watermill-idempotency/idempotency/internal/session"
-	"github.com/watermill-idempotency/idempotency/internal/unjoined"
+	"github.com/watermill-idempotency/idempotency/internal/database/nested"
+	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.

@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/watermill-idempotency/idempotency/internal/nested"
-	"github.com/watermill-idempotency/idempotency/internal/session"
-	"github.com/watermill-idempotency/idempotency/internal/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/nested"
+	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 // handlerTx is the [pgx.Tx] that handlers get.

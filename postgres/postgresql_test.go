@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgstoretest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgstoretest"
 )
 
 func TestPostgreSQL(t *testing.T) {

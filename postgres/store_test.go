@@ -13,7 +13,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/storetest"
 )
@@ -110,7 +111,7 @@ func TestStore(t *testing.T) {
 		t.Parallel()
 		storetest.Run(t, func(t *testing.T) storetest.Backend {
 			t.Helper()
-			config, err := pgxpool.ParseConfig(pgtest.URL(t, pgtest.URL18Variable))
+			config, err := pgxpool.ParseConfig(servers.Address(t, pgtest.URL18Variable))
 			require.NoError(t, err)
 			config.MaxConns = 16
 			return open(t, config).forStoretest()

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
 )
 
 // Lookup implements [idempotency.Operator].

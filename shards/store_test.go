@@ -19,7 +19,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 	"github.com/watermill-idempotency/idempotency/storetest"
@@ -69,9 +70,9 @@ func TestOutageOfOneShard(t *testing.T) {
 	errAway := errors.New("connection refused")
 	var isDown atomic.Bool
 	for tenant, variable := range map[string]string{"acme": pgtest.URLVariable, "globex": pgtest.URL18Variable} {
-		config, err := pgxpool.ParseConfig(pgtest.URL(t, variable))
+		config, err := pgxpool.ParseConfig(servers.Address(t, servers.Server(variable)))
 		require.NoError(t, err)
-		config.ConnConfig.RuntimeParams["search_path"] = pgtest.SchemaAt(t, pgtest.URL(t, variable))
+		config.ConnConfig.RuntimeParams["search_path"] = pgtest.SchemaAt(t, servers.Address(t, servers.Server(variable)))
 		config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 			if tenant == "globex" && isDown.Load() {
 				return nil, errAway

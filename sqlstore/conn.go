@@ -9,9 +9,9 @@ import (
 	"log/slog"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/nested"
-	"github.com/watermill-idempotency/idempotency/internal/session"
-	"github.com/watermill-idempotency/idempotency/internal/unjoined"
+	"github.com/watermill-idempotency/idempotency/internal/database/nested"
+	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // conn is a [driver.Conn]. Its first statement decides whether all of them go to a message's transaction or to the pool.

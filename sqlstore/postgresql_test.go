@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgstoretest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgstoretest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 )
 
 func TestPostgreSQL(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"database/sql/driver"
 	"slices"
 
-	"github.com/watermill-idempotency/idempotency/internal/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // statement is a [driver.Stmt]. Only its execution shows which connection it belongs to.

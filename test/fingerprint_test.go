@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/canonical"
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
 )
 
 // content is a message of event 1.

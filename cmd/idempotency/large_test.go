@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
@@ -42,7 +42,7 @@ func TestLarge(t *testing.T) { //nolint:paralleltest // it measures
 
 	t.Run("PostgreSQL", func(t *testing.T) {
 		name := pgtest.Database(t, "")
-		url := strings.Replace(pgtest.URL(t, pgtest.URLVariable), "/postgres?", "/"+name+"?", 1)
+		url := strings.Replace(pgtest.URL(t), "/postgres?", "/"+name+"?", 1)
 		store, closeStore, err := openPostgreSQL(t.Context(), url, "", true)
 		require.NoError(t, err)
 		defer closeStore()

@@ -18,7 +18,8 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // TestMain lets the test binary be the command.
@@ -73,7 +74,7 @@ func openDB(t *testing.T, driver, source string) *sql.DB {
 
 func TestCommandOnPostgreSQL(t *testing.T) {
 	t.Parallel()
-	url := pgtest.URL(t, pgtest.URLVariable)
+	url := pgtest.URL(t)
 	schema := pgtest.Schema(t)
 	db := openDB(t, "pgx", url+"&search_path="+schema)
 	c := command{[]string{"DATABASE_URL=" + url, "IDEMPOTENCY_SCHEMA=" + schema}}
@@ -105,7 +106,7 @@ func TestCommandOnPostgreSQL(t *testing.T) {
 
 func TestCommandOnMySQL(t *testing.T) {
 	t.Parallel()
-	server, err := mysql.ParseDSN(pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"))
+	server, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
 	require.NoError(t, err)
 	server.MultiStatements = true
 	name := "test_" + strings.ToLower(rand.Text())

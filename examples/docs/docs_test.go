@@ -24,7 +24,7 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 const root = "../.."
@@ -88,7 +88,7 @@ func TestService(t *testing.T) {
 	schema := pgtest.Schema(t)
 	run := build(t, "docs/guides/service.md", strings.NewReplacer(`"orders`, `"`+schema+`.orders`, `"labels"`, `"`+schema+`.labels"`))
 	env := []string{
-		"DATABASE_URL=" + pgtest.URL(t, pgtest.URLVariable) + "&pool_max_conns=15&search_path=" + schema,
+		"DATABASE_URL=" + pgtest.URL(t) + "&pool_max_conns=15&search_path=" + schema,
 		"AMQP_URL=" + os.Getenv("IDEMPOTENCY_AMQP_URL"),
 	}
 	conn, err := amqp091.Dial(os.Getenv("IDEMPOTENCY_AMQP_URL"))

@@ -58,7 +58,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -401,7 +401,7 @@ func TestWithoutRouter(t *testing.T) {
 // newPool returns a pool on a schema of its own, with the given table and those of the middleware.
 func newPool(t *testing.T, table string) *pgxpool.Pool {
 	t.Helper()
-	config, err := pgxpool.ParseConfig(pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + pgtest.Schema(t))
+	config, err := pgxpool.ParseConfig(pgtest.URL(t) + "&search_path=" + pgtest.Schema(t))
 	require.NoError(t, err)
 	pool := pgtest.Open(t, config)
 	_, err = pool.Exec(t.Context(), table)

@@ -26,8 +26,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -86,7 +86,7 @@ type shop struct {
 func startShop(t *testing.T, tables string) *shop {
 	t.Helper()
 	schema := pgtest.Schema(t)
-	s := &shop{url: pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + schema, queue: schema}
+	s := &shop{url: pgtest.URL(t) + "&search_path=" + schema, queue: schema}
 	config, err := pgxpool.ParseConfig(s.url)
 	require.NoError(t, err)
 	s.pool = pgtest.Open(t, config)

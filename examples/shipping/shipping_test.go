@@ -12,7 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 func TestLabelIsCreatedOnce(t *testing.T) {
@@ -21,7 +21,7 @@ func TestLabelIsCreatedOnce(t *testing.T) {
 	order := message.NewMessage("1", []byte("O-104"))
 	order.Metadata.Set(idempotency.EventIDMetadata, "order-placed/O-104")
 
-	idempotencytest.Run(t, pgtest.URL(t, pgtest.URLVariable), func(s *idempotencytest.Service) *message.Router {
+	idempotencytest.Run(t, pgtest.URL(t), func(s *idempotencytest.Service) *message.Router {
 		pool, err := pgxpool.New(s.Context(), s.DSN)
 		require.NoError(s, err)
 		s.Cleanup(pool.Close)

@@ -4,10 +4,10 @@ import (
 	"testing"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 func TestSQL(t *testing.T) {
-	t.Setenv(pgtest.URLVariable, pgtest.URL(t, pgtest.URLVariable)+"&search_path="+pgtest.Schema(t))
+	t.Setenv(pgtest.URLVariable, pgtest.URL(t)+"&search_path="+pgtest.Schema(t))
 	brokertest.Run(t, pgtest.URLVariable, connect)
 }

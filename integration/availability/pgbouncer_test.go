@@ -22,7 +22,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/pgserver"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 // TestPgBouncer shares two connections between many clients, transaction by transaction. The guide on availability has the

@@ -18,8 +18,9 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -132,7 +133,7 @@ func BenchmarkSerializable(b *testing.B) {
 
 func setupMySQL(b *testing.B, conns int, tables string) (*sql.DB, *sqlstore.Store) {
 	b.Helper()
-	config, err := mysql.ParseDSN(pgtest.URL(b, "IDEMPOTENCY_MYSQL_URL") + "?multiStatements=true&interpolateParams=true")
+	config, err := mysql.ParseDSN(servers.Address(b, servers.MySQL) + "?multiStatements=true&interpolateParams=true")
 	require.NoError(b, err)
 	open := func() *sql.DB {
 		db, err := sql.Open("mysql", config.FormatDSN())
@@ -215,7 +216,7 @@ func (db *database) pgbench(b *testing.B, conns int) contender {
 	}, "\n")), 0o600))
 	return contender{"pgbench", func(events int) time.Duration {
 		out, err := exec.CommandContext(b.Context(), "pgbench", "--no-vacuum", "--protocol=prepared", "--file="+file,
-			fmt.Sprintf("--client=%d", conns), "--transactions=100", pgtest.URL(b, pgtest.URLVariable)).CombinedOutput()
+			fmt.Sprintf("--client=%d", conns), "--transactions=100", pgtest.URL(b)).CombinedOutput()
 		require.NoError(b, err, "%s", out)
 		var perSecond float64
 		_, tps, _ := strings.Cut(string(out), "tps = ") // without the time to connect

@@ -26,7 +26,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -148,7 +149,7 @@ func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 	b.Run("db=postgresql", func(b *testing.B) {
 		run(b, outboxServer{func(b *testing.B) *sql.DB {
 			b.Helper()
-			db, err := sql.Open("pgx", pgtest.URL(b, pgtest.URLVariable)+"&search_path="+pgtest.Schema(b))
+			db, err := sql.Open("pgx", pgtest.URL(b)+"&search_path="+pgtest.Schema(b))
 			require.NoError(b, err)
 			b.Cleanup(func() { require.NoError(b, db.Close()) })
 			return db
@@ -216,7 +217,7 @@ func (publishFunc) Close() error { return nil }
 
 func distantRabbitMQ(b *testing.B, topic string) message.Publisher {
 	b.Helper()
-	config := amqp.NewDurableQueueConfig(pgtest.URL(b, "IDEMPOTENCY_AMQP_URL"))
+	config := amqp.NewDurableQueueConfig(servers.Address(b, servers.RabbitMQ))
 	config.Connection.AmqpConfig = &amqp091.Config{Dial: delayLine{}.Dial}
 	admin, err := amqp091.Dial(config.Connection.AmqpURI)
 	require.NoError(b, err)
@@ -235,7 +236,7 @@ func distantRabbitMQ(b *testing.B, topic string) message.Publisher {
 
 func distantKafka(b *testing.B, topic string) message.Publisher {
 	b.Helper()
-	addresses := strings.Split(pgtest.URL(b, "IDEMPOTENCY_KAFKA_BROKERS"), ",")
+	addresses := strings.Split(servers.Address(b, servers.Kafka), ",")
 	config := kafka.DefaultSaramaSyncPublisherConfig()
 	config.Producer.RequiredAcks = sarama.WaitForAll
 	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, delayLine{}

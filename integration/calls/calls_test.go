@@ -23,8 +23,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -51,7 +51,7 @@ func setup(t *testing.T, p *provider, c consumer) *world {
 	c.Schema, c.Queue, c.Kind, c.Provider = schema, schema, p.kind, startProvider(t, p)
 	w := &world{consumer: c, provider: p, consumers: make(map[int]*exec.Cmd), dead: make(map[string]*message.Message)}
 
-	config, err := pgxpool.ParseConfig(pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + schema)
+	config, err := pgxpool.ParseConfig(pgtest.URL(t) + "&search_path=" + schema)
 	require.NoError(t, err)
 	config.MaxConns = 2
 	w.pool = pgtest.Open(t, config)

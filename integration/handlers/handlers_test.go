@@ -18,7 +18,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -121,7 +121,7 @@ func find(t *testing.T, server string, start start, events ...*message.Message) 
 
 func server(t *testing.T) string {
 	t.Helper()
-	return pgtest.URL(t, pgtest.URLVariable)
+	return pgtest.URL(t)
 }
 
 func requireFinding(t *testing.T, finding string, want ...string) {

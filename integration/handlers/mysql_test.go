@@ -12,7 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -117,7 +117,7 @@ func TestMySQL(t *testing.T) {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 			for _, options := range []string{"", "?multiStatements=true&parseTime=true"} {
-				finding := find(t, pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL")+options, onMySQL(h.newHandler), orderPlaced("O-104"))
+				finding := find(t, servers.Address(t, servers.MySQL)+options, onMySQL(h.newHandler), orderPlaced("O-104"))
 
 				t.Log(finding)
 				requireFinding(t, finding, h.finds...)
@@ -132,7 +132,7 @@ const takeStockInGo = `update stock set n = ? where sku = 'A'`
 // Otherwise, the test would disturb nothing.
 func TestMySQLWithoutTheDriverOfTheService(t *testing.T) {
 	t.Parallel()
-	idempotencytest.Run(t, pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"), func(s *idempotencytest.Service) *message.Router {
+	idempotencytest.Run(t, servers.Address(t, servers.MySQL), func(s *idempotencytest.Service) *message.Router {
 		db, err := sql.Open("mysql", s.DSN)
 		require.NoError(s, err)
 		require.ErrorContains(s, db.PingContext(s.Context()), "open_this_with_Driver_of_Service")

@@ -17,7 +17,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -169,7 +169,7 @@ func TestStatementsOfTheLibraryHideNoScenario(t *testing.T) {
 		dialect sqlstore.Dialect
 	}{
 		"pgx":   {server(t), sqlstore.PostgreSQL()},
-		"mysql": {pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"), sqlstore.MySQL()},
+		"mysql": {servers.Address(t, servers.MySQL), sqlstore.MySQL()},
 	} {
 		t.Run(driver, func(t *testing.T) {
 			t.Parallel()

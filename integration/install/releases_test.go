@@ -14,7 +14,8 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 const (
@@ -63,7 +64,7 @@ func TestReleases(t *testing.T) {
 			}
 			build(user.commit)
 
-			for _, release := range releases(t, "internal/tables/migrations/"+name) {
+			for _, release := range releases(t, "internal/database/tables/migrations/"+name) {
 				build(release)
 				t.Run(release[:7], func(t *testing.T) {
 					p.update(t, "./"+release, "./"+user.commit, database.create(t))
@@ -160,12 +161,12 @@ func releases(t *testing.T, migrations string) (commits []string) {
 
 func createPostgreSQL(t *testing.T) string {
 	t.Helper()
-	return pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + pgtest.Schema(t)
+	return pgtest.URL(t) + "&search_path=" + pgtest.Schema(t)
 }
 
 func createMySQL(t *testing.T) string {
 	t.Helper()
-	address := pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL")
+	address := servers.Address(t, servers.MySQL)
 	admin, err := sql.Open("mysql", address)
 	require.NoError(t, err)
 	name := "test_" + strings.ToLower(rand.Text())

@@ -21,8 +21,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 

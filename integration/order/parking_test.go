@@ -19,8 +19,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/pgserver"
-	"github.com/watermill-idempotency/idempotency/internal/mysqltest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/mysqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 )
 
 // TestParking kills and pauses consumers that park events, and crashes their database. ORDER_KILLS makes it longer, and combines each

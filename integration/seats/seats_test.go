@@ -25,8 +25,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 const (
@@ -99,7 +99,7 @@ func TestMySQLSellsEachSeatOnce(t *testing.T) {
 
 func createDatabase(t *testing.T, name string) (address string, pool *sql.DB) {
 	t.Helper()
-	config := must(mysql.ParseDSN(pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL")))
+	config := must(mysql.ParseDSN(servers.Address(t, servers.MySQL)))
 	admin := must(sql.Open("mysql", config.FormatDSN()))
 	must(admin.ExecContext(t.Context(), "create database "+name))
 	config.DBName, config.MultiStatements = name, true
@@ -114,7 +114,7 @@ func createDatabase(t *testing.T, name string) (address string, pool *sql.DB) {
 
 func createQueues(t *testing.T, names ...string) *amqp091.Channel {
 	t.Helper()
-	conn := must(amqp091.Dial(pgtest.URL(t, "IDEMPOTENCY_AMQP_URL")))
+	conn := must(amqp091.Dial(servers.Address(t, servers.RabbitMQ)))
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })
 	channel := must(conn.Channel())
 	for _, name := range names {

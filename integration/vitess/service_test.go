@@ -19,8 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 const instances, customers = 2, 101
@@ -48,7 +48,7 @@ func (i *instance) isBusy() bool { return i.ended.Load() < i.began.Load() }
 
 func startService(t *testing.T, address string) *service {
 	t.Helper()
-	conn := must(amqp091.Dial(pgtest.URL(t, "IDEMPOTENCY_AMQP_URL")))
+	conn := must(amqp091.Dial(servers.Address(t, servers.RabbitMQ)))
 	t.Cleanup(func() { require.NoError(t, conn.Close()) })
 	s := &service{t: t, address: address, queue: "test_" + rand.Text(), channel: must(conn.Channel())}
 	for _, queue := range s.queues() {

@@ -23,8 +23,8 @@ import (
 	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -166,7 +166,7 @@ func TestDB(t *testing.T) {
 		"SQLite": func(t *testing.T) sqltest.Backend { return openFile(t, "sqlite") },
 		"PostgreSQL": func(t *testing.T) sqltest.Backend {
 			schema := pgtest.Schema(t)
-			return sqltest.Open(t, openDB(t, "postgres", pgtest.URL(t, pgtest.URLVariable)+"&search_path="+schema, 8), sqlstore.PostgreSQL(), schema)
+			return sqltest.Open(t, openDB(t, "postgres", pgtest.URL(t)+"&search_path="+schema, 8), sqlstore.PostgreSQL(), schema)
 		},
 		"MySQL": func(t *testing.T) sqltest.Backend { return openMySQL(t, "") },
 	} {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -29,7 +29,7 @@ func onDrivers(t *testing.T, words string, test func(t *testing.T, s subject)) {
 	t.Helper()
 	onPostgreSQL := func(t *testing.T, driver string) sqltest.Backend {
 		schema := pgtest.Schema(t)
-		return sqltest.Open(t, openDB(t, driver, pgtest.URL(t, pgtest.URLVariable)+"&search_path="+schema, 16), sqlstore.PostgreSQL(), schema)
+		return sqltest.Open(t, openDB(t, driver, pgtest.URL(t)+"&search_path="+schema, 16), sqlstore.PostgreSQL(), schema)
 	}
 	for _, d := range []struct {
 		name, argument string

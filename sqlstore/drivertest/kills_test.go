@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/mysqltest"
-	"github.com/watermill-idempotency/idempotency/internal/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/mysqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 

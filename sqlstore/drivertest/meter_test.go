@@ -14,9 +14,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -40,7 +41,7 @@ var meteredTables = []string{"idempotency_claim", "idempotency_produced_message"
 // meterPostgreSQL has the server send the plan of each statement that it has executed.
 func meterPostgreSQL(t *testing.T, variable string) *meter {
 	t.Helper()
-	url, total := pgtest.URL(t, variable), 0.0
+	url, total := servers.Address(t, servers.Server(variable)), 0.0
 	m := &meter{dialect: tables.PostgreSQL{}, ago: "now() - i * interval '1 second'", analyze: "analyze ", others: openDB(t, "postgres", url, 2)}
 	m.reads = func() int { return int(total) }
 	connector, err := pq.NewConnector(url)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -45,7 +45,7 @@ func TestMySQLPurgesAtOnce(t *testing.T) {
 	t.Parallel()
 	m := meterMySQL(t, "")
 	m.fill(t, 0, 6000)
-	config, err := mysql.ParseDSN(pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"))
+	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
 	require.NoError(t, err)
 	config.User, config.Passwd, config.DBName = m.Schema, m.Schema, m.Schema
 	m.Exec(t, "create user {schema} identified by '{schema}'")

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -110,7 +110,7 @@ func onOutboxServers(t *testing.T, test func(t *testing.T, db *sql.DB)) {
 	t.Helper()
 	t.Run("PostgreSQL", func(t *testing.T) {
 		t.Parallel()
-		test(t, openDB(t, "pgx", pgtest.URL(t, pgtest.URLVariable)+"&search_path="+pgtest.Schema(t), 4))
+		test(t, openDB(t, "pgx", pgtest.URL(t)+"&search_path="+pgtest.Schema(t), 4))
 	})
 	t.Run("MySQL", func(t *testing.T) {
 		t.Parallel()

@@ -19,8 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -99,7 +99,7 @@ func TestOutbox(t *testing.T) {
 		errs := make(chan error, changes)
 		broker := newBroker()
 		// In the pool of the changes, a forwarder could wait for a connection until its lease has ended.
-		instance := openOutbox(t, openDB(t, "mysql", pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"), 3), outbox.WithSchema(b.Schema))
+		instance := openOutbox(t, openDB(t, "mysql", servers.Address(t, servers.MySQL), 3), outbox.WithSchema(b.Schema))
 		for range 3 {
 			forward(t, instance, broker)
 		}
@@ -131,7 +131,7 @@ func TestOutbox(t *testing.T) {
 				t.Parallel()
 				var w wire
 				b := w.open(t, "", 1)
-				config, err := mysql.ParseDSN(pgtest.URL(t, "IDEMPOTENCY_MYSQL_URL"))
+				config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
 				require.NoError(t, err)
 				config.DBName = b.Schema
 				db := openDB(t, "mysql", config.FormatDSN(), 4)

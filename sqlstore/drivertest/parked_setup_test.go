@@ -15,10 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -76,7 +76,7 @@ func TestParkedTableBelongsToItsStore(t *testing.T) {
 
 func TestParkedTableFollowsGrants(t *testing.T) {
 	t.Parallel()
-	url := pgtest.URL(t, pgtest.URLVariable)
+	url := pgtest.URL(t)
 	owner := sqltest.Open(t, openDB(t, "pgx", url, 2), sqlstore.PostgreSQL(), pgtest.Schema(t))
 	as := func(privileges string) yard {
 		role := "role_" + strings.ToLower(rand.Text())

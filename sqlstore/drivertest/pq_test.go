@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -29,7 +29,7 @@ func TestClaimEndsAlthoughTheCancelRequestIsLost(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	address := pgtest.URL(t, pgtest.URLVariable)
+	address := pgtest.URL(t)
 	connector, err := pq.NewConnector(address)
 	require.NoError(t, err)
 	// A cancel request needs a new connection, and this dialer makes none after the cancellation.

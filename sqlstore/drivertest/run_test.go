@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -43,6 +43,6 @@ func TestRun(t *testing.T) {
 	onSQLite(t, func(t *testing.T, driver string) { prove(t, driver, "", sqlstore.SQLite()) })
 	t.Run("lib/pq", func(t *testing.T) {
 		t.Parallel()
-		prove(t, pgtest.URL(t, pgtest.URLVariable), "postgres", sqlstore.PostgreSQL())
+		prove(t, pgtest.URL(t), "postgres", sqlstore.PostgreSQL())
 	})
 }

@@ -15,8 +15,8 @@ import (
 	"go.uber.org/goleak"
 	_ "modernc.org/sqlite"
 
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/storetest"
 )
@@ -54,7 +54,7 @@ func TestStore(t *testing.T) {
 		"modernc": func(t *testing.T) sqltest.Backend { return openFile(t, "sqlite") },
 		"mattn":   func(t *testing.T) sqltest.Backend { return openFile(t, "sqlite3") },
 		"pq": func(t *testing.T) sqltest.Backend {
-			return sqltest.Open(t, openDB(t, "postgres", pgtest.URL(t, pgtest.URLVariable), 16), sqlstore.PostgreSQL(), pgtest.Schema(t))
+			return sqltest.Open(t, openDB(t, "postgres", pgtest.URL(t), 16), sqlstore.PostgreSQL(), pgtest.Schema(t))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 func TestStatementWithoutContext(t *testing.T) {

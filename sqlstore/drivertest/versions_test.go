@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/logtest"
-	"github.com/watermill-idempotency/idempotency/internal/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -39,7 +39,7 @@ func (o olderTables) exec(t *testing.T, statements ...string) {
 func olderPostgreSQL(t *testing.T) olderTables {
 	t.Helper()
 	schema := pgtest.Schema(t)
-	url := pgtest.URL(t, pgtest.URLVariable) + "&search_path=" + schema
+	url := pgtest.URL(t) + "&search_path=" + schema
 	o := olderTables{openDB(t, "postgres", url, 1), openDB(t, "postgres", url+"&role=pg_monitor", 1), sqlstore.PostgreSQL(), schema}
 	o.exec(t, tables.Steps("postgresql", "")[:3]...)
 	o.exec(t, "grant usage on schema {schema} to pg_monitor", "grant all on all tables in schema {schema} to pg_monitor")

@@ -1,2 +1,0 @@
-// Package before has three ordinary services without the library.
-package before

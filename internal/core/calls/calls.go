@@ -1,0 +1,305 @@
+// Package calls makes the external calls of Call.Once between the attempts of a delivery.
+package calls
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http/httptrace"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Errors of calls contain `call %q`. That wording is a stored format, because package operator finds it in saved failures.
+var (
+	// ErrMakeCall ends a run of the handler that has asked for a new call.
+	ErrMakeCall     = errors.New("return this error; the middleware makes the call and runs the handler again")
+	errOtherRequest = fault.Refusal("the key was used before with another request, which LookupCall returns")
+	errUnused       = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
+	errNewKey       = fault.Refusal("the handler asked for the same call with a new key each time it ran; take the key from the message")
+)
+
+// ID converts to the root package's CallID.
+type ID struct{ Name, Key string }
+
+// String returns the ID as logs and errors show it.
+func (id ID) String() string { return id.Name + "/" + id.Key }
+
+// Intent is what a ledger saves before a call.
+type Intent struct {
+	ID
+	Request         []byte
+	Holder          string
+	Timeout, Repeat time.Duration
+}
+
+// Record is what a ledger knows of a call.
+type Record struct {
+	Request, Answer []byte
+	IsUnderWay      bool
+}
+
+// Ledger is what this package needs of a store. The root package documents it as CallLedger.
+type Ledger interface {
+	BeginCall(ctx context.Context, c Intent) (*Record, error)
+	EndCall(ctx context.Context, c Intent, answer []byte) ([]byte, error)
+	// WasBegun reports whether the call is known to have a record. A pause lets it pass, because it adds no call to settle.
+	WasBegun(ctx context.Context, id ID) bool
+}
+
+// Service is what the calls of all deliveries share.
+type Service struct {
+	// Ledger is nil if the store has none, and StoreType names that store.
+	Ledger    Ledger
+	StoreType string
+	breakers  breakers
+}
+
+// Waiter learns what a call waits for.
+type Waiter interface {
+	WaitFor(reason fault.Reason, err error)
+}
+
+// Pending is a call that a handler waits for.
+type Pending struct {
+	Intent
+	Do, Find func(ctx context.Context) ([]byte, error)
+	deadline time.Time
+	// isSent reports whether net/http has written a request.
+	isSent atomic.Bool
+	// isUncertain reports whether this attempt may have executed a call that must not be repeated.
+	isUncertain bool
+	// answer stays here until the ledger has saved it.
+	answer []byte
+}
+
+// Calls holds the calls of one delivery across the runs of its handler.
+type Calls struct {
+	*Service
+	Waiter Waiter
+
+	next   *Pending
+	holder string
+	// answers has the calls that were made, or may have been.
+	answers map[ID]*savedAnswer
+
+	// run counts the runs of the handler.
+	run int
+	// suspects has the calls whose keys may be random, each with the run that asked first.
+	suspects map[ID]int
+	// mustAskAgain makes the handler run again, to get an answer or to show whether a key is random.
+	mustAskAgain bool
+}
+
+type savedAnswer struct {
+	// json is nil if the answer is unknown.
+	request, json []byte
+	// run is the last run of the handler that asked for the answer.
+	run int
+}
+
+// BeginRun precedes each run of the handler.
+func (c *Calls) BeginRun() { c.run++ }
+
+// HasPending reports whether a call must be made, or its answer saved, before the handler runs again.
+func (c *Calls) HasPending() bool { return c.next != nil }
+
+// MustAskAgain reports once whether the last run only asked for a call, so that it does not count as an attempt.
+func (c *Calls) MustAskAgain() (must bool) {
+	must, c.mustAskAgain = c.mustAskAgain, false
+	return must
+}
+
+// Abandon drops what the last run has asked for.
+func (c *Calls) Abandon() { c.next, c.mustAskAgain = nil, false }
+
+// Ask returns a saved answer. Without one, it returns the cause that ends the attempt, so that the call can be made.
+func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) {
+	saved := c.answers[next.ID]
+	isSame := saved != nil && bytes.Equal(saved.request, next.Request)
+	if isSame {
+		saved.run = c.run
+	}
+	switch {
+	case isSame && saved.json != nil:
+		return saved.json, nil
+	// An attempt that has already failed must not cause a call.
+	case hasFailed:
+		return nil, nil
+	case saved != nil && !isSame:
+		return nil, fmt.Errorf("call %q: %w", next.ID, errOtherRequest)
+	}
+	switch {
+	case !c.isSuspect(next):
+		c.next = next
+	case c.run < limits.MaxSuspectRuns:
+		c.mustAskAgain = true
+	default:
+		return nil, fmt.Errorf("call %q: %w", next.ID, errNewKey)
+	}
+	return nil, ErrMakeCall
+}
+
+// isSuspect reports whether the handler may have made this call before, with another key. If its key is random or contains the
+// time, it never asks for the old key again. If it makes several equal calls in any order, it soon does.
+func (c *Calls) isSuspect(next *Pending) bool {
+	first, wasSuspect := c.suspects[next.ID]
+	if !wasSuspect {
+		first = c.run
+	}
+	for id, saved := range c.answers {
+		if saved.run < first && id.Name == next.Name && bytes.Equal(saved.request, next.Request) {
+			c.suspects[next.ID] = first
+			return true
+		}
+	}
+	return false
+}
+
+// Check fails if a call was made, and the attempt that is about to commit does not know of it.
+func (c *Calls) Check() error {
+	for id, saved := range c.answers {
+		if saved.run != c.run {
+			return fmt.Errorf("call %q: %w", id, errUnused)
+		}
+	}
+	return nil
+}
+
+// MakePending gets the answer that the last attempt asked for. No transaction is open, and no connection is held. If it fails, it
+// also returns who is at fault.
+func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
+	call := c.next
+	defer func() {
+		if c.mustAskAgain = err == nil; err != nil {
+			err = fmt.Errorf("call %q: %w", call.ID, err)
+		}
+	}()
+	if c.Ledger == nil {
+		return fault.Database, fmt.Errorf("%w: a %s cannot remember calls; it is not a CallLedger", fault.ErrSetup, c.StoreType)
+	}
+	if c.answers == nil {
+		c.answers, c.suspects, c.holder = make(map[ID]*savedAnswer), make(map[ID]int), watermill.NewUUID()
+	}
+	call.Holder = c.holder
+
+	if call.answer == nil {
+		// If no answer is found, the next run of the handler asks again.
+		c.next = nil
+		// An answer that the ledger already has leaves call.answer nil.
+		if kind, err = c.findAnswer(ctx, call); err != nil || call.answer == nil {
+			return kind, err
+		}
+		// The call stays pending, so that an outage of the database does not lose its answer.
+		c.next = call
+	}
+	first, err := c.Ledger.EndCall(context.WithoutCancel(ctx), call.Intent, call.answer)
+	if err != nil {
+		return fault.Database, err
+	}
+	c.answers[call.ID], c.next = &savedAnswer{call.Request, first, c.run}, nil
+	return kind, nil
+}
+
+func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, err error) {
+	if err := c.breakers.admit(call); err != nil && !c.Ledger.WasBegun(ctx, call.ID) {
+		return fault.Handler, err
+	}
+	defer func() { c.breakers.note(call, err) }()
+	record, err := c.begin(ctx, call)
+	switch {
+	case err != nil:
+		return fault.Database, err
+	case record == nil:
+		// A pause may have begun while the call waited for the database.
+		if paused := c.breakers.admit(call); paused != nil {
+			return c.explain(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, paused))
+		}
+		call.answer, err = call.run(ctx, call.Do)
+		return c.explain(ctx, call, err)
+	case !bytes.Equal(record.Request, call.Request):
+		return fault.Handler, errOtherRequest
+	case record.Answer != nil:
+		c.answers[call.ID] = &savedAnswer{call.Request, record.Answer, c.run}
+		return 0, nil
+	case call.Find != nil:
+		call.answer, err = call.run(ctx, call.Find)
+		return faultOfCall(err), err
+	}
+	return fault.Handler, fault.ErrUncertain
+}
+
+// begin asks for permission to call. It waits while somebody else is calling, or has died while calling.
+func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err error) {
+	for n := 1; ; n++ {
+		// The deadline is set first, so that it passes before others may call.
+		call.deadline = time.Now().Add(call.Timeout)
+		record, err = c.Ledger.BeginCall(ctx, call.Intent)
+		if n == 1 && record != nil && record.Answer == nil && c.answers[call.ID] == nil {
+			// The record may be of this delivery, from before the database failed. If so, the call was not executed.
+			if _, err = c.Ledger.EndCall(ctx, call.Intent, nil); err == nil {
+				continue
+			}
+		}
+		if err != nil || record == nil || !record.IsUnderWay {
+			return record, err
+		}
+		if n == 3 {
+			c.Waiter.WaitFor(fault.AnotherSystem, fmt.Errorf("call %q: another delivery is making it, or has died meanwhile", call.ID))
+		}
+		if !wait.Backoff(ctx, limits.FirstHandlerPause, min(n, 3)) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// run calls the other service. A closing router does not cancel that, because the answer would be lost.
+func (c *Pending) run(ctx context.Context, fn func(ctx context.Context) ([]byte, error)) ([]byte, error) {
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), c.deadline)
+	defer cancel()
+	// If the process stood still past the deadline, others may be calling.
+	if ctx.Err() != nil {
+		return nil, fault.ErrNotExecuted
+	}
+	return fn(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: func() { c.isSent.Store(true) }}))
+}
+
+// explain returns fault and error of a failed call. If nobody but a person can find out whether it was executed, it is uncertain.
+func (c *Calls) explain(ctx context.Context, call *Pending, err error) (fault.Kind, error) {
+	// net/http may send a request, lose the connection and fail to open another one.
+	var network *net.OpError
+	isUnsent := errors.As(err, &network) && network.Op == "dial" && !call.isSent.Load()
+	switch {
+	case err == nil:
+		return 0, nil
+	case errors.Is(err, fault.ErrNotExecuted), isUnsent:
+		_, endErr := c.Ledger.EndCall(context.WithoutCancel(ctx), call.Intent, nil)
+		if endErr != nil {
+			// Only this delivery can delete the record, so no mark may end it.
+			return fault.Database, errors.Join(err, endErr)
+		}
+		return faultOfCall(err), err
+	case call.Repeat > 0, call.Find != nil:
+		c.answers[call.ID] = &savedAnswer{call.Request, nil, c.run}
+		call.isUncertain = call.Repeat <= 0 || errors.Is(err, fault.ErrUncertain)
+		return faultOfCall(err), err
+	}
+	call.isUncertain = true
+	return fault.Handler, fmt.Errorf("%w: %w", fault.ErrUncertain, err)
+}
+
+// faultOfCall is unclear unless err is permanent, because the other service may be down.
+func faultOfCall(err error) fault.Kind {
+	if errors.Is(err, fault.ErrPermanent) {
+		return fault.Handler
+	}
+	return fault.Unclear
+}

@@ -1,0 +1,123 @@
+package canonical_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"math/big"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
+)
+
+// Stored fingerprints depend on each of these results.
+var spellings = [][2]string{
+	{"\ufeff {\r\n\t\"b\" : [ true, false, null, {}, [] ], \"a\": {\"d\":1, \"c\":2} }\n", `{"a":{"c":2,"d":1},"b":[true,false,null,{},[]]}`},
+	{`{"\u0062": "\u00E9\/\u0022\\\n\uD83D\ude00", "a": " "}`, `{"a":" ","b":"é/\"\\\u000a😀"}`},
+	{`["\uD800", "\udc00\ud800\u0041", "\ufffd"]`, `["\ud800","\udc00\ud800A","` + "\ufffd\"]"},
+	{"[\"\xe4\", \"\xf6\"]", "[\"\xe4\",\"\xf6\"]"},
+	{`{"b":2, "a":0, "b":1}`, `{"a":0,"b":2,"b":1}`},
+	{`[1.0, 1E+2, -0.0, -12.50, 0.05, 125e-1, 1e9, 10000000000]`, `[1,100,0,-12.5,5e-2,12.5,1000000000,1e10]`},
+	{`[450000000000000001, 1.00000000000000000001, 1e999999999]`, `[450000000000000001,1.00000000000000000001,1e999999999]`},
+	{`{"traceparent":"1","tracestate":"2","specversion":"1.0"}`, `{"specversion":"1.0"}`},
+	{`{"traceparent":"1","data":{"specversion":"1.0","traceparent":"2"}}`, `{"data":{"specversion":"1.0","traceparent":"2"},"traceparent":"1"}`},
+}
+
+var unreadable = []string{
+	"", "\ufeff", "1.10", "text ", `{ "a":1`, `{ "a":1,}`, `{ "a" 1}`, `[ 1,]`, `[ ,1]`, `[1 2]`, `{} {}`, `[ 01]`, `[ 1.]`, `[ -]`, `[ 1e]`,
+	`[ 1e9999999999]`, `[ "\x"]`, `[ "\u12zz"]`, "[ \"\n\"]", "[ ]\x00", `[ NaN]`,
+}
+
+func TestJSON(t *testing.T) {
+	t.Parallel()
+	for _, pair := range spellings {
+		require.Equal(t, pair[1], string(canonical.JSON([]byte(pair[0]))))
+	}
+	for _, payload := range unreadable {
+		require.Equal(t, payload, string(canonical.JSON([]byte(payload))))
+	}
+}
+
+func TestJSONLimitsNesting(t *testing.T) {
+	t.Parallel()
+	for open, end := range map[string]string{"[": "]", `{"a":`: "}"} {
+		for depth, isRead := range map[int]bool{100: true, 101: false, 1e6: false} {
+			payload := []byte(strings.Repeat(open, depth) + " 1" + strings.Repeat(end, depth))
+			require.Equal(t, isRead, len(canonical.JSON(payload)) < len(payload), depth)
+		}
+	}
+}
+
+func TestJSONLeavesOutPaths(t *testing.T) {
+	t.Parallel()
+	for _, pair := range [][2]string{
+		{`{"\u0061t":{"x":1},"at":2,"att":3,"x":{"at":4}}`, `{"att":3,"x":{"at":4}}`},
+		{`{"items":[{"seen":1,"n":1},{"seen":2},3],"seen":4}`, `{"items":[{"n":1},{},3],"seen":4}`},
+		{`[{"items.seen":1,"items":2,"item":{"seen":3}}]`, `[{"item":{"seen":3},"items":2}]`},
+		{`{"at":broken}`, `{"at":broken}`},
+	} {
+		require.Equal(t, pair[1], string(canonical.JSON([]byte(pair[0]), "at", "items.seen")))
+	}
+}
+
+// The oracle is encoding/json: the result has the payload's value, and another spelling of that value has the same result.
+func FuzzJSON(f *testing.F) {
+	for _, pair := range spellings {
+		f.Add([]byte(pair[0]))
+	}
+	for _, payload := range unreadable {
+		f.Add([]byte(payload))
+	}
+	beyondOracle := regexp.MustCompile(`^[-\d]|\d[eE][+-]?\d{4}|(?s:[\[{].*){101}`)
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		got, text := canonical.JSON(payload), canonical.TrimStart(payload)
+		if !json.Valid(text) {
+			require.Equal(t, payload, got)
+			return
+		}
+		require.Equal(t, got, canonical.JSON(got))
+		if beyondOracle.Match(text) || bytes.Contains(got, []byte("specversion")) {
+			return
+		}
+		require.Equal(t, got, canonical.JSON(append([]byte(" "), text...)), "valid JSON must be read")
+		require.Equal(t, exact(decode(t, text)), exact(decode(t, got)))
+
+		again, err := json.MarshalIndent(decode(t, text), "", " ")
+		require.NoError(t, err)
+		// The oracle drops repeated members and replaces broken characters.
+		if again = canonical.JSON(again); bytes.Count(again, []byte(":")) == bytes.Count(got, []byte(":")) && !bytes.Contains(again, []byte("\ufffd")) {
+			require.Equal(t, string(again), string(got))
+		}
+	})
+}
+
+func decode(t *testing.T, text []byte) (value any) {
+	t.Helper()
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	require.NoError(t, decoder.Decode(&value))
+	return value
+}
+
+// exact turns numbers into fractions. It drops members with broken names, which the oracle cannot keep apart.
+func exact(value any) any {
+	switch value := value.(type) {
+	case json.Number:
+		fraction, _ := new(big.Rat).SetString(value.String())
+		return json.Number(fraction.String())
+	case []any:
+		for i := range value {
+			value[i] = exact(value[i])
+		}
+	case map[string]any:
+		for name := range value {
+			if value[name] = exact(value[name]); strings.Contains(name, "\ufffd") {
+				delete(value, name)
+			}
+		}
+	}
+	return value
+}

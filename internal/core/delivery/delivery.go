@@ -1,0 +1,307 @@
+// Package delivery takes one message from the broker to its end. It gives the order of the steps. The packages that it imports make
+// the decisions, and cannot import it back.
+package delivery
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/core/warnings"
+)
+
+// Runner has what the deliveries of one middleware share.
+type Runner struct {
+	Store     transaction.Store
+	Events    *event.Reader
+	Policy    retry.Policy
+	Retention *time.Duration
+
+	Calls        *calls.Service
+	Produced     *produced.Tracker
+	Turns        *wait.Turns
+	Redeliveries *wait.Redeliveries
+
+	Logger    watermill.LoggerAdapter
+	Outages   *progress.Outages
+	Advice    *warnings.Advisor
+	Listeners []event.Listener
+	// Wrap puts the middleware's own errors into the root package's Error.
+	Wrap func(key event.Key, err error) error
+}
+
+// Route is where a message came from.
+type Route interface {
+	SubscriberID(handler string) (string, error)
+	// Delivered follows each delivery that had a subscriber ID.
+	Delivered(ctx context.Context, subscriberID string)
+}
+
+// delivery is one message on its way through the middleware. Other packages own the state in its last five fields.
+type delivery struct {
+	*Runner
+	msg     *message.Message
+	next    message.HandlerFunc
+	route   Route
+	arrival *inbound.Arrival
+	handler string
+	// caller is the handler that has called this one and gets its error, or nil.
+	caller *handlerctx.Context
+
+	claim event.Claim
+	// plainID is the event ID without a shard key.
+	plainID string
+	// result describes the current attempt.
+	result event.Result
+	// doubt is the last attempt if its COMMIT got no answer.
+	doubt *transaction.Doubt
+
+	inbound.Deadlines
+	history retry.History
+	visit   parked.Visit
+	calls   calls.Calls
+	watch   progress.Watch
+}
+
+// Deliver takes a message from the broker to its end.
+func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, route Route, next message.HandlerFunc) ([]*message.Message, error) {
+	r.Produced.Expect(1)
+	defer r.Produced.Expect(-1)
+	d := &delivery{Runner: r, msg: msg, next: next, route: route, arrival: arrival, handler: message.HandlerNameFromCtx(msg.Context())}
+	outer := handlerctx.From(msg.Context())
+	if inbound.IsRelay(d.handler) {
+		return next(msg)
+	}
+	// A second claim of the event would wait for the first. If the handler calls another with a message of its own, that needs one.
+	if outer.IsRunning() && outer.Handler == d.handler && (outer.Msg == msg || outer.Key.EventID == d.eventID()) {
+		r.Advice.InstalledTwice(d.handler)
+		return next(msg)
+	}
+	if err := arrival.FinalError(d.eventID); err != nil {
+		arrival.PrepareDeadLetter(msg, outer != nil)
+		return nil, err
+	}
+
+	// An in-memory broker may pass on a handler's context too, but then a dead-letter queue would get the error.
+	if outer != nil && outer.Handler == d.handler && inbound.IsSameArrival(outer, msg.Context()) {
+		d.caller = outer
+	}
+	var cancel context.CancelFunc
+	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Advice)
+	defer cancel()
+	d.watch.Outages, d.watch.Subject = r.Outages, d
+	d.calls = calls.Calls{Service: r.Calls, Waiter: &d.watch}
+	// A nested handler sees the ticket of its caller.
+	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
+		d.visit = parked.Begin(d.Ctx, arrival.Msg)
+	}
+	defer func() {
+		d.visit.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
+		// Recovery starts afterwards, because this may be the redelivery of the event whose messages are left.
+		if d.claim.SubscriberID != "" {
+			route.Delivered(d.Ctx, d.claim.SubscriberID)
+		}
+	}()
+	return d.process()
+}
+
+// process runs attempts until one succeeds or none may follow.
+func (d *delivery) process() ([]*message.Message, error) {
+	hasReturned := false
+	defer func() {
+		d.watch.StopWaiting()
+		if r := recover(); r != nil {
+			panic(r) //nolint:forbidigo // Outer middleware or the router handles a store's panic.
+		}
+		// After runtime.Goexit, the router would neither ack nor nack.
+		if !hasReturned {
+			d.nack(errors.New("the handler left by runtime.Goexit"))
+		}
+	}()
+	for {
+		messages, kind, err := d.attempt()
+		// A call that the handler asked for is made between attempts, so that it holds no transaction open.
+		if d.calls.HasPending() {
+			d.watch.Measure(d.Ctx, progress.ACall, nil, func() { kind, err = d.calls.MakePending(d.Ctx) })
+		}
+		if d.calls.MustAskAgain() {
+			d.result.Attempt--
+			continue
+		}
+		if err != nil {
+			var mayRetry bool
+			if mayRetry, err = d.afterFailure(kind, err); mayRetry {
+				continue
+			}
+		}
+		hasReturned = true
+		return messages, err
+	}
+}
+
+// attempt claims the event and runs the handler. It returns who is at fault if that fails.
+func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err error) {
+	d.result, d.watch.Took = event.Result{Info: event.Info{Attempt: d.result.Attempt + 1}}, event.Durations{}
+	// The handler must not run before the answer of its call is saved.
+	if d.calls.HasPending() {
+		return nil, kind, nil
+	}
+
+	d.visit.NewAttempt()
+	if err := d.identify(); err != nil {
+		return nil, fault.Handler, err
+	}
+	done, err := d.visit.Turn(d.Ctx, d.claim.SubscriberID)
+	defer done()
+	if err != nil {
+		return nil, fault.Database, err
+	}
+	// A nested handler must not wait for the turn that its caller holds.
+	if handlerctx.From(d.Ctx) == nil {
+		defer d.Turns.Take()()
+	}
+
+	// The store begins a transaction and claims the event in it.
+	ctx, onClaimed, cancel := d.Deadlines.Attempt()
+	defer cancel()
+	var tx transaction.Tx
+	var record *event.Record
+	d.history.Claiming(time.Now())
+	d.watch.Measure(ctx, progress.TheClaim, nil, func() { tx, record, err = d.Store.Claim(d.visit.WithGate(ctx), d.claim) })
+	if err != nil {
+		return nil, fault.Database, err
+	}
+	if record != nil {
+		messages, err = d.duplicate(record)
+		return messages, fault.Database, err
+	}
+
+	// The claim was free, so no earlier attempt has committed.
+	d.doubt = nil
+	onClaimed()
+	if err := d.history.Claimed(time.Now()); err != nil {
+		_ = transaction.Rollback(d.Ctx, tx)
+		return nil, fault.Handler, err
+	}
+	return d.transact(ctx, tx)
+}
+
+func (d *delivery) eventID() string {
+	id, _, _ := d.Events.ID(d.msg)
+	return id
+}
+
+// identify finds the key and the fingerprint.
+func (d *delivery) identify() (err error) {
+	d.claim.Topic = message.SubscribeTopicFromCtx(d.Ctx)
+	if d.claim.SubscriberID, err = d.route.SubscriberID(d.handler); err != nil {
+		return err
+	}
+	if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
+		return err
+	}
+	d.Advice.Identified(d.Info(), d.msg, d.plainID)
+	d.claim.Fingerprint, err = d.Events.Fingerprint(d.msg)
+	return err
+}
+
+// duplicate skips the handler. The messages that it returned the first time are published, unless they are out already.
+func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
+	d.result.ClaimedAt = record.ClaimedAt
+	d.Advice.Duplicate(d.Info(), d.watch.Took.Claim)
+	if err := event.CheckConflict(d.msg, d.claim.Fingerprint, record); err != nil {
+		return nil, err
+	}
+	messages, err := d.Produced.Unpublished(d.Ctx, d.source(), record)
+	if err != nil {
+		return nil, err
+	}
+	if d.doubt.Made(record) {
+		return d.succeed(d.doubt.Scope, messages), nil
+	}
+	return d.succeed(nil, messages), nil
+}
+
+// transact runs the handler in the transaction that holds the claim.
+func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.Message, fault.Kind, error) {
+	var isWitnessAlive func() bool
+	if d.history.NeedsWitness() {
+		var stop func()
+		isWitnessAlive, stop = transaction.Witness(d.Ctx, tx, d.Timeout())
+		defer stop()
+	}
+	d.calls.BeginRun()
+	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Observer: d.Advice}
+	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
+	if d.doubt = end.Doubt; end.IsHalfDone {
+		d.calls.Abandon()
+	}
+	switch {
+	case end.Err == nil:
+		return d.succeed(s, end.Produced), fault.Handler, nil
+	case errors.Is(end.Err, parked.ErrBehind):
+		return nil, fault.Message, end.Err
+	}
+
+	// After a COMMIT without an answer, only the next claim shows whether the attempt has failed.
+	kind, session := fault.Database, retry.Session{IsInDoubt: d.doubt != nil, IsWitnessed: isWitnessAlive != nil}
+	if d.doubt == nil {
+		kind = tx.Fault(end.Err)
+	}
+	if conn := tx.Session(); conn != nil {
+		d.result.IsDeadlock, session.IsLost = conn.HasDeadlocked(), conn.IsLost()
+	}
+	session.IsWitnessLost = session.IsLost && session.IsWitnessed && (!wait.Backoff(d.Ctx, limits.WitnessGrace, 1) || !isWitnessAlive())
+	kind, err := d.history.Judge(kind, end.Err, session, time.Now())
+	return nil, kind, err
+}
+
+// Admit implements [transaction.Work].
+func (d *delivery) Admit() error {
+	if err := d.Events.CheckAge(d.msg, d.plainID, d.visit.Waited()); err != nil {
+		return err
+	}
+	return d.visit.Admit(d.Retention)
+}
+
+// Handle implements [transaction.Work].
+func (d *delivery) Handle(s *handlerctx.Context) (messages []*message.Message, err error) {
+	d.Advice.Watch(d.Info(), s.Tx, func() { messages, err = d.next(d.msg) })
+	return messages, err
+}
+
+// Prepare implements [transaction.Work].
+func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, error) {
+	stored, err := d.Produced.Prepare(d.Ctx, d.source(), messages)
+	if err == nil && d.arrival.IsAcked() {
+		d.Advice.EarlyAck(d.Info())
+	}
+	return stored, err
+}
+
+// Info implements [progress.Subject].
+func (d *delivery) Info() event.Info {
+	return event.Info{Key: d.claim.Key, Handler: d.handler, Topic: d.claim.Topic, Attempt: d.result.Attempt}
+}
+
+// Stalled implements [progress.Subject].
+func (d *delivery) Stalled(err error) { d.report(event.Retried, err) }
+
+func (d *delivery) source() produced.Source {
+	return produced.Source{Info: d.Info(), Arrival: d.arrival, Watch: &d.watch}
+}

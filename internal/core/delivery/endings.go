@@ -1,0 +1,214 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+)
+
+// This file has the five ways in which an attempt ends: success, another attempt, parking, failure and nack.
+
+// succeed ends a delivery, and the router publishes the messages and acks. committed is nil for a duplicate.
+func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Message) []*message.Message {
+	outcome := event.Duplicate
+	if committed != nil {
+		outcome = event.Processed
+		committed.RunAfterCommit(d.Ctx, func(err error) {
+			d.Logger.Error("idempotency: function of AfterCommit failed; the commit stands", err, d.Info().Fields())
+		})
+	}
+	if len(messages) > 0 {
+		d.Produced.HandOver(d.source(), messages)
+	} else {
+		d.Redeliveries.Forget(d.claim.Key)
+	}
+	d.watch.StopWaiting()
+	d.Outages.CloseRecovered(false)
+	d.result.Outcome, d.result.Produced = outcome, len(messages)
+	d.report(outcome, nil)
+	return messages
+}
+
+// afterFailure does what the policy says. It waits for another attempt, or ends the delivery and returns the error for outer middleware.
+func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ error) {
+	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
+	d.result.IsDeadlock = d.result.IsDeadlock || isSlowDeadlock
+	failure := retry.Failure{Fault: kind, Err: err, Attempt: d.result.Attempt, IsDeadlock: d.result.IsDeadlock, IsSlowDeadlock: isSlowDeadlock}
+	step := d.Policy.Next(&d.history, failure, d.situation(), time.Now())
+	if d.wait(step, err) {
+		return true, nil
+	}
+	if step.Action == retry.Again {
+		step.Action = retry.GiveUp(step.Fault, err, d.situation())
+	}
+	switch step.Action { //nolint:exhaustive // The default is Return.
+	case retry.Park:
+		return d.park(step.Fault, err)
+	case retry.Fail:
+		return false, d.fail(step.Fault, err)
+	case retry.PassUp:
+		return false, err
+	}
+	d.nack(err)
+	return false, nil
+}
+
+func (d *delivery) situation() retry.Situation {
+	return retry.Situation{
+		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()), IsNested: d.caller.IsRunning(),
+		CanPark: d.visit.CanPark(), IsParkedRetry: d.visit.IsRetry(),
+	}
+}
+
+// wait reports whether another attempt follows.
+func (d *delivery) wait(step retry.Step, err error) bool {
+	if step.TakeTurns {
+		d.Turns.Begin()
+	}
+	if step.WaitsFor != "" {
+		d.watch.WaitFor(step.WaitsFor, err)
+	}
+	w := step.Wait
+	switch {
+	case step.Action != retry.Again:
+		return false
+	case w.MayBeLong:
+		d.report(event.Retried, err)
+		return wait.Sleep(d.Ctx, w.Asked) && !w.EndsHold && wait.Backoff(d.Ctx, w.First, w.N)
+	case w.UsesRetry:
+		d.Logger.Info("idempotency: handler failed; retrying", d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
+	}
+	if !wait.Backoff(d.Ctx, w.First, w.N) {
+		return false
+	}
+	d.report(event.Retried, err)
+	return true
+}
+
+// park stores the event, so that the router can ack it. If that fails, park holds the message and reports whether another attempt
+// follows. The key or the handler may have recovered by then.
+func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error) {
+	for n := d.result.Attempt; ; n++ {
+		state, err := d.visit.Park(d.Ctx, d.claim, kind, cause)
+		if err == nil {
+			d.reportParked(state, kind, cause)
+			return false, nil
+		}
+
+		err = fmt.Errorf("cannot park the event: %w; its own error: %s", err, cause.Error())
+		mayRetry = d.wait(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)
+		switch isHalfDone := errors.Is(cause, fault.ErrHalfDone); {
+		case !isHalfDone && mayRetry:
+			return true, nil
+		case !isHalfDone:
+			d.nack(err)
+			return false, nil
+		// Another attempt or a redelivery would hide a half-done event as a duplicate.
+		case !mayRetry:
+			return false, d.fail(kind, cause)
+		}
+	}
+}
+
+// reportParked logs an error only if the event needs a person. Package parking logs an outage once for all its events.
+func (d *delivery) reportParked(state parked.State, kind fault.Kind, err error) {
+	d.watch.StopWaiting()
+	d.Redeliveries.Forget(d.claim.Key)
+	d.result.IsParked = true
+	switch state {
+	case parked.Behind, parked.Unavailable:
+		d.report(event.Returned, err)
+		return
+	case parked.Retrying:
+		d.Logger.Info("idempotency: event failed and is parked for a retry", d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
+	case parked.Stuck:
+		d.Logger.Error("idempotency: event failed and is parked for a person; retry or discard it", err, d.Info().Fields())
+	}
+	d.report(outcomeOf(kind, err), err)
+}
+
+// fail returns the error for outer middleware, so that a dead-letter queue takes the message.
+func (d *delivery) fail(kind fault.Kind, err error) error {
+	times, _ := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg.Nacked())
+	switch fields := d.Info().Fields(); {
+	case d.arrival.IsAcked():
+		d.logLost(err)
+	case times > 0:
+		// The router does not log the error of a publisher whose context was cancelled.
+		fields["hint"] = "it came back; add PoisonQueue after middleware that cancels contexts, and check its publisher"
+		fallthrough
+	default:
+		d.Logger.Error("idempotency: event failed; a dead-letter queue should take it", err, fields)
+	}
+	d.result.MayExit = func() bool { return d.arrival.MayExit(d.Ctx) }
+	d.report(outcomeOf(kind, err), err)
+	isInHandler := handlerctx.From(d.Ctx) != nil
+	d.arrival.PrepareDeadLetter(d.msg, isInHandler)
+	wait.Backoff(d.Ctx, limits.FirstHandlerPause, times)
+
+	if kind == fault.Message || errors.Is(err, fault.ErrRolledBack) || errors.Is(err, fault.ErrTxEnded) {
+		err = d.Wrap(d.claim.Key, err)
+	}
+	err = fault.Shorten(err)
+	if errors.Is(err, fault.ErrHalfDone) && !isInHandler {
+		d.arrival.RememberHalfDone(err)
+	}
+	if errors.Is(err, fault.ErrPermanent) && !d.caller.IsRunning() {
+		d.arrival.RememberPermanent(d.claim.EventID, err)
+	}
+	return err
+}
+
+func outcomeOf(kind fault.Kind, err error) event.Outcome {
+	switch {
+	case errors.Is(err, fault.ErrConflict):
+		return event.Conflict
+	case kind == fault.Message && !errors.Is(err, fault.ErrHalfDone):
+		return event.Refused
+	}
+	return event.Failed
+}
+
+// nack returns the message to the broker. An error would make an outer dead-letter queue take a healthy message.
+func (d *delivery) nack(err error) {
+	d.report(event.Returned, err)
+	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg.Nacked()); gotStuck && !d.watch.IsWaiting() {
+		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
+	}
+	// Without a pause, the event would spin on brokers that redeliver at once.
+	wait.Backoff(context.Background(), limits.FirstHandlerPause, 1)
+	if !wait.IsClosed(d.msg.Nacked()) {
+		inbound.KeepOnNack(d.arrival.Ctx)
+	}
+	if !d.arrival.Msg.Nack() {
+		d.logLost(err)
+	}
+}
+
+func (d *delivery) logLost(err error) {
+	d.Logger.Error("idempotency: event lost, because its message was acked before it was processed; remove middleware.InstantAck", err, d.Info().Fields())
+}
+
+// report gives the result of an attempt to the listeners.
+func (d *delivery) report(outcome event.Outcome, err error) {
+	r := d.result
+	r.Info, r.Outcome, r.Err, r.Took, r.ReceivedAt = d.Info(), outcome, err, d.watch.Took, d.arrival.At
+	r.IsNested, r.IsParkedRetry = d.caller.IsRunning(), d.visit.IsRetry()
+	for _, listen := range d.Listeners {
+		listen(d.Ctx, r)
+	}
+}

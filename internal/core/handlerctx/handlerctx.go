@@ -1,0 +1,190 @@
+// Package handlerctx is what a running handler can reach through its context.
+package handlerctx
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Context is the context of a handler while it runs. It leads to the transaction that holds the claim.
+type Context struct {
+	context.Context //nolint:containedctx // It is a context itself.
+
+	Handler string
+	Key     event.Key
+	Msg     *message.Message
+	// Tx is what the store gives to handlers.
+	Tx    any
+	Calls *calls.Calls
+	// Observer learns that the handler has asked for Tx.
+	Observer interface{ TxTaken(c *Context) }
+
+	mu    sync.Mutex
+	ended bool
+	// cause is why the transaction must roll back.
+	cause       error
+	afterCommit []func(ctx context.Context) error
+	runs        []run
+}
+
+type contextKey struct{}
+
+// From returns nil if ctx belongs to no handler.
+func From(ctx context.Context) *Context {
+	c, _ := ctx.Value(contextKey{}).(*Context)
+	return c
+}
+
+// Value implements context.Context.
+func (c *Context) Value(key any) any {
+	if key == (contextKey{}) {
+		return c
+	}
+	value := c.Context.Value(key)
+	if value == nil || !inbound.IsWatermillSQL(key) {
+		return value
+	}
+	value, err := inbound.ReplaceTx(value, c.Tx)
+	if err != nil {
+		_ = MarkRollback(c, err)
+	}
+	return value
+}
+
+// Done implements context.Context. An inner middleware.Retry calls it when the handler has failed and is about to run again.
+func (c *Context) Done() <-chan struct{} {
+	var callers [2]uintptr
+	runtime.Callers(2, callers[:])
+	if inbound.IsRetry(callers) {
+		c.mu.Lock()
+		if c.cause == nil {
+			c.cause = fault.ErrRepeated
+		}
+		c.mu.Unlock()
+	}
+	return c.Context.Done()
+}
+
+// Run calls the handler with c as the message's context. It also returns the cause of [MarkRollback], or nil.
+func (c *Context) Run(handler func() error) (cause, err error) {
+	outer := c.Msg.Context()
+	c.Msg.SetContext(c)
+	// A deferred function runs even if the handler calls runtime.Goexit.
+	defer func() {
+		c.mu.Lock()
+		c.ended, cause = true, c.cause
+		c.mu.Unlock()
+		c.Msg.SetContext(outer)
+	}()
+	return nil, fault.Guard(handler)
+}
+
+// HasInnerRetry reports whether middleware.Retry is between the middleware and the caller. Behind a context that can end, such as that
+// of middleware.Timeout, Retry never calls [Context.Done]. Nothing then shows that a run has failed.
+func HasInnerRetry() bool { return inbound.HasInnerRetry((*Context).Run) }
+
+// IsRunning reports whether c is not nil and its handler has not returned.
+func (c *Context) IsRunning() bool {
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.ended
+}
+
+// errNoHandler is made once, because the stores get it for each statement outside of handlers.
+var errNoHandler = fmt.Errorf("idempotency: %w; install the middleware on this handler and use the context of its message", fault.ErrNoTx)
+
+// whileRunning calls fn if ctx belongs to a handler that is running.
+func whileRunning(ctx context.Context, fn func(c *Context)) error {
+	c := From(ctx)
+	if c == nil {
+		return errNoHandler
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended {
+		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
+	}
+	fn(c)
+	return nil
+}
+
+// run is a call of a handler that the root package's Handler made.
+type run struct {
+	handler *byte
+	msg     *message.Message
+}
+
+// Enter refuses a second run of a handler in one transaction, which would commit the writes of both.
+func (c *Context) Enter(handler *byte, msg *message.Message) error {
+	r := run{handler, msg}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if slices.Contains(c.runs, r) {
+		c.cause = fmt.Errorf("%w: the handler ran twice in one transaction; use Install, or put middleware.Retry outside of this middleware", fault.ErrSetup)
+		return c.cause
+	}
+	c.runs = append(c.runs, r)
+	return nil
+}
+
+// Tx returns the transaction of the running handler.
+func Tx(ctx context.Context) (tx any, err error) {
+	err = whileRunning(ctx, func(c *Context) {
+		tx = c.Tx
+		c.Observer.TxTaken(c)
+	})
+	return tx, err
+}
+
+// MarkRollback makes the attempt fail. The first cause wins.
+func MarkRollback(ctx context.Context, cause error) error {
+	return whileRunning(ctx, func(c *Context) {
+		if c.cause == nil {
+			c.cause = cause
+		}
+	})
+}
+
+// Ask returns the answer to a call. Without one, it returns nil and ends the attempt.
+func Ask(ctx context.Context, call *calls.Pending) (answer []byte, err error) {
+	err = whileRunning(ctx, func(c *Context) {
+		var cause error
+		if answer, cause = c.Calls.Ask(call, c.cause != nil); cause != nil {
+			c.cause = cause
+		}
+	})
+	return answer, err
+}
+
+// AfterCommit registers a function for [Context.RunAfterCommit].
+func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
+	return whileRunning(ctx, func(c *Context) { c.afterCommit = append(c.afterCommit, fn) })
+}
+
+// RunAfterCommit runs the functions of [AfterCommit]. The commit stands, whatever they return.
+func (c *Context) RunAfterCommit(ctx context.Context, onError func(err error)) {
+	if len(c.afterCommit) == 0 {
+		return
+	}
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+	for _, fn := range c.afterCommit {
+		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {
+			onError(err)
+		}
+	}
+}

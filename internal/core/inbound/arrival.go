@@ -1,0 +1,123 @@
+package inbound
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Arrival is a message as it came from the broker. Outer middleware may have replaced it by a copy, which the router does not
+// ack, or changed its context.
+type Arrival struct {
+	Msg *message.Message
+	// Ctx ends when the broker wants the message back.
+	Ctx context.Context //nolint:containedctx // It lasts as long as the message.
+	At  time.Time
+	// Subscription is what gave the message to [Note], and Closing is closed when that ends. Both are nil without Install.
+	Subscription any
+	Closing      <-chan struct{}
+
+	// outer is the context that outer middleware gets. It is nil without Install.
+	outer context.Context //nolint:containedctx // It lasts as long as the message.
+	// timeout is that of an outer middleware.Timeout, or 0.
+	timeout time.Duration
+
+	// halfDone is the answer to an outer Retry after [fault.ErrHalfDone]. Another attempt would repeat its writes or be a duplicate.
+	halfDone error
+	// permanent is the answer to an outer Retry after a permanent error of the event permanentID.
+	permanent   error
+	permanentID string
+}
+
+type arrivalKey struct{}
+
+func newArrival(msg *message.Message) *Arrival {
+	return &Arrival{Msg: msg, Ctx: msg.Context(), At: time.Now()}
+}
+
+// Note gives outer middleware a context that does not end. Otherwise middleware.Retry returns an error without calling this
+// middleware when the router closes, and PoisonQueue takes a healthy message.
+func Note(ctx context.Context, subscription any, msg *message.Message) {
+	if a, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && a.Msg == msg {
+		return
+	}
+	a := newArrival(msg)
+	a.Subscription, a.Closing = subscription, ctx.Done()
+	// The subscriber of watermill-redisstream resends a copy without a context.
+	if a.Ctx.Done() == nil {
+		a.Ctx = endingContext{a.Ctx, ctx}
+	}
+	a.outer = context.WithValue(context.WithoutCancel(a.Ctx), arrivalKey{}, a)
+	msg.SetContext(a.outer) //nolint:contextcheck // The message has its own context.
+}
+
+// endingContext has the values of one context and ends with another.
+type endingContext struct {
+	values          context.Context //nolint:containedctx // It is a context itself.
+	context.Context                 //nolint:containedctx // It is a context itself.
+}
+
+// Value implements context.Context.
+func (c endingContext) Value(key any) any { return c.values.Value(key) }
+
+// ArrivalOf is the first thing that the middleware does with a message. It undoes [Arrival.PrepareDeadLetter].
+func ArrivalOf(msg *message.Message) *Arrival {
+	if failed, ok := msg.Context().(deadLetterContext); ok {
+		msg.SetContext(failed.timed)
+	}
+	ctx := msg.Context()
+	a, ok := ctx.Value(arrivalKey{}).(*Arrival)
+	// An in-memory broker may pass on the context, and so the arrival, of the handler that published the message.
+	if !ok || message.HandlerNameFromCtx(a.Ctx) != message.HandlerNameFromCtx(ctx) {
+		return newArrival(msg)
+	}
+	return a
+}
+
+// IsSameArrival reports whether two contexts belong to one message from the broker.
+func IsSameArrival(a, b context.Context) bool { return a.Value(arrivalKey{}) == b.Value(arrivalKey{}) }
+
+// IsAcked reports whether the broker has its ack already.
+func (a *Arrival) IsAcked() bool { return wait.IsClosed(a.Msg.Acked()) }
+
+// RememberHalfDone sets the answer of [Arrival.FinalError] for all events of the message.
+func (a *Arrival) RememberHalfDone(err error) { a.halfDone = err }
+
+// RememberPermanent sets the answer of [Arrival.FinalError] for one event. Outer middleware may split a message into several.
+func (a *Arrival) RememberPermanent(eventID string, err error) {
+	a.permanent, a.permanentID = err, eventID
+}
+
+// FinalError returns the error that an outer Retry gets again without another attempt, or nil.
+func (a *Arrival) FinalError(eventID func() string) error {
+	if a.permanent != nil && eventID() == a.permanentID {
+		return a.permanent
+	}
+	return a.halfDone
+}
+
+// deadLetterContext never ends. If an outer Retry calls again, the message gets its timed context back.
+type deadLetterContext struct {
+	context.Context                 //nolint:containedctx // It is a context itself.
+	timed           context.Context //nolint:containedctx // It is a context itself.
+}
+
+// PrepareDeadLetter makes the message fit for PoisonQueue, which writes to its metadata and publishes with its context.
+// middleware.Timeout would leave that context cancelled.
+func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
+	if position := positionOf(a.Ctx); msg.Metadata == nil || position != nil {
+		metadata := message.Metadata{}
+		maps.Copy(metadata, msg.Metadata)
+		maps.Copy(metadata, position)
+		msg.Metadata = metadata
+	}
+	ctx := msg.Context()
+	_, isTimed := ctx.Deadline()
+	if message.HandlerNameFromCtx(ctx) != "" && !isInHandler && (isTimed || a.outer != nil && ctx.Done() != nil) {
+		msg.SetContext(deadLetterContext{context.WithoutCancel(ctx), ctx})
+	}
+}

@@ -1,0 +1,104 @@
+package inbound
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// Deadlines decides when the contexts of a delivery end. The broker, the router and outer middleware each have a deadline.
+type Deadlines struct {
+	// Ctx ends when the broker wants the message back. handlerCtx stays alive after the broker's ack deadline.
+	Ctx, handlerCtx context.Context //nolint:containedctx // They last as long as the delivery.
+	arrival         *Arrival
+	maxHold         time.Duration
+	slow            SlowHandlers
+}
+
+// SlowHandlers learns of handlers that outlast the broker's deadline.
+type SlowHandlers interface{ SlowHandler(handler string) }
+
+// Deadlines returns contexts with the values of ctx.
+func (a *Arrival) Deadlines(ctx context.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
+	delivery, handler, cancel := a.contexts(ctx)
+	return Deadlines{Ctx: delivery, handlerCtx: handler, arrival: a, maxHold: maxHold, slow: slow}, cancel
+}
+
+// Timeout returns that of an outer middleware.Timeout, or 0.
+func (d *Deadlines) Timeout() time.Duration { return d.arrival.timeout }
+
+// contexts returns two contexts with the values of ctx. The one of the delivery ends when the broker wants the message back, and
+// the one of its handler does not. Both ignore the timeout of outer middleware, which must not end the hold of a message.
+func (a *Arrival) contexts(ctx context.Context) (delivery, handler context.Context, cancel context.CancelFunc) {
+	if a.outer == nil {
+		return ctx, ctx, func() {}
+	}
+	if ctx == a.outer {
+		return a.Ctx, ctx, func() {}
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		// The first call sets the timeout, because an outer Retry may call again when little time is left.
+		if a.timeout == 0 {
+			// The timeout counts from the arrival, because an outer Throttle may have used most of it.
+			a.timeout = deadline.Sub(a.At)
+		}
+		ctx = context.WithoutCancel(ctx)
+	}
+	delivery, end := context.WithCancel(ctx)
+	stop := context.AfterFunc(a.Ctx, end)
+	return delivery, ctx, func() { stop(); end() }
+}
+
+// IsRecalled reports whether Ctx ended because the broker wants the message back. Without Install, a deadline may also be that of
+// outer middleware.
+func (d *Deadlines) IsRecalled() bool {
+	return errors.Is(d.Ctx.Err(), context.Canceled) || d.Ctx.Err() != nil && d.arrival.outer != nil
+}
+
+// Attempt returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
+// handler may take longer than that, because the redelivery waits for the claim and is a duplicate.
+func (d *Deadlines) Attempt() (ctx context.Context, onClaimed, cancel func()) {
+	ctx, onClaimed, cancel = d.Ctx, func() {}, func() {}
+	if d.arrival.Closing != nil {
+		handling, end := context.WithCancel(d.handlerCtx)
+		stop := context.AfterFunc(d.Ctx, end)
+		ctx, cancel = handling, func() { stop(); end() }
+		onClaimed = func() {
+			if stop() {
+				stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
+			}
+		}
+	}
+	// Each attempt gets the whole timeout, so that an outage does not use it up.
+	if timeout := d.arrival.timeout; timeout > 0 {
+		timed, stop := context.WithTimeout(ctx, timeout)
+		end := cancel
+		ctx, cancel = timed, func() { stop(); end() }
+	}
+	return ctx, onClaimed, cancel
+}
+
+// outlastBroker waits until the handler has returned, the router closes or the handler has had the longest hold.
+func (d *Deadlines) outlastBroker(handling context.Context) {
+	if isRevoked(d.arrival.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
+		return
+	}
+	// The log line waits a moment, because a closing router may end the message's context first.
+	grace, limit := time.After(limits.Noticeable), time.After(d.maxHold)
+	for {
+		select {
+		case <-grace:
+			d.slow.SlowHandler(message.HandlerNameFromCtx(d.Ctx))
+		case <-handling.Done():
+			return
+		case <-d.arrival.Closing:
+			return
+		case <-limit:
+			return
+		}
+	}
+}

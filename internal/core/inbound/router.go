@@ -1,0 +1,108 @@
+// Package inbound has what depends on undocumented behaviour of Watermill and its subscribers. Check it when they have a new version.
+package inbound
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// relays are the handlers of Watermill's Forwarder and Requeuer. Their messages carry other messages, or must pass as often
+// as they come.
+var relays = []string{"events_forwarder", "requeuer"}
+
+// These are the router's names for the publisher of a consumer handler, and for a nil publisher.
+const (
+	disabledPublisher = "message.disabledPublisher"
+	nilPublisher      = "<nil>"
+)
+
+// IsRelay reports whether the messages of a handler must pass untouched.
+func IsRelay(handler string) bool { return slices.Contains(relays, handler) }
+
+// IsDisabled reports whether pub is the publisher of a consumer handler.
+func IsDisabled(pub message.Publisher) bool { return fmt.Sprintf("%T", pub) == disabledPublisher }
+
+// HasNoPublisher reports whether the router would refuse to publish.
+func HasNoPublisher(ctx context.Context) bool {
+	name := message.PublisherNameFromCtx(ctx)
+	return name == disabledPublisher || name == nilPublisher
+}
+
+// MayExit reports whether the router could close without another call of its publisher's Close, which waits for background work.
+func (a *Arrival) MayExit(ctx context.Context) bool {
+	if a.Closing == nil {
+		return message.HandlerNameFromCtx(ctx) != ""
+	}
+	return wait.IsClosed(a.Closing) || message.PublisherNameFromCtx(ctx) == nilPublisher
+}
+
+const retryFile = "/message/router/middleware/retry.go"
+
+// retryCallers caches [IsRetry]. It needs no release, because it has at most one entry for each pair of call sites in the program.
+var retryCallers sync.Map
+
+// IsRetry reports whether the callers are those that middleware.Retry has while it waits.
+func IsRetry(callers [2]uintptr) bool {
+	if is, ok := retryCallers.Load(callers); ok {
+		return is.(bool) //nolint:forcetypeassert // Nothing else is stored.
+	}
+	frames := runtime.CallersFrames(callers[:])
+	backoff, _ := frames.Next()
+	// Files identify the callers, because inlining changes the names of functions.
+	retry, _ := frames.Next()
+	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, retryFile)
+	retryCallers.Store(callers, is)
+	return is
+}
+
+// HasInnerRetry reports whether middleware.Retry is on the stack between the caller and the function that runs the handler.
+func HasInnerRetry(runsHandler any) bool {
+	outermost := runtime.FuncForPC(reflect.ValueOf(runsHandler).Pointer()).Name()
+	var callers [limits.MaxStackDepth]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])
+	hasRetry := false
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if frame.Function == outermost {
+			return hasRetry
+		}
+		hasRetry = hasRetry || strings.HasSuffix(frame.File, retryFile)
+	}
+	return false
+}
+
+// IsWatermillSQL reports whether key belongs to watermill-sql, which puts its subscriber's transaction into the context.
+func IsWatermillSQL(key any) bool {
+	return strings.HasPrefix(reflect.TypeOf(key).PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
+}
+
+// ReplaceTx returns the transaction that holds the claim instead of watermill-sql's own. That one commits later, with the
+// ack, or not at all: a crash in between would keep the claim and lose the handler's writes.
+func ReplaceTx(value, tx any) (any, error) {
+	if _, ok := value.(interface{ Commit() error }); !ok {
+		return value, nil
+	}
+	ours, theirs := reflect.ValueOf(tx), reflect.ValueOf(value)
+	if ours.Type() == theirs.Type() {
+		return tx, nil
+	}
+	// Version 4 wraps a *sql.Tx or a pgx.Tx in a struct.
+	if wrapper := reflect.Indirect(theirs); wrapper.Kind() == reflect.Struct && wrapper.Type() != reflect.TypeFor[sql.Tx]() && ours.Type().AssignableTo(wrapper.Field(0).Type()) {
+		wrapped := reflect.New(wrapper.Type())
+		wrapped.Elem().Set(wrapper)
+		wrapped.Elem().Field(0).Set(ours)
+		return wrapped.Interface(), nil
+	}
+	return nil, fmt.Errorf("%w: the handler uses the transaction of watermill-sql's subscriber, which commits apart from the claim; use the store's DB() or package sqlstore", fault.ErrNoTx)
+}

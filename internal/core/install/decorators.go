@@ -1,0 +1,119 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+)
+
+// decorate wraps the publisher and the subscriber of each handler. Decorators do not learn their handler. But the router decorates
+// one handler at a time, its publisher first, so each subscriber belongs to the last publisher.
+func (in *installation) decorate(router *message.Router) {
+	var last *publisher
+	router.AddPublisherDecorators(func(pub message.Publisher) (message.Publisher, error) {
+		// The router compares the result with nil.
+		if pub == nil {
+			return nil, nil
+		}
+		if !inbound.IsDisabled(pub) {
+			in.idle.MayPublish.Store(true)
+		}
+		last = &publisher{Publisher: pub, m: in.m}
+		return last, nil
+	})
+	// Decorators run after all plugins, and under the lock of the router's handlers.
+	handlers := slices.Sorted(maps.Keys(router.Handlers()))
+	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
+		in.m.logUncovered(router, handlers)
+		s := &subscription{Subscriber: sub, installation: in, publisher: last}
+		last = nil
+		return s, nil
+	})
+}
+
+// subscription decorates the subscriber of one handler. It sees each message before all middleware does.
+type subscription struct {
+	message.Subscriber
+	installation *installation
+	// publisher is nil if the handler's is.
+	publisher  *publisher
+	firstEvent sync.Once
+	closing    <-chan struct{}
+}
+
+// Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
+//
+//nolint:contextcheck // Messages and background jobs have their own contexts.
+func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	end := s.installation.subscribe(topic)
+	received, err := s.Subscriber.Subscribe(ctx, topic)
+	if err != nil {
+		end()
+		return nil, err
+	}
+	s.closing = ctx.Done()
+	context.AfterFunc(ctx, end)
+	noted := make(chan *message.Message)
+	go func() {
+		for msg := range received {
+			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
+				inbound.Note(ctx, s, msg)
+			}
+			noted <- msg
+		}
+		// The router's Close may return before ctx ends, but it waits for this channel.
+		end()
+		close(noted)
+	}()
+	return noted, nil
+}
+
+// SubscriberID implements [delivery.Route].
+func (s *subscription) SubscriberID(handler string) (string, error) {
+	return s.installation.roster.idOf(s.installation.m, handler)
+}
+
+// Delivered implements [delivery.Route]. The first event starts the recovery, because only messages carry the handler's name.
+func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
+	s.firstEvent.Do(func() {
+		m := s.installation.m
+		s.installation.idle.Settle(subscriberID)
+		if p := s.publisher; p != nil && m.Runner.Produced.Finder != nil && !inbound.HasNoPublisher(ctx) {
+			p.startOnce.Do(func() { p.stopRecovery = m.Runner.Produced.Recover(ctx, subscriberID, p.Publisher, m, s.closing) })
+		}
+	})
+}
+
+// publisher decorates the publisher of a handler.
+type publisher struct {
+	message.Publisher
+	m *Installer
+
+	// startOnce keeps recovery from starting after Close. stopRecovery is nil unless it has started.
+	startOnce    sync.Once
+	stopRecovery func()
+}
+
+// Publish implements message.Publisher.
+func (p *publisher) Publish(topic string, messages ...*message.Message) error {
+	return p.m.Runner.Produced.Publish(p.Publisher, topic, messages)
+}
+
+// Close implements message.Publisher. The router waits for it, so background jobs can finish before the process ends.
+func (p *publisher) Close() error {
+	p.startOnce.Do(func() {})
+	if p.stopRecovery != nil {
+		p.stopRecovery()
+	}
+	var errs []error
+	for _, flush := range p.m.Flushes {
+		errs = append(errs, flush())
+	}
+	return errors.Join(append(errs, p.Publisher.Close())...)
+}

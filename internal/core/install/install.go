@@ -1,0 +1,218 @@
+// Package install connects the middleware with a router: its handlers, their subscriber IDs, and the lifetime of background jobs.
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"weak"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+)
+
+// Installer puts the deliveries of one middleware on routers.
+type Installer struct {
+	Config
+	// roster has the handlers that use the middleware without Install.
+	roster *roster
+	topics topics
+}
+
+// Config has the parts of an [Installer].
+type Config struct {
+	Runner *delivery.Runner
+	// Identity is that of the store.
+	Identity func() string
+	// SubscriberIDOf returns the ID that the options give to a handler. HasOneID reports whether all get the same.
+	SubscriberIDOf func(handler string) (string, error)
+	HasOneID       bool
+	// Jobs run from a router's first subscription to its last, each in a goroutine of its own.
+	Jobs []Job
+	// Flushes wait for background work when a handler stops.
+	Flushes []func() error
+}
+
+// Job runs until ctx ends.
+type Job func(ctx context.Context, subscriberIDs func(yield func(string) bool))
+
+// New starts nothing.
+func New(c Config) *Installer {
+	m := &Installer{Config: c, topics: topics{readers: make(map[string]int)}}
+	m.roster = newRoster(m)
+	return m
+}
+
+// Middleware is documented in the root package.
+func (m *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		arrival := inbound.ArrivalOf(msg)
+		var route delivery.Route = direct{m}
+		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
+			route = s
+		}
+		return m.Runner.Deliver(msg, arrival, route, next)
+	}
+}
+
+// direct is the route of messages without Install. The middleware then has no lifetime, so no recovery runs.
+type direct struct{ m *Installer }
+
+// SubscriberID implements [delivery.Route].
+func (d direct) SubscriberID(handler string) (string, error) { return d.m.roster.idOf(d.m, handler) }
+
+// Delivered implements [delivery.Route].
+func (direct) Delivered(context.Context, string) {}
+
+// Install is documented in the root package.
+func (m *Installer) Install(router *message.Router, handlers ...string) {
+	if router.IsRunning() {
+		m.Runner.Logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)
+		return
+	}
+	router.AddPlugin(func(router *message.Router) error {
+		if err := m.install(router, handlers); err != nil {
+			return fmt.Errorf("idempotency: Install: %w", err)
+		}
+		return nil
+	})
+}
+
+// install runs when the router has all its handlers and middleware.
+func (m *Installer) install(router *message.Router, names []string) error {
+	isCovered := func(handler string) bool {
+		return !inbound.IsRelay(handler) && (len(names) == 0 || slices.Contains(names, handler))
+	}
+	known := slices.Sorted(maps.Keys(router.Handlers()))
+	own, all := m.installationOn(router)
+	var errs []error
+	for _, name := range names {
+		if !slices.Contains(known, name) {
+			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q", fault.ErrSetup, name, known))
+		}
+	}
+	for _, handler := range known {
+		if !isCovered(handler) {
+			continue
+		}
+		owner := handler
+		if m.HasOneID && len(names) > 0 {
+			owner = strings.Join(slices.Sorted(slices.Values(names)), ", ")
+		}
+		_, err := own.roster.register(m, handler, owner)
+		errs = append(errs, err)
+		if slices.ContainsFunc(all, func(other *installation) bool { return other != own && other.covers(handler) }) {
+			errs = append(errs, fmt.Errorf("%w: handler %q has two middlewares, and the options of one would be ignored; name the handlers of each in Install", fault.ErrSetup, handler))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		for _, in := range endStart(weak.Make(router)) {
+			in.roster.release()
+		}
+		return err
+	}
+
+	own.selections = append(own.selections, isCovered)
+	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		idempotent := m.Middleware(next)
+		return func(msg *message.Message) ([]*message.Message, error) {
+			switch handler := message.HandlerNameFromCtx(msg.Context()); {
+			case handler == "":
+				return nil, m.holdStray()
+			case isCovered(handler):
+				return idempotent(msg)
+			}
+			return next(msg)
+		}
+	})
+	return nil
+}
+
+// installation is one [Installer] on one router, however often Install was called.
+type installation struct {
+	m      *Installer
+	roster *roster
+	// selections has a function for each call of Install, which reports whether that call covers a handler.
+	selections []func(handler string) bool
+	idle       produced.Idle
+
+	mu            sync.Mutex
+	subscriptions int
+	stopJobs      context.CancelFunc
+}
+
+func newInstallation(m *Installer, router *message.Router) *installation {
+	in := &installation{m: m, roster: newRoster(router)}
+	in.decorate(router)
+	return in
+}
+
+func (in *installation) covers(handler string) bool {
+	return slices.ContainsFunc(in.selections, func(isCovered func(string) bool) bool { return isCovered(handler) })
+}
+
+// subscribe counts a subscription until end is called. The first one starts the router's background jobs. The last one ends them and
+// releases the subscriber IDs.
+func (in *installation) subscribe(topic string) (end func()) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.m.topics.count(topic, 1)
+	if in.subscriptions++; in.subscriptions == 1 {
+		in.roster.resume()
+		in.stopJobs = in.startJobs()
+	}
+	return sync.OnceFunc(func() {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		in.m.topics.count(topic, -1)
+		if in.subscriptions--; in.subscriptions == 0 {
+			in.stopJobs()
+			in.roster.release()
+		}
+	})
+}
+
+// logUncovered names the handlers for which no Install was called, once for a router.
+func (m *Installer) logUncovered(router *message.Router, handlers []string) {
+	all := endStart(weak.Make(router))
+	if len(all) == 0 {
+		return
+	}
+	uncovered := slices.DeleteFunc(handlers, func(handler string) bool {
+		return inbound.IsRelay(handler) || slices.ContainsFunc(all, func(in *installation) bool { return in.covers(handler) })
+	})
+	if len(uncovered) > 0 {
+		m.Runner.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
+	}
+}
+
+// holdStray holds a message that has lost its context. Nobody knows whether its handler is covered, and the message may be a
+// copy, which cannot go back to the broker.
+func (m *Installer) holdStray() error {
+	err := fmt.Errorf("%w: outer middleware replaced the message's context; derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
+	m.Runner.Outages.Enter(fault.CorrectSetup, err, nil)
+	defer m.Runner.Outages.Leave(fault.CorrectSetup)
+	<-time.After(m.Runner.Policy.MaxHold)
+	return err
+}
+
+// startJobs starts the jobs that must run although no event arrives.
+func (in *installation) startJobs() (stop context.CancelFunc) {
+	ctx, stop := context.WithCancel(context.Background())
+	for _, job := range in.m.Jobs {
+		go job(ctx, in.roster.ids)
+	}
+	if tracker := in.m.Runner.Produced; tracker.Finder != nil {
+		go tracker.WatchIdle(ctx, &in.idle, in.roster.ids)
+	}
+	return stop
+}

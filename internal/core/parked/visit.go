@@ -1,0 +1,148 @@
+package parked
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// ErrBehind ends an attempt before its handler.
+var ErrBehind = errors.New("an earlier event with the same key is parked")
+
+// Visit is all that a delivery knows of parking. The zero value is for the messages of other subscribers, and lets them pass.
+type Visit struct {
+	ticket Ticket
+	// gate belongs to the last claim.
+	gate *Gate
+	// isAdmitted reports whether the last attempt reached the handler, whose errors may wrap the refusals of other events.
+	isAdmitted bool
+}
+
+// IsSameTicket reports whether two contexts lead to one ticket, or both to none.
+func IsSameTicket(a, b context.Context) bool { return a.Value(TicketKey{}) == b.Value(TicketKey{}) }
+
+// Begin takes the message's own ticket, if it has one.
+func Begin(ctx context.Context, msg *message.Message) Visit {
+	ticket, ok := ctx.Value(TicketKey{}).(Ticket)
+	if !ok || !ticket.Begin(msg) {
+		return Visit{}
+	}
+	return Visit{ticket: ticket}
+}
+
+// End says that the middleware returns.
+func (v *Visit) End(isProcessed bool) {
+	if v.CanPark() {
+		v.ticket.End(isProcessed)
+	}
+}
+
+// CanPark reports whether the subscriber parks events.
+func (v *Visit) CanPark() bool { return v.ticket != nil }
+
+// IsRetry reports whether the message comes from the table.
+func (v *Visit) IsRetry() bool { return v.CanPark() && v.ticket.Retry() != nil }
+
+// Waited returns the time in the table that does not count for the replay horizon. If the event may have had a claim, that has aged
+// meanwhile.
+func (v *Visit) Waited() time.Duration {
+	if !v.IsRetry() || v.ticket.Retry().IsAside || v.ticket.Retry().DespiteClaim {
+		return 0
+	}
+	return v.ticket.Retry().Waited
+}
+
+// NewAttempt forgets how far the last attempt got.
+func (v *Visit) NewAttempt() { v.isAdmitted = false }
+
+// Turn waits until an attempt may run. The caller must call done, even after an error.
+func (v *Visit) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
+	if !v.CanPark() {
+		return func() {}, nil
+	}
+	// The subscriber that parked the event would never get it, or may have processed it already.
+	if retry := v.ticket.Retry(); retry != nil && retry.SubscriberID != subscriberID {
+		return func() {}, fmt.Errorf("subscriber %q: %w", retry.SubscriberID, fault.ErrSharedName)
+	}
+	return v.ticket.Turn(ctx)
+}
+
+// WithGate lets the claim ask whether the key has parked events.
+func (v *Visit) WithGate(ctx context.Context) context.Context {
+	if v.ticket == nil {
+		return ctx
+	}
+	v.gate = v.ticket.Gate()
+	return WithGate(ctx, v.gate)
+}
+
+// Admit returns an error if the handler must not get the event, although its claim was free.
+func (v *Visit) Admit(retention *time.Duration) error {
+	if v.ticket == nil {
+		return nil
+	}
+	retry := v.ticket.Retry()
+	switch {
+	case !v.gate.IsAnswered:
+		return fmt.Errorf("%w: the middleware and the parking lot have different stores; give both the same one", fault.ErrSetup)
+	// A conflict must not run as a new event after the retention.
+	case retry != nil && retry.IsAside && retry.DespiteClaim:
+		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", fault.ErrConflict)
+	// Within the retention, a missing claim means that a person wants the event processed again.
+	case retry != nil && retry.DespiteClaim && retention != nil && retry.Waited >= *retention:
+		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; check its effects, and discard it", fault.ErrTooOld)
+	case v.gate.IsClosed && retry == nil:
+		return ErrBehind
+	}
+	v.isAdmitted = true
+	return nil
+}
+
+// Park stores an event that has failed with cause, and returns what it waits for.
+func (v *Visit) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error) (State, error) {
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+	verdict := decide(c, kind, cause, v.isAdmitted)
+	state, err := v.ticket.Park(ctx, verdict)
+	// A message that fails before its claim would never be recognised as a duplicate, so it is kept like a conflict.
+	if errors.Is(err, ErrClaimed) && v.gate == nil {
+		verdict.IsAside, verdict.DespiteClaim = true, true
+		return v.ticket.Park(ctx, verdict)
+	}
+	return state, err
+}
+
+// IsFull reports whether an error of [Visit.Park] means that there is no room.
+func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, ErrTooLarge) }
+
+// decide says what the event waits for.
+func decide(c event.Claim, kind fault.Kind, err error, isAdmitted bool) Verdict {
+	v := Verdict{
+		SubscriberID: c.SubscriberID, EventID: c.EventID, Fingerprint: c.Fingerprint,
+		State: Retrying, Err: fault.Shorten(err), RetryAfter: fault.RetryAfter(err),
+	}
+	switch {
+	case errors.Is(err, ErrBehind):
+		v.State = Behind
+	case kind == fault.Service, kind == fault.Database, kind == fault.Setup:
+		v.State = Unavailable
+	case errors.Is(err, fault.ErrHalfDone):
+		v.State, v.DespiteClaim = Stuck, true
+	case errors.Is(err, fault.ErrUnpublishable):
+		v.DespiteClaim = true
+	// The key stays open, because a replay of old events would otherwise close every key.
+	case kind == fault.Message && !isAdmitted:
+		v.State, v.IsAside, v.DespiteClaim = Stuck, true, errors.Is(err, fault.ErrConflict)
+	// An uncertain call keeps its retries, so the event goes on by itself once the call is settled.
+	case errors.Is(err, fault.ErrPermanent), kind == fault.Message && !errors.Is(err, fault.ErrUncertain):
+		v.State = Stuck
+	}
+	return v
+}

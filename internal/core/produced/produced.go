@@ -1,0 +1,212 @@
+// Package produced follows the messages that a handler returned. Watermill's router publishes them after all middleware, so after the
+// commit, and then acks. Because publishing can fail, they are stored with the claim and deleted after the ack.
+package produced
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Tracker follows the produced messages of one middleware.
+type Tracker struct {
+	// Delete deletes stored messages. Finder is nil if the store cannot find them.
+	Delete       func(ctx context.Context, keys []event.Key) error
+	Finder       Finder
+	Events       *event.Reader
+	Redeliveries *wait.Redeliveries
+	MaxHold      time.Duration
+	Logger       watermill.LoggerAdapter
+
+	publications publications
+	// unpublishable maps a key to the last error of a publisher that was given up.
+	unpublishable       sync.Map
+	isDeletionScheduled atomic.Bool
+	// lastDeleteFailed suppresses repeated log lines. Only the scheduled deletion uses it.
+	lastDeleteFailed bool
+}
+
+// Source is the consumed message whose handler returns messages.
+type Source struct {
+	event.Info
+	Arrival *inbound.Arrival
+	Watch   *progress.Watch
+}
+
+// Expect counts a message that is in the middleware, or takes it back with -1. A shutdown waits for what these may produce.
+func (t *Tracker) Expect(change int64) { t.publications.deliveries.Add(change) }
+
+// Prepare refuses messages that could not be stored, published or recognised downstream. It returns what to store.
+func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.Message) ([]*message.Message, error) {
+	if len(produced) == 0 {
+		return produced, nil
+	}
+	if inbound.HasNoPublisher(ctx) {
+		return nil, fmt.Errorf("%w: handler %q returned messages but has no publisher; use router.AddHandler", fault.ErrSetup, from.Handler)
+	}
+	if len(produced) > limits.MaxProduced {
+		return nil, fmt.Errorf("handler returned %d messages; the limit is %d, so publish them through package outbox", len(produced), limits.MaxProduced)
+	}
+	size := 0
+	ids := make(map[string]int, len(produced))
+	for i, msg := range produced {
+		if msg == nil {
+			return nil, fmt.Errorf("handler returned a nil message (number %d)", i)
+		}
+		if msg.UUID == "" {
+			msg.UUID = watermill.NewUUID()
+		}
+		if err := event.CheckID(msg.UUID, limits.MaxProducedUUID); err != nil {
+			return nil, fmt.Errorf("UUID of produced message %d: %w", i, err)
+		}
+		// Consumers downstream probably use the default key.
+		id, _ := event.DefaultKey(msg)
+		if first, ok := ids[id]; ok {
+			return nil, fmt.Errorf("produced messages %d and %d have the same event ID %q, so a consumer would skip one; give each its own metadata %q", first, i, id, event.IDMetadata)
+		}
+		ids[id] = i
+		if topic := message.PublishTopicFromCtx(ctx); topic != "" && topic == from.Topic {
+			if id, _, _ := t.Events.ID(msg); id == from.EventID {
+				return nil, fmt.Errorf("handler returned its own event %q to its own topic, where it would be skipped as a duplicate; give the message a new ID", id)
+			}
+		}
+		size += len(msg.Payload)
+		for name, value := range msg.Metadata {
+			size += len(name) + len(value)
+		}
+	}
+	if size > limits.MaxProducedBytes {
+		return nil, fmt.Errorf("handler returned %d bytes; the limit is %d, so publish them through package outbox", size, limits.MaxProducedBytes)
+	}
+	return withTopic(produced, message.PublishTopicFromCtx(ctx)), nil
+}
+
+// Unpublished returns the stored messages of a duplicate that the router must publish. If that is impossible, a dead-letter
+// queue must take the event, because it would block those behind it.
+func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Record) ([]*message.Message, error) {
+	last := t.publications.find(from.Key)
+	switch {
+	case len(record.Produced) == 0, wait.IsClosed(last.acked):
+		// After an ack, the messages are published, although they may still be stored.
+		return nil, nil
+	case inbound.HasNoPublisher(ctx):
+		return nil, fmt.Errorf("%w: the handler has no publisher any more; discard them with DeleteProduced of the store", fault.ErrUnpublishable)
+	// Another delivery or the recovery may be publishing the messages at this moment.
+	case last.acked != nil && from.Handler != "" && last.acked != from.Arrival.Msg.Acked():
+		select {
+		case <-last.acked:
+			return nil, nil
+		case <-last.nacked:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	if reason, ok := t.unpublishable.LoadAndDelete(from.Key); ok {
+		return nil, fmt.Errorf("%w: %v; they stay stored, and the handler tries again each minute", fault.ErrUnpublishable, reason)
+	}
+	times, _ := t.Redeliveries.Count(from.Key, from.Arrival.Msg.Nacked())
+	if times > 0 && times%limits.ManyRedeliveries == 0 {
+		return nil, fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
+	}
+	wait.Backoff(ctx, limits.FirstHandlerPause, times)
+	return withoutTopic(record.Produced), nil
+}
+
+// returnedBy is the context key under which a produced message leads to its [Source].
+type returnedBy struct{}
+
+type returned struct {
+	Source
+	tracker *Tracker
+}
+
+// HandOver precedes the router's publish. The ack then deletes the stored messages.
+func (t *Tracker) HandOver(from Source, produced []*message.Message) {
+	by := &returned{from, t}
+	for _, msg := range produced {
+		// The handler may have used its own context, which has ended.
+		msg.SetContext(context.WithValue(context.WithoutCancel(msg.Context()), returnedBy{}, by))
+	}
+	// An early ack does not show that the messages are published, so it must not delete them.
+	if !from.Arrival.IsAcked() {
+		inbound.KeepOnNack(from.Arrival.Ctx)
+		t.publications.add(from.Key, from.Arrival.Msg)
+		t.scheduleDeletion()
+	}
+}
+
+// Publish tries again until the messages are out, for the longest hold. Without that, a broker that drops a message after 20
+// deliveries would drop the event while the publisher is down.
+func (t *Tracker) Publish(pub message.Publisher, topic string, messages []*message.Message) error {
+	if len(messages) == 0 {
+		return pub.Publish(topic)
+	}
+	ctx := messages[0].Context()
+	from, isOurs := ctx.Value(returnedBy{}).(*returned)
+	// Another handler may have consumed the message and passed it on with its context.
+	if !isOurs || from.tracker != t || from.Handler != message.HandlerNameFromCtx(ctx) {
+		return pub.Publish(topic, messages...)
+	}
+	if err := t.publish(from.Source, func() error { return pub.Publish(topic, messages...) }); err != nil {
+		return err
+	}
+	from.Watch.Outages.CloseRecovered(true)
+	return nil
+}
+
+// publish tries again until the router closes. It must not wait for Close, because the router may call that after all messages.
+func (t *Tracker) publish(from Source, send func() error) (err error) {
+	defer from.Watch.StopWaiting()
+	began := time.Now()
+	for n := 1; ; n++ {
+		from.Watch.Measure(from.Arrival.Ctx, fault.APublisher, nil, func() { err = send() })
+		switch held := time.Since(began); {
+		case err == nil:
+			return nil
+		case held >= t.MaxHold:
+			t.unpublishable.Store(from.Key, err)
+			return err
+		case held >= limits.Noticeable:
+			from.Watch.WaitFor(fault.APublisher, err)
+		}
+		if !wait.Backoff(from.Arrival.Ctx, limits.FirstPause, n) {
+			return err
+		}
+	}
+}
+
+// topicMetadata says in stored messages where they go, so that another handler can publish them if theirs is gone.
+const topicMetadata = "idempotency_topic"
+
+func withTopic(produced []*message.Message, topic string) []*message.Message {
+	if topic == "" {
+		return produced
+	}
+	stored := make([]*message.Message, len(produced))
+	for i, msg := range produced {
+		stored[i] = message.NewMessage(msg.UUID, msg.Payload)
+		maps.Copy(stored[i].Metadata, msg.Metadata)
+		stored[i].Metadata[topicMetadata] = topic
+	}
+	return stored
+}
+
+func withoutTopic(stored []*message.Message) []*message.Message {
+	for _, msg := range stored {
+		delete(msg.Metadata, topicMetadata)
+	}
+	return stored
+}

@@ -1,0 +1,133 @@
+// Package progress logs messages that make no progress. It never changes what happens to them.
+package progress
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// These are the phases of an attempt.
+const (
+	TheClaim   fault.Reason = "another delivery of the same event, or for a connection"
+	ACall      fault.Reason = "a call to another service"
+	TheHandler fault.Reason = "their handler"
+	TheCommit  fault.Reason = "COMMIT"
+)
+
+// SelfWaiter is a transaction that can see its handler wait for it.
+type SelfWaiter interface {
+	SelfWait(ctx context.Context) error
+}
+
+// Subject is the delivery that a [Watch] looks at. Its methods are also called beside a running phase.
+type Subject interface {
+	Info() event.Info
+	// Stalled reports a phase that takes long.
+	Stalled(err error)
+}
+
+// Watch times the phases of one delivery, and counts it in an outage while it waits.
+type Watch struct {
+	Outages *Outages
+	Subject Subject
+	// Took has the phases that have ended.
+	Took event.Durations
+
+	mu     sync.Mutex
+	reason fault.Reason
+}
+
+// Measure runs a phase. It logs and reports one that takes long. The argument tx is nil unless the phase is the handler.
+func (w *Watch) Measure(ctx context.Context, phase fault.Reason, tx SelfWaiter, run func()) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var watching sync.WaitGroup
+	watching.Add(1)
+	timer := time.AfterFunc(limits.SelfWaitInterval, func() {
+		defer watching.Done()
+		w.watch(ctx, phase, tx)
+	})
+	began := time.Now()
+	// A deferred function runs even if the handler calls runtime.Goexit.
+	defer func() {
+		elapsed := time.Since(began)
+		cancel()
+		if !timer.Stop() {
+			watching.Wait()
+		}
+		switch phase { //nolint:exhaustive // No result has the others.
+		case TheClaim:
+			w.Took.Claim = elapsed
+		case TheHandler:
+			w.Took.Handler = elapsed
+		case TheCommit:
+			w.Took.Commit = elapsed
+		}
+	}()
+	run()
+}
+
+// watch runs beside a phase until ctx ends.
+func (w *Watch) watch(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
+	began := time.Now().Add(-limits.SelfWaitInterval)
+	isWatched := tx != nil
+	for ctx.Err() == nil {
+		if isWatched {
+			if err := tx.SelfWait(ctx); err != nil && ctx.Err() == nil {
+				w.Outages.Logger.Error("idempotency: handler waits for itself", err, w.Subject.Info().Fields())
+				isWatched = false
+			}
+		}
+		if time.Since(began) >= limits.NoProgress {
+			// Each handler gets its own log line, because each may hang for another reason.
+			if phase == TheHandler {
+				phase = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
+			}
+			err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
+			w.WaitFor(phase, err)
+			// An event that waits for its publisher is already reported as processed.
+			if phase != fault.APublisher {
+				w.Subject.Stalled(fmt.Errorf("waiting for %s: %w", phase, err))
+			}
+			return
+		}
+		wait.Backoff(ctx, limits.SelfWaitInterval, 1)
+	}
+}
+
+// WaitFor counts the message in an outage. Only the first message of an outage is logged.
+func (w *Watch) WaitFor(reason fault.Reason, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.reason == reason {
+		return
+	}
+	if w.reason != "" {
+		w.Outages.Leave(w.reason)
+	}
+	w.reason = reason
+	w.Outages.Enter(reason, err, w.Subject.Info().Fields())
+}
+
+// StopWaiting takes the message out of its outage.
+func (w *Watch) StopWaiting() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.reason != "" {
+		w.Outages.Leave(w.reason)
+		w.reason = ""
+	}
+}
+
+// IsWaiting reports whether an outage counts the message.
+func (w *Watch) IsWaiting() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.reason != ""
+}

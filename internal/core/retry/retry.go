@@ -1,0 +1,163 @@
+// Package retry decides who is at fault for a failed attempt, and what follows. It has no clock, context, logger or store, so it
+// cannot act, and its tests are tables.
+package retry
+
+import (
+	"errors"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// Policy has the options that bound a delivery.
+type Policy struct {
+	Retries int
+	MaxHold time.Duration
+}
+
+// History is what a delivery remembers of its failed attempts. Only this package can read or change it.
+type History struct {
+	failedSince time.Time
+	// retries counts only those after errors of the handler.
+	retries   int
+	deadlocks int
+	streak    streak
+}
+
+// Failure describes a failed attempt.
+type Failure struct {
+	Fault      fault.Kind
+	Err        error
+	Attempt    int
+	IsDeadlock bool
+	// IsSlowDeadlock reports whether the database took long to notice the deadlock, as PostgreSQL does.
+	IsSlowDeadlock bool
+}
+
+// Situation describes the message at the moment of a decision.
+type Situation struct {
+	// IsOver reports whether the delivery's context has ended, and IsRecalled whether the broker has ended it.
+	IsOver, IsRecalled bool
+	IsNacked           bool
+	// IsNested reports whether a running handler has called this one.
+	IsNested               bool
+	CanPark, IsParkedRetry bool
+}
+
+// Action is what happens to a message after a failure.
+type Action uint8
+
+const (
+	// Again means another attempt, after the wait of the [Step].
+	Again Action = iota + 1
+	// Park stores the event, so that the router can ack it.
+	Park
+	// Fail gives the error to outer middleware, so that a dead-letter queue takes the message.
+	Fail
+	// Return gives the message back to the broker.
+	Return
+	// PassUp gives the error to the handler that called this one. Its transaction is open, so its delivery does the waiting.
+	PassUp
+)
+
+// Step is a decision.
+type Step struct {
+	Action Action
+	// Fault is never [fault.Unclear].
+	Fault fault.Kind
+	// WaitsFor is empty unless the wait deserves a log line.
+	WaitsFor fault.Reason
+	// TakeTurns makes the next attempts of the process run one at a time.
+	TakeTurns bool
+	Wait      Wait
+}
+
+// Wait is the time before another attempt: Asked, and then the Nth backoff from First.
+type Wait struct {
+	Asked, First time.Duration
+	N            int
+	// EndsHold means that no attempt follows, because Asked uses up the longest hold.
+	EndsHold bool
+	// MayBeLong makes log and metrics show the wait from its start.
+	MayBeLong bool
+	// UsesRetry is true after an error of the handler.
+	UsesRetry bool
+}
+
+// Next decides what follows a failed attempt.
+func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
+	if h.failedSince.IsZero() {
+		h.failedSince = now
+	}
+	kind, held := h.streak.blame(f.Fault, f.Err, now), now.Sub(h.failedSince)
+	step := Step{Action: GiveUp(kind, f.Err, s), Fault: kind}
+	asked := fault.RetryAfter(f.Err)
+	switch {
+	case kind == fault.Service && step.Action == Park:
+	case kind == fault.Service && s.IsNested:
+		step.Action = PassUp
+	case s.IsOver, s.IsNacked, kind == fault.Message:
+	case kind == fault.Service, kind == fault.Database && asked > 0:
+		if held < p.MaxHold {
+			step.Action, step.Wait = Again, p.longWait(asked, held, f.Attempt)
+			step.WaitsFor = ifNoticeable(fault.AService, max(held, asked))
+		}
+	case kind != fault.Handler:
+		if f.IsDeadlock {
+			h.deadlocks++
+		}
+		// MySQL notices a deadlock at once, so turns only pay there if an event collides again.
+		step.TakeTurns = f.IsSlowDeadlock || f.IsDeadlock && h.deadlocks > 1
+		if held < p.MaxHold {
+			step.Action, step.Wait = Again, Wait{First: limits.FirstPause, N: f.Attempt}
+			if step.WaitsFor = ifNoticeable(fault.AnotherSystem, held); kind == fault.Setup {
+				step.WaitsFor = fault.CorrectSetup
+			}
+		}
+	// The table has the schedule of a parked event, so no retries in place are left.
+	case h.retries == p.Retries, s.IsParkedRetry, errors.Is(f.Err, fault.ErrPermanent):
+	default:
+		h.retries++
+		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerPause, N: h.retries, UsesRetry: true}
+	}
+	return step
+}
+
+// GiveUp decides where a message goes when no attempt follows in place.
+func GiveUp(kind fault.Kind, err error, s Situation) Action {
+	isFinal := (!s.IsNacked || errors.Is(err, fault.ErrHalfDone)) && (kind == fault.Message || kind == fault.Handler && !s.IsRecalled)
+	// After its longest hold, a retry has no broker to go back to.
+	mayWait := !s.IsNacked && (kind == fault.Service || s.IsParkedRetry && !s.IsOver)
+	switch {
+	case s.CanPark && (isFinal || mayWait):
+		return Park
+	case isFinal:
+		return Fail
+	}
+	return Return
+}
+
+// NotParked decides what follows the nth failure to park an event that failed with cause.
+func (p Policy) NotParked(h *History, cause error, isFull bool, n int, now time.Time) Step {
+	step, held := Step{Action: Return}, now.Sub(h.failedSince)
+	if held < p.MaxHold {
+		step = Step{Action: Again, Wait: p.longWait(fault.RetryAfter(cause), held, n), WaitsFor: ifNoticeable(fault.AnotherSystem, held)}
+	}
+	if isFull {
+		step.WaitsFor = fault.RoomToPark
+	}
+	return step
+}
+
+func (p Policy) longWait(asked, held time.Duration, n int) Wait {
+	left := p.MaxHold - held
+	return Wait{Asked: min(asked, left), EndsHold: asked >= left, First: limits.FirstHandlerPause, N: n, MayBeLong: true}
+}
+
+func ifNoticeable(reason fault.Reason, wait time.Duration) fault.Reason {
+	if wait < limits.Noticeable {
+		return ""
+	}
+	return reason
+}

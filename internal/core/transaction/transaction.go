@@ -1,0 +1,172 @@
+// Package transaction keeps the promise: a handler's writes commit together with the claim, or not at all. It knows nothing of retries,
+// parking, routers or background work.
+package transaction
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Store is what a delivery needs of a store. The root package documents it and [Tx].
+type Store interface {
+	Claim(ctx context.Context, c event.Claim) (Tx, *event.Record, error)
+}
+
+// Tx is a transaction that holds a claim.
+type Tx interface {
+	Raw() any
+	Commit(ctx context.Context, produced []*message.Message) error
+	Rollback(ctx context.Context) error
+	Fault(err error) fault.Kind
+
+	// These return zero values if the store cannot tell.
+	ClaimedAt() time.Time
+	Session() Session
+	SelfWaiter() progress.SelfWaiter
+}
+
+// Session knows what happened to the connection of a [Tx].
+type Session interface {
+	HasDeadlocked() bool
+	IsLost() bool
+	Witness(ctx context.Context) (isAlive func() bool)
+}
+
+// Work is what happens inside of a transaction. The methods are listed in the order of their calls.
+type Work interface {
+	// Admit returns an error if the handler must not get the event, although its claim was free.
+	Admit() error
+	// Handle calls the handler.
+	Handle(s *handlerctx.Context) ([]*message.Message, error)
+	// Prepare checks what the handler returned, and returns what to store.
+	Prepare(produced []*message.Message) (stored []*message.Message, err error)
+}
+
+// End says what became of a transaction.
+type End struct {
+	Produced []*message.Message
+	Err      error
+	// IsHalfDone reports whether the handler had committed the claim before it failed.
+	IsHalfDone bool
+	// Doubt is nil unless COMMIT got no answer.
+	Doubt *Doubt
+}
+
+// Doubt is a transaction that may have committed. Only the next claim can show that.
+type Doubt struct {
+	Scope     *handlerctx.Context
+	claimedAt time.Time
+}
+
+// Made reports whether d is not nil and has committed the record. Otherwise another instance did.
+func (d *Doubt) Made(record *event.Record) bool {
+	return d != nil && (d.claimedAt.IsZero() || d.claimedAt.Equal(record.ClaimedAt))
+}
+
+// Run does the work in the transaction that holds the claim, and commits. Nothing of a failed attempt reaches the next one or a
+// dead-letter queue.
+func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *progress.Watch) (end End) {
+	msg := s.Msg
+	uuid, metadata, payload := msg.UUID, msg.Metadata, msg.Payload
+	// The handler gets copies, because in-memory brokers redeliver the same bytes.
+	msg.Metadata, msg.Payload = maps.Clone(metadata), bytes.Clone(payload)
+	isCommitted := false
+	// A deferred function runs even if the handler calls runtime.Goexit.
+	defer func() {
+		if isCommitted {
+			return
+		}
+		// All other errors of Rollback show in tx.Fault.
+		if ended := Rollback(ctx, tx); errors.Is(ended, fault.ErrTxEnded) {
+			end.Err, end.IsHalfDone = fmt.Errorf("%w: %w", fault.ErrHalfDone, errors.Join(ended, end.Err)), true
+		}
+		// A write to a nacked message would race with the subscriber, which copies it at once.
+		if !wait.IsClosed(msg.Nacked()) {
+			msg.UUID, msg.Metadata, msg.Payload = uuid, metadata, payload
+		}
+	}()
+	err := work.Admit()
+	if err != nil {
+		return End{Err: err}
+	}
+
+	var produced, stored []*message.Message
+	watch.Measure(ctx, progress.TheHandler, tx.SelfWaiter(), func() { produced, stored, err = handle(s, work) })
+	if err != nil {
+		return End{Err: err}
+	}
+
+	// COMMIT has no time limit, because a slow one would never get through. The store notices a lost connection.
+	watch.Measure(ctx, progress.TheCommit, nil, func() { err = tx.Commit(context.WithoutCancel(ctx), stored) })
+	switch {
+	case err == nil:
+		isCommitted = true
+		return End{Produced: produced}
+	case errors.Is(err, fault.ErrRolledBack), errors.Is(err, fault.ErrTxEnded):
+		return End{Err: err}
+	}
+	return End{Err: err, Doubt: &Doubt{Scope: s, claimedAt: tx.ClaimedAt()}}
+}
+
+// handle calls the handler and checks what it returns.
+func handle(s *handlerctx.Context, work Work) (produced, stored []*message.Message, err error) {
+	cause, err := s.Run(func() (err error) {
+		produced, err = work.Handle(s)
+		return err
+	})
+	if err != nil && errors.Is(cause, fault.ErrRepeated) {
+		// The last run of an inner Retry failed as well, so its error counts.
+		return nil, nil, err
+	}
+	if cause != nil && !errors.Is(err, cause) {
+		return nil, nil, fmt.Errorf("%w: %w", fault.ErrRolledBack, errors.Join(cause, err))
+	}
+	if err == nil {
+		err = s.Calls.Check()
+	}
+	// A commit would turn the redelivery that the handler asked for into a duplicate.
+	if err == nil && wait.IsClosed(s.Msg.Nacked()) {
+		err = errors.New("the handler nacked the message")
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if stored, err = work.Prepare(produced); err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", fault.ErrRolledBack, err)
+	}
+	return produced, stored, nil
+}
+
+// Rollback ends tx even if ctx has ended.
+func Rollback(ctx context.Context, tx Tx) error {
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+	return tx.Rollback(ctx)
+}
+
+// Witness watches a second connection. Errors cannot distinguish an outage from an event that breaks its connection, but an outage
+// breaks both. The first result is nil if none is watched.
+func Witness(ctx context.Context, tx Tx, timeout time.Duration) (isAlive func() bool, stop func()) {
+	session := tx.Session()
+	if session == nil {
+		return nil, func() {}
+	}
+	ctx, stop = context.WithCancel(ctx)
+	if timeout > 0 {
+		// The wait for a connection must not use up the handler's time.
+		defer time.AfterFunc(timeout/10, stop).Stop()
+	}
+	return session.Witness(ctx), stop
+}

@@ -1,0 +1,156 @@
+// Package warnings logs likely mistakes in a user's program. No method returns anything, so advice cannot change what happens to a message.
+package warnings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+)
+
+// ackDeadline names the setting that users have to raise.
+const ackDeadline = "the ack deadline: AckDeadline of watermill-sql, AckWaitTimeout of watermill-nats, MaxIdleTime of watermill-redisstream or VisibilityTimeout of SQS"
+
+// Advisor belongs to one middleware. It is safe for concurrent use.
+type Advisor struct {
+	Logger    watermill.LoggerAdapter
+	Events    *event.Reader
+	HasOwnKey bool
+
+	busy, earlyAck, slow, twice sync.Once
+	// subscribers maps subscriber IDs to *subscriber.
+	subscribers sync.Map
+}
+
+// subscriber keeps each warning to one log line.
+type subscriber struct {
+	hasLoggedContext, hasLoggedID atomic.Bool
+	statements                    unjoined.Watcher
+	// handlers maps names to *handler.
+	handlers sync.Map
+}
+
+type handler struct {
+	// retryCheck runs once, because reading the stack is slow.
+	retryCheck sync.Once
+	// failed has the IDs of the events that have failed with unmarked errors since the last success, so redeliveries do not count.
+	failed   sync.Map
+	failures atomic.Int32
+}
+
+func entry[T any](m *sync.Map, key string) *T {
+	value, ok := m.Load(key)
+	if !ok {
+		value, _ = m.LoadOrStore(key, new(T))
+	}
+	return value.(*T) //nolint:forcetypeassert // Nothing else is stored.
+}
+
+func (a *Advisor) handler(subscriberID, name string) *handler {
+	return entry[handler](&entry[subscriber](&a.subscribers, subscriberID).handlers, name)
+}
+
+// InstalledTwice logs a message that passes the middleware twice.
+func (a *Advisor) InstalledTwice(handler string) {
+	a.twice.Do(func() {
+		a.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", watermill.LogFields{"handler": handler})
+	})
+}
+
+// Duplicate logs a slow duplicate, which has probably waited for another delivery that held the claim.
+func (a *Advisor) Duplicate(info event.Info, took time.Duration) {
+	if took > limits.Noticeable {
+		a.busy.Do(func() {
+			a.Logger.Info("idempotency: event arrived again while its handler was running; if the broker redelivered it, raise "+ackDeadline, info.Fields())
+		})
+	}
+}
+
+// EarlyAck logs a message that is acked before its commit.
+func (a *Advisor) EarlyAck(info event.Info) {
+	a.earlyAck.Do(func() {
+		a.Logger.Error("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack", nil, info.Fields())
+	})
+}
+
+// SlowHandler logs a handler that outlasts the broker's deadline.
+func (a *Advisor) SlowHandler(handler string) {
+	a.slow.Do(func() {
+		a.Logger.Error("idempotency: handler takes longer than the broker waits for the ack, so events are redelivered; raise "+ackDeadline, nil, watermill.LogFields{"handler": handler})
+	})
+}
+
+// TxTaken logs a middleware.Retry inside of the transaction.
+func (a *Advisor) TxTaken(s *handlerctx.Context) {
+	a.handler(s.Key.SubscriberID, s.Handler).retryCheck.Do(func() {
+		if handlerctx.HasInnerRetry() {
+			a.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
+				"remove it and use WithRetries", nil, watermill.LogFields{"handler": s.Handler})
+		}
+	})
+}
+
+// Watch runs the handler, and logs if it runs a statement on the store's DB without its context.
+func (a *Advisor) Watch(info event.Info, tx any, run func()) {
+	s := entry[subscriber](&a.subscribers, info.SubscriberID)
+	if s.hasLoggedContext.Load() {
+		run()
+		return
+	}
+	s.statements.Watch(tx, run, func(place string) {
+		if !s.hasLoggedContext.Swap(true) {
+			a.Logger.Error("idempotency: statement ran without the message's context, outside the event's transaction; "+
+				"pass msg.Context(), in GORM with db.WithContext", nil, info.Fields().Add(watermill.LogFields{"statement_at": place}))
+		}
+	})
+}
+
+// Identified logs if the key has passed over an ID of the message. Stored claims depend on the key, so only the user can
+// change it.
+func (a *Advisor) Identified(info event.Info, msg *message.Message, plainID string) {
+	s := entry[subscriber](&a.subscribers, info.SubscriberID)
+	if s.hasLoggedID.Load() {
+		return
+	}
+	var warning string
+	if a.HasOwnKey {
+		if a.Events.BOMChangesID(msg, plainID) {
+			warning = "idempotency: a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice; " +
+				"remove the mark in the producer, or set WithKey(CloudEventKey)"
+		}
+	} else if found, key := event.UnusedID(msg); found != "" {
+		warning = fmt.Sprintf("idempotency: using the UUID although the message has %s, so repeats may be processed twice; "+
+			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key)
+	}
+	if warning != "" && !s.hasLoggedID.Swap(true) {
+		a.Logger.Error(warning, nil, info.Fields())
+	}
+}
+
+// Listen is an [event.Listener]. It logs once for each long series of failures, because that is how an unmarked outage looks.
+func (a *Advisor) Listen(_ context.Context, r event.Result) {
+	if r.SubscriberID == "" {
+		return
+	}
+	switch h := a.handler(r.SubscriberID, r.Handler); {
+	case r.Outcome == event.Processed && h.failures.Load() > 0:
+		h.failed.Clear()
+		h.failures.Store(0)
+	case r.Outcome == event.Failed && h.failures.Load() < limits.ManyFailures && !errors.Is(r.Err, fault.ErrPermanent):
+		if _, isKnown := h.failed.LoadOrStore(r.EventID, nil); !isKnown && h.failures.Add(1) == limits.ManyFailures {
+			a.Logger.Error("idempotency: many events fail in a row; return idempotency.Unavailable(err) if another service is down, "+
+				"or idempotency.Permanent(err) if no retry can help", nil, watermill.LogFields{"handler": r.Handler, "subscriber": r.SubscriberID})
+		}
+	}
+}

@@ -1,0 +1,77 @@
+package sqltext_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+func TestCommits(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"set a = 0;Truncate t; set a = 1":            "TRUNCATE",
+		"select 1--1; drop table t":                  "DROP",
+		"do 1; # it's\n/**/ commit":                  "COMMIT",
+		"/*!40000 alter table t disable keys */":     "ALTER",
+		"/*M! truncate t */":                         "TRUNCATE",
+		"select `\\`; drop table temporary":          "DROP",
+		`select 'it\'s; drop', 'a''; drop', ";drop"`: "",
+		"select 1 -- ; drop\n/* ; drop */":           "",
+		"create or replace temporary table t (n)":    "",
+		"drop prepare p":                             "",
+	} {
+		require.Equal(t, want, sqltext.MySQL.Effects(text).Commits, text)
+	}
+}
+
+func TestMayEnd(t *testing.T) {
+	t.Parallel()
+	for syntax, texts := range map[sqltext.Syntax]map[string]bool{
+		sqltext.MySQL: {
+			"call p()": true, "execute s": true, "set @@autocommit = 1": true, `select '\'; commit`: true, "rollback": true,
+			"rollback to savepoint s": false, "(select 1);": false, "set @a = 1": false,
+		},
+		sqltext.PostgreSQL: {
+			"select $a$ ' $a$; end": true, `select E'\'', '\'; commit`: true, "/* /* */ ' */ commit": true, "select $1, $2 # 1; abort": true,
+			"do $$ begin null; end $$": false, "call p()": false,
+		},
+		sqltext.SQLite: {"select 1 as [it's]; commit": true, "select case when 1 then 2 end": false},
+	} {
+		for text, want := range texts {
+			require.Equal(t, want, syntax.Effects(text).MayEnd, text)
+		}
+	}
+}
+
+func TestMayRead(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]bool{
+		"select n from t": true,
+		"select (select count(*) from u) from t for update":     true,
+		"update t set n = (select n from u)":                    true,
+		"call p()":                                              true,
+		"select count(t.id) from c left join t for update of c": true,
+		"select n from c, t for share of `c` nowait":            true,
+		"select n from t where n in (table u) for update":       true,
+		"select n from t for update skip locked":                false,
+		"select last_insert_id()":                               false,
+		"delete from t":                                         false,
+	} {
+		require.Equal(t, want, sqltext.MySQL.Effects(text).MayRead, text)
+	}
+}
+
+func FuzzEffects(f *testing.F) {
+	f.Add("'; commit -- \\\n/*! $a$ [ `")
+	f.Fuzz(func(t *testing.T, text string) {
+		quoted := "select '" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(text) + "'"
+		for _, syntax := range []sqltext.Syntax{sqltext.PostgreSQL, sqltext.MySQL, sqltext.SQLite} {
+			require.True(t, syntax.Effects("commit;"+text).MayEnd)
+			require.Equal(t, sqltext.Effects{Verb: "select"}, syntax.Effects(quoted))
+			require.True(t, syntax.Effects(quoted+"; commit").MayEnd)
+		}
+	})
+}

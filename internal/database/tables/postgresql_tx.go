@@ -1,0 +1,135 @@
+package tables
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/nested"
+	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+func (PostgreSQL) beginWithClaim(ctx context.Context, conn Conn, text string, args []any, isSerializable bool) (Claimed, error) {
+	begin := "begin"
+	if isSerializable {
+		begin += " isolation level serializable"
+	}
+	if _, err := conn.ExecContext(ctx, begin); err != nil {
+		return Claimed{}, err
+	}
+	return scanClaim(ctx, conn, text, args)
+}
+
+// IsDuplicate implements [Dialect].
+func (PostgreSQL) IsDuplicate(error) bool { return false }
+
+// KeepAlive makes the server end a transaction 25 seconds after the consumer's host has vanished. By default, Linux takes two
+// hours, and other instances wait for its locks for that long. Slow handlers are not affected, because their host answers. It is
+// an expression that returns an empty text.
+//
+// The keepalives notice a host that is silent, and tcp_user_timeout one that does not confirm what it was sent. A server that
+// executes a statement notices neither without client_connection_check_interval, which PostgreSQL has since version 14.
+const KeepAlive = `case when current_setting('tcp_user_timeout') = '0' and version() like '%linux%' then left(
+		set_config('tcp_user_timeout', '25000', false) || set_config('tcp_keepalives_idle', '10', false) || set_config('tcp_keepalives_interval', '5', false)
+		|| case when current_setting('client_connection_check_interval', true) = '0' then set_config('client_connection_check_interval', '2000', false) else '' end,
+	0) else '' end`
+
+// Begin implements [Dialect].
+func (PostgreSQL) Begin(ctx context.Context, conn *sql.Conn) error {
+	_, err := conn.ExecContext(ctx, beginOwn)
+	return err
+}
+
+// beginOwn begins a transaction of the store. A handler may have left the session read-only, or with "synchronous_commit = off".
+//
+// Two instances may delete the same rows. A batch of Purge must read the index in order and stop at the limit. With old
+// statistics, the planner would rather read and sort all old claims. A plan that must sort then looks so costly that
+// the server would compile it each time.
+const beginOwn = `begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;
+			select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local')`
+
+// Check takes the mark that Claim returned. It fails unless the current transaction is the one that holds the claim: a
+// handler may have executed ROLLBACK AND CHAIN. It also undoes two settings of handlers. With "synchronous_commit = off" or
+// "= local", a crash or a failover could lose a commit whose message is acked. With another client_encoding, the server would
+// misread later event IDs.
+const Check = `select 1 / (extract(epoch from now())::numeric::text = $1)::int,
+		case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end,
+		case when current_setting('client_encoding') <> nullif(current_setting('idempotency.encoding', true), '') then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
+
+// Check implements [Dialect].
+func (PostgreSQL) Check(ctx context.Context, conn *sql.Conn, mark string) error {
+	_, err := conn.ExecContext(ctx, Check, mark)
+	return CheckError(err)
+}
+
+// CheckError returns [session.ErrEnded] if that is what an error of [Check] means.
+func CheckError(err error) error {
+	if sqlstate.Of(err) == sqlstate.DivisionByZero {
+		return session.ErrEnded
+	}
+	return err
+}
+
+// Commit implements [Dialect].
+func (PostgreSQL) Commit(ctx context.Context, conn *sql.Conn) error {
+	_, err := conn.ExecContext(ctx, "commit")
+	return err
+}
+
+// IsGone implements [Dialect]. The server itself refuses further statements.
+func (PostgreSQL) IsGone(context.Context, *sql.Conn) bool { return false }
+
+// Rollback implements [Dialect]. Session-level locks outlive a transaction, and a failed statement keeps a handler from releasing
+// them.
+func (PostgreSQL) Rollback() string { return "rollback; select pg_advisory_unlock_all()" }
+
+// IsEnded implements [Dialect]. The server only warns about a ROLLBACK without a transaction.
+func (PostgreSQL) IsEnded(error) bool { return false }
+
+// slowCommit is how long a COMMIT takes that may have been cut short by pg_cancel_backend. The server reports that as a warning,
+// which drivers do not return.
+const slowCommit = 200 * time.Millisecond
+
+// Committed implements [Dialect]. COMMIT waits until the synchronous standbys have the transaction. If that wait is cut short, for
+// example by a lost connection, the claim is visible, but a failover may lose it.
+func (PostgreSQL) Committed(ctx context.Context, began time.Time, exec Exec) error {
+	if time.Since(began) < slowCommit {
+		return nil
+	}
+	return AwaitStandbys(ctx, exec)
+}
+
+// AwaitStandbys returns when the synchronous standbys have all that is visible on a connection.
+func AwaitStandbys(ctx context.Context, exec Exec) error {
+	// The wait is repeated because it can be cut short like that of COMMIT.
+	for range 5 {
+		began := time.Now()
+		// The empty message goes to the WAL, which needs no privilege. Its COMMIT waits for all that was written before.
+		standbys, err := exec(ctx, `select pg_logical_emit_message(true, 'idempotency', ''),
+				case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end
+			where current_setting('synchronous_standby_names') <> ''`)
+		if err != nil {
+			return fmt.Errorf("wait for the synchronous standbys: %w", err)
+		}
+		if standbys == 0 || time.Since(began) < slowCommit {
+			break
+		}
+	}
+	return nil
+}
+
+func (PostgreSQL) levels(ctx context.Context, db *sql.DB) (*nested.Levels, error) {
+	var name string
+	err := db.QueryRowContext(ctx, "select current_setting('transaction_isolation')").Scan(&name)
+	return &nested.Levels{Syntax: sqltext.PostgreSQL, Default: nested.ParseLevel(name)}, err
+}
+
+// Judge implements [Dialect].
+func (PostgreSQL) Judge(err error) idempotency.Fault { return sqlstate.Fault(err) }
+
+// IsEmbedded implements [Dialect].
+func (PostgreSQL) IsEmbedded() bool { return false }

@@ -1,0 +1,58 @@
+// Package logtest records log lines for tests. A line has the text format of log/slog, so quotes in it are escaped.
+package logtest
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+// Log holds lines. The zero value is ready to use, and safe for concurrent use.
+type Log struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+// Default returns the log of the process. The first call replaces the default logger of log/slog. Parallel tests find their own
+// lines by a unique name.
+var Default = sync.OnceValue(func() *Log {
+	log := &Log{}
+	slog.SetDefault(log.Slog())
+	return log
+})
+
+// Slog returns a logger that records all but debug lines.
+func (l *Log) Slog() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
+
+// Logger is [Log.Slog] for Watermill.
+func (l *Log) Logger() watermill.LoggerAdapter { return watermill.NewSlogLogger(l.Slog()) }
+
+// Write records a line.
+func (l *Log) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lines = append(l.lines, string(line))
+	return len(line), nil
+}
+
+// With returns the lines that contain all of the texts.
+func (l *Log) With(texts ...string) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(l.lines), func(line string) bool {
+		return slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(line, text) })
+	})
+}
+
+// Await waits for a line that contains all of the texts, and returns the first.
+func (l *Log) Await(tb testing.TB, texts ...string) string {
+	tb.Helper()
+	await.True(tb, func() bool { return len(l.With(texts...)) > 0 }, "no log line has %q", texts)
+	return l.With(texts...)[0]
+}

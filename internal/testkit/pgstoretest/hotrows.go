@@ -1,0 +1,55 @@
+package pgstoretest
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+)
+
+// testHotRow lets eight events wait for a ninth, while others pass. Advisory locks stand for statements that are slow for another reason.
+func testHotRow(t *testing.T, open Open) {
+	log := logtest.Default()
+	for name, test := range map[string]struct {
+		statement string
+		lines     int
+	}{
+		"Row":   {"update {schema}.total set n = n + 1", 1},
+		"Other": {"select pg_advisory_xact_lock(hashtext('{schema}'))", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := setup(t, open, pgtest.Config(t, 11))
+			s.execute(t, "create table {schema}.total as select 0 as n")
+			require.NoError(t, s.requireNew(t, "done").Commit(t.Context(), nil))
+			holder := s.requireNew(t, "holder")
+			var waiters sync.WaitGroup
+			errs := make([]error, 8)
+			defer func() {
+				require.NoError(t, holder.Rollback(t.Context()))
+				waiters.Wait()
+				require.NoError(t, errors.Join(errs...))
+			}()
+			require.NoError(t, s.handle(holder, test.statement))
+			for i := range errs {
+				tx := s.requireNew(t, fmt.Sprint(i))
+				waiters.Go(func() { errs[i] = errors.Join(s.handle(tx, test.statement), tx.Rollback(t.Context())) })
+			}
+			require.Eventually(t, func() bool {
+				var waiting int
+				err := s.beside.QueryRow(t.Context(), "select count(*) from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0", s.Schema).Scan(&waiting)
+				return err == nil && waiting == len(errs)
+			}, time.Minute, 10*time.Millisecond)
+
+			s.repeat(t, "done", 900)
+			require.Empty(t, log.With("same rows", s.Schema), "a burst was logged")
+			s.repeat(t, "done", 400)
+			require.Len(t, log.With("same rows", s.Schema), test.lines)
+		})
+	}
+}

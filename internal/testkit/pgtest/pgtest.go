@@ -1,0 +1,97 @@
+// Package pgtest gives tests a PostgreSQL server, and each test a schema of its own. It imports no store, so the tests of package
+// tables can use it.
+package pgtest
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+)
+
+// These environment variables name the main server and the newest version that is tested.
+const (
+	URLVariable   = "IDEMPOTENCY_POSTGRES_URL"
+	URL18Variable = "IDEMPOTENCY_POSTGRES18_URL"
+)
+
+// URL returns the address of the server. Without one the test fails; under -short it is skipped.
+func URL(tb testing.TB) string {
+	tb.Helper()
+	return servers.Address(tb, servers.PostgreSQL)
+}
+
+// Config returns a pool configuration for the main server, with at most n connections.
+func Config(tb testing.TB, n int32) *pgxpool.Config {
+	tb.Helper()
+	config, err := pgxpool.ParseConfig(URL(tb))
+	require.NoError(tb, err)
+	config.MaxConns = n
+	return config
+}
+
+// Open returns a pool that is closed with the test.
+func Open(tb testing.TB, config *pgxpool.Config) *pgxpool.Pool {
+	tb.Helper()
+	pool, err := pgxpool.NewWithConfig(tb.Context(), config)
+	require.NoError(tb, err)
+	tb.Cleanup(pool.Close)
+	return pool
+}
+
+// Pool is [Open] with [Config].
+func Pool(tb testing.TB, n int32) *pgxpool.Pool {
+	tb.Helper()
+	return Open(tb, Config(tb, n))
+}
+
+// Schema makes an empty schema on the main server, drops it with the test, and returns its name. The search path does not
+// lead to it.
+func Schema(tb testing.TB) string {
+	tb.Helper()
+	return SchemaAt(tb, URL(tb))
+}
+
+// SchemaAt is [Schema] on another server.
+func SchemaAt(tb testing.TB, url string) string {
+	tb.Helper()
+	name := "test_" + strings.ToLower(rand.Text())
+	execute(tb, url, "create schema "+name)
+	tb.Cleanup(func() { execute(tb, url, "drop schema if exists "+name+" cascade") })
+	return name
+}
+
+// Database makes an empty database on the main server with the given options of CREATE DATABASE, drops it with the test, and
+// returns its name.
+func Database(tb testing.TB, options string) string {
+	tb.Helper()
+	url := URL(tb)
+	name := "test_" + strings.ToLower(rand.Text())
+	execute(tb, url, "create database "+name+" "+options)
+	tb.Cleanup(func() { execute(tb, url, "drop database if exists "+name+" with (force)") })
+	return name
+}
+
+// Terminate returns a statement that ends a session and waits until it is gone. PostgreSQL 13 has no function that waits.
+func Terminate(pid uint32) string {
+	return fmt.Sprintf("do $$ begin while pg_terminate_backend(%d) loop perform pg_sleep(0.01); end loop; end $$", pid)
+}
+
+func execute(tb testing.TB, url, sql string) {
+	tb.Helper()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 30*time.Second)
+	defer cancel()
+	conn, err := pgx.Connect(ctx, url)
+	require.NoError(tb, err)
+	defer func() { require.NoError(tb, conn.Close(ctx)) }()
+	_, err = conn.Exec(ctx, sql)
+	require.NoError(tb, err)
+}

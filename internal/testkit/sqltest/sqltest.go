@@ -1,0 +1,149 @@
+// Package sqltest opens stores of package sqlstore for tests, with any driver. Those tests are in several modules, so they cannot
+// share a file.
+package sqltest
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+	"github.com/watermill-idempotency/idempotency/storetest"
+)
+
+// Backend is a store with a table of effects.
+type Backend struct {
+	*sqlstore.Store
+	Pool *sql.DB
+	// Schema is "main" on SQLite.
+	Schema string
+
+	dialect sqlstore.Dialect
+}
+
+// Open migrates and opens a store. schema must exist and be empty; on SQLite it is "".
+func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
+	t.Helper()
+	b := Backend{Pool: db, Schema: schema, dialect: d}
+	if d == sqlstore.SQLite() {
+		b.Schema = "main"
+	}
+	require.NoError(t, sqlstore.Migrate(t.Context(), db, d, sqlstore.WithSchema(schema)))
+	var err error
+	b.Store, err = sqlstore.New(t.Context(), db, d, sqlstore.WithSchema(schema))
+	require.NoError(t, err)
+	b.Exec(t, "create table {schema}.effect (name text not null)")
+	if d == sqlstore.MySQL() {
+		b.Exec(t, "create procedure {schema}.implicit_commit() drop table if exists nothing")
+	}
+	return b
+}
+
+// Exec executes a statement on the pool. It puts the schema in the place of {schema}.
+func (b Backend) Exec(t *testing.T, statement string) {
+	t.Helper()
+	_, err := b.Pool.ExecContext(t.Context(), strings.ReplaceAll(statement, "{schema}", b.Schema))
+	require.NoError(t, err)
+}
+
+// Write inserts an effect.
+func (b Backend) Write(ctx context.Context, tx any, name string) error {
+	argument := "$1"
+	if b.dialect == sqlstore.MySQL() {
+		argument = "?"
+	}
+	return Execute("insert into "+b.Schema+".effect values ("+argument+")", name)(ctx, tx)
+}
+
+// Effects counts the effects that are committed.
+func (b Backend) Effects(ctx context.Context) (map[string]int, error) {
+	rows, err := b.Pool.QueryContext(ctx, "select name, count(*) from "+b.Schema+".effect group by name") //nolint:gosec // a test's own schema
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+	effects := make(map[string]int)
+	for rows.Next() {
+		var name string
+		var n int
+		if err := rows.Scan(&name, &n); err != nil {
+			return nil, err
+		}
+		effects[name] = n
+	}
+	return effects, rows.Err()
+}
+
+// Execute returns a function that executes a statement in a handler's transaction.
+func Execute(statement string, args ...any) func(ctx context.Context, tx any) error {
+	return func(ctx context.Context, raw any) error {
+		tx, ok := raw.(*sql.Tx)
+		if !ok {
+			return fmt.Errorf("the transaction is a %T", raw)
+		}
+		_, err := tx.ExecContext(ctx, statement, args...)
+		return err
+	}
+}
+
+// ForStoretest returns what package storetest needs.
+func (b Backend) ForStoretest() storetest.Backend {
+	s := storetest.Backend{
+		Store: b.Store, Write: b.Write, Effects: b.Effects,
+		EndByHand: map[string]func(ctx context.Context, tx any) error{
+			"rollback": Execute("rollback"),
+			"commit":   Execute("commit"),
+		},
+	}
+	if b.dialect == sqlstore.SQLite() {
+		s.OneWriter = true
+		s.EndByHand["rollback and begin"] = Execute("rollback; begin")
+		s.EndByHand["commit and begin"] = Execute("commit; begin")
+		return s
+	}
+	for _, statement := range []string{"rollback and chain", "commit and chain"} {
+		s.EndByHand[statement] = Execute(statement)
+	}
+	if b.dialect == sqlstore.MySQL() {
+		s.EndByHand["a procedure that commits"] = Execute("call " + b.Schema + ".implicit_commit()")
+		// The store refuses COMMIT on MySQL.
+		delete(s.EndByHand, "commit")
+		delete(s.EndByHand, "commit and chain")
+		s.Disconnect = b.kill
+		return s
+	}
+	for _, statement := range []string{"rollback; begin", "commit; begin"} {
+		s.EndByHand[statement] = Execute(statement)
+	}
+	s.Abort = func(ctx context.Context, tx any) error {
+		if Execute("select 1/0")(ctx, tx) == nil {
+			return errors.New("1/0 did not fail")
+		}
+		return nil
+	}
+	s.Disconnect = func(ctx context.Context, raw any) error {
+		var pid uint32
+		if err := raw.(*sql.Tx).QueryRowContext(ctx, "select pg_backend_pid()").Scan(&pid); err != nil {
+			return err
+		}
+		_, err := b.Pool.ExecContext(ctx, pgtest.Terminate(pid))
+		return err
+	}
+	return s
+}
+
+// kill ends a connection of MySQL.
+func (b Backend) kill(ctx context.Context, raw any) error {
+	var id int
+	if err := raw.(*sql.Tx).QueryRowContext(ctx, "select connection_id()").Scan(&id); err != nil {
+		return err
+	}
+	_, err := b.Pool.ExecContext(ctx, fmt.Sprint("kill ", id))
+	return err
+}
