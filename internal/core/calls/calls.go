@@ -1,4 +1,4 @@
-// Package calls makes the external calls of Call.Once between the attempts of a delivery.
+// Package calls makes the external calls of Call.Once, between two attempts of a delivery and so with no transaction open.
 package calls
 
 import (
@@ -55,8 +55,8 @@ type Ledger interface {
 	WasBegun(ctx context.Context, id ID) bool
 }
 
-// Service is what the calls of all deliveries share.
-type Service struct {
+// Client has what the calls of all deliveries share.
+type Client struct {
 	// Ledger is nil if the store has none, and StoreType names that store.
 	Ledger    Ledger
 	StoreType string
@@ -83,7 +83,7 @@ type Pending struct {
 
 // Calls holds the calls of one delivery across the runs of its handler.
 type Calls struct {
-	*Service
+	*Client
 	Waiter Waiter
 
 	next   *Pending
@@ -106,7 +106,7 @@ type savedAnswer struct {
 	run int
 }
 
-// BeginRun precedes each run of the handler.
+// BeginRun must be called before each run of the handler.
 func (c *Calls) BeginRun() { c.run++ }
 
 // HasPending reports whether a call must be made, or its answer saved, before the handler runs again.

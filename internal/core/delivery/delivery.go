@@ -1,5 +1,5 @@
-// Package delivery takes one message from the broker to its end. It gives the order of the steps. The packages that it imports make
-// the decisions, and cannot import it back.
+// Package delivery has the order of the steps for one message: identify, claim, handle, commit, and perhaps try again. The packages
+// that it imports do the steps and make the decisions, and cannot import it.
 package delivery
 
 import (
@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -22,42 +23,51 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
-	"github.com/watermill-idempotency/idempotency/internal/core/warnings"
 )
 
-// Runner has what the deliveries of one middleware share.
+// Runner has what the deliveries of one middleware share. Its fields never change.
 type Runner struct {
-	Store     transaction.Store
-	Events    *event.Reader
-	Policy    retry.Policy
+	Store  transaction.Store
+	Events *event.Reader
+	Policy retry.Policy
+	// Retention is nil if claims are never deleted.
 	Retention *time.Duration
 
-	Calls        *calls.Service
+	Calls        *calls.Client
 	Produced     *produced.Tracker
 	Turns        *wait.Turns
-	Redeliveries *wait.Redeliveries
+	Redeliveries *inbound.Redeliveries
 
 	Logger    watermill.LoggerAdapter
 	Outages   *progress.Outages
-	Advice    *warnings.Advisor
+	Tracer    Tracer
 	Listeners []event.Listener
 	// Wrap puts the middleware's own errors into the root package's Error.
 	Wrap func(key event.Key, err error) error
 }
 
-// Route is where a message came from.
-type Route interface {
-	SubscriberID(handler string) (string, error)
-	// Delivered follows each delivery that had a subscriber ID.
-	Delivered(ctx context.Context, subscriberID string)
+// Tracer listens to the steps of a delivery that its results do not show. No method returns anything, so a tracer cannot change what
+// happens to a message.
+type Tracer interface {
+	handlerctx.Tracer
+	inbound.SlowHandlers
+
+	// InstalledTwice is called if a message passes the middleware a second time.
+	InstalledTwice(handler string)
+	// Identified is called when the event ID is known. plainID is that ID without a shard key.
+	Identified(info event.Info, msg *message.Message, plainID string)
+	// Handle must call run, which runs the handler in tx.
+	Handle(info event.Info, tx any, run func())
+	// EarlyAck is called if the message is acked before its commit.
+	EarlyAck(info event.Info)
 }
 
-// delivery is one message on its way through the middleware. Other packages own the state in its last five fields.
+// delivery is one message on its way through the middleware. A new feature gets a package with its own state, and no field here.
 type delivery struct {
 	*Runner
 	msg     *message.Message
 	next    message.HandlerFunc
-	route   Route
+	from    inbound.Subscription
 	arrival *inbound.Arrival
 	handler string
 	// caller is the handler that has called this one and gets its error, or nil.
@@ -71,25 +81,26 @@ type delivery struct {
 	// doubt is the last attempt if its COMMIT got no answer.
 	doubt *transaction.Doubt
 
+	// The packages of these types own their state.
 	inbound.Deadlines
 	history retry.History
-	visit   parked.Visit
+	parker  parked.Parker
 	calls   calls.Calls
 	watch   progress.Watch
 }
 
-// Deliver takes a message from the broker to its end.
-func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, route Route, next message.HandlerFunc) ([]*message.Message, error) {
+// Deliver runs next for the event in msg, unless the event was processed before. It returns what outer middleware gets.
+func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from inbound.Subscription, next message.HandlerFunc) ([]*message.Message, error) {
 	r.Produced.Expect(1)
 	defer r.Produced.Expect(-1)
-	d := &delivery{Runner: r, msg: msg, next: next, route: route, arrival: arrival, handler: message.HandlerNameFromCtx(msg.Context())}
+	d := &delivery{Runner: r, msg: msg, next: next, from: from, arrival: arrival, handler: message.HandlerNameFromCtx(msg.Context())}
 	outer := handlerctx.From(msg.Context())
-	if inbound.IsRelay(d.handler) {
+	if compat.IsRelay(d.handler) {
 		return next(msg)
 	}
 	// A second claim of the event would wait for the first. If the handler calls another with a message of its own, that needs one.
 	if outer.IsRunning() && outer.Handler == d.handler && (outer.Msg == msg || outer.Key.EventID == d.eventID()) {
-		r.Advice.InstalledTwice(d.handler)
+		r.Tracer.InstalledTwice(d.handler)
 		return next(msg)
 	}
 	if err := arrival.FinalError(d.eventID); err != nil {
@@ -102,19 +113,19 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, route R
 		d.caller = outer
 	}
 	var cancel context.CancelFunc
-	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Advice)
+	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Tracer)
 	defer cancel()
 	d.watch.Outages, d.watch.Subject = r.Outages, d
-	d.calls = calls.Calls{Service: r.Calls, Waiter: &d.watch}
+	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch}
 	// A nested handler sees the ticket of its caller.
 	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
-		d.visit = parked.Begin(d.Ctx, arrival.Msg)
+		d.parker = parked.NewParker(d.Ctx, arrival.Msg)
 	}
 	defer func() {
-		d.visit.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
+		d.parker.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
 		// Recovery starts afterwards, because this may be the redelivery of the event whose messages are left.
 		if d.claim.SubscriberID != "" {
-			route.Delivered(d.Ctx, d.claim.SubscriberID)
+			from.Delivered(d.Ctx, d.claim.SubscriberID)
 		}
 	}()
 	return d.process()
@@ -162,11 +173,11 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		return nil, kind, nil
 	}
 
-	d.visit.NewAttempt()
+	d.parker.NewAttempt()
 	if err := d.identify(); err != nil {
 		return nil, fault.Handler, err
 	}
-	done, err := d.visit.Turn(d.Ctx, d.claim.SubscriberID)
+	done, err := d.parker.Turn(d.Ctx, d.claim.SubscriberID)
 	defer done()
 	if err != nil {
 		return nil, fault.Database, err
@@ -182,7 +193,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	var tx transaction.Tx
 	var record *event.Record
 	d.history.Claiming(time.Now())
-	d.watch.Measure(ctx, progress.TheClaim, nil, func() { tx, record, err = d.Store.Claim(d.visit.WithGate(ctx), d.claim) })
+	d.watch.Measure(ctx, progress.TheClaim, nil, func() { tx, record, err = d.Store.Claim(d.parker.WithGate(ctx), d.claim) })
 	if err != nil {
 		return nil, fault.Database, err
 	}
@@ -209,13 +220,13 @@ func (d *delivery) eventID() string {
 // identify finds the key and the fingerprint.
 func (d *delivery) identify() (err error) {
 	d.claim.Topic = message.SubscribeTopicFromCtx(d.Ctx)
-	if d.claim.SubscriberID, err = d.route.SubscriberID(d.handler); err != nil {
+	if d.claim.SubscriberID, err = d.from.SubscriberID(d.handler); err != nil {
 		return err
 	}
 	if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
 		return err
 	}
-	d.Advice.Identified(d.Info(), d.msg, d.plainID)
+	d.Tracer.Identified(d.Info(), d.msg, d.plainID)
 	d.claim.Fingerprint, err = d.Events.Fingerprint(d.msg)
 	return err
 }
@@ -223,7 +234,6 @@ func (d *delivery) identify() (err error) {
 // duplicate skips the handler. The messages that it returned the first time are published, unless they are out already.
 func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
 	d.result.ClaimedAt = record.ClaimedAt
-	d.Advice.Duplicate(d.Info(), d.watch.Took.Claim)
 	if err := event.CheckConflict(d.msg, d.claim.Fingerprint, record); err != nil {
 		return nil, err
 	}
@@ -232,7 +242,7 @@ func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
 		return nil, err
 	}
 	if d.doubt.Made(record) {
-		return d.succeed(d.doubt.Scope, messages), nil
+		return d.succeed(d.doubt.Handler, messages), nil
 	}
 	return d.succeed(nil, messages), nil
 }
@@ -246,7 +256,7 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 		defer stop()
 	}
 	d.calls.BeginRun()
-	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Observer: d.Advice}
+	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer}
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
 	if d.doubt = end.Doubt; end.IsHalfDone {
 		d.calls.Abandon()
@@ -273,15 +283,15 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 
 // Admit implements [transaction.Work].
 func (d *delivery) Admit() error {
-	if err := d.Events.CheckAge(d.msg, d.plainID, d.visit.Waited()); err != nil {
+	if err := d.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
 		return err
 	}
-	return d.visit.Admit(d.Retention)
+	return d.parker.Admit(d.Retention)
 }
 
 // Handle implements [transaction.Work].
 func (d *delivery) Handle(s *handlerctx.Context) (messages []*message.Message, err error) {
-	d.Advice.Watch(d.Info(), s.Tx, func() { messages, err = d.next(d.msg) })
+	d.Tracer.Handle(d.Info(), s.Tx, func() { messages, err = d.next(d.msg) })
 	return messages, err
 }
 
@@ -289,7 +299,7 @@ func (d *delivery) Handle(s *handlerctx.Context) (messages []*message.Message, e
 func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, error) {
 	stored, err := d.Produced.Prepare(d.Ctx, d.source(), messages)
 	if err == nil && d.arrival.IsAcked() {
-		d.Advice.EarlyAck(d.Info())
+		d.Tracer.EarlyAck(d.Info())
 	}
 	return stored, err
 }

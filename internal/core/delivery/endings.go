@@ -49,7 +49,7 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 	d.result.IsDeadlock = d.result.IsDeadlock || isSlowDeadlock
 	failure := retry.Failure{Fault: kind, Err: err, Attempt: d.result.Attempt, IsDeadlock: d.result.IsDeadlock, IsSlowDeadlock: isSlowDeadlock}
 	step := d.Policy.Next(&d.history, failure, d.situation(), time.Now())
-	if d.wait(step, err) {
+	if d.pause(step, err) {
 		return true, nil
 	}
 	if step.Action == retry.Again {
@@ -70,12 +70,12 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
 		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()), IsNested: d.caller.IsRunning(),
-		CanPark: d.visit.CanPark(), IsParkedRetry: d.visit.IsRetry(),
+		CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(),
 	}
 }
 
-// wait reports whether another attempt follows.
-func (d *delivery) wait(step retry.Step, err error) bool {
+// pause waits as the step says, and reports whether another attempt follows.
+func (d *delivery) pause(step retry.Step, err error) bool {
 	if step.TakeTurns {
 		d.Turns.Begin()
 	}
@@ -103,14 +103,14 @@ func (d *delivery) wait(step retry.Step, err error) bool {
 // follows. The key or the handler may have recovered by then.
 func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error) {
 	for n := d.result.Attempt; ; n++ {
-		state, err := d.visit.Park(d.Ctx, d.claim, kind, cause)
+		state, err := d.parker.Park(d.Ctx, d.claim, kind, cause)
 		if err == nil {
 			d.reportParked(state, kind, cause)
 			return false, nil
 		}
 
 		err = fmt.Errorf("cannot park the event: %w; its own error: %s", err, cause.Error())
-		mayRetry = d.wait(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)
+		mayRetry = d.pause(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)
 		switch isHalfDone := errors.Is(cause, fault.ErrHalfDone); {
 		case !isHalfDone && mayRetry:
 			return true, nil
@@ -207,7 +207,7 @@ func (d *delivery) logLost(err error) {
 func (d *delivery) report(outcome event.Outcome, err error) {
 	r := d.result
 	r.Info, r.Outcome, r.Err, r.Took, r.ReceivedAt = d.Info(), outcome, err, d.watch.Took, d.arrival.At
-	r.IsNested, r.IsParkedRetry = d.caller.IsRunning(), d.visit.IsRetry()
+	r.IsNested, r.IsParkedRetry = d.caller.IsRunning(), d.parker.IsRetry()
 	for _, listen := range d.Listeners {
 		listen(d.Ctx, r)
 	}

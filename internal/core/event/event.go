@@ -1,4 +1,4 @@
-// Package event finds out what a message is: its ID, its content and its age. It also has the values that describe it to other packages.
+// Package event describes the event in a message: its ID, its content, its age, and the result of each attempt to process it.
 package event
 
 import (

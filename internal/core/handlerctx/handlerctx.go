@@ -1,4 +1,4 @@
-// Package handlerctx is what a running handler can reach through its context.
+// Package handlerctx has the context of a running handler, which leads to the transaction that holds the claim.
 package handlerctx
 
 import (
@@ -11,13 +11,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Context is the context of a handler while it runs. It leads to the transaction that holds the claim.
+// Context is the context of one run of a handler.
 type Context struct {
 	context.Context //nolint:containedctx // It is a context itself.
 
@@ -25,10 +25,9 @@ type Context struct {
 	Key     event.Key
 	Msg     *message.Message
 	// Tx is what the store gives to handlers.
-	Tx    any
-	Calls *calls.Calls
-	// Observer learns that the handler has asked for Tx.
-	Observer interface{ TxTaken(c *Context) }
+	Tx     any
+	Calls  *calls.Calls
+	Tracer Tracer
 
 	mu    sync.Mutex
 	ended bool
@@ -38,9 +37,14 @@ type Context struct {
 	runs        []run
 }
 
+// Tracer learns that a handler has asked for its transaction. It runs on the handler's goroutine.
+type Tracer interface {
+	TxTaken(c *Context)
+}
+
 type contextKey struct{}
 
-// From returns nil if ctx belongs to no handler.
+// From returns the context of the innermost handler, or nil if ctx belongs to none.
 func From(ctx context.Context) *Context {
 	c, _ := ctx.Value(contextKey{}).(*Context)
 	return c
@@ -52,10 +56,10 @@ func (c *Context) Value(key any) any {
 		return c
 	}
 	value := c.Context.Value(key)
-	if value == nil || !inbound.IsWatermillSQL(key) {
+	if value == nil || !compat.IsWatermillSQL(key) {
 		return value
 	}
-	value, err := inbound.ReplaceTx(value, c.Tx)
+	value, err := compat.ReplaceTx(value, c.Tx)
 	if err != nil {
 		_ = MarkRollback(c, err)
 	}
@@ -66,7 +70,7 @@ func (c *Context) Value(key any) any {
 func (c *Context) Done() <-chan struct{} {
 	var callers [2]uintptr
 	runtime.Callers(2, callers[:])
-	if inbound.IsRetry(callers) {
+	if compat.IsRetry(callers) {
 		c.mu.Lock()
 		if c.cause == nil {
 			c.cause = fault.ErrRepeated
@@ -92,7 +96,7 @@ func (c *Context) Run(handler func() error) (cause, err error) {
 
 // HasInnerRetry reports whether middleware.Retry is between the middleware and the caller. Behind a context that can end, such as that
 // of middleware.Timeout, Retry never calls [Context.Done]. Nothing then shows that a run has failed.
-func HasInnerRetry() bool { return inbound.HasInnerRetry((*Context).Run) }
+func HasInnerRetry() bool { return compat.HasInnerRetry((*Context).Run) }
 
 // IsRunning reports whether c is not nil and its handler has not returned.
 func (c *Context) IsRunning() bool {
@@ -128,7 +132,8 @@ type run struct {
 	msg     *message.Message
 }
 
-// Enter refuses a second run of a handler in one transaction, which would commit the writes of both.
+// Enter refuses a second run of a handler in one transaction, which would commit the writes of both. Functions cannot be compared,
+// so each handler has a pointer of its own.
 func (c *Context) Enter(handler *byte, msg *message.Message) error {
 	r := run{handler, msg}
 	c.mu.Lock()
@@ -145,7 +150,7 @@ func (c *Context) Enter(handler *byte, msg *message.Message) error {
 func Tx(ctx context.Context) (tx any, err error) {
 	err = whileRunning(ctx, func(c *Context) {
 		tx = c.Tx
-		c.Observer.TxTaken(c)
+		c.Tracer.TxTaken(c)
 	})
 	return tx, err
 }

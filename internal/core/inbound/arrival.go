@@ -1,3 +1,4 @@
+// Package inbound follows a message as the broker sees it, whatever outer middleware does to the message and its context.
 package inbound
 
 import (
@@ -7,6 +8,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -17,8 +19,8 @@ type Arrival struct {
 	// Ctx ends when the broker wants the message back.
 	Ctx context.Context //nolint:containedctx // It lasts as long as the message.
 	At  time.Time
-	// Subscription is what gave the message to [Note], and Closing is closed when that ends. Both are nil without Install.
-	Subscription any
+	// Subscription has given the message to [Receive], and Closing is closed when it ends. Both are nil without Install.
+	Subscription Subscription
 	Closing      <-chan struct{}
 
 	// outer is the context that outer middleware gets. It is nil without Install.
@@ -33,15 +35,23 @@ type Arrival struct {
 	permanentID string
 }
 
+// Subscription is where a message came from.
+type Subscription interface {
+	// SubscriberID returns the subscriber ID of a handler.
+	SubscriberID(handler string) (string, error)
+	// Delivered is called after each delivery that had a subscriber ID.
+	Delivered(ctx context.Context, subscriberID string)
+}
+
 type arrivalKey struct{}
 
 func newArrival(msg *message.Message) *Arrival {
 	return &Arrival{Msg: msg, Ctx: msg.Context(), At: time.Now()}
 }
 
-// Note gives outer middleware a context that does not end. Otherwise middleware.Retry returns an error without calling this
-// middleware when the router closes, and PoisonQueue takes a healthy message.
-func Note(ctx context.Context, subscription any, msg *message.Message) {
+// Receive records the arrival of a message, and gives outer middleware a context that does not end. Otherwise middleware.Retry returns
+// an error without calling this middleware when the router closes, and PoisonQueue takes a healthy message.
+func Receive(ctx context.Context, subscription Subscription, msg *message.Message) {
 	if a, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && a.Msg == msg {
 		return
 	}
@@ -64,7 +74,8 @@ type endingContext struct {
 // Value implements context.Context.
 func (c endingContext) Value(key any) any { return c.values.Value(key) }
 
-// ArrivalOf is the first thing that the middleware does with a message. It undoes [Arrival.PrepareDeadLetter].
+// ArrivalOf returns the arrival that [Receive] has recorded, or else a new one. It undoes [Arrival.PrepareDeadLetter], so call it
+// before you read the message's context.
 func ArrivalOf(msg *message.Message) *Arrival {
 	if failed, ok := msg.Context().(deadLetterContext); ok {
 		msg.SetContext(failed.timed)
@@ -83,6 +94,14 @@ func IsSameArrival(a, b context.Context) bool { return a.Value(arrivalKey{}) == 
 
 // IsAcked reports whether the broker has its ack already.
 func (a *Arrival) IsAcked() bool { return wait.IsClosed(a.Msg.Acked()) }
+
+// MayExit reports whether the router could close without another call of its publisher's Close, which waits for background work.
+func (a *Arrival) MayExit(ctx context.Context) bool {
+	if a.Closing == nil {
+		return message.HandlerNameFromCtx(ctx) != ""
+	}
+	return wait.IsClosed(a.Closing) || compat.HasNilPublisher(ctx)
+}
 
 // RememberHalfDone sets the answer of [Arrival.FinalError] for all events of the message.
 func (a *Arrival) RememberHalfDone(err error) { a.halfDone = err }

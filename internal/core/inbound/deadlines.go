@@ -28,7 +28,7 @@ func (a *Arrival) Deadlines(ctx context.Context, maxHold time.Duration, slow Slo
 	return Deadlines{Ctx: delivery, handlerCtx: handler, arrival: a, maxHold: maxHold, slow: slow}, cancel
 }
 
-// Timeout returns that of an outer middleware.Timeout, or 0.
+// Timeout returns the duration of an outer middleware.Timeout, or 0.
 func (d *Deadlines) Timeout() time.Duration { return d.arrival.timeout }
 
 // contexts returns two contexts with the values of ctx. The one of the delivery ends when the broker wants the message back, and

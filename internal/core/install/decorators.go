@@ -9,6 +9,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
@@ -21,7 +22,7 @@ func (in *installation) decorate(router *message.Router) {
 		if pub == nil {
 			return nil, nil
 		}
-		if !inbound.IsDisabled(pub) {
+		if !compat.IsDisabled(pub) {
 			in.idle.MayPublish.Store(true)
 		}
 		last = &publisher{Publisher: pub, m: in.m}
@@ -63,7 +64,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	go func() {
 		for msg := range received {
 			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
-				inbound.Note(ctx, s, msg)
+				inbound.Receive(ctx, s, msg)
 			}
 			noted <- msg
 		}
@@ -74,18 +75,18 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	return noted, nil
 }
 
-// SubscriberID implements [delivery.Route].
+// SubscriberID implements [inbound.Subscription].
 func (s *subscription) SubscriberID(handler string) (string, error) {
 	return s.installation.roster.idOf(s.installation.m, handler)
 }
 
-// Delivered implements [delivery.Route]. The first event starts the recovery, because only messages carry the handler's name.
+// Delivered implements [inbound.Subscription]. The first event starts the recovery, because only messages carry the handler's name.
 func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
 	s.firstEvent.Do(func() {
 		m := s.installation.m
 		s.installation.idle.Settle(subscriberID)
-		if p := s.publisher; p != nil && m.Runner.Produced.Finder != nil && !inbound.HasNoPublisher(ctx) {
-			p.startOnce.Do(func() { p.stopRecovery = m.Runner.Produced.Recover(ctx, subscriberID, p.Publisher, m, s.closing) })
+		if p := s.publisher; p != nil && m.Produced.Finder != nil && !compat.HasNoPublisher(ctx) {
+			p.startOnce.Do(func() { p.stopRecovery = m.Produced.Recover(ctx, subscriberID, p.Publisher, m, s.closing) })
 		}
 	})
 }
@@ -102,7 +103,7 @@ type publisher struct {
 
 // Publish implements message.Publisher.
 func (p *publisher) Publish(topic string, messages ...*message.Message) error {
-	return p.m.Runner.Produced.Publish(p.Publisher, topic, messages)
+	return p.m.Produced.Publish(p.Publisher, topic, messages)
 }
 
 // Close implements message.Publisher. The router waits for it, so background jobs can finish before the process ends.
@@ -111,9 +112,9 @@ func (p *publisher) Close() error {
 	if p.stopRecovery != nil {
 		p.stopRecovery()
 	}
-	var errs []error
-	for _, flush := range p.m.Flushes {
-		errs = append(errs, flush())
+	errs := []error{p.m.Produced.Flush()}
+	for _, job := range p.m.Jobs {
+		errs = append(errs, job.Flush())
 	}
 	return errors.Join(append(errs, p.Publisher.Close())...)
 }

@@ -1,10 +1,11 @@
-// Package install connects the middleware with a router: its handlers, their subscriber IDs, and the lifetime of background jobs.
+// Package install puts the middleware on a router. It gives each handler its subscriber ID, and runs background jobs while the router runs.
 package install
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -12,12 +13,15 @@ import (
 	"time"
 	"weak"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 )
 
 // Installer puts the deliveries of one middleware on routers.
@@ -30,22 +34,30 @@ type Installer struct {
 
 // Config has the parts of an [Installer].
 type Config struct {
-	Runner *delivery.Runner
-	// Identity is that of the store.
+	Runner   *delivery.Runner
+	Produced *produced.Tracker
+	Jobs     []Job
+
+	// Identity returns the identity of the store.
 	Identity func() string
 	// SubscriberIDOf returns the ID that the options give to a handler. HasOneID reports whether all get the same.
 	SubscriberIDOf func(handler string) (string, error)
 	HasOneID       bool
-	// Jobs run from a router's first subscription to its last, each in a goroutine of its own.
-	Jobs []Job
-	// Flushes wait for background work when a handler stops.
-	Flushes []func() error
+
+	MaxHold time.Duration
+	Outages *progress.Outages
+	Logger  watermill.LoggerAdapter
 }
 
-// Job runs until ctx ends.
-type Job func(ctx context.Context, subscriberIDs func(yield func(string) bool))
+// Job is work in the background.
+type Job interface {
+	// Run works until ctx ends. It has a goroutine of its own, from a router's first subscription to its last.
+	Run(ctx context.Context, subscriberIDs iter.Seq[string])
+	// Flush is called when a handler stops. It waits for work that must be finished before the process ends.
+	Flush() error
+}
 
-// New starts nothing.
+// New returns an installer, and starts nothing.
 func New(c Config) *Installer {
 	m := &Installer{Config: c, topics: topics{readers: make(map[string]int)}}
 	m.roster = newRoster(m)
@@ -56,27 +68,27 @@ func New(c Config) *Installer {
 func (m *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		arrival := inbound.ArrivalOf(msg)
-		var route delivery.Route = direct{m}
+		var from inbound.Subscription = direct{m}
 		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
-			route = s
+			from = s
 		}
-		return m.Runner.Deliver(msg, arrival, route, next)
+		return m.Runner.Deliver(msg, arrival, from, next)
 	}
 }
 
-// direct is the route of messages without Install. The middleware then has no lifetime, so no recovery runs.
+// direct stands for the subscription of messages without Install. The middleware then has no lifetime, so no recovery runs.
 type direct struct{ m *Installer }
 
-// SubscriberID implements [delivery.Route].
+// SubscriberID implements [inbound.Subscription].
 func (d direct) SubscriberID(handler string) (string, error) { return d.m.roster.idOf(d.m, handler) }
 
-// Delivered implements [delivery.Route].
+// Delivered implements [inbound.Subscription].
 func (direct) Delivered(context.Context, string) {}
 
 // Install is documented in the root package.
 func (m *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
-		m.Runner.Logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)
+		m.Logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)
 		return
 	}
 	router.AddPlugin(func(router *message.Router) error {
@@ -90,7 +102,7 @@ func (m *Installer) Install(router *message.Router, handlers ...string) {
 // install runs when the router has all its handlers and middleware.
 func (m *Installer) install(router *message.Router, names []string) error {
 	isCovered := func(handler string) bool {
-		return !inbound.IsRelay(handler) && (len(names) == 0 || slices.Contains(names, handler))
+		return !compat.IsRelay(handler) && (len(names) == 0 || slices.Contains(names, handler))
 	}
 	known := slices.Sorted(maps.Keys(router.Handlers()))
 	own, all := m.installationOn(router)
@@ -188,10 +200,10 @@ func (m *Installer) logUncovered(router *message.Router, handlers []string) {
 		return
 	}
 	uncovered := slices.DeleteFunc(handlers, func(handler string) bool {
-		return inbound.IsRelay(handler) || slices.ContainsFunc(all, func(in *installation) bool { return in.covers(handler) })
+		return compat.IsRelay(handler) || slices.ContainsFunc(all, func(in *installation) bool { return in.covers(handler) })
 	})
 	if len(uncovered) > 0 {
-		m.Runner.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
+		m.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
 	}
 }
 
@@ -199,9 +211,9 @@ func (m *Installer) logUncovered(router *message.Router, handlers []string) {
 // copy, which cannot go back to the broker.
 func (m *Installer) holdStray() error {
 	err := fmt.Errorf("%w: outer middleware replaced the message's context; derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
-	m.Runner.Outages.Enter(fault.CorrectSetup, err, nil)
-	defer m.Runner.Outages.Leave(fault.CorrectSetup)
-	<-time.After(m.Runner.Policy.MaxHold)
+	m.Outages.Enter(fault.CorrectSetup, err, nil)
+	defer m.Outages.Leave(fault.CorrectSetup)
+	<-time.After(m.MaxHold)
 	return err
 }
 
@@ -209,9 +221,9 @@ func (m *Installer) holdStray() error {
 func (in *installation) startJobs() (stop context.CancelFunc) {
 	ctx, stop := context.WithCancel(context.Background())
 	for _, job := range in.m.Jobs {
-		go job(ctx, in.roster.ids)
+		go job.Run(ctx, in.roster.ids)
 	}
-	if tracker := in.m.Runner.Produced; tracker.Finder != nil {
+	if tracker := in.m.Produced; tracker.Finder != nil {
 		go tracker.WatchIdle(ctx, &in.idle, in.roster.ids)
 	}
 	return stop

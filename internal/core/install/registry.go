@@ -11,8 +11,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// This file has all process-wide state of this package.
-
 // registry is global because handlers that collide by mistake often have a middleware and a store each.
 var registry = struct {
 	sync.Mutex

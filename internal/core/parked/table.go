@@ -1,4 +1,4 @@
-// Package parked connects package parking with the middleware and the stores, without exported API.
+// Package parked is the unexported contract between package parking, the middleware and the stores.
 package parked
 
 import (

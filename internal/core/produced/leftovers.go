@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -214,7 +215,7 @@ func (i *Idle) Settle(subscriberID string) { i.settled.Store(subscriberID, true)
 var errIdle = errors.New("their handler has received no event since the start; send it any event, even a duplicate")
 
 // WatchIdle logs the leftovers of idle subscribers, once for each, until ctx ends.
-func (t *Tracker) WatchIdle(ctx context.Context, idle *Idle, subscriberIDs func(yield func(string) bool)) {
+func (t *Tracker) WatchIdle(ctx context.Context, idle *Idle, subscriberIDs iter.Seq[string]) {
 	wait.Every(ctx, limits.LeftoversInterval, t.leftoversPass(ctx, func(ctx context.Context) (firstErr error) {
 		for id := range subscriberIDs {
 			if _, isSettled := idle.settled.Load(id); isSettled || !idle.MayPublish.Load() {

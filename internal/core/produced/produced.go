@@ -13,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
@@ -27,7 +28,7 @@ type Tracker struct {
 	Delete       func(ctx context.Context, keys []event.Key) error
 	Finder       Finder
 	Events       *event.Reader
-	Redeliveries *wait.Redeliveries
+	Redeliveries *inbound.Redeliveries
 	MaxHold      time.Duration
 	Logger       watermill.LoggerAdapter
 
@@ -54,7 +55,7 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 	if len(produced) == 0 {
 		return produced, nil
 	}
-	if inbound.HasNoPublisher(ctx) {
+	if compat.HasNoPublisher(ctx) {
 		return nil, fmt.Errorf("%w: handler %q returned messages but has no publisher; use router.AddHandler", fault.ErrSetup, from.Handler)
 	}
 	if len(produced) > limits.MaxProduced {
@@ -102,7 +103,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 	case len(record.Produced) == 0, wait.IsClosed(last.acked):
 		// After an ack, the messages are published, although they may still be stored.
 		return nil, nil
-	case inbound.HasNoPublisher(ctx):
+	case compat.HasNoPublisher(ctx):
 		return nil, fmt.Errorf("%w: the handler has no publisher any more; discard them with DeleteProduced of the store", fault.ErrUnpublishable)
 	// Another delivery or the recovery may be publishing the messages at this moment.
 	case last.acked != nil && from.Handler != "" && last.acked != from.Arrival.Msg.Acked():
@@ -133,7 +134,7 @@ type returned struct {
 	tracker *Tracker
 }
 
-// HandOver precedes the router's publish. The ack then deletes the stored messages.
+// HandOver prepares messages for the router, which publishes them. Its ack then deletes the stored messages.
 func (t *Tracker) HandOver(from Source, produced []*message.Message) {
 	by := &returned{from, t}
 	for _, msg := range produced {

@@ -31,7 +31,7 @@ type Tx interface {
 	Rollback(ctx context.Context) error
 	Fault(err error) fault.Kind
 
-	// These return zero values if the store cannot tell.
+	// These methods return zero values if the store lacks the optional interface.
 	ClaimedAt() time.Time
 	Session() Session
 	SelfWaiter() progress.SelfWaiter
@@ -66,7 +66,7 @@ type End struct {
 
 // Doubt is a transaction that may have committed. Only the next claim can show that.
 type Doubt struct {
-	Scope     *handlerctx.Context
+	Handler   *handlerctx.Context
 	claimedAt time.Time
 }
 
@@ -117,7 +117,7 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	case errors.Is(err, fault.ErrRolledBack), errors.Is(err, fault.ErrTxEnded):
 		return End{Err: err}
 	}
-	return End{Err: err, Doubt: &Doubt{Scope: s, claimedAt: tx.ClaimedAt()}}
+	return End{Err: err, Doubt: &Doubt{Handler: s, claimedAt: tx.ClaimedAt()}}
 }
 
 // handle calls the handler and checks what it returns.

@@ -1,4 +1,4 @@
-// Package wait slows work down: between attempts, after deadlocks and after nacks.
+// Package wait has the ways in which deliveries and background jobs wait: for a backoff, a channel, an interval or their turn.
 package wait
 
 import (
@@ -40,7 +40,7 @@ func ClosesWithin(ch <-chan struct{}, limit time.Duration) bool {
 	}
 }
 
-// IsClosed does not wait.
+// IsClosed reports whether ch is closed, without waiting.
 func IsClosed(ch <-chan struct{}) bool {
 	select {
 	case <-ch:

@@ -1,4 +1,4 @@
-// Package warnings logs likely mistakes in a user's program. No method returns anything, so advice cannot change what happens to a message.
+// Package warnings logs likely mistakes in a user's program. No method returns anything, so a warning cannot change what happens to a message.
 package warnings
 
 import (
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -22,8 +21,8 @@ import (
 // ackDeadline names the setting that users have to raise.
 const ackDeadline = "the ack deadline: AckDeadline of watermill-sql, AckWaitTimeout of watermill-nats, MaxIdleTime of watermill-redisstream or VisibilityTimeout of SQS"
 
-// Advisor belongs to one middleware. It is safe for concurrent use.
-type Advisor struct {
+// Listener follows the deliveries of one middleware, as their tracer and as a listener for results. It is safe for concurrent use.
+type Listener struct {
 	Logger    watermill.LoggerAdapter
 	Events    *event.Reader
 	HasOwnKey bool
@@ -49,68 +48,47 @@ type handler struct {
 	failures atomic.Int32
 }
 
-func entry[T any](m *sync.Map, key string) *T {
-	value, ok := m.Load(key)
-	if !ok {
-		value, _ = m.LoadOrStore(key, new(T))
-	}
-	return value.(*T) //nolint:forcetypeassert // Nothing else is stored.
-}
-
-func (a *Advisor) handler(subscriberID, name string) *handler {
-	return entry[handler](&entry[subscriber](&a.subscribers, subscriberID).handlers, name)
-}
-
 // InstalledTwice logs a message that passes the middleware twice.
-func (a *Advisor) InstalledTwice(handler string) {
-	a.twice.Do(func() {
-		a.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", watermill.LogFields{"handler": handler})
+func (l *Listener) InstalledTwice(handler string) {
+	l.twice.Do(func() {
+		l.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", watermill.LogFields{"handler": handler})
 	})
 }
 
-// Duplicate logs a slow duplicate, which has probably waited for another delivery that held the claim.
-func (a *Advisor) Duplicate(info event.Info, took time.Duration) {
-	if took > limits.Noticeable {
-		a.busy.Do(func() {
-			a.Logger.Info("idempotency: event arrived again while its handler was running; if the broker redelivered it, raise "+ackDeadline, info.Fields())
-		})
-	}
-}
-
 // EarlyAck logs a message that is acked before its commit.
-func (a *Advisor) EarlyAck(info event.Info) {
-	a.earlyAck.Do(func() {
-		a.Logger.Error("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack", nil, info.Fields())
+func (l *Listener) EarlyAck(info event.Info) {
+	l.earlyAck.Do(func() {
+		l.Logger.Error("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack", nil, info.Fields())
 	})
 }
 
 // SlowHandler logs a handler that outlasts the broker's deadline.
-func (a *Advisor) SlowHandler(handler string) {
-	a.slow.Do(func() {
-		a.Logger.Error("idempotency: handler takes longer than the broker waits for the ack, so events are redelivered; raise "+ackDeadline, nil, watermill.LogFields{"handler": handler})
+func (l *Listener) SlowHandler(handler string) {
+	l.slow.Do(func() {
+		l.Logger.Error("idempotency: handler takes longer than the broker waits for the ack, so events are redelivered; raise "+ackDeadline, nil, watermill.LogFields{"handler": handler})
 	})
 }
 
 // TxTaken logs a middleware.Retry inside of the transaction.
-func (a *Advisor) TxTaken(s *handlerctx.Context) {
-	a.handler(s.Key.SubscriberID, s.Handler).retryCheck.Do(func() {
+func (l *Listener) TxTaken(s *handlerctx.Context) {
+	l.handler(s.Key.SubscriberID, s.Handler).retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
-			a.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
+			l.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
 				"remove it and use WithRetries", nil, watermill.LogFields{"handler": s.Handler})
 		}
 	})
 }
 
-// Watch runs the handler, and logs if it runs a statement on the store's DB without its context.
-func (a *Advisor) Watch(info event.Info, tx any, run func()) {
-	s := entry[subscriber](&a.subscribers, info.SubscriberID)
+// Handle runs the handler, and logs if it runs a statement on the store's DB without its context.
+func (l *Listener) Handle(info event.Info, tx any, run func()) {
+	s := entry[subscriber](&l.subscribers, info.SubscriberID)
 	if s.hasLoggedContext.Load() {
 		run()
 		return
 	}
 	s.statements.Watch(tx, run, func(place string) {
 		if !s.hasLoggedContext.Swap(true) {
-			a.Logger.Error("idempotency: statement ran without the message's context, outside the event's transaction; "+
+			l.Logger.Error("idempotency: statement ran without the message's context, outside the event's transaction; "+
 				"pass msg.Context(), in GORM with db.WithContext", nil, info.Fields().Add(watermill.LogFields{"statement_at": place}))
 		}
 	})
@@ -118,14 +96,14 @@ func (a *Advisor) Watch(info event.Info, tx any, run func()) {
 
 // Identified logs if the key has passed over an ID of the message. Stored claims depend on the key, so only the user can
 // change it.
-func (a *Advisor) Identified(info event.Info, msg *message.Message, plainID string) {
-	s := entry[subscriber](&a.subscribers, info.SubscriberID)
+func (l *Listener) Identified(info event.Info, msg *message.Message, plainID string) {
+	s := entry[subscriber](&l.subscribers, info.SubscriberID)
 	if s.hasLoggedID.Load() {
 		return
 	}
 	var warning string
-	if a.HasOwnKey {
-		if a.Events.BOMChangesID(msg, plainID) {
+	if l.HasOwnKey {
+		if l.Events.BOMChangesID(msg, plainID) {
 			warning = "idempotency: a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice; " +
 				"remove the mark in the producer, or set WithKey(CloudEventKey)"
 		}
@@ -134,23 +112,46 @@ func (a *Advisor) Identified(info event.Info, msg *message.Message, plainID stri
 			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key)
 	}
 	if warning != "" && !s.hasLoggedID.Swap(true) {
-		a.Logger.Error(warning, nil, info.Fields())
+		l.Logger.Error(warning, nil, info.Fields())
 	}
 }
 
-// Listen is an [event.Listener]. It logs once for each long series of failures, because that is how an unmarked outage looks.
-func (a *Advisor) Listen(_ context.Context, r event.Result) {
-	if r.SubscriberID == "" {
-		return
+// Listen is an [event.Listener].
+func (l *Listener) Listen(_ context.Context, r event.Result) {
+	// A slow duplicate has probably waited for another delivery that held the claim.
+	if r.Outcome == event.Duplicate && r.Took.Claim > limits.Noticeable {
+		l.busy.Do(func() {
+			l.Logger.Info("idempotency: event arrived again while its handler was running; if the broker redelivered it, raise "+ackDeadline, r.Fields())
+		})
 	}
-	switch h := a.handler(r.SubscriberID, r.Handler); {
+	if r.SubscriberID != "" {
+		l.countFailures(r)
+	}
+}
+
+// countFailures logs once for each long series of failures, because that is how an unmarked outage looks.
+func (l *Listener) countFailures(r event.Result) {
+	switch h := l.handler(r.SubscriberID, r.Handler); {
 	case r.Outcome == event.Processed && h.failures.Load() > 0:
 		h.failed.Clear()
 		h.failures.Store(0)
 	case r.Outcome == event.Failed && h.failures.Load() < limits.ManyFailures && !errors.Is(r.Err, fault.ErrPermanent):
 		if _, isKnown := h.failed.LoadOrStore(r.EventID, nil); !isKnown && h.failures.Add(1) == limits.ManyFailures {
-			a.Logger.Error("idempotency: many events fail in a row; return idempotency.Unavailable(err) if another service is down, "+
+			l.Logger.Error("idempotency: many events fail in a row; return idempotency.Unavailable(err) if another service is down, "+
 				"or idempotency.Permanent(err) if no retry can help", nil, watermill.LogFields{"handler": r.Handler, "subscriber": r.SubscriberID})
 		}
 	}
+}
+
+func (l *Listener) handler(subscriberID, name string) *handler {
+	return entry[handler](&entry[subscriber](&l.subscribers, subscriberID).handlers, name)
+}
+
+// entry returns the value of a key, which it adds if necessary.
+func entry[T any](m *sync.Map, key string) *T {
+	value, ok := m.Load(key)
+	if !ok {
+		value, _ = m.LoadOrStore(key, new(T))
+	}
+	return value.(*T) //nolint:forcetypeassert // Nothing else is stored.
 }

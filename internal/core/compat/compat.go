@@ -1,5 +1,5 @@
-// Package inbound has what depends on undocumented behaviour of Watermill and its subscribers. Check it when they have a new version.
-package inbound
+// Package compat has the code that depends on undocumented behaviour of Watermill. Check it when Watermill has a new version.
+package compat
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // relays are the handlers of Watermill's Forwarder and Requeuer. Their messages carry other messages, or must pass as often
@@ -36,16 +35,12 @@ func IsDisabled(pub message.Publisher) bool { return fmt.Sprintf("%T", pub) == d
 
 // HasNoPublisher reports whether the router would refuse to publish.
 func HasNoPublisher(ctx context.Context) bool {
-	name := message.PublisherNameFromCtx(ctx)
-	return name == disabledPublisher || name == nilPublisher
+	return message.PublisherNameFromCtx(ctx) == disabledPublisher || HasNilPublisher(ctx)
 }
 
-// MayExit reports whether the router could close without another call of its publisher's Close, which waits for background work.
-func (a *Arrival) MayExit(ctx context.Context) bool {
-	if a.Closing == nil {
-		return message.HandlerNameFromCtx(ctx) != ""
-	}
-	return wait.IsClosed(a.Closing) || message.PublisherNameFromCtx(ctx) == nilPublisher
+// HasNilPublisher reports whether the handler has no publisher that the router could decorate or close.
+func HasNilPublisher(ctx context.Context) bool {
+	return message.PublisherNameFromCtx(ctx) == nilPublisher
 }
 
 const retryFile = "/message/router/middleware/retry.go"

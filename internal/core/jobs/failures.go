@@ -1,9 +1,10 @@
-package cleanup
+package jobs
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -38,12 +39,12 @@ type Failures struct {
 	isSweepDue atomic.Bool
 }
 
-// NewFailures starts nothing.
+// NewFailures returns the job, and starts nothing.
 func NewFailures(log FailureLog, logger watermill.LoggerAdapter) *Failures {
 	return &Failures{log: log, logger: logger, saving: make(chan struct{}, limits.MaxSaving)}
 }
 
-// Listen is an [event.Listener].
+// Listen saves the error of an event that is given up, and deletes that of one that is processed.
 func (f *Failures) Listen(ctx context.Context, r event.Result) {
 	switch r.Outcome {
 	case event.Processed, event.Duplicate:
@@ -64,7 +65,7 @@ func (f *Failures) Listen(ctx context.Context, r event.Result) {
 }
 
 // Run sweeps by the clock until ctx ends.
-func (f *Failures) Run(ctx context.Context, _ func(yield func(string) bool)) {
+func (f *Failures) Run(ctx context.Context, _ iter.Seq[string]) {
 	wait.Every(ctx, limits.LeftoversInterval, func() {
 		if f.isSweepDue.Swap(false) {
 			f.sweep(ctx, "")

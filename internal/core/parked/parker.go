@@ -16,8 +16,8 @@ import (
 // ErrBehind ends an attempt before its handler.
 var ErrBehind = errors.New("an earlier event with the same key is parked")
 
-// Visit is all that a delivery knows of parking. The zero value is for the messages of other subscribers, and lets them pass.
-type Visit struct {
+// Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
+type Parker struct {
 	ticket Ticket
 	// gate belongs to the last claim.
 	gate *Gate
@@ -28,69 +28,69 @@ type Visit struct {
 // IsSameTicket reports whether two contexts lead to one ticket, or both to none.
 func IsSameTicket(a, b context.Context) bool { return a.Value(TicketKey{}) == b.Value(TicketKey{}) }
 
-// Begin takes the message's own ticket, if it has one.
-func Begin(ctx context.Context, msg *message.Message) Visit {
+// NewParker takes the message's own ticket, if it has one.
+func NewParker(ctx context.Context, msg *message.Message) Parker {
 	ticket, ok := ctx.Value(TicketKey{}).(Ticket)
 	if !ok || !ticket.Begin(msg) {
-		return Visit{}
+		return Parker{}
 	}
-	return Visit{ticket: ticket}
+	return Parker{ticket: ticket}
 }
 
-// End says that the middleware returns.
-func (v *Visit) End(isProcessed bool) {
-	if v.CanPark() {
-		v.ticket.End(isProcessed)
+// End gives the ticket back when the middleware returns.
+func (p *Parker) End(isProcessed bool) {
+	if p.CanPark() {
+		p.ticket.End(isProcessed)
 	}
 }
 
 // CanPark reports whether the subscriber parks events.
-func (v *Visit) CanPark() bool { return v.ticket != nil }
+func (p *Parker) CanPark() bool { return p.ticket != nil }
 
 // IsRetry reports whether the message comes from the table.
-func (v *Visit) IsRetry() bool { return v.CanPark() && v.ticket.Retry() != nil }
+func (p *Parker) IsRetry() bool { return p.CanPark() && p.ticket.Retry() != nil }
 
 // Waited returns the time in the table that does not count for the replay horizon. If the event may have had a claim, that has aged
 // meanwhile.
-func (v *Visit) Waited() time.Duration {
-	if !v.IsRetry() || v.ticket.Retry().IsAside || v.ticket.Retry().DespiteClaim {
+func (p *Parker) Waited() time.Duration {
+	if !p.IsRetry() || p.ticket.Retry().IsAside || p.ticket.Retry().DespiteClaim {
 		return 0
 	}
-	return v.ticket.Retry().Waited
+	return p.ticket.Retry().Waited
 }
 
 // NewAttempt forgets how far the last attempt got.
-func (v *Visit) NewAttempt() { v.isAdmitted = false }
+func (p *Parker) NewAttempt() { p.isAdmitted = false }
 
 // Turn waits until an attempt may run. The caller must call done, even after an error.
-func (v *Visit) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
-	if !v.CanPark() {
+func (p *Parker) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
+	if !p.CanPark() {
 		return func() {}, nil
 	}
 	// The subscriber that parked the event would never get it, or may have processed it already.
-	if retry := v.ticket.Retry(); retry != nil && retry.SubscriberID != subscriberID {
+	if retry := p.ticket.Retry(); retry != nil && retry.SubscriberID != subscriberID {
 		return func() {}, fmt.Errorf("subscriber %q: %w", retry.SubscriberID, fault.ErrSharedName)
 	}
-	return v.ticket.Turn(ctx)
+	return p.ticket.Turn(ctx)
 }
 
 // WithGate lets the claim ask whether the key has parked events.
-func (v *Visit) WithGate(ctx context.Context) context.Context {
-	if v.ticket == nil {
+func (p *Parker) WithGate(ctx context.Context) context.Context {
+	if p.ticket == nil {
 		return ctx
 	}
-	v.gate = v.ticket.Gate()
-	return WithGate(ctx, v.gate)
+	p.gate = p.ticket.Gate()
+	return WithGate(ctx, p.gate)
 }
 
 // Admit returns an error if the handler must not get the event, although its claim was free.
-func (v *Visit) Admit(retention *time.Duration) error {
-	if v.ticket == nil {
+func (p *Parker) Admit(retention *time.Duration) error {
+	if p.ticket == nil {
 		return nil
 	}
-	retry := v.ticket.Retry()
+	retry := p.ticket.Retry()
 	switch {
-	case !v.gate.IsAnswered:
+	case !p.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and the parking lot have different stores; give both the same one", fault.ErrSetup)
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
@@ -98,28 +98,28 @@ func (v *Visit) Admit(retention *time.Duration) error {
 	// Within the retention, a missing claim means that a person wants the event processed again.
 	case retry != nil && retry.DespiteClaim && retention != nil && retry.Waited >= *retention:
 		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; check its effects, and discard it", fault.ErrTooOld)
-	case v.gate.IsClosed && retry == nil:
+	case p.gate.IsClosed && retry == nil:
 		return ErrBehind
 	}
-	v.isAdmitted = true
+	p.isAdmitted = true
 	return nil
 }
 
 // Park stores an event that has failed with cause, and returns what it waits for.
-func (v *Visit) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error) (State, error) {
+func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error) (State, error) {
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
-	verdict := decide(c, kind, cause, v.isAdmitted)
-	state, err := v.ticket.Park(ctx, verdict)
+	verdict := decide(c, kind, cause, p.isAdmitted)
+	state, err := p.ticket.Park(ctx, verdict)
 	// A message that fails before its claim would never be recognised as a duplicate, so it is kept like a conflict.
-	if errors.Is(err, ErrClaimed) && v.gate == nil {
+	if errors.Is(err, ErrClaimed) && p.gate == nil {
 		verdict.IsAside, verdict.DespiteClaim = true, true
-		return v.ticket.Park(ctx, verdict)
+		return p.ticket.Park(ctx, verdict)
 	}
 	return state, err
 }
 
-// IsFull reports whether an error of [Visit.Park] means that there is no room.
+// IsFull reports whether an error of [Parker.Park] means that there is no room.
 func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, ErrTooLarge) }
 
 // decide says what the event waits for.

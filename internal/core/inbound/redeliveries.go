@@ -1,4 +1,4 @@
-package wait
+package inbound
 
 import (
 	"sync"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Redeliveries remembers events that came back to this process after a nack, so that they do not spin, or not silently.
@@ -36,7 +37,7 @@ func (r *Redeliveries) Count(key event.Key, nacked <-chan struct{}) (times int, 
 	case e.nacked == nacked:
 		return e.times, false
 	// The count begins again if a dead-letter queue took the last delivery.
-	case !IsClosed(e.nacked):
+	case !wait.IsClosed(e.nacked):
 		e = redelivery{times: -1, since: time.Now()}
 	}
 	wasStuck := e.isStuck

@@ -1,8 +1,9 @@
-// Package cleanup has the jobs that keep the tables small. They listen to the results of attempts, and no delivery knows them.
-package cleanup
+// Package jobs has the background jobs of the middleware. They listen to the results of attempts, so no delivery knows them.
+package jobs
 
 import (
 	"context"
+	"iter"
 	"sync"
 	"time"
 
@@ -32,7 +33,7 @@ type Retention struct {
 	purges sync.Map
 }
 
-// Listen is an [event.Listener], for middleware without a router and processes with a short life.
+// Listen purges after an event, because a middleware without a router has no clock, and some processes end before the first tick.
 func (r *Retention) Listen(_ context.Context, result event.Result) {
 	if result.Outcome == event.Processed || result.Outcome == event.Duplicate {
 		// The retry of a parked event does not show that the broker works.
@@ -41,13 +42,16 @@ func (r *Retention) Listen(_ context.Context, result event.Result) {
 }
 
 // Run purges by the clock until ctx ends.
-func (r *Retention) Run(ctx context.Context, subscriberIDs func(yield func(string) bool)) {
+func (r *Retention) Run(ctx context.Context, subscriberIDs iter.Seq[string]) {
 	wait.Every(ctx, limits.FirstPurge, func() { //nolint:contextcheck // A purge outlasts the router.
 		for id := range subscriberIDs {
 			r.purgeIfDue(id, false)
 		}
 	})
 }
+
+// Flush waits for nothing, because the next purge deletes what this one has left.
+func (*Retention) Flush() error { return nil }
 
 // purgeIfDue starts a purge if its schedule says so. The purge goes on while the router closes, for processes with a short life.
 func (r *Retention) purgeIfDue(subscriberID string, isDelivery bool) {
