@@ -1,8 +1,9 @@
-# Shared by start.sh and stop.sh.
+# This file has what the other scripts share.
 # shellcheck shell=bash disable=SC2034
 
 all=(rabbitmq kafka nats postgres postgres18 mariadb redis) # the slowest first: they start while the others do
 optional=(mysql mysql84 mysql80 postgres13 rabbitmq42 rabbitmq313 kafka1 kafka2 kafka3) # these run only if they are named
+all_programs=(browser prometheus postgres-tools mysql-tools) # tests start these themselves
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd -P)
 state=${IDEMPOTENCY_SERVICES_DIR:-$(dirname "$(dirname "$here")")/.services}
@@ -13,14 +14,20 @@ die() {
 	exit 1
 }
 
-# read_names NAME... sets the array names to the given servers, or to all.
+# read_names NAME... sets the array names to the given servers, and the array programs to the given programs. The default is all.
 read_names() {
 	local name
+	names=() programs=()
+	[ $# != 0 ] || set -- "${all[@]}" "${all_programs[@]}"
 	for name in "$@"; do
-		[[ " ${all[*]} ${optional[*]} " == *" $name "* ]] || die "unknown server $name; use ${all[*]} ${optional[*]}"
+		if [[ " ${all_programs[*]} " == *" $name "* ]]; then
+			programs+=("$name")
+		elif [[ " ${all[*]} ${optional[*]} " == *" $name "* ]]; then
+			names+=("$name")
+		else
+			die "unknown server $name; use ${all[*]} ${optional[*]} ${all_programs[*]}"
+		fi
 	done
-	names=("$@")
-	[ $# != 0 ] || names=("${all[@]}")
 }
 
 # open_state lets one script at a time use the folder. Servers must not inherit file descriptor 9.
@@ -35,6 +42,28 @@ open_state() {
 	fi
 	data=$(readlink -f "$state/data")
 	kind=$(cat "$state/kind" 2>/dev/null) || kind=''
+}
+
+port_of() { cat "$data/$1/port"; }
+
+# address_of NAME prints the commands that set the variables of a server.
+address_of() {
+	local port
+	port=$(port_of "$1")
+	case $1 in
+	postgres | postgres13) echo "export IDEMPOTENCY_POSTGRES_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
+	postgres18) echo "export IDEMPOTENCY_POSTGRES18_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
+	mariadb | mysql*) echo "export IDEMPOTENCY_MYSQL_URL='idempotency:idempotency@tcp(127.0.0.1:$port)/idempotency'" ;;
+	rabbitmq*) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
+	kafka)
+		echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$port'"
+		echo "export IDEMPOTENCY_KAFKA_LOGIN_BROKERS='127.0.0.2:$((port + 2))'"
+		;;
+	kafka3) echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$(port_of kafka1),127.0.0.1:$(port_of kafka2),127.0.0.1:$port'" ;;
+	nats) echo "export IDEMPOTENCY_NATS_URL='nats://127.0.0.1:$port'" ;;
+	redis) echo "export IDEMPOTENCY_REDIS_URL='redis://127.0.0.1:$port'" ;;
+	esac
+	[[ $1-$kind != mysql*-native ]] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/$1/pid")/exe")'" # to start more
 }
 
 compose() {

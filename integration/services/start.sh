@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs and starts the servers that the tests use, and writes their addresses to .services/env:
 #
-#	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis]
+#	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis] [PROGRAM...]
 #
-# Without a name it starts all of these, and installs a browser and Prometheus. It leaves running servers alone; stop.sh stops them.
+# It installs only what the named servers need, and leaves running servers alone; stop.sh stops them. Without a name it starts all of
+# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, postgres-tools or mysql-tools.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -29,7 +30,7 @@ main() {
 	choose_kind
 	install_packages
 	make_folders
-	"start_$kind"
+	[ ${#names[@]} = 0 ] || "start_$kind"
 	write_addresses
 }
 
@@ -44,33 +45,32 @@ choose_kind() {
 # ---------------------------------------------------------------- installation
 
 install_packages() {
-	local packages=()
+	local name packages=() wanted=("${programs[@]}")
 	need() { PATH=$PATH:/usr/sbin command -v "$2" >/dev/null || packages+=("$1"); } # need PACKAGE COMMAND
 
-	# Tests start these.
-	need pgbouncer pgbouncer
-	need default-mysql-client mysqldump
-	need postgresql "$(postgres_bin)/initdb"
-	if [ "${names[*]}" = "${all[*]}" ]; then
-		need prometheus prometheus
-		command -v google-chrome >/dev/null || need chromium chromium
-	fi
 	if [ "$kind" = native ]; then
 		[ "$(uname -s)" = Linux ] || die 'no Docker engine answers; start one'
-		need locales locale-gen
-		need patchelf patchelf
-		need mariadb-client-core my_print_defaults
-		need mariadb-server-core mariadbd
-		[[ ${names[*]} != *redis* ]] || need redis-server redis-server
-		need default-jre-headless java
-		need maven mvn
-		need unzip unzip
-		need xz-utils xz
+		wanted+=("${names[@]}")
 	fi
+	for name in "${wanted[@]}"; do
+		case $name in
+		postgres) need postgresql "$(postgres_bin)/initdb" ;;
+		postgres13) need postgresql "$(postgres_bin)/initdb" ;; # It adds the user postgres.
+		postgres18) need postgresql "$(postgres_bin)/initdb"; need default-jre-headless java; need maven mvn; need unzip unzip; need xz-utils xz ;;
+		postgres-tools) need postgresql "$(postgres_bin)/initdb"; need pgbouncer pgbouncer; need locales locale-gen ;;
+		mariadb) need mariadb-client-core my_print_defaults; need mariadb-server-core mariadbd ;;
+		mysql-tools) need mariadb-client-core my_print_defaults; need mariadb-server-core mariadbd; need default-mysql-client mysqldump ;;
+		mysql | rabbitmq) need patchelf patchelf ;;
+		kafka*) need default-jre-headless java; need maven mvn ;;
+		redis) need redis-server redis-server ;;
+		prometheus) need prometheus prometheus ;;
+		browser) command -v google-chrome >/dev/null || need chromium chromium ;;
+		esac
+	done
 	[ ${#packages[@]} = 0 ] || "$here/install.sh" "${packages[@]}" 9>&-
 
 	# A test makes PostgreSQL report errors in German.
-	if [ "$kind" = native ] && [[ $(locale -a) != *de_DE.utf8* ]]; then
+	if [[ " ${programs[*]} " == *' postgres-tools '* && $(locale -a) != *de_DE.utf8* ]]; then
 		echo 'installing the locale de_DE.UTF-8'
 		$([ "$(id -u)" = 0 ] || echo sudo) localedef -i de_DE -f UTF-8 de_DE.UTF-8
 	fi
@@ -180,8 +180,6 @@ make_folders() {
 	done
 }
 
-port_of() { cat "$data/$1/port"; }
-
 listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
 # take_port DIR finds a port for a server. RabbitMQ and Kafka use the next two as well. A link keeps the port for the server while it is
@@ -209,6 +207,7 @@ start_docker() {
 	done
 	export kafka_login_port=$((${kafka_port:-0} + 2))
 	compose up -d --wait --wait-timeout 300 "${names[@]}"
+	[[ " ${names[*]} " != *' kafka '* ]] || await_coordinator localhost:9092 compose exec -T kafka /opt/kafka/bin/kafka-consumer-groups.sh
 }
 
 # ---------------------------------------------------------------- processes
@@ -221,6 +220,8 @@ start_native() {
 		{
 			"start_$name" "$data/$name" "$(port_of "$name")"
 			await "$name"
+			[ "$name" != kafka ] || await_coordinator "127.0.0.1:$(port_of kafka)" \
+				java -XX:TieredStopAtLevel=1 -cp "$cached/*" org.apache.kafka.tools.consumer.group.ConsumerGroupCommand
 		} &
 		starting+=($!)
 	done
@@ -239,11 +240,19 @@ background() {
 
 # await NAME waits until a server accepts connections.
 await() {
-	local deadline=$((SECONDS + 90))
+	local deadline=$((SECONDS + 300))
 	until listens "$(port_of "$1")" && { [ "$1" != redis ] || [ "$(redis-cli -p "$(port_of redis)" ping)" = PONG ]; }; do
 		if [ "$SECONDS" -ge "$deadline" ] || [ ! -d "/proc/$(cat "$data/$1/pid")" ]; then fail "$1"; fi
 		sleep 0.1
 	done
+}
+
+# await_coordinator ADDRESS TOOL... waits until Kafka has loaded its consumer groups, because it refuses commits before that. Asking
+# for one group makes a new broker create their topic, and the list of all groups needs each of its partitions.
+await_coordinator() {
+	local output tool=("${@:2}" --bootstrap-server "$1" --timeout 300000)
+	"${tool[@]}" --describe --group none >/dev/null 2>&1 9>&- || true
+	output=$("${tool[@]}" --list 2>&1 9>&-) || die "Kafka has no group coordinator: $output"
 }
 
 fail() {
@@ -460,23 +469,9 @@ run_postgres() {
 # ---------------------------------------------------------------- addresses
 
 write_addresses() {
-	local name port
+	local name
 	for name in "${all[@]}" "${optional[@]}"; do
-		port=$(port_of "$name" 2>/dev/null) || continue
-		case $name in
-		postgres | postgres13) echo "export IDEMPOTENCY_POSTGRES_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
-		postgres18) echo "export IDEMPOTENCY_POSTGRES18_URL='postgres://idempotency:idempotency@127.0.0.1:$port/postgres?sslmode=disable'" ;;
-		mariadb | mysql*) echo "export IDEMPOTENCY_MYSQL_URL='idempotency:idempotency@tcp(127.0.0.1:$port)/idempotency'" ;;
-		rabbitmq*) echo "export IDEMPOTENCY_AMQP_URL='amqp://guest:guest@127.0.0.1:$port/'" ;;
-		kafka)
-			echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$port'"
-			echo "export IDEMPOTENCY_KAFKA_LOGIN_BROKERS='127.0.0.2:$((port + 2))'"
-			;;
-		kafka3) echo "export IDEMPOTENCY_KAFKA_BROKERS='127.0.0.1:$(port_of kafka1),127.0.0.1:$(port_of kafka2),127.0.0.1:$port'" ;;
-		nats) echo "export IDEMPOTENCY_NATS_URL='nats://127.0.0.1:$port'" ;;
-		redis) echo "export IDEMPOTENCY_REDIS_URL='redis://127.0.0.1:$port'" ;;
-		esac
-		[[ $name-$kind != mysql*-native ]] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/$name/pid")/exe")'" # to start more
+		[ ! -s "$data/$name/port" ] || address_of "$name"
 	done >"$state/env"
 	echo "running: ${names[*]}; their addresses are in $state/env"
 }
