@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/failures"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
 )
 
 var _ idempotency.FailureLog = (*MemStore)(nil)
@@ -23,15 +23,15 @@ func (s *MemStore) SaveFailure(_ context.Context, e idempotency.FailedEvent) err
 			if f.SubscriberID != e.SubscriberID {
 				continue
 			}
-			if count++; f.EventID != failures.OverflowID {
+			if count++; f.EventID != failurelog.OverflowID {
 				oldest = i
 			}
 		}
-		if count <= failures.Max {
+		if count <= failurelog.Max {
 			return nil
 		}
 		s.failures = slices.Delete(s.failures, oldest, oldest+1)
-		s.upsertFailure(failures.Overflow(e.SubscriberID))
+		s.upsertFailure(failurelog.Overflow(e.SubscriberID))
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Run proves that a service processes events once, whatever fails. It starts the service on a database of its own and
@@ -280,7 +281,7 @@ func (r *run) leave(err error, failed *statement, isAborted bool) {
 	}
 	last := r.errors[max(0, len(r.errors)-3):]
 	isSame := len(last) == 3 && last[0] == last[1] && last[1] == last[2]
-	if (isSame || len(r.errors) >= 20) && !isClosed(r.hopeless) {
+	if (isSame || len(r.errors) >= 20) && !wait.IsClosed(r.hopeless) {
 		close(r.hopeless)
 	}
 }
@@ -290,15 +291,6 @@ func (r *run) hasReturned() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.returned > 0
-}
-
-func isClosed(ch chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
-	}
 }
 
 const maxDeliveries = 5

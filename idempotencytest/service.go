@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Service is one start of the service that [Run] tests. It is a [testing.TB], so helpers and assertions take it.
@@ -160,7 +161,7 @@ func (s *Service) crash() {
 	})
 }
 
-func (s *Service) hasCrashed() bool { return isClosed(s.crashed) }
+func (s *Service) hasCrashed() bool { return wait.IsClosed(s.crashed) }
 
 // watch is the innermost middleware.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {

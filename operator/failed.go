@@ -12,8 +12,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/failures"
-	"github.com/watermill-idempotency/idempotency/internal/database/wrapped"
+	"github.com/watermill-idempotency/idempotency/internal/database/stores"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
 )
 
 // failure is a failed event that is not parked, so the broker has its message.
@@ -45,12 +45,12 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 
 // failureLogOf returns nil unless the store or one that it wraps keeps failures.
 func failureLogOf(s Store) idempotency.FailureLog {
-	log, _ := wrapped.Find[idempotency.FailureLog](s)
+	log, _ := stores.Find[idempotency.FailureLog](s)
 	return log
 }
 
 // IsOverflow reports whether the entry only counts the failures that a full list has dropped.
-func (f failure) IsOverflow() bool { return f.EventID == failures.OverflowID }
+func (f failure) IsOverflow() bool { return f.EventID == failurelog.OverflowID }
 
 // IsLooping reports whether the broker seems to redeliver the event now. A dead letter fails once for each replay. Messages without
 // an ID share one entry, so their count says nothing.

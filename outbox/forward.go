@@ -10,6 +10,8 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 const (
@@ -65,7 +67,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 		return nil
 	}
 	for ctx.Err() == nil {
-		pause(ctx, f.forwardBatch(ctx))
+		wait.Sleep(ctx, f.forwardBatch(ctx))
 	}
 	return nil
 }
@@ -190,7 +192,7 @@ func (f *forwarder) delete(ctx context.Context, published []int64) {
 			return
 		}
 		f.database.note(err)
-		pause(ctx, retryInterval)
+		wait.Sleep(ctx, retryInterval)
 	}
 }
 
@@ -266,19 +268,12 @@ func (f *forwarder) isGone(ctx context.Context, s stored) bool {
 func outlive(ctx context.Context) (longer context.Context, cancel func()) {
 	longer, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		pause(longer, grace)
+		wait.Sleep(longer, grace)
 		end()
 	})
 	return longer, func() {
 		stop()
 		end()
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 

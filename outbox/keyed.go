@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // keyed forwards several keys at once. It shares the lease with instances that have no keys.
@@ -51,24 +53,24 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 		k.collect()
 		if k.shouldYield() {
 			k.release(longer, k.lastStart().Add(runTime))
-			pause(ctx, 2*pollInterval)
+			wait.Sleep(ctx, 2*pollInterval)
 			continue
 		}
-		wait, err := k.round(ctx, longer)
+		idle, err := k.round(ctx, longer)
 		if err != nil {
 			k.database.note(err)
-			pause(ctx, retryInterval)
+			wait.Sleep(ctx, retryInterval)
 			continue
 		}
 		k.database.end()
-		k.await(ctx, wait)
+		k.await(ctx, idle)
 	}
 	// The last second is for the database.
 	k.release(longer, time.Now().Add(grace-time.Second))
 }
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
-func (k *keyed) round(ctx, longer context.Context) (wait time.Duration, err error) {
+func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err error) {
 	wantsStep := k.wantsStep()
 	k.retry()
 	planned := k.plan()

@@ -14,7 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 )
 
 // mySQL is the [dialect] on MySQL and MariaDB. Its statements have no arguments, because drivers convert texts to a character set that
@@ -45,7 +45,7 @@ func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table stri
 
 // findMySQL returns maxLength only if the last statement of the migration was executed.
 func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
-	if m.schema, err = tables.MySQLSchema(ctx, db, c.schema); err != nil {
+	if m.schema, err = migrations.MySQLSchema(ctx, db, c.schema); err != nil {
 		return m, err
 	}
 	m.table = m.schema + c.table()

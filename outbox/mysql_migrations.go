@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 )
 
 const mysqlTables = `create table {table} (
@@ -71,7 +71,7 @@ func (m mySQL) create(ctx context.Context, db *sql.DB) error {
 	if v != nil && v.isSharded {
 		statements = m.text(shardedTables)
 	}
-	return tables.MigrateMySQL(ctx, db, m.schema, []string{statements})
+	return migrations.MigrateMySQL(ctx, db, m.schema, []string{statements})
 }
 
 func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
@@ -98,5 +98,5 @@ func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
 	if messages > maxCopiedMessages || size > maxCopiedBytes {
 		return errors.New("the backlog is too large to copy while handlers wait")
 	}
-	return tables.MigrateMySQL(ctx, db, m.schema, []string{m.text(plainSize)})
+	return migrations.MigrateMySQL(ctx, db, m.schema, []string{m.text(plainSize)})
 }

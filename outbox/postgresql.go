@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 )
 
 // postgreSQL is the [dialect] on PostgreSQL.
@@ -35,13 +36,13 @@ const createQuery = `create table {table} (
 	create index on {table} ("offset")`
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
-	return tables.MigrateTable(ctx, db, c.schema, c.table(), 0, func(schema string) []string {
+	return migrations.MigrateTable(ctx, db, c.schema, c.table(), 0, func(schema string) []string {
 		return []string{postgreSQL{table: schema + c.table()}.text(createQuery)}
 	})
 }
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
-	schema, err := tables.Find(ctx, db, c.schema, c.table())
+	schema, err := migrations.Find(ctx, db, c.schema, c.table())
 	p := postgreSQL{table: schema + c.table()}
 	var lacksLease bool
 	if err == nil {

@@ -85,7 +85,7 @@ func (vitess) begin(ctx context.Context, conn *sql.Conn) error {
 }
 
 func (v vitess) commit(ctx context.Context, conn *sql.Conn) error {
-	(&tables.Tables{Dialect: v.session}).On(conn).Restore(ctx, false)
+	v.session.On(conn).Restore(ctx, false)
 	return nil
 }
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -42,11 +42,11 @@ func WriteMigrations(dir string, d sqlstore.Dialect, schema string) error {
 	var err error
 	switch d {
 	case sqlstore.PostgreSQL():
-		err = writeSteps(dir, tables.Steps("parking/postgresql", quoted(`"`)))
+		err = writeSteps(dir, migrations.Steps("parking/postgresql", quoted(`"`)))
 	case sqlstore.MySQL():
-		err = writeSteps(dir, tables.Steps("parking/mysql", quoted("`")))
+		err = writeSteps(dir, migrations.Steps("parking/mysql", quoted("`")))
 	case sqlstore.SQLite():
-		err = writeSteps(dir, tables.Steps("parking/sqlite", ""))
+		err = writeSteps(dir, migrations.Steps("parking/sqlite", ""))
 	default:
 		err = errors.New("the dialect is not set; pass sqlstore.PostgreSQL(), MySQL() or SQLite()")
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // This file follows a parked event from its lease to its deletion.
@@ -103,10 +104,10 @@ func (s *subscription) send(ctx, closing context.Context, t *ticket) (isAcked bo
 	case <-msg.Nacked():
 	case <-closing.Done():
 	}
-	if isClosed(t.begun) {
+	if wait.IsClosed(t.begun) {
 		await(closing, t.ended)
 	}
-	return isClosed(msg.Acked())
+	return wait.IsClosed(msg.Acked())
 }
 
 // renew keeps the lease until ctx ends. A failure is harmless, and usual on SQLite, where the handler has the only write lock.
@@ -128,7 +129,7 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 	_, isProcessed := t.outcome()
 	v := parked.Verdict{State: parked.Retrying, Err: errReturned, DespiteClaim: isProcessed}
 	// The handler may have run without a claim, so only a person may repeat that.
-	if isAcked && !isClosed(t.begun) {
+	if isAcked && !wait.IsClosed(t.begun) {
 		v.State, v.Err = parked.Stuck, errBypassed
 	}
 	if t.retry.Abandoned >= maxAbandoned {

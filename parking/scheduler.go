@@ -3,6 +3,8 @@ package parking
 import (
 	"context"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // scheduler decides which parked events of a subscription run next. One goroutine owns its fields.
@@ -99,7 +101,7 @@ func (s *scheduler) note(j job) {
 		s.probing, s.afterGroup = s.probing-1, j.afterGroup
 	}
 	// A handler that gets one message at a time must not spend all its time on probes that time out.
-	if j.isProbe && !j.isAvailable && !isClosed(s.sub.turns.parallel) {
+	if j.isProbe && !j.isAvailable && !wait.IsClosed(s.sub.turns.parallel) {
 		s.restUntil = time.Now().Add(time.Since(s.lastProbe))
 	}
 	if j.isAvailable {

@@ -13,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // noKey stands for the empty key, which would keep no order in the table.
@@ -93,7 +94,7 @@ func (s *subscription) logBypass(ctx context.Context, msg *message.Message, t *t
 	case <-msg.Acked():
 	case <-msg.Nacked():
 	}
-	if !isClosed(t.begun) && ctx.Err() == nil {
+	if !wait.IsClosed(t.begun) && ctx.Err() == nil {
 		s.log.error("parking: a message cannot be parked, so its key may go on without it", errBypassed)
 	}
 }
@@ -121,14 +122,5 @@ func (s *subscription) use(ctx context.Context, statements func(ctx context.Cont
 	defer cancel()
 	if err := statements(timed); err != nil && ctx.Err() == nil {
 		s.log.error("parking: cannot use the table, so retries may be late; trying again", err)
-	}
-}
-
-func isClosed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/wrapped"
+	"github.com/watermill-idempotency/idempotency/internal/database/stores"
 )
 
 // Table lets operators see, retry and discard the parked events of a store. It is safe for concurrent use.
@@ -174,7 +174,7 @@ type Content struct {
 }
 
 func findTable(store any) (parked.Table, error) {
-	found, ok := wrapped.Find[parked.Store](store)
+	found, ok := stores.Find[parked.Store](store)
 	if !ok {
 		return nil, fmt.Errorf("%w: a %T cannot park events; use a store of postgres or sqlstore, or add the method Unwrap() idempotency.Store",
 			errors.ErrUnsupported, store)

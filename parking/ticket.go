@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // ticket implements [parked.Ticket] for one delivery.
@@ -86,7 +87,7 @@ func (t *ticket) End(isProcessed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.isProcessed = isProcessed
-	if !isClosed(t.ended) {
+	if !wait.IsClosed(t.ended) {
 		close(t.ended)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/nested"
-	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
@@ -44,7 +44,7 @@ func (db *DB) querierFor(ctx context.Context) querier {
 	message, err := idempotency.TxFromContext[handlerTx](ctx)
 	switch {
 	case errors.Is(err, idempotency.ErrTxEnded):
-		return joined{eventTx: &tx{Event: &nested.Event{Session: session.Refusing(err)}}}
+		return joined{eventTx: &tx{Event: &handlertx.Event{Session: handlertx.Refusing(err)}}}
 	case err != nil || message.eventTx.store.pool != db.pool:
 		if _, hasMessage := idempotency.KeyFromContext(ctx); !hasMessage {
 			unjoined.Note(txOwner{db.pool})
@@ -99,7 +99,7 @@ func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err
 	}
 	// In pgx, the end of a context does not roll a transaction back.
 	j.source.Savepoint, err = j.eventTx.Begin(context.WithoutCancel(ctx),
-		sql.TxOptions{Isolation: nested.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})
+		sql.TxOptions{Isolation: tables.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})
 	if err != nil {
 		return nil, err
 	}

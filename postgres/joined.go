@@ -10,8 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/nested"
-	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
@@ -22,10 +21,10 @@ type handlerTx struct{ joined }
 func (handlerTx) String() string { return "pgx.Tx" }
 
 // Commit is refused.
-func (handlerTx) Commit(context.Context) error { return session.ErrRefused }
+func (handlerTx) Commit(context.Context) error { return handlertx.ErrRefused }
 
 // Rollback is refused.
-func (handlerTx) Rollback(context.Context) error { return session.ErrRefused }
+func (handlerTx) Rollback(context.Context) error { return handlertx.ErrRefused }
 
 // repositoryTx is the [pgx.Tx] that [DB.BeginTx] returns in a handler. It ends with the errors of a transaction of the pool.
 type repositoryTx struct{ joined }
@@ -51,7 +50,7 @@ func asPool(err error) error {
 type joined struct {
 	pgx.Tx
 	eventTx *tx
-	source  nested.Source
+	source  handlertx.Source
 	// name stands for the name of the savepoint, which pgx does not show.
 	name string
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 )
 
 // Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
@@ -21,7 +22,7 @@ import (
 // up after half of the time that ctx has left. See [RequireLatest].
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	err := access(pool)(func(db *sql.DB) error {
-		return tables.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))
+		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))
 	})
 	if err != nil {
 		return fmt.Errorf("postgres: Migrate: %w", err)
@@ -43,7 +44,7 @@ func WriteMigrations(dir string, opts ...Option) error {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)
 	}
 	now := time.Now().UTC()
-	for i, step := range tables.Steps("postgresql", prefix) {
+	for i, step := range migrations.Steps("postgresql", prefix) {
 		name := fmt.Sprintf("_idempotency_%d.sql", i+1)
 		found, err := filepath.Glob(filepath.Join(dir, "*"+name))
 		if err == nil && len(found) == 0 {

@@ -11,20 +11,20 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/nested"
-	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/claims"
 )
 
 // tx is a transaction that holds a claim.
 type tx struct {
-	*nested.Event
+	*handlertx.Event
 	store *Store
 	key   idempotency.Key
 	// conn is nil when the transaction is over.
 	conn *pgxpool.Conn
 	tx   pgx.Tx
-	// mark identifies the transaction that inserted the claim. See [tables.Statements].
+	// mark identifies the transaction that inserted the claim. See [claims.Statements].
 	mark      string
 	claimedAt time.Time
 
@@ -34,27 +34,27 @@ type tx struct {
 
 // Raw implements [idempotency.Tx].
 func (t *tx) Raw() any {
-	return handlerTx{joined{Tx: t.tx, eventTx: t, source: nested.Source{IsDirect: true}}}
+	return handlerTx{joined{Tx: t.tx, eventTx: t, source: handlertx.Source{IsDirect: true}}}
 }
 
-// Control implements [nested.Conn].
+// Control implements [handlertx.Conn].
 func (t *tx) Control(ctx context.Context, statements string) error {
 	_, err := t.exec(ctx, statements)
 	return err
 }
 
-// IsGone implements [nested.Conn].
+// IsGone implements [handlertx.Conn].
 func (t *tx) IsGone(context.Context) bool { return t.conn.Conn().PgConn().TxStatus() == 'I' }
 
-// Record implements [nested.Conn].
+// Record implements [handlertx.Conn].
 func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
-	record, _, err := t.readRecord(ctx, t.store.tables.Record)
+	record, _, err := t.readRecord(ctx, t.store.claims.Record)
 	return record, err
 }
 
 // SelfWait returns an error if the handler waits for something that is not freed until it returns. The middleware calls it.
 func (t *tx) SelfWait(ctx context.Context) error {
-	return t.store.tables.SelfWait(ctx, t.mark, t.store.usage)
+	return t.store.claims.SelfWait(ctx, t.mark, t.store.usage)
 }
 
 // ClaimedAt returns the time of the claim. After an unanswered COMMIT, the middleware recognises its own claim by it.
@@ -70,7 +70,7 @@ func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
 	err := t.commit(ctx, produced)
 	switch {
 	case err == nil:
-	case errors.Is(err, session.ErrEnded):
+	case errors.Is(err, handlertx.ErrEnded):
 		err = errors.Join(err, t.storeProduced(ctx, produced))
 	case wasClosed || !t.conn.Conn().IsClosed():
 		// COMMIT was not sent, or the server has refused it and still answers.
@@ -92,8 +92,8 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 		return err
 	}
 	batch := &pgx.Batch{}
-	batch.Queue(tables.Check, t.mark).QueryRow(func(row pgx.Row) error {
-		return tables.CheckError(row.Scan(nil, nil, nil))
+	batch.Queue(claims.Check, t.mark).QueryRow(func(row pgx.Row) error {
+		return claims.CheckError(row.Scan(nil, nil, nil))
 	})
 	t.queueProduced(batch, produced)
 	batch.Queue("commit")
@@ -101,8 +101,8 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 }
 
 func (t *tx) queueProduced(batch *pgx.Batch, produced []*message.Message) {
-	for _, args := range t.store.tables.ProducedArgs(t.key, t.mark, produced) {
-		batch.Queue(t.store.tables.Produce, args...)
+	for _, args := range t.store.claims.ProducedArgs(t.key, t.mark, produced) {
+		batch.Queue(t.store.claims.Produce, args...)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/failures"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
 )
 
 // SaveFailure implements [idempotency.FailureLog]. The first shard that works keeps the failures of messages without an event ID.
@@ -36,7 +36,7 @@ func (s *Store) saveAnywhere(ctx context.Context, e idempotency.FailedEvent) (er
 // Failed implements [idempotency.FailureLog].
 func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	// The ack of an event may wait for this answer, so other shards must not delay it.
-	if eventID != "" && eventID != failures.OverflowID {
+	if eventID != "" && eventID != failurelog.OverflowID {
 		shard, err := s.ifKnown(ctx, eventID)
 		if shard == nil {
 			return nil, err
@@ -53,7 +53,7 @@ func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempo
 // ForgetFailure implements [idempotency.FailureLog].
 func (s *Store) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
 	// Another shard may have been the first when the failure was saved. Each shard counts its own overflow.
-	if key.EventID == "" || key.EventID == failures.OverflowID {
+	if key.EventID == "" || key.EventID == failurelog.OverflowID {
 		found, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]bool, error) {
 			existed, err := shard.ForgetFailure(ctx, key)
 			return []bool{existed}, err

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/queries"
 )
 
 // Lookup implements [idempotency.Operator].
@@ -46,7 +46,7 @@ func (s *Store) Unpublished(ctx context.Context, subscriberID string, olderThan 
 // Stats implements [idempotency.Operator].
 func (s *Store) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
 	all, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.SubscriberStats, error) { return shard.Stats(ctx) })
-	return tables.SumStats(all), err
+	return queries.SumStats(all), err
 }
 
 // Activity implements [idempotency.Operator].

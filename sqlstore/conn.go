@@ -9,8 +9,7 @@ import (
 	"log/slog"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/nested"
-	"github.com/watermill-idempotency/idempotency/internal/database/session"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
@@ -20,7 +19,7 @@ type conn struct {
 	openedWith context.Context //nolint:containedctx // Raw has no context of its own.
 
 	eventTx *tx
-	source  nested.Source
+	source  handlertx.Source
 
 	own *sql.Conn
 	// isHealthy says that database/sql has not discarded this connection.
@@ -31,7 +30,7 @@ var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; get 
 
 // join binds c to the message that ctx belongs to. A connection that is bound stays so, because its user may rely on its session.
 func (c *conn) join(ctx context.Context) error {
-	if c.source != (nested.Source{}) {
+	if c.source != (handlertx.Source{}) {
 		return nil
 	}
 	eventTx, err := c.store.txOf(ctx)
@@ -154,14 +153,14 @@ func (c *conn) Begin() (driver.Tx, error) {
 // refused is what a handler's Commit and Rollback lead to.
 type refused struct{}
 
-func (refused) Commit() error   { return session.ErrRefused }
-func (refused) Rollback() error { return session.ErrRefused }
+func (refused) Commit() error   { return handlertx.ErrRefused }
+func (refused) Rollback() error { return handlertx.ErrRefused }
 
 // savepoint is a [driver.Tx] in a message's transaction.
 type savepoint struct {
-	*nested.Savepoint
+	*handlertx.Savepoint
 	conn  *conn
-	outer nested.Source
+	outer handlertx.Source
 }
 
 func (s savepoint) Commit() error {

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 )
 
 // Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
@@ -14,7 +14,7 @@ import (
 // If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
 // up after half of the time that ctx has left. See [RequireLatest].
 func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
-	if err := tables.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
+	if err := migrations.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: Migrate: %w", err)
 	}
 	return nil

@@ -11,15 +11,15 @@ import (
 
 // ShardSuffix returns the text that the middleware appends to the event ID of a message. It is empty without [WithShardKey].
 func (s *Store) ShardSuffix(msg *message.Message) (string, error) {
-	if s.tables.Sharded == nil {
+	if s.tables.Sharding == nil {
 		return "", nil
 	}
-	return s.tables.Sharded.Suffix(msg)
+	return s.tables.Sharding.Suffix(msg)
 }
 
 // checkShardKey refuses a claim that could not be on the shard of its handler.
 func (s *Store) checkShardKey(eventID string) error {
-	if s.tables.Sharded == nil {
+	if s.tables.Sharding == nil {
 		return nil
 	}
 	if _, ok := tables.ShardKeyOf(eventID); !ok {

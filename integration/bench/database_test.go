@@ -18,7 +18,9 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/stores"
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -203,16 +205,16 @@ func (db *database) pgbench(b *testing.B, conns int) contender {
 	b.Helper()
 	pool := stdlib.OpenDBFromPool(db.pool)
 	defer func() { require.NoError(b, pool.Close()) }()
-	t, err := tables.Open(b.Context(), tables.PostgreSQL{}, func(do func(db *sql.DB) error) error { return do(pool) }, tables.Config{Schema: db.schema}, nil)
+	t, err := stores.Open(b.Context(), tables.PostgreSQL{}, func(do func(db *sql.DB) error) error { return do(pool) }, tables.Config{Schema: db.schema}, nil)
 	require.NoError(b, err)
 	const eventID = "'event-' || :client_id || '-' || :n"
-	claim := strings.NewReplacer("$1", "'shipping'", "$2", eventID, "$3", "'orders'", "$4", `'\x`+strings.Repeat("00", 33)+`'`).Replace(t.Claim)
+	claim := strings.NewReplacer("$1", "'shipping'", "$2", eventID, "$3", "'orders'", "$4", `'\x`+strings.Repeat("00", 33)+`'`).Replace(t.Claims.Claim)
 	file := filepath.Join(b.TempDir(), "pgbench.sql")
 	require.NoError(b, os.WriteFile(file, []byte(strings.Join([]string{
 		`\set n random(1, 1000000000000)`,
 		`\startpipeline`, "begin;", claim + ";", `\endpipeline`,
 		strings.Replace(db.write, "$1", eventID, 1) + ";",
-		`\startpipeline`, strings.Replace(tables.Check, "$1", "extract(epoch from now())::numeric::text", 1) + ";", "commit;", `\endpipeline`,
+		`\startpipeline`, strings.Replace(claims.Check, "$1", "extract(epoch from now())::numeric::text", 1) + ";", "commit;", `\endpipeline`,
 	}, "\n")), 0o600))
 	return contender{"pgbench", func(events int) time.Duration {
 		out, err := exec.CommandContext(b.Context(), "pgbench", "--no-vacuum", "--protocol=prepared", "--file="+file,

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -71,7 +71,9 @@ func (m *meter) grow(t *testing.T) {
 		m.measure(t, size, "new")
 	}
 
-	require.Empty(t, unsent(m.tables.Statements, m.sent), "add an operation that executes these statements")
+	for _, statements := range []any{m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements} {
+		require.Empty(t, unsent(statements, m.sent), "add an operation that executes these statements")
+	}
 	stats, err := m.Stats(t.Context())
 	require.NoError(t, err)
 	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
@@ -118,11 +120,11 @@ func (m *meter) operations(ctx context.Context) []operation {
 		}},
 		{"WarnOfHotRows", few, func() error {
 			for range 200 {
-				m.tables.WarnOfHotRows(ctx, 32, func(text string) tables.Row { return m.Pool.QueryRowContext(ctx, text) })
+				m.parts.Claims.WarnOfHotRows(ctx, 32, func(text string) claims.Row { return m.Pool.QueryRowContext(ctx, text) })
 			}
 			return nil
 		}},
-		{"SelfWait", few, func() error { return m.tables.SelfWait(ctx, "0", nil) }},
+		{"SelfWait", few, func() error { return m.parts.Claims.SelfWait(ctx, "0", nil) }},
 		{"Find", 2000, func() error { return errorOf(m.Find(ctx, key.EventID)) }},
 		{"Unpublished", 20 * backlog, func() error { return errorOf(m.Unpublished(ctx, "", 0, 10)) }},
 		{"Stats", 25_000, func() error { return errorOf(m.Stats(ctx)) }},
@@ -200,7 +202,7 @@ func (m *meter) insert(t *testing.T, table, values string, from, to int) {
 }
 
 // unsent returns the names of the statements that match none of the texts. On MySQL, the texts contain their arguments.
-func unsent[S tables.Statements | tables.ParkingStatements](statements S, texts []string) (names []string) {
+func unsent(statements any, texts []string) (names []string) {
 	argument := regexp.MustCompile(`\\\$\d+`)
 	var visit func(name string, value reflect.Value)
 	visit = func(name string, value reflect.Value) {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/stores"
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
@@ -26,7 +27,7 @@ type meter struct {
 	sqltest.Backend
 	dialect tables.Dialect
 	config  tables.Config
-	tables  *tables.Tables
+	parts   stores.Parts
 	others  *sql.DB                              // for other sessions; nil if one transaction writes at a time
 	reads   func() int                           // returns how many rows the connection has read so far
 	load    func(t *testing.T, statement string) // executes a statement that prepares the tables
@@ -163,7 +164,7 @@ func (m *meter) open(t *testing.T, d sqlstore.Dialect, schema string, connect fu
 func (m *meter) start(t *testing.T) {
 	t.Helper()
 	var err error
-	m.tables, err = tables.Open(t.Context(), m.dialect, func(do func(*sql.DB) error) error { return do(m.Pool) }, m.config, nil)
+	m.parts, err = stores.Open(t.Context(), m.dialect, func(do func(*sql.DB) error) error { return do(m.Pool) }, m.config, nil)
 	require.NoError(t, err)
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
 	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/parkedevents"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -38,7 +39,7 @@ func TestCostOfParking(t *testing.T) {
 			}
 			m.load(t, m.analyze+"{schema}.idempotency_parked")
 			y.park(stuck, "x")
-			line := tables.GateArgs(&parked.Gate{Name: y.name, Key: "x"}, "")[0]
+			line := parkedevents.GateArgs(&parked.Gate{Name: y.name, Key: "x"}, "")[0]
 			for i, rows := range []string{
 				fmt.Sprintf("'%s', 0, 'behind'", line),
 				"i, 1, case i % 3 when 0 then 'stuck' when 1 then 'retrying' else 'unavailable' end",
@@ -51,7 +52,7 @@ func TestCostOfParking(t *testing.T) {
 				m.load(t, m.analyze+"{schema}.idempotency_parked")
 				m.measureParking(y, fmt.Sprint(i, " new"))
 			}
-			statements := y.Table.(*tables.Parking).ParkingStatements
+			statements := y.Table.(*parkedevents.Table).Statements
 			// With one connection, MySQL gets the form of the gate that locks.
 			statements.Gate = ""
 			y.Empty(unsent(statements, m.sent), "add an operation that executes these statements")

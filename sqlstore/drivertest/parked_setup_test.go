@@ -16,7 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -46,7 +46,7 @@ func TestParkedMigrationFiles(t *testing.T) {
 
 		files, err := filepath.Glob(filepath.Join(dir, "*"))
 		require.NoError(t, err)
-		require.Len(t, files, len(tables.Steps("postgresql", ""))+1)
+		require.Len(t, files, len(migrations.Steps("postgresql", ""))+1)
 		last, err := os.ReadFile(files[len(files)-1])
 		require.NoError(t, err)
 		s.Exec(t, string(last))

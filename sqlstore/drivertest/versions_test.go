@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
+	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -41,7 +41,7 @@ func olderPostgreSQL(t *testing.T) olderTables {
 	schema := pgtest.Schema(t)
 	url := pgtest.URL(t) + "&search_path=" + schema
 	o := olderTables{openDB(t, "postgres", url, 1), openDB(t, "postgres", url+"&role=pg_monitor", 1), sqlstore.PostgreSQL(), schema}
-	o.exec(t, tables.Steps("postgresql", "")[:3]...)
+	o.exec(t, migrations.Steps("postgresql", "")[:3]...)
 	o.exec(t, "grant usage on schema {schema} to pg_monitor", "grant all on all tables in schema {schema} to pg_monitor")
 	return o
 }
@@ -50,7 +50,7 @@ func olderMySQL(t *testing.T) olderTables {
 	t.Helper()
 	config := mySQL(t, "multiStatements=true")
 	o := olderTables{owner: openDB(t, "mysql", config.FormatDSN()+"&sql_safe_updates=1", 1), dialect: sqlstore.MySQL(), schema: config.DBName}
-	o.exec(t, tables.Steps("mysql", "")[0], "create user {schema} identified by 'secret'", "grant select, insert, update, delete on {schema}.* to {schema}")
+	o.exec(t, migrations.Steps("mysql", "")[0], "create user {schema} identified by 'secret'", "grant select, insert, update, delete on {schema}.* to {schema}")
 	t.Cleanup(func() { o.exec(t, "drop user {schema}") })
 	config.User, config.Passwd = o.schema, "secret"
 	o.service = openDB(t, "mysql", config.FormatDSN(), 1)
@@ -62,7 +62,7 @@ func olderSQLite(t *testing.T) olderTables {
 	t.Helper()
 	db := openDB(t, "sqlite", filepath.Join(t.TempDir(), "test.db"), 1)
 	o := olderTables{db, db, sqlstore.SQLite(), "main"}
-	o.exec(t, tables.Steps("sqlite", "main.")[:3]...)
+	o.exec(t, migrations.Steps("sqlite", "main.")[:3]...)
 	return o
 }
 

@@ -4,10 +4,11 @@ import (
 	"database/sql"
 	"runtime"
 	"testing"
-	"time"
 	"weak"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 func TestLimitIsReleasedWithItsPool(t *testing.T) {
@@ -24,5 +25,5 @@ func TestLimitIsReleasedWithItsPool(t *testing.T) {
 
 	require.False(t, isReleased(), "the pool is still in use")
 	runtime.KeepAlive(pool)
-	require.Eventually(t, isReleased, 20*time.Second, 50*time.Millisecond)
+	await.True(t, isReleased)
 }

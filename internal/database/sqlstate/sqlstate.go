@@ -1,4 +1,4 @@
-// Package sqlstate judges the error codes of PostgreSQL, MySQL and MariaDB.
+// Package sqlstate judges the error codes of the databases: whether the handler or the database caused an error.
 package sqlstate
 
 import (

@@ -3,21 +3,15 @@ package tables
 import (
 	"context"
 	"database/sql"
-	"time"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
-	"github.com/watermill-idempotency/idempotency/internal/database/nested"
 )
 
-// Conn executes [Statements] on a connection. The statements of handlers go straight to the embedded [sql.Conn].
+// Conn executes the library's own statements on a connection. The statements of handlers go straight to the embedded [sql.Conn].
 type Conn struct {
 	*sql.Conn
 	dialect Dialect
 }
-
-// On returns a connection for [Statements].
-func (t *Tables) On(conn *sql.Conn) Conn { return Conn{conn, t.Dialect} }
 
 // ExecContext executes a statement.
 func (c Conn) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
@@ -46,40 +40,16 @@ func (c Conn) Scan(ctx context.Context, text string, args []any, to ...any) erro
 	return c.QueryRowContext(ctx, text, args...).Scan(to...)
 }
 
-// Claimed is what the database returns for a new claim, see [Statements].
-type Claimed struct {
-	Mark         string
-	At           time.Time
-	IsNewSession bool
-
-	// These fields are the query of [Claimed.Prove].
-	proof string
-	args  []any
-}
-
-// InsertClaim begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
-func (t *Tables) InsertClaim(ctx context.Context, conn Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
-	args := ClaimArgs(c)
-	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, isSerializable)
-	claimed.proof, claimed.args = t.proof, args
-	if t.IsDuplicate(err) {
-		err = sql.ErrNoRows
-	}
-	return claimed, err
-}
-
-func scanClaim(ctx context.Context, conn Conn, text string, args []any) (c Claimed, err error) {
-	err = conn.Scan(ctx, text, args, &c.Mark, Timestamp{&c.At}, &c.IsNewSession)
-	return c, err
-}
-
-// Levels returns what chooses the isolation level of handlers' transactions.
-func (t *Tables) Levels(ctx context.Context) (levels *nested.Levels, err error) {
-	err = t.access(func(db *sql.DB) error {
-		levels, err = t.levels(ctx, db)
-		return err
+// Read executes a query whose result may be of any size, outside of transactions.
+func (c Conn) Read(ctx context.Context, query string, args []any, scan func(rows *sql.Rows) error) error {
+	return c.Unlimited(ctx, func() error {
+		rows, err := c.QueryContext(ctx, query, args...) //nolint:rowserrcheck // scan does
+		if err != nil {
+			return err
+		}
+		defer func() { _ = rows.Close() }()
+		return scan(rows)
 	})
-	return levels, describe("read the isolation level", err)
 }
 
 // InTx runs do between BEGIN and COMMIT.
@@ -112,9 +82,10 @@ func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
 	return err
 }
 
-// Discard lets the pool close a connection to a server. An embedded database may be in memory, and would be lost.
-func (t *Tables) Discard(conn *sql.Conn) {
-	if !t.IsEmbedded() {
-		drivers.Discard(conn)
+// Affected returns the number of rows that a statement has changed.
+func Affected(result sql.Result, err error) (int64, error) {
+	if err != nil {
+		return 0, err
 	}
+	return result.RowsAffected()
 }

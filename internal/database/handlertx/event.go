@@ -1,0 +1,202 @@
+// Package handlertx guards the transaction of an event while its handler uses it. A [Session] remembers the errors of statements. An
+// [Event] adds savepoints, so that code that was written for a pool can run in it; see docs/guides/repositories.md.
+package handlertx
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+// Conn is the connection of an event's transaction.
+type Conn interface {
+	// Control executes statements without arguments. A semicolon at the end of a line separates them.
+	Control(ctx context.Context, statements string) error
+	// IsGone reports whether a failed statement has rolled back the transaction, so that the next one would commit by itself.
+	IsGone(ctx context.Context) bool
+	// Record returns the record of the event as the connection sees it, or nil.
+	Record(ctx context.Context) (*idempotency.Record, error)
+	// ClaimedAt returns the time that the record of this attempt has.
+	ClaimedAt() time.Time
+}
+
+// Event is the transaction of one attempt. The mutex of its session guards it.
+type Event struct {
+	*Session
+	// IsSerializable says that the store must begin the transaction at that level instead of the pool's.
+	IsSerializable bool
+	// HasSetAutocommit says that the connection must not return to the pool.
+	HasSetAutocommit bool
+
+	levels   *Levels
+	key      idempotency.Key
+	conn     Conn
+	snapshot snapshot
+
+	// mayHaveEnded says that the handler may have committed the claim, and hasEnded that MySQL has confirmed it.
+	mayHaveEnded atomic.Bool
+	hasEnded     bool
+	isExposed    atomic.Bool
+
+	begun int
+	open  []*Savepoint
+	// writes has the source of each write that was made while a savepoint was open.
+	writes []Source
+	// hasDropped says that a rollback has undone an inner transaction that the pool would have kept.
+	hasDropped bool
+	// broken keeps the handler from going on, and the event from committing.
+	broken error
+}
+
+// Source says which handle a handler has used for a statement.
+type Source struct {
+	// Savepoint is nil outside of a repository's transaction.
+	Savepoint *Savepoint
+	// IsDirect says that the handler uses the event's transaction itself, and so knows that all savepoints cover the statement.
+	IsDirect bool
+}
+
+var errGone = errors.New("a failed statement has rolled back the transaction; return its error")
+
+// Run runs a statement of the handler. execute reports whether it found or changed no row, which only matters on MySQL.
+func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute func() (isEmpty bool, err error)) error {
+	return e.do(ctx, func() error {
+		effects := e.levels.Syntax.Effects(text)
+		effects.MayRead = effects.MayRead || e.hasSnapshot() && e.levels.hidesRead(text)
+		if err := e.admit(ctx, from.Savepoint, effects); err != nil {
+			return err
+		}
+		e.mayHaveEnded.CompareAndSwap(false, effects.MayEnd)
+		e.HasSetAutocommit = e.HasSetAutocommit || effects.SetsAutocommit
+
+		isEmpty, err := execute()
+		err = sqlstate.Explain(err)
+
+		// A single statement that fails leaves nothing behind.
+		if len(e.open) > 0 && (err == nil || effects.Verb == "" || effects.MayEnd) {
+			if effects.MayWrite {
+				e.writes = append(e.writes, from)
+			}
+			if from.Savepoint != nil {
+				from.Savepoint.follow(effects.Savepoints)
+			}
+		}
+		if in := from.Savepoint; in != nil && err == nil && !effects.MayWrite {
+			in.hasRead, in.hasCalled = true, in.hasCalled || effects.MayCall
+		}
+		switch {
+		case err != nil && e.conn.IsGone(ctx):
+			// Only the text is kept, or a handler that retries after a deadlock would never stop.
+			e.broken = fmt.Errorf("%w: %s", errGone, err.Error())
+		case effects.MayEnd && e.hasLostClaim(ctx):
+			e.broken = ErrEnded
+		case e.hasSnapshot() && e.snapshot.hidesRow(effects, text, args, isEmpty, err):
+			return e.restart(true)
+		}
+		return err
+	})
+}
+
+// Expose notes that the handler keeps the driver's connection, on which it may do anything. It is safe for concurrent use.
+func (e *Event) Expose() {
+	e.isExposed.Store(true)
+	e.mayHaveEnded.Store(true)
+}
+
+// do runs a call of the handler, unless the transaction can no longer commit.
+func (e *Event) do(ctx context.Context, call func() error) error {
+	return e.Do(ctx, func() error {
+		if err := e.undoCancelled(ctx); err != nil {
+			return err
+		}
+		return call()
+	})
+}
+
+// admit returns an error for a statement that must not run.
+func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effects) error {
+	switch {
+	case in != nil && in.err != nil:
+		return in.err
+	case in != nil && effects.MayWrite && in.isRacing():
+		e.broken = errOverlap
+		return e.broken
+	case effects.Commits != "":
+		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)
+	case e.hasSnapshot() && effects.MayRead && !e.snapshot.use(in):
+		return e.restart(true)
+	case in != nil && in.options.ReadOnly && effects.MayWrite && e.levels.Syntax == sqltext.PostgreSQL:
+		// The setting comes this late because it would also refuse writes beside the savepoint.
+		return e.conn.Control(ctx, "set transaction read only")
+	}
+	return nil
+}
+
+// hasLostClaim reports whether the handler has rolled back. Its later writes would commit without a claim, in each attempt.
+func (e *Event) hasLostClaim(ctx context.Context) bool {
+	if e.levels.Syntax == sqltext.MySQL {
+		// Inside a Serializable transaction, reading the record would lock gaps.
+		if !e.conn.IsGone(ctx) {
+			return false
+		}
+		e.hasEnded = true
+	}
+	record, err := e.conn.Record(ctx)
+	return err == nil && !e.owns(record)
+}
+
+func (e *Event) owns(record *idempotency.Record) bool {
+	return record != nil && record.ClaimedAt.Equal(e.conn.ClaimedAt())
+}
+
+// Settle returns an error if the transaction must not commit. Stores call it after [Session.End].
+func (e *Event) Settle(ctx context.Context) error {
+	if err := e.Restarted(); err != nil {
+		return err
+	}
+	if err := e.undoCancelled(ctx); err != nil {
+		return err
+	}
+	for _, s := range e.open {
+		if slices.Contains(e.writes[s.since:], Source{Savepoint: s}) {
+			return errForgotten
+		}
+	}
+	if e.IsSerializable && e.begun == 0 && !e.mayHaveEnded.Load() {
+		// This handler may rely on the pool's level, although an earlier event of the subscriber needed another.
+		if err := e.provide(e.levels.Default); err != nil {
+			return err
+		}
+	}
+	// The handler has succeeded, so a claim that it has committed must stay.
+	e.mayHaveEnded.Store(false)
+	if e.hasDropped {
+		slog.ErrorContext(ctx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins",
+			"subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
+	}
+	return nil
+}
+
+// Withdraw deletes the claim if a handler has committed it and then failed. Otherwise, the event would count as processed.
+// The error then wraps [idempotency.ErrTxEnded]. Stores call it once the connection is back in the pool.
+func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error {
+	if !e.mayHaveEnded.Swap(false) {
+		return nil
+	}
+	record, err := store.Lookup(ctx, e.key)
+	if err != nil || !e.owns(record) {
+		return err
+	}
+	if _, err := store.Forget(ctx, e.key); err != nil {
+		return fmt.Errorf("%w: the event counts as processed; forget it before a replay: %w", idempotency.ErrTxEnded, err)
+	}
+	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
+}

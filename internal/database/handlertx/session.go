@@ -1,0 +1,131 @@
+package handlertx
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+)
+
+var (
+	// ErrRefused is what a handler gets that calls Commit or Rollback.
+	ErrRefused = errors.New("handlers must not end the transaction; return an error to roll back or nil to commit")
+	// ErrEnded is what Commit returns if the handler has executed COMMIT or ROLLBACK as SQL.
+	ErrEnded = fmt.Errorf("%w: %w", idempotency.ErrTxEnded, ErrRefused)
+
+	errOver = fmt.Errorf("%w: the handler has returned", idempotency.ErrTxEnded)
+)
+
+// Session is the handler's side of an event's transaction.
+type Session struct {
+	// Judge returns who caused the error of a statement.
+	Judge func(err error) idempotency.Fault
+
+	// mu is held while a statement runs.
+	mu sync.Mutex
+	// refusal is what all further statements return.
+	refusal error
+	// failure is the error of the last statement that failed.
+	failure error
+	restart error
+	fault   idempotency.Fault
+	// expired says that a statement's context has ended, which makes drivers close the connection.
+	expired bool
+
+	isLost, hasDeadlocked bool
+}
+
+// Refusing returns a session that refuses all statements with err.
+func Refusing(err error) *Session { return &Session{refusal: err} }
+
+// Do runs a statement of the handler, unless the transaction is over. The session remembers an error even if the handler hides
+// it.
+func (s *Session) Do(ctx context.Context, statement func() error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := cmp.Or(s.refusal, s.restart); err != nil {
+		return err
+	}
+	err := statement()
+	// InFailedTransaction only follows another error, and must not hide it.
+	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction {
+		s.failure = err
+		s.expired = s.expired || ctx.Err() != nil
+		s.note(err)
+	}
+	return err
+}
+
+// Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.
+// Call it inside [Session.Do] or after [Session.End].
+func (s *Session) Restart(cause error) error {
+	s.restart = cause
+	return cause
+}
+
+// Restarted returns the cause of [Session.Restart], or nil. Commit calls it after [Session.End], and must roll back if there is one.
+func (s *Session) Restarted() error { return s.restart }
+
+func (s *Session) note(err error) {
+	s.hasDeadlocked = s.hasDeadlocked || drivers.IsDeadlock(err)
+	s.blame(s.Judge(err))
+}
+
+func (s *Session) blame(fault idempotency.Fault) {
+	if fault == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
+		s.fault = fault
+	}
+}
+
+// End refuses all further statements. It waits for one that a goroutine of the handler still runs.
+func (s *Session) End() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refusal = errOver
+}
+
+// IsSuspect reports whether a statement failed because an earlier handler may have changed the session. The next attempt needs
+// another one.
+func (s *Session) IsSuspect() bool { return sqlstate.SuggestsDirtySession(s.failure) }
+
+// Lost notes that the connection is lost.
+func (s *Session) Lost() {
+	s.isLost = true
+	if s.expired {
+		s.blame(idempotency.FaultUnclear)
+	} else {
+		s.blame(idempotency.FaultDatabase)
+	}
+}
+
+// IsLost reports whether the attempt failed because its connection is lost. The middleware calls it.
+func (s *Session) IsLost() bool { return s.isLost && s.restart == nil }
+
+// HasDeadlocked reports whether a statement met a deadlock. The middleware calls it.
+func (s *Session) HasDeadlocked() bool { return s.hasDeadlocked }
+
+// RolledBack returns the error of Commit for a transaction that was rolled back.
+func (s *Session) RolledBack(err error) error {
+	s.note(err)
+	if sqlstate.Of(err) == sqlstate.InFailedTransaction && s.failure != nil {
+		err = fmt.Errorf("a statement failed and the handler ignored its error; return it, or run the statement in a savepoint: %w", s.failure)
+	}
+	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, err)
+}
+
+// Fault implements [idempotency.Tx]. The errors that the session has seen decide. If there were none, the code in err does,
+// because some statements go around the session.
+func (s *Session) Fault(err error) idempotency.Fault {
+	if s.restart != nil {
+		return idempotency.FaultDatabase
+	}
+	if s.fault == idempotency.FaultHandler {
+		return sqlstate.Fault(err)
+	}
+	return s.fault
+}

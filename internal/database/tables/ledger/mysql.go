@@ -1,0 +1,31 @@
+package ledger
+
+func mySQLStatements(in func(text string) string) Statements {
+	return Statements{
+		beginCall: []string{
+			in(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
+				where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
+					and (held_until <= utc_timestamp(6) or holder = $4)`),
+			in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
+		},
+		answerCall: in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
+				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
+			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
+		callNotExecuted: in(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
+		readCall: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+			from {schema}idempotency_call where name = $1 and call_key = $2`),
+		exampleAnswer: in(`select answer from (
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
+				union all
+				(select answer, begun_at from {schema}idempotency_call where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
+			) near order by begun_at desc limit 1`),
+		openCalls: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+			from {schema}idempotency_call
+			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
+		// The server counts only rows that change. Setting the time makes the row count even if the answer is the same.
+		answerCallByHand: in(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3`),
+		forgetCall: in(`delete from {schema}idempotency_call
+			where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6)`),
+	}
+}

@@ -1,0 +1,72 @@
+package queries
+
+// OFFSET 0 keeps the planner from turning a subquery into a join, which may read a whole table.
+func postgreSQLStatements(in func(text string) string) Statements {
+	return Statements{
+		forgetProduced: in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
+		forgetClaim:    in(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
+
+		// The subqueries look each claim up by its key. A join may read the whole table, depending on statistics.
+		unpublished: in(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
+				select p.subscriber_id, p.event_id, count(*) as messages,
+					(select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
+					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
+				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+			) event where claimed_at <= now() - make_interval(secs => $2) order by claimed_at limit $3`),
+
+		// The recursion jumps from one subscriber to the next in the index. Counting millions of claims takes seconds. From 1,000
+		// on, the planner's statistics are good enough.
+		stats: in(`with recursive subscriber (id) as (
+				select min(subscriber_id) from {schema}idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			), unpublished as (
+				select p.subscriber_id, count(distinct p.event_id) as events,
+					min((select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
+				from {schema}idempotency_produced_message p group by p.subscriber_id
+			)
+			select s.id,
+				(select case when count(*) < 1000 then count(*) else greatest(count(*), (
+					select (t.reltuples * v.frequency)::bigint
+					from pg_class t
+					join pg_namespace n on n.oid = t.relnamespace
+					join pg_stats a on a.schemaname = n.nspname and a.tablename = t.relname and a.attname = 'subscriber_id',
+					unnest(a.most_common_vals::text::text[], a.most_common_freqs) v (id, frequency)
+					where t.oid = to_regclass('{schema}idempotency_claim') and v.id = s.id
+				)) end from (select from {schema}idempotency_claim c where c.subscriber_id = s.id order by c.claimed_at limit 1000) few),
+				(select to_json(min(c.claimed_at)) from {schema}idempotency_claim c where c.subscriber_id = s.id),
+				(select to_json(max(c.claimed_at)) from {schema}idempotency_claim c where c.subscriber_id = s.id),
+				coalesce(u.events, 0), to_json(u.oldest)
+			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
+
+		oldest: in(`select to_json(max(claimed_at)) from (
+				select claimed_at from {schema}idempotency_claim
+				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit 1000
+			) batch`),
+		purge: in(`delete from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
+			and not exists (select 1 from {schema}idempotency_produced_message p
+				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`),
+
+		subscribersOf: in(`with recursive subscriber (id) as (
+				select min(subscriber_id) from {schema}idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			)
+			select s.id from subscriber s where exists (select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1 offset 0)`),
+
+		// The query counts a part only if it may have fewer than 60 claims. In that case, its 30th and 30th last claims are not
+		// in order.
+		parts: in(`with part as materialized (
+				select part.first, part.last,
+					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+						order by c.claimed_at limit 1 offset 29) as early,
+					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+						order by c.claimed_at desc limit 1 offset 29) as late
+				from (select (bounds ->> 0)::timestamptz as first, (bounds ->> 1)::timestamptz as last from json_array_elements($2::text::json) bounds) part
+			)
+			select case when early < late then 60 else (select count(*) from (
+				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
+			) few) end, to_json(early), to_json(late)
+			from part order by first`),
+	}
+}

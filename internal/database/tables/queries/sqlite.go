@@ -1,0 +1,64 @@
+package queries
+
+func sqliteStatements(func(text string) string) Statements {
+	return Statements{
+		forgetProduced: `delete from main.idempotency_produced_message where subscriber_id = $1 and event_id = $2`,
+		forgetClaim:    `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,
+
+		unpublished: `select subscriber_id, event_id, topic, claimed_at, messages from (
+				select p.subscriber_id, p.event_id, count(*) as messages,
+					(select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
+					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
+				from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+			) event where claimed_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by claimed_at limit $3`,
+
+		// The recursion jumps from one subscriber to the next in the index.
+		stats: `with recursive subscriber (id) as (
+				select min(subscriber_id) from main.idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			), unpublished as (
+				select p.subscriber_id, count(distinct p.event_id) as events,
+					min((select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
+				from main.idempotency_produced_message p group by p.subscriber_id
+			)
+			select s.id,
+				(select count(*) from (select 1 from main.idempotency_claim c where c.subscriber_id = s.id limit 10000) few),
+				(select min(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
+				(select max(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
+				coalesce(u.events, 0), u.oldest
+			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`,
+		statsLimit: 10_000,
+
+		oldest: `select max(claimed_at) from (
+				select claimed_at from main.idempotency_claim
+				where subscriber_id = $1 and claimed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and claimed_at > $3
+				order by claimed_at limit 1000
+			) batch`,
+		purge: `delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
+			and not exists (select 1 from main.idempotency_produced_message p
+				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id)`,
+
+		subscribersOf: `with recursive subscriber (id) as (
+				select min(subscriber_id) from main.idempotency_claim
+				union all
+				select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+			)
+			select s.id from subscriber s where exists (select 1 from main.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`,
+
+		// The query counts a part only if it may have fewer than 60 claims. In that case, its 30th and 30th last claims are not
+		// in order.
+		parts: `with part as materialized (
+				select part.first, part.last,
+					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+						order by c.claimed_at limit 1 offset 29) as early,
+					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+						order by c.claimed_at desc limit 1 offset 29) as late
+				from (select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part
+			)
+			select case when early < late then 60 else (select count(*) from (
+				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
+			) few) end, early, late
+			from part order by first`,
+	}
+}
