@@ -1,0 +1,66 @@
+// Package drivers tests more drivers and the ORMs, on PostgreSQL and SQLite: make test-all PARTS=drivers.
+package drivers
+
+import (
+	"database/sql"
+	"testing"
+
+	"entgo.io/ent/dialect"
+	_ "github.com/jackc/pgx/v5/stdlib"
+	_ "github.com/lib/pq"
+	_ "github.com/mattn/go-sqlite3"
+	"github.com/uptrace/bun/dialect/pgdialect"
+	"github.com/uptrace/bun/dialect/sqlitedialect"
+	"go.uber.org/goleak"
+	"gorm.io/driver/postgres"
+	"gorm.io/driver/sqlite"
+	"gorm.io/gorm"
+	_ "modernc.org/sqlite"
+
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+)
+
+var (
+	drivers = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Modernc, dbtest.Mattn}
+	// Package drivertest runs the cheap scenarios with the other two.
+	further = dbtest.Drivers{dbtest.PQ, dbtest.Mattn}
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m, ormtest.IgnoreGORM) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, further)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, further)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, further.Only("PostgreSQL"))
+}
+
+func TestPool(t *testing.T) {
+	t.Parallel()
+	pooltest.Run(t, drivers)
+}
+
+func TestORMs(t *testing.T) {
+	t.Parallel()
+	ormtest.Run(t, ormtest.Engine{
+		Name: dialect.Postgres, Insert: "insert into effect values ($1)", Bun: pgdialect.New(),
+		GORM: func(db *sql.DB) gorm.Dialector { return postgres.New(postgres.Config{Conn: db}) },
+	}, drivers.Only("PostgreSQL"))
+	ormtest.Run(t, ormtest.Engine{
+		Name: dialect.SQLite, Insert: "insert into effect values (?)", Bun: sqlitedialect.New(),
+		GORM: func(db *sql.DB) gorm.Dialector { return sqlite.New(sqlite.Config{Conn: db}) },
+	}, drivers.Only("SQLite"))
+}

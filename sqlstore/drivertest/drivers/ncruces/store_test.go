@@ -1,0 +1,27 @@
+// Package ncruces tests a driver that cannot be in one program with mattn's, because both register the name "sqlite3".
+package ncruces
+
+import (
+	"testing"
+
+	_ "github.com/ncruces/go-sqlite3/driver"
+	"go.uber.org/goleak"
+
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+)
+
+var drivers = dbtest.Drivers{dbtest.Ncruces}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, drivers)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, drivers)
+}

@@ -1,0 +1,37 @@
+// Package drivertest runs the stores, the outbox and parking on PostgreSQL with pgx, and on SQLite with modernc. It is part of
+// "make test", so it imports neither cgo nor an ORM.
+//
+// The scenarios are in internal. The other folders run them with more drivers, on MySQL and on Vitess.
+package drivertest
+
+import (
+	"testing"
+
+	_ "github.com/jackc/pgx/v5/stdlib"
+	"go.uber.org/goleak"
+	_ "modernc.org/sqlite"
+
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+)
+
+var drivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, drivers)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, drivers)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, drivers.Only("PostgreSQL"))
+}

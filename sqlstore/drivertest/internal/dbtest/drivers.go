@@ -1,0 +1,99 @@
+// Package dbtest runs scenarios with several drivers, and gives each scenario an empty database. The test imports the drivers of
+// PostgreSQL and SQLite, so that it compiles only those that it uses.
+package dbtest
+
+import (
+	"database/sql"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// Driver is a way to connect to a database.
+type Driver struct {
+	// Name has the database and the driver, as in "PostgreSQL-pgx".
+	Name string
+	// SQLName is the driver's name in database/sql.
+	SQLName string
+	Dialect sqlstore.Dialect
+
+	options string
+}
+
+// These drivers are tested. Mattn and Ncruces cannot be in one program, because they register the same name.
+var (
+	PGX        = Driver{"PostgreSQL-pgx", "pgx", sqlstore.PostgreSQL(), ""}
+	PQ         = Driver{"PostgreSQL-pq", "postgres", sqlstore.PostgreSQL(), ""}
+	MySQL      = Driver{"MySQL-default", "mysql", sqlstore.MySQL(), ""}
+	MySQLMulti = Driver{"MySQL-multi", "mysql", sqlstore.MySQL(), "multiStatements=true&interpolateParams=true&parseTime=true"}
+	Modernc    = Driver{"SQLite-modernc", "sqlite", sqlstore.SQLite(), ""}
+	Mattn      = Driver{"SQLite-mattn", "sqlite3", sqlstore.SQLite(), ""}
+	Ncruces    = Driver{"SQLite-ncruces", "sqlite3", sqlstore.SQLite(), ""}
+)
+
+// Is reports whether the driver's name contains one of the words.
+func (d Driver) Is(words string) bool { return containsAny(d.Name, words) }
+
+// Empty returns a pool of that size on an empty schema, which statements need not name. On SQLite, the schema is "".
+func (d Driver) Empty(t *testing.T, size int) (db *sql.DB, schema string) {
+	t.Helper()
+	switch d.Dialect {
+	case sqlstore.PostgreSQL():
+		schema = pgtest.Schema(t)
+		return OpenDB(t, d.SQLName, PostgreSQLAddress(t, "search_path="+schema), size), schema
+	case sqlstore.MySQL():
+		config := MySQLConfig(t, d.options)
+		return OpenDB(t, d.SQLName, config.FormatDSN(), size), config.DBName
+	}
+	return OpenDB(t, d.SQLName, "file:"+filepath.Join(t.TempDir(), "test.db"), size), ""
+}
+
+// Open opens a store in an empty schema.
+func (d Driver) Open(t *testing.T) Subject {
+	t.Helper()
+	return d.OpenSmall(t, 16)
+}
+
+// OpenSmall is [Driver.Open] with a pool of that size.
+func (d Driver) OpenSmall(t *testing.T, size int) Subject {
+	t.Helper()
+	db, schema := d.Empty(t, size)
+	s := Subject{sqltest.Open(t, db, d.Dialect, schema), d.Name}
+	t.Cleanup(func() { require.NoError(t, s.DB().Close()) })
+	return s
+}
+
+// Drivers are those that the tests of one folder use.
+type Drivers []Driver
+
+// Scenarios are tests by their names.
+type Scenarios map[string]func(t *testing.T, d Driver)
+
+// Only returns the drivers whose names contain one of the words.
+func (all Drivers) Only(words string) Drivers {
+	return slices.DeleteFunc(slices.Clone(all), func(d Driver) bool { return !d.Is(words) })
+}
+
+// Run runs each scenario with each driver, in parallel subtests such as "Invariants/PostgreSQL-pgx".
+func (all Drivers) Run(t *testing.T, scenarios Scenarios) {
+	t.Helper()
+	for name, scenario := range scenarios {
+		for _, d := range all {
+			t.Run(name+"/"+d.Name, func(t *testing.T) {
+				t.Parallel()
+				scenario(t, d)
+			})
+		}
+	}
+}
+
+func containsAny(name, words string) bool {
+	return slices.ContainsFunc(strings.Split(words, " "), func(word string) bool { return strings.Contains(name, word) })
+}

@@ -1,0 +1,136 @@
+package outboxtest
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// Open migrates and opens an outbox.
+func Open(t *testing.T, db *sql.DB, opts ...outbox.Option) *outbox.Outbox {
+	t.Helper()
+	require.NoError(t, outbox.Migrate(t.Context(), db, opts...))
+	box, err := outbox.New(t.Context(), db, opts...)
+	require.NoError(t, err)
+	return box
+}
+
+// Backlog returns how many messages wait.
+func Backlog(t *testing.T, box *outbox.Outbox) int {
+	t.Helper()
+	messages, _, err := box.Backlog(t.Context())
+	require.NoError(t, err)
+	return messages
+}
+
+// Publish publishes messages whose UUIDs are their payloads, if those are short.
+func Publish(t *testing.T, db *sql.DB, box *outbox.Outbox, payloads ...string) {
+	t.Helper()
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	for _, payload := range payloads {
+		msg := message.NewMessageWithContext(outbox.InTx(t.Context(), tx), payload[:min(10, len(payload))], []byte(payload))
+		require.NoError(t, box.Publish("labels", msg))
+	}
+	require.NoError(t, tx.Commit())
+}
+
+// Numbered returns n UUIDs for each letter.
+func Numbered(letters string, n int) (uuids []string) {
+	for i := range n {
+		for letter := range strings.SplitSeq(letters, "") {
+			uuids = append(uuids, fmt.Sprint(letter, i))
+		}
+	}
+	return uuids
+}
+
+// ByLetter takes the key from UUIDs such as "a1".
+var ByLetter = outbox.WithKey(func(_ string, msg *message.Message) string { return msg.UUID[:1] })
+
+// Forward forwards messages until the test ends, or until stop is called.
+func Forward(t *testing.T, box *outbox.Outbox, to message.Publisher) (stop func()) {
+	t.Helper()
+	return ForwardWith(t, box, to, nil)
+}
+
+// ForwardWith is [Forward] with a logger.
+func ForwardWith(t *testing.T, box *outbox.Outbox, to message.Publisher, logger watermill.LoggerAdapter) (stop func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
+	stopped := make(chan error, 1)
+	go func() { stopped <- box.Forward(ctx, to, logger) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		require.NoError(t, <-stopped)
+	})
+	t.Cleanup(stop)
+	return stop
+}
+
+// RequireForwarded calls [Forward], which must publish these messages and leave none.
+func RequireForwarded(t *testing.T, box *outbox.Outbox, uuids ...string) (stop func()) {
+	t.Helper()
+	broker := NewBroker()
+	stop = Forward(t, box, broker)
+	require.Equal(t, uuids, broker.UUIDs(t, len(uuids)))
+	AwaitEmpty(t, box)
+	return stop
+}
+
+// Broker is a publisher that hands on what it gets, unless Refuse returns an error.
+type Broker struct {
+	Messages chan *message.Message
+	Refuse   func(msg *message.Message) error
+}
+
+// NewBroker returns a broker that accepts all messages.
+func NewBroker() *Broker { return &Broker{Messages: make(chan *message.Message, 1000)} }
+
+// Publish implements [message.Publisher].
+func (b *Broker) Publish(_ string, messages ...*message.Message) error {
+	for _, msg := range messages {
+		if b.Refuse != nil {
+			if err := b.Refuse(msg); err != nil {
+				return err
+			}
+		}
+		b.Messages <- msg
+	}
+	return nil
+}
+
+// Close implements [message.Publisher].
+func (b *Broker) Close() error { return nil }
+
+// Next waits for a message.
+func (b *Broker) Next(t *testing.T) *message.Message {
+	t.Helper()
+	return await.Receive(t, b.Messages)
+}
+
+// UUIDs waits for n messages.
+func (b *Broker) UUIDs(t *testing.T, n int) []string {
+	t.Helper()
+	uuids := make([]string, n)
+	for i := range uuids {
+		uuids[i] = b.Next(t).UUID
+	}
+	return uuids
+}
+
+// AwaitEmpty waits until no message is left.
+func AwaitEmpty(t *testing.T, box *outbox.Outbox) {
+	t.Helper()
+	await.Value(t, 0, func() int { return Backlog(t, box) }, "messages are left")
+}

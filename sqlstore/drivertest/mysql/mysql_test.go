@@ -1,0 +1,52 @@
+// Package mysql runs the stores, the outbox and parking on the MariaDB or MySQL at IDEMPOTENCY_MYSQL_URL: make test-all PARTS=mysql.
+package mysql
+
+import (
+	"database/sql"
+	"testing"
+
+	"entgo.io/ent/dialect"
+	"github.com/uptrace/bun/dialect/mysqldialect"
+	"go.uber.org/goleak"
+	"gorm.io/driver/mysql"
+	"gorm.io/gorm"
+
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+)
+
+var drivers = dbtest.Drivers{dbtest.MySQL, dbtest.MySQLMulti}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m, ormtest.IgnoreGORM) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, drivers)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, drivers)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestPool(t *testing.T) {
+	t.Parallel()
+	pooltest.Run(t, drivers)
+}
+
+func TestORMs(t *testing.T) {
+	t.Parallel()
+	ormtest.Run(t, ormtest.Engine{
+		Name: dialect.MySQL, Insert: "insert into effect values (?)", Bun: mysqldialect.New(),
+		GORM: func(db *sql.DB) gorm.Dialector { return mysql.New(mysql.Config{Conn: db}) },
+	}, dbtest.Drivers{dbtest.MySQL})
+}
