@@ -23,7 +23,7 @@ import (
 // its own. Half of them need the service.
 func BenchmarkOutage(b *testing.B) {
 	if !isLong() {
-		b.Skip("takes 80 seconds; run: make bench-parking")
+		b.Skip("takes 80 seconds; set IDEMPOTENCY_TEST_LONG=1")
 	}
 	b.Run("breaker=yes", func(b *testing.B) { benchmarkOutage(b, new(parking.Breaker).Do) })
 	b.Run("breaker=no", func(b *testing.B) {

@@ -144,7 +144,7 @@ type outboxServer struct {
 func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 	b.Helper()
 	if !isLong() {
-		b.Skip("run make bench-outbox")
+		b.Skip("takes minutes; set IDEMPOTENCY_TEST_LONG=1")
 	}
 	b.Run("db=postgresql", func(b *testing.B) {
 		run(b, outboxServer{func(b *testing.B) *sql.DB {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"testing"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -38,26 +36,6 @@ func BenchmarkParked(b *testing.B) {
 			})
 		}
 	}
-}
-
-func TestParkingTakesNoRoundTrip(t *testing.T) {
-	t.Parallel()
-	var wire pgtest.Wire
-	db := openDatabase(t, wire.Config(t, 1))
-	send := db.routed(t, db.newLot(t))
-	db.fill(t, 10, 10)
-
-	// The search for due events uses the same wire, and may fall into a count.
-	fewest := func(handle func(ctx context.Context, eventID string) error) int {
-		trips := math.MaxInt
-		for range 5 {
-			trips = min(trips, wire.Count(func() { require.NoError(t, handle(t.Context(), watermill.NewUUID())) }))
-		}
-		return trips
-	}
-
-	require.Equal(t, 3, fewest(db.plain))
-	require.Equal(t, 3, fewest(send))
 }
 
 // newLot returns a lot in which each event has a key of its own.

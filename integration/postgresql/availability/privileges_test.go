@@ -1,0 +1,42 @@
+package availability_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// TestPrivileges runs a service whose role has the privileges in the guide and no others.
+func TestPrivileges(t *testing.T) {
+	t.Parallel()
+	guide, err := os.ReadFile("../../../docs/guides/tables.md")
+	require.NoError(t, err)
+	grants := regexp.MustCompile("(?s)```sql\n(create role.*?)```").FindSubmatch(guide)
+	require.NotNil(t, grants)
+	for name, newStore := range availabilitytest.Stores {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			config := pgtest.Config(t, 1).ConnConfig
+			config.Database = pgtest.Database(t, "")
+			require.NoError(t, parking.Migrate(t.Context(), newStore(t, config.Copy())))
+			db := stdlib.OpenDB(*config)
+			require.NoError(t, outbox.Migrate(t.Context(), db))
+			require.NoError(t, db.Close())
+			role, owner := config.Database, config.Copy()
+			t.Cleanup(func() { availabilitytest.ExecuteOn(t, owner, "drop owned by "+role+"; drop role "+role) })
+			availabilitytest.ExecuteOn(t, owner, strings.ReplaceAll(string(grants[1]), "shipping", role))
+
+			config.RuntimeParams["role"] = role
+			use(t, newStore(t, config), name)
+		})
+	}
+}

@@ -1,0 +1,19 @@
+// Package norace has the tests on RabbitMQ that must run without the race detector.
+package norace_test
+
+import (
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
+	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// watermill-amqp has a data race when it reconnects.
+func TestRestart(t *testing.T) {
+	t.Parallel()
+	shoptest.Restart(t, "rabbitmq", rabbitmqtest.Classic, rabbitmqtest.Version3)
+}

@@ -1,0 +1,56 @@
+// Package rabbitmq runs services on RabbitMQ and PostgreSQL.
+package rabbitmq_test
+
+import (
+	"context"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/paritytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
+	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
+)
+
+func TestMain(m *testing.M) {
+	goleak.VerifyTestMain(m, append(paritytest.Leaks,
+		// watermill-amqp leaves this goroutine behind if it is closed while it reconnects.
+		goleak.IgnoreTopFunction("github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp.(*ConnectionWrapper).handleConnectionClose"),
+	)...)
+}
+
+func TestBrokers(t *testing.T) {
+	t.Parallel()
+	shoptest.Run(t, rabbitmqtest.Classic, rabbitmqtest.Quorum, rabbitmqtest.Version3)
+}
+
+func TestDatabaseRestart(t *testing.T) {
+	t.Parallel()
+	shoptest.Restart(t, "postgres", rabbitmqtest.Quorum)
+}
+
+func TestRollingDeployments(t *testing.T) {
+	t.Parallel()
+	shoptest.RollingDeployments(t, rabbitmqtest.Quorum, 8)
+}
+
+func TestRequeuerOnTheSameRouter(t *testing.T) {
+	t.Parallel()
+	shoptest.Requeuer(t, shoptest.Setup(t, rabbitmqtest.Quorum))
+}
+
+func TestParkingWithCQRS(t *testing.T) {
+	t.Parallel()
+	shoptest.ParkingWithCQRS(t, shoptest.Setup(t, rabbitmqtest.Classic))
+}
+
+func TestParkingTakesKeysAndContextFromTheSubscriber(t *testing.T) {
+	t.Parallel()
+	for want, a := range map[string]shoptest.Adapter{"keyed, keyless": rabbitmqtest.Quorum, "(no key), (no key)": rabbitmqtest.Classic} {
+		t.Run(a.Name, func(t *testing.T) {
+			t.Parallel()
+			// Only Kafka's subscribers put the record into the context.
+			shoptest.ParkingKeys(t, shoptest.Setup(t, a), want, func(context.Context) string { return "" })
+		})
+	}
+}
