@@ -8,12 +8,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -29,7 +29,7 @@ func URL(tb testing.TB) string {
 	return servers.Address(tb, servers.PostgreSQL)
 }
 
-// Config returns a pool configuration for the main server, with at most n connections.
+// Config returns a pool configuration for the server, with at most n connections.
 func Config(tb testing.TB, n int32) *pgxpool.Config {
 	tb.Helper()
 	config, err := pgxpool.ParseConfig(URL(tb))
@@ -53,7 +53,7 @@ func Pool(tb testing.TB, n int32) *pgxpool.Pool {
 	return Open(tb, Config(tb, n))
 }
 
-// Schema makes an empty schema on the main server, drops it with the test, and returns its name. The search path does not
+// Schema makes an empty schema, drops it with the test, and returns its name. The search path does not
 // lead to it.
 func Schema(tb testing.TB) string {
 	tb.Helper()
@@ -69,7 +69,7 @@ func SchemaAt(tb testing.TB, url string) string {
 	return name
 }
 
-// Database makes an empty database on the main server with the given options of CREATE DATABASE, drops it with the test, and
+// Database makes an empty database with the given options of CREATE DATABASE, drops it with the test, and
 // returns its name.
 func Database(tb testing.TB, options string) string {
 	tb.Helper()
@@ -87,7 +87,7 @@ func Terminate(pid uint32) string {
 
 func execute(tb testing.TB, url, sql string) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), await.Patience)
 	defer cancel()
 	conn, err := pgx.Connect(ctx, url)
 	require.NoError(tb, err)

@@ -22,10 +22,12 @@ type Wire struct {
 	commit atomic.Pointer[string]
 }
 
-// Config returns a pool configuration for the main server whose connections go over the wire.
+// Config returns a pool configuration for the server whose connections go over the wire.
 func (w *Wire) Config(tb testing.TB, n int32) *pgxpool.Config {
 	tb.Helper()
 	config := Config(tb, n)
+	// The wire reads the protocol, which TLS would hide.
+	config.ConnConfig.TLSConfig, config.ConnConfig.Fallbacks = nil, nil
 	config.ConnConfig.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 		return &wireConn{Conn: conn, wire: w}, err
@@ -50,6 +52,9 @@ func (w *Wire) CutCommit(applied bool) { w.cut.Store(&applied) }
 
 // LoseNext loses the next request. Nobody notices, so an answer never comes.
 func (w *Wire) LoseNext() { w.losesNext.Store(true) }
+
+// HasLost reports whether the request after [Wire.LoseNext] is lost by now.
+func (w *Wire) HasLost() bool { return !w.losesNext.Load() }
 
 type wireConn struct {
 	net.Conn
