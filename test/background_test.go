@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 // leave stores a message as an instance does that dies after its commit.
@@ -61,7 +62,7 @@ func TestRecovery(t *testing.T) {
 		for name, publisher := range topics {
 			require.Equal(t, []string{name + " old"}, publisher.uuids())
 		}
-		require.Empty(t, b.logs.all())
+		require.Empty(t, b.logs.All())
 	})
 
 	inBubble(t, "DelaysNoAck", func(t *testing.T) {
@@ -103,7 +104,7 @@ func TestRecovery(t *testing.T) {
 		wait(time.Hour)
 
 		require.Equal(t, []string{"shipping old"}, labels.uuids())
-		require.Len(t, b.logs.all(), 1)
+		require.Len(t, b.logs.All(), 1)
 	})
 
 	inBubble(t, "LogsOnceThatAHandlerHasNoEventYet", func(t *testing.T) {
@@ -112,8 +113,8 @@ func TestRecovery(t *testing.T) {
 
 		wait(time.Hour)
 
-		require.Len(t, b.logs.all(), 1)
-		require.Contains(t, b.logs.all()[0], "send it any event")
+		require.Len(t, b.logs.All(), 1)
+		require.Contains(t, b.logs.All()[0], "send it any event")
 	})
 }
 
@@ -147,8 +148,8 @@ func (*panickingStore) Unpublished(context.Context, string, time.Duration, int) 
 func TestBackgroundJobsLogPanicsOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r, logs := newRouter(t), &logs{}
-		m, err := idempotency.New(&panickingStore{MemStore: idempotencytest.NewMemStore()}, idempotency.WithRetention(time.Hour), idempotency.WithLogger(logs))
+		r, logs := newRouter(t), &logtest.Log{}
+		m, err := idempotency.New(&panickingStore{MemStore: idempotencytest.NewMemStore()}, idempotency.WithRetention(time.Hour), idempotency.WithLogger(logs.Brief()))
 		require.NoError(t, err)
 		m.Install(r.Router)
 		r.AddHandler("shipping", "orders", r.channel, "labels", &topic{}, createLabelFor)
@@ -158,7 +159,7 @@ func TestBackgroundJobsLogPanicsOnce(t *testing.T) {
 		wait(30 * time.Minute)
 
 		for _, job := range []string{"deletion", "purge", "recovery"} {
-			require.Equal(t, 1, strings.Count(fmt.Sprint(logs.all()), "panic: in "+job), job)
+			require.Equal(t, 1, strings.Count(fmt.Sprint(logs.All()), "panic: in "+job), job)
 		}
 	})
 }

@@ -57,7 +57,7 @@ func TestUncertainCallsPause(t *testing.T) {
 		"RememberedErrors": {err: idempotency.ErrUncertain, outage: time.Minute, repeat: time.Hour, workers: 1, open: 6},
 		"FindFindsNothing": {err: errCarrier, outage: time.Hour, hasFind: true, workers: 1, open: 19},
 	} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			s := openShop(t, idempotency.WithMaxHold(2*time.Hour))
 			s.capture.Repeat = c.repeat
 			if c.hasFind {
@@ -72,7 +72,7 @@ func TestUncertainCallsPause(t *testing.T) {
 			require.Len(t, s.store.Effects(), 40-open)
 		})
 	}
-	runOnFakeClock(t, "CallsThatWaitForAConnection", func(t *testing.T) {
+	inBubble(t, "CallsThatWaitForAConnection", func(t *testing.T) {
 		s, pool := openShop(t), make(chan struct{}, 1)
 		s.ledger.begin = func() error { pool <- struct{}{}; <-time.After(time.Millisecond); <-pool; return nil }
 		began := time.Now()
@@ -83,7 +83,7 @@ func TestUncertainCallsPause(t *testing.T) {
 		require.Equal(t, 3, s.payAll(t, 40, 1))
 		require.Len(t, s.store.Effects(), 37)
 	})
-	runOnFakeClock(t, "NeitherSettledCallsNorOtherNames", func(t *testing.T) {
+	inBubble(t, "NeitherSettledCallsNorOtherNames", func(t *testing.T) {
 		s := openShop(t)
 		s.failFor(3500*time.Millisecond, errCarrier)
 		require.Equal(t, 3, s.payAll(t, 1, 3))
@@ -95,7 +95,7 @@ func TestUncertainCallsPause(t *testing.T) {
 
 		require.NotContains(t, s.outcomes(), idempotency.Retried)
 	})
-	runOnFakeClock(t, "NotAfterAnswersOrPermanentErrors", func(t *testing.T) {
+	inBubble(t, "NotAfterAnswersOrPermanentErrors", func(t *testing.T) {
 		s := openShop(t)
 		s.answer = func(_ context.Context, n int) error {
 			return []error{nil, errTimeout, errTimeout, idempotency.Permanent(errPaper)}[n%4]
@@ -119,7 +119,7 @@ func TestMarksOfACall(t *testing.T) {
 		"PermanentAndNotExecuted":   {err: idempotency.Permanent(idempotency.ErrNotExecuted), want: idempotency.ErrPermanent},
 		"PermanentAndRepeatable":    {err: idempotency.Permanent(errPaper), want: idempotency.ErrPermanent, repeat: time.Hour},
 	} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			s := openShop(t)
 			s.capture.Repeat = c.repeat
 			s.failFor(5*time.Minute, c.err)
@@ -133,7 +133,7 @@ func TestMarksOfACall(t *testing.T) {
 			}
 		})
 	}
-	runOnFakeClock(t, "LeaveNoRecordIfTheDatabaseFails", func(t *testing.T) {
+	inBubble(t, "LeaveNoRecordIfTheDatabaseFails", func(t *testing.T) {
 		s := openShop(t)
 		s.failFor(time.Hour, idempotency.Permanent(idempotency.ErrNotExecuted))
 		s.ledger.end = func() error { s.ledger.end = nil; return errDown }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"runtime"
 	"strings"
 	"sync"
@@ -20,6 +21,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 type payment struct{ ID string }
@@ -78,7 +80,7 @@ func openShop(t *testing.T, opts ...idempotency.Option) *shop {
 		s.results = append(s.results, r)
 	}
 	var err error
-	s.Middleware, err = idempotency.New(s.ledger, append([]idempotency.Option{subscriber, idempotency.WithLogger(s.logs), idempotency.WithObserver(observe)}, opts...)...)
+	s.Middleware, err = idempotency.New(s.ledger, append([]idempotency.Option{subscriber, idempotency.WithLogger(s.logs.Brief()), idempotency.WithObserver(observe)}, opts...)...)
 	require.NoError(t, err)
 	s.capture = idempotency.Call[payment, receipt]{Name: "capture", Do: s.charge}
 	return s
@@ -148,7 +150,7 @@ func TestCall(t *testing.T) {
 		require.Equal(t, []string{"charge 1 of P-1", "charge 1 of P-1"}, s.store.Effects())
 		require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate, idempotency.Processed}, s.outcomes())
 		require.Equal(t, 1, s.observed()[0].Attempt, "the handler began again, which is not a retry")
-		require.Empty(t, s.logs.all())
+		require.Empty(t, s.logs.All())
 	})
 
 	inBubble(t, "HoldsNoTransaction", func(t *testing.T) {
@@ -249,8 +251,7 @@ func TestCall(t *testing.T) {
 		require.Len(t, s.charges, 1)
 	})
 
-	t.Run("IsRefusedIfTheHandlerIgnoresTheAnswer", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsRefusedIfTheHandlerIgnoresTheAnswer", func(t *testing.T) {
 		s := openShop(t)
 		isCancelled := false
 		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
@@ -265,8 +266,7 @@ func TestCall(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Refused}, s.outcomes())
 	})
 
-	t.Run("IsRefusedIfTheKeyIsNewEachTime", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsRefusedIfTheKeyIsNewEachTime", func(t *testing.T) {
 		s := openShop(t)
 
 		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
@@ -318,8 +318,7 @@ func TestCall(t *testing.T) {
 		})
 	}
 
-	t.Run("IsMadeOnceInAnyOrder", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsMadeOnceInAnyOrder", func(t *testing.T) {
 		for range 100 {
 			s := openShop(t)
 			parcels := map[string]bool{"P-1": true, "P-2": true, "P-3": true, "P-4": true, "P-5": true}
@@ -339,8 +338,7 @@ func TestCall(t *testing.T) {
 		}
 	})
 
-	t.Run("IsRefusedForAnotherRequest", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsRefusedForAnotherRequest", func(t *testing.T) {
 		s := openShop(t)
 		require.NoError(t, s.deliver("1", "P-1"))
 
@@ -353,8 +351,7 @@ func TestCall(t *testing.T) {
 		require.Equal(t, idempotency.Refused, s.outcomes()[1])
 	})
 
-	t.Run("IsRefusedForAnotherRequestOfTheSameHandler", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsRefusedForAnotherRequestOfTheSameHandler", func(t *testing.T) {
 		s := openShop(t)
 
 		_, err := s.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
@@ -402,7 +399,7 @@ func TestFailedCall(t *testing.T) {
 
 		require.ErrorIs(t, err, errTimeout)
 		require.Greater(t, time.Since(began), time.Minute)
-		require.Equal(t, `error: messages wait for the database or another service: call "capture/P-1": no answer came`, s.logs.all()[0])
+		require.Equal(t, `error: messages wait for the database or another service: call "capture/P-1": no answer came`, s.logs.All()[0])
 		s.answer = failTwice(nil)
 		require.NoError(t, s.deliver("1", "P-1"))
 	})
@@ -576,7 +573,10 @@ func TestCallRepeatedByTheHTTPClient(t *testing.T) {
 		}
 		return err
 	}
-	require.NoError(t, send(t.Context(), http.MethodGet)) // net/http repeats only on a connection that it has used before
+	// net/http repeats only on a connection that it has used before, and it drops one whose writer takes 50 ms to report back.
+	isKept := false
+	warm := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{PutIdleConn: func(err error) { isKept = err == nil }})
+	await.True(t, func() bool { return send(warm, http.MethodGet) == nil && isKept })
 	s.answer = func(ctx context.Context, _ int) error { return send(ctx, http.MethodPost) }
 
 	err := s.deliver("1", "P-1")
@@ -600,7 +600,7 @@ func TestCallOfADeadProcess(t *testing.T) {
 			err = s.deliver("1", "P-1")
 
 			require.InDelta(t, 30*time.Second, time.Since(began), float64(time.Second), "the other service may still execute it")
-			require.Contains(t, s.logs.all()[0], `call "capture/P-1": another delivery is making it, or has died meanwhile`)
+			require.Contains(t, s.logs.All()[0], `call "capture/P-1": another delivery is making it, or has died meanwhile`)
 			if repeat == 0 {
 				require.ErrorIs(t, err, idempotency.ErrUncertain)
 				require.Empty(t, s.charges)
@@ -667,7 +667,7 @@ func TestLedger(t *testing.T) {
 		require.Equal(t, []string{
 			"error: messages wait for a call to another service: it takes longer than 1m0s",
 			"info: no message waits for a call to another service any more",
-		}, s.logs.all())
+		}, s.logs.All())
 	})
 
 	inBubble(t, "SavesTheAnswerBeforeTheHandlerRunsAgain", func(t *testing.T) {
@@ -721,13 +721,13 @@ func TestLedger(t *testing.T) {
 
 	inBubble(t, "IsNeededForCalls", func(t *testing.T) {
 		s := openShop(t)
-		m, err := idempotency.New(struct{ idempotency.Store }{s.store}, subscriber, idempotency.WithLogger(s.logs))
+		m, err := idempotency.New(struct{ idempotency.Store }{s.store}, subscriber, idempotency.WithLogger(s.logs.Brief()))
 		require.NoError(t, err)
 
 		_, err = m.Middleware(s.pay)(order("1"))
 
 		require.NoError(t, err, "it is nacked")
-		require.Contains(t, s.logs.all()[1], "a struct { idempotency.Store } cannot remember calls")
+		require.Contains(t, s.logs.All()[1], "a struct { idempotency.Store } cannot remember calls")
 	})
 }
 
@@ -742,8 +742,7 @@ func TestOnce(t *testing.T) {
 		},
 		"must be longer than Timeout, which is 30s": func(c *idempotency.Call[payment, receipt]) { c.Repeat = 30 * time.Second },
 	} {
-		t.Run("RefusesAWrongCall/"+want, func(t *testing.T) {
-			t.Parallel()
+		inBubble(t, "RefusesAWrongCall/"+want, func(t *testing.T) {
 			s := openShop(t)
 			change(&s.capture)
 
@@ -754,8 +753,7 @@ func TestOnce(t *testing.T) {
 		})
 	}
 
-	t.Run("RefusesAnInvalidKey", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RefusesAnInvalidKey", func(t *testing.T) {
 		for _, key := range []string{"", "\x00", strings.Repeat("x", idempotency.MaxEventIDLength+1)} {
 			s := openShop(t, idempotency.WithRetries(0))
 
@@ -770,8 +768,7 @@ func TestOnce(t *testing.T) {
 		}
 	})
 
-	t.Run("NeedsTheContextOfAMessage", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "NeedsTheContextOfAMessage", func(t *testing.T) {
 		_, err := openShop(t).capture.Once(t.Context(), "P-1", payment{})
 		require.ErrorIs(t, err, idempotency.ErrNoTx)
 	})

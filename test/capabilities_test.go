@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 type tracedStore struct{ idempotency.Store }
@@ -35,11 +36,11 @@ func TestWrappers(t *testing.T) {
 	t.Parallel()
 	deliver := func(t *testing.T, store idempotency.Store, handler message.HandlerFunc) []string {
 		t.Helper()
-		logs := &logs{}
-		m, err := idempotency.New(store, subscriber, idempotency.WithRetention(3*time.Hour), idempotency.WithLogger(logs))
+		logs := &logtest.Log{}
+		m, err := idempotency.New(store, subscriber, idempotency.WithRetention(3*time.Hour), idempotency.WithLogger(logs.Brief()))
 		require.NoError(t, err)
 		_, _ = m.Middleware(handler)(order("1"))
-		return logs.all()
+		return logs.All()
 	}
 	fail := func(*message.Message) ([]*message.Message, error) { return nil, errPaper }
 

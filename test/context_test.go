@@ -30,8 +30,7 @@ func runHandler(t *testing.T, b *bundle, fn func(ctx context.Context)) error {
 func TestTxFromContext(t *testing.T) {
 	t.Parallel()
 
-	t.Run("ReturnsTheTransactionByTypeAndByInterface", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "ReturnsTheTransactionByTypeAndByInterface", func(t *testing.T) {
 		err := runHandler(t, setup(t, subscriber), func(ctx context.Context) {
 			byType, err := idempotency.TxFromContext[*idempotencytest.MemTx](ctx)
 			require.NoError(t, err)
@@ -42,8 +41,7 @@ func TestTxFromContext(t *testing.T) {
 		require.NoError(t, err)
 	})
 
-	t.Run("NamesTheTypeThatThereIs", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "NamesTheTypeThatThereIs", func(t *testing.T) {
 		err := runHandler(t, setup(t, subscriber), func(ctx context.Context) {
 			_, err := idempotency.TxFromContext[fmt.Stringer](ctx)
 			require.ErrorIs(t, err, idempotency.ErrNoTx)
@@ -70,8 +68,7 @@ func TestTxFromContext(t *testing.T) {
 		require.ErrorIs(t, err, idempotency.ErrNoTx)
 	})
 
-	t.Run("FailsAfterTheHandlerHasReturned", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "FailsAfterTheHandlerHasReturned", func(t *testing.T) {
 		var kept context.Context
 		require.NoError(t, runHandler(t, setup(t, subscriber), func(ctx context.Context) { kept = ctx })) //nolint:fatcontext // a handler that keeps it
 
@@ -104,8 +101,7 @@ func TestHandler(t *testing.T) {
 		}
 	}
 
-	t.Run("RunsOnlyOnceInATransaction", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RunsOnlyOnceInATransaction", func(t *testing.T) {
 		b := setup(t, subscriber)
 		calls := 0
 
@@ -121,8 +117,7 @@ func TestHandler(t *testing.T) {
 		require.ErrorContains(t, b.observed()[0].Err, "the handler ran twice in one transaction")
 	})
 
-	t.Run("MayRunForSeveralMessagesInATransaction", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "MayRunForSeveralMessagesInATransaction", func(t *testing.T) {
 		b := setup(t, subscriber)
 
 		_, err := b.Middleware.Middleware(func(batch *message.Message) ([]*message.Message, error) {
@@ -144,8 +139,7 @@ func TestHandler(t *testing.T) {
 func TestMarkRollback(t *testing.T) {
 	t.Parallel()
 
-	t.Run("WinsOverAHiddenError", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "WinsOverAHiddenError", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 
 		produced, err := b.Middleware.Middleware(writeThen(func(msg *message.Message) ([]*message.Message, error) {
@@ -161,8 +155,7 @@ func TestMarkRollback(t *testing.T) {
 		require.Empty(t, b.store.Effects())
 	})
 
-	t.Run("JoinsTheHandlersError", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "JoinsTheHandlersError", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 
 		_, err := b.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
@@ -179,8 +172,7 @@ func TestMarkRollback(t *testing.T) {
 func TestAfterCommit(t *testing.T) {
 	t.Parallel()
 
-	t.Run("RunsAllFunctionsWhateverTheyReturn", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RunsAllFunctionsWhateverTheyReturn", func(t *testing.T) {
 		b := setup(t, subscriber)
 		var ran []string
 		hook := func(name string, fn func() error) func(context.Context) error {
@@ -203,11 +195,10 @@ func TestAfterCommit(t *testing.T) {
 
 		require.NoError(t, err)
 		require.Equal(t, []string{"1", "2", "3"}, ran)
-		require.Len(t, b.logs.all(), 2)
+		require.Len(t, b.logs.All(), 2)
 	})
 
-	t.Run("RunsOnceIfAnotherInstanceProcessedTheEventAfterALostCommit", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RunsOnceIfAnotherInstanceProcessedTheEventAfterALostCommit", func(t *testing.T) {
 		b, runs := setup(t, subscriber), 0
 		handler := createLabelThen(func(ctx context.Context) error {
 			return idempotency.AfterCommit(ctx, func(context.Context) error { runs++; return nil })
@@ -231,8 +222,7 @@ func TestAfterCommit(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Duplicate}, b.outcomes())
 	})
 
-	t.Run("DoesNotRunAfterAFailedCommit", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "DoesNotRunAfterAFailedCommit", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 		b.store.commit = func(context.Context) error { return fmt.Errorf("%w: deferred constraint", idempotency.ErrRolledBack) }
 

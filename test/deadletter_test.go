@@ -3,7 +3,6 @@ package idempotency_test
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -17,37 +16,34 @@ import (
 func TestDeadLetterInAnyOrderOfMiddleware(t *testing.T) {
 	t.Parallel()
 	for _, chain := range []string{"PT", "TP", "PTR", "PRT", "TPR", "RPT", "PTI", "TPI", "PTRI", "PRTI"} {
-		t.Run(chain, func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
-				dead := &topic{publish: func(msg *message.Message) error { return msg.Context().Err() }}
-				poison, err := middleware.PoisonQueue(dead, "dead")
-				require.NoError(t, err)
-				for _, letter := range chain {
-					r.AddMiddleware(map[rune]message.HandlerMiddleware{
-						'P': poison, 'T': middleware.Timeout(time.Second), 'R': middleware.Retry{MaxRetries: 2}.Middleware, 'I': b.Middleware.Middleware,
-					}[letter])
+		inBubble(t, chain, func(t *testing.T) {
+			b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
+			dead := &topic{publish: func(msg *message.Message) error { return msg.Context().Err() }}
+			poison, err := middleware.PoisonQueue(dead, "dead")
+			require.NoError(t, err)
+			for _, letter := range chain {
+				r.AddMiddleware(map[rune]message.HandlerMiddleware{
+					'P': poison, 'T': middleware.Timeout(time.Second), 'R': middleware.Retry{MaxRetries: 2}.Middleware, 'I': b.Middleware.Middleware,
+				}[letter])
+			}
+			if chain[len(chain)-1] != 'I' {
+				b.Install(r.Router)
+			}
+			var runs atomic.Int64
+			r.addConsumer("shipping", "orders", func(msg *message.Message) ([]*message.Message, error) {
+				if runs.Add(1) > 1 {
+					<-msg.Context().Done()
 				}
-				if chain[len(chain)-1] != 'I' {
-					b.Install(r.Router)
-				}
-				var runs atomic.Int64
-				r.addConsumer("shipping", "orders", func(msg *message.Message) ([]*message.Message, error) {
-					if runs.Add(1) > 1 {
-						<-msg.Context().Done()
-					}
-					return nil, errPaper
-				})
-				r.start(t)
-
-				for _, id := range []string{"fails", "hangs"} {
-					r.publish(t, "orders", order(id))
-					<-time.After(time.Minute)
-				}
-
-				require.Equal(t, []string{"uuid of fails", "uuid of hangs"}, dead.uuids())
+				return nil, errPaper
 			})
+			r.start(t)
+
+			for _, id := range []string{"fails", "hangs"} {
+				r.publish(t, "orders", order(id))
+				<-time.After(time.Minute)
+			}
+
+			require.Equal(t, []string{"uuid of fails", "uuid of hangs"}, dead.uuids())
 		})
 	}
 }

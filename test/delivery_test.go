@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -19,6 +18,7 @@ import (
 func TestDelivery(t *testing.T) {
 	t.Parallel()
 
+	// This one runs in real time, because in simulated time no step has a duration.
 	t.Run("SkipsTheHandlerOfADuplicate", func(t *testing.T) {
 		t.Parallel()
 		b := setup(t, subscriber)
@@ -39,11 +39,10 @@ func TestDelivery(t *testing.T) {
 		require.Positive(t, first.HandlerDuration)
 		require.Positive(t, first.CommitDuration)
 		require.WithinDuration(t, time.Now(), second.ClaimedAt, time.Minute)
-		require.Empty(t, b.logs.all())
+		require.Empty(t, b.logs.All())
 	})
 
-	t.Run("RollsBackWhatAFailedHandlerWrote", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RollsBackWhatAFailedHandlerWrote", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 		handle := b.Middleware.Middleware(writeThen(func(*message.Message) ([]*message.Message, error) {
 			return []*message.Message{label("1")}, errPaper
@@ -59,8 +58,7 @@ func TestDelivery(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Failed, idempotency.Failed}, b.outcomes())
 	})
 
-	t.Run("NeverTakesAnAbortedTransactionForACommit", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "NeverTakesAnAbortedTransactionForACommit", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 		handle := b.Middleware.Middleware(idempotency.Handler(func(_ context.Context, tx *idempotencytest.MemTx, _ *message.Message) ([]*message.Message, error) {
 			tx.Abort(errors.New("duplicate key")) // and the handler hides the error
@@ -75,8 +73,7 @@ func TestDelivery(t *testing.T) {
 	})
 
 	for _, isApplied := range []bool{true, false} {
-		t.Run(fmt.Sprintf("SettlesAnUnknownCommitByTheNextClaim/applied=%v", isApplied), func(t *testing.T) {
-			t.Parallel()
+		inBubble(t, fmt.Sprintf("SettlesAnUnknownCommitByTheNextClaim/applied=%v", isApplied), func(t *testing.T) {
 			b := setup(t, subscriber)
 			lost := errors.New("unexpected EOF")
 			if isApplied {
@@ -104,8 +101,7 @@ func TestDelivery(t *testing.T) {
 		})
 	}
 
-	t.Run("ReportsAHandlerThatEndsItsTransaction", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "ReportsAHandlerThatEndsItsTransaction", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(1))
 		b.store.commit = func(context.Context) error { return idempotency.ErrTxEnded }
 
@@ -115,8 +111,7 @@ func TestDelivery(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Failed}, b.outcomes())
 	})
 
-	t.Run("CommitsAHandlerThatFinishedAlthoughTheRouterCloses", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "CommitsAHandlerThatFinishedAlthoughTheRouterCloses", func(t *testing.T) {
 		b := setup(t, subscriber)
 		ctx, cancel := context.WithCancel(t.Context())
 		msg := order("1")
@@ -131,29 +126,25 @@ func TestDelivery(t *testing.T) {
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
 	})
 
-	t.Run("GivesCommitAsMuchTimeAsItNeeds", func(t *testing.T) {
-		t.Parallel()
-		synctest.Test(t, func(t *testing.T) {
-			b := setup(t, subscriber)
-			b.store.commit = func(ctx context.Context) error {
-				select {
-				case <-time.After(time.Hour):
-					return nil
-				case <-ctx.Done():
-					return ctx.Err()
-				}
+	inBubble(t, "GivesCommitAsMuchTimeAsItNeeds", func(t *testing.T) {
+		b := setup(t, subscriber)
+		b.store.commit = func(ctx context.Context) error {
+			select {
+			case <-time.After(time.Hour):
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
 			}
+		}
 
-			_, err := b.Middleware.Middleware(createLabel)(order("1"))
+		_, err := b.Middleware.Middleware(createLabel)(order("1"))
 
-			require.NoError(t, err)
-			require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Processed}, b.outcomes())
-			require.Equal(t, []string{"error: messages wait for COMMIT: it takes longer than 1m0s", "info: no message waits for COMMIT any more"}, b.logs.all())
-		})
+		require.NoError(t, err)
+		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Processed}, b.outcomes())
+		require.Equal(t, []string{"error: messages wait for COMMIT: it takes longer than 1m0s", "info: no message waits for COMMIT any more"}, b.logs.All())
 	})
 
-	t.Run("RestoresTheContextOfTheMessage", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RestoresTheContextOfTheMessage", func(t *testing.T) {
 		type contextKey struct{}
 		for name, handler := range map[string]message.HandlerFunc{
 			"processed": func(*message.Message) ([]*message.Message, error) { return nil, nil },
@@ -176,8 +167,7 @@ func TestDelivery(t *testing.T) {
 		}
 	})
 
-	t.Run("GivesTheNextAttemptTheMessageAsItCame", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "GivesTheNextAttemptTheMessageAsItCame", func(t *testing.T) {
 		b := setup(t, subscriber)
 		msg := order("1")
 		metadata, payload := msg.Metadata, msg.Payload
@@ -205,8 +195,7 @@ func TestDelivery(t *testing.T) {
 		require.JSONEq(t, `{"order":1}`, string(payload))
 	})
 
-	t.Run("KeepsATombstone", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "KeepsATombstone", func(t *testing.T) {
 		b := setup(t, subscriber)
 		msg := &message.Message{UUID: "1"} // no payload, no metadata, no channels
 		calls := 0
@@ -227,8 +216,7 @@ func TestDelivery(t *testing.T) {
 		require.Nil(t, again[0].Payload)
 	})
 
-	t.Run("RollsBackAfterAPanic", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RollsBackAfterAPanic", func(t *testing.T) {
 		b := setup(t, subscriber)
 		calls := 0
 
@@ -245,8 +233,7 @@ func TestDelivery(t *testing.T) {
 		require.ErrorContains(t, b.observed()[0].Err, "delivery_test.go", "the stack")
 	})
 
-	t.Run("LeavesAPanicOfTheStoreToOuterMiddleware", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "LeavesAPanicOfTheStoreToOuterMiddleware", func(t *testing.T) {
 		b, msg := setup(t, subscriber), order("1")
 		b.store.claim = func(context.Context, idempotency.Claim) error { panic("boom") }
 
@@ -255,8 +242,7 @@ func TestDelivery(t *testing.T) {
 		require.True(t, msg.Ack(), "it was not nacked, so a dead-letter queue can take it")
 	})
 
-	t.Run("ReturnsTheMessageToTheBrokerAfterGoexit", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "ReturnsTheMessageToTheBrokerAfterGoexit", func(t *testing.T) {
 		b := setup(t, subscriber)
 		msg := order("1")
 		done := make(chan struct{})
@@ -279,8 +265,7 @@ func TestDelivery(t *testing.T) {
 
 	// Such as one that waits for another event. The redelivery would be a duplicate.
 	for name, result := range map[string]error{"Success": nil, "Error": errPaper} {
-		t.Run("RollsBackIfTheHandlerNacks/"+name, func(t *testing.T) {
-			t.Parallel()
+		inBubble(t, "RollsBackIfTheHandlerNacks/"+name, func(t *testing.T) {
 			b, msg, redelivered := setup(t, subscriber), order("1"), make(chan *message.Message, 1)
 			go func() {
 				<-msg.Nacked()
@@ -300,8 +285,7 @@ func TestDelivery(t *testing.T) {
 		})
 	}
 
-	t.Run("LogsAnEarlyAck", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "LogsAnEarlyAck", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))
 		var result error
 		handle := b.Middleware.Middleware(func(msg *message.Message) ([]*message.Message, error) {
@@ -320,11 +304,10 @@ func TestDelivery(t *testing.T) {
 		require.Equal(t, []string{
 			"error: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack: <nil>",
 			"error: event lost, because its message was acked before it was processed; remove middleware.InstantAck: out of paper",
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 
-	t.Run("RunsTheHandlerOnceForTwoDeliveriesAtATime", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RunsTheHandlerOnceForTwoDeliveriesAtATime", func(t *testing.T) {
 		b := setup(t, subscriber)
 		begun, finish, done := make(chan struct{}, 2), make(chan struct{}), make(chan error, 2)
 		handle := b.Middleware.Middleware(writeThen(func(*message.Message) ([]*message.Message, error) {
@@ -365,10 +348,9 @@ func TestDoubleInstallation(t *testing.T) {
 		"OtherSubscriber": {pass, []idempotency.Option{idempotency.WithSubscriberID("other")}},
 		"OtherKey":        {pass, []idempotency.Option{subscriber, idempotency.WithKey(idempotency.UUIDKey)}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		inBubble(t, name, func(t *testing.T) {
 			b := setup(t, subscriber)
-			inner, err := idempotency.New(b.store, append(test.options, idempotency.WithLogger(b.logs))...)
+			inner, err := idempotency.New(b.store, append(test.options, idempotency.WithLogger(b.logs.Brief()))...)
 			require.NoError(t, err)
 			handle := b.Middleware.Middleware(test.between(inner.Middleware(createLabel)))
 
@@ -379,12 +361,11 @@ func TestDoubleInstallation(t *testing.T) {
 
 			require.Equal(t, []string{"label for 1"}, b.store.Effects())
 			require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate}, b.outcomes())
-			require.Equal(t, []string{"info: middleware installed twice on this handler; using the outer one"}, b.logs.all())
+			require.Equal(t, []string{"info: middleware installed twice on this handler; using the outer one"}, b.logs.All())
 		})
 	}
 
-	t.Run("NotIfAHandlerPassesOnAMessageOfItsOwn", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "NotIfAHandlerPassesOnAMessageOfItsOwn", func(t *testing.T) {
 		b := setup(t, subscriber)
 		inner := b.Middleware.Middleware(createLabel)
 

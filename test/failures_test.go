@@ -7,42 +7,48 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 func TestFailureIsSaved(t *testing.T) {
 	t.Parallel()
-	b := setup(t, subscriber, idempotency.WithRetries(0))
-	failWith := func(text string) message.HandlerFunc {
-		return b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errors.New(text) })
-	}
+	synctest.Test(t, func(t *testing.T) {
+		b := setup(t, subscriber, idempotency.WithRetries(0))
+		failWith := func(text string) message.HandlerFunc {
+			return b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errors.New(text) })
+		}
 
-	_, err := failWith("no such card\x00\xff")(order("1"))
-	require.Error(t, err)
-	_, err = failWith(strings.Repeat("out of paper ", 1000))(order("2"))
-	require.Error(t, err)
-	_, err = failWith("")(message.NewMessage("", nil))
-	require.ErrorIs(t, err, idempotency.ErrMissingKey)
+		_, err := failWith("no such card\x00\xff")(order("1"))
+		require.Error(t, err)
+		_, err = failWith(strings.Repeat("out of paper ", 1000))(order("2"))
+		require.Error(t, err)
+		_, err = failWith("")(message.NewMessage("", nil))
+		require.ErrorIs(t, err, idempotency.ErrMissingKey)
 
-	events, err := b.store.Failed(t.Context(), "", 10)
-	require.NoError(t, err)
-	require.Len(t, events, 3)
-	require.Empty(t, events[0].EventID)
-	require.Equal(t, idempotency.Refused, events[0].Outcome)
-	require.Less(t, len(events[1].Error), 1001)
-	require.Equal(t, "no such card??", events[2].Error)
-	require.Equal(t, idempotency.Failed, events[2].Outcome)
+		events, err := b.store.Failed(t.Context(), "", 10)
+		require.NoError(t, err)
+		require.Len(t, events, 3)
+		require.Empty(t, events[0].EventID)
+		require.Equal(t, idempotency.Refused, events[0].Outcome)
+		require.Less(t, len(events[1].Error), 1001)
+		require.Equal(t, "no such card??", events[2].Error)
+		require.Equal(t, idempotency.Failed, events[2].Outcome)
 
-	_, err = b.Middleware.Middleware(createLabel)(order("2"))
-	require.NoError(t, err)
-	events, err = b.store.Failed(t.Context(), "2", 10)
-	require.NoError(t, err)
-	require.Empty(t, events, "it is processed")
+		_, err = b.Middleware.Middleware(createLabel)(order("2"))
+		require.NoError(t, err)
+		events, err = b.store.Failed(t.Context(), "2", 10)
+		require.NoError(t, err)
+		require.Empty(t, events, "it is processed")
+	})
 }
 
 // busyStore takes long to save a failure, like SQLite behind a slow handler.
@@ -67,7 +73,7 @@ func TestFailureInABusyDatabase(t *testing.T) {
 	start := func(t *testing.T, pub message.Publisher, takes time.Duration, handle func(ctx context.Context)) (*busyStore, *router, *topic) {
 		t.Helper()
 		store, r := &busyStore{faultyStore: setup(t).store, takes: takes}, newRouter(t)
-		idem, err := idempotency.New(store, idempotency.WithLogger(&logs{}))
+		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 		dead, poison := poisonQueue(t)
 		r.AddMiddleware(poison)
@@ -94,8 +100,8 @@ func TestFailureInABusyDatabase(t *testing.T) {
 	})
 
 	inBubble(t, "TakesBoundedMemory", func(t *testing.T) {
-		store, logs := &busyStore{faultyStore: setup(t).store, takes: 15 * time.Second}, &logs{}
-		idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(logs))
+		store, logs := &busyStore{faultyStore: setup(t).store, takes: 15 * time.Second}, &logtest.Log{}
+		idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(logs.Brief()))
 		require.NoError(t, err)
 
 		for range 40 {
@@ -104,7 +110,7 @@ func TestFailureInABusyDatabase(t *testing.T) {
 		wait(time.Minute)
 
 		require.EqualValues(t, 32, store.begun.Load())
-		require.Equal(t, 8, strings.Count(strings.Join(logs.all(), "\n"), "not saved"))
+		require.Equal(t, 8, strings.Count(strings.Join(logs.All(), "\n"), "not saved"))
 	})
 
 	// These take real time, because a closing router waits for a mutex, which stops a simulated clock.
@@ -119,7 +125,7 @@ func TestFailureInABusyDatabase(t *testing.T) {
 			})
 			require.NoError(t, r.channel.Publish("orders", order("1")))
 			<-begun
-			require.Eventually(t, func() bool { return isDuring || len(dead.uuids()) == 1 }, time.Minute, time.Millisecond)
+			await.True(t, func() bool { return isDuring || len(dead.uuids()) == 1 })
 
 			require.NoError(t, r.Close())
 

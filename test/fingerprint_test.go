@@ -55,8 +55,7 @@ func TestFingerprint(t *testing.T) {
 			"changed, canonical":   {own, content(`{"a":1,"b":2}`), content(`{"b":2, "a":2}`), true},
 			"off":                  {[]idempotency.Option{subscriber, idempotency.WithFingerprint(nil)}, content("a"), content("b"), false},
 		} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
+			inBubble(t, name, func(t *testing.T) {
 				b := setup(t, append([]idempotency.Option{subscriber}, test.options...)...)
 				handle := b.Middleware.Middleware(createLabel)
 
@@ -80,8 +79,7 @@ func TestFingerprint(t *testing.T) {
 	})
 
 	// The claims of a running service have them.
-	t.Run("StaysTheSame", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "StaysTheSame", func(t *testing.T) {
 		for name, test := range map[string]struct {
 			msg    *message.Message
 			stored string
@@ -104,8 +102,7 @@ func TestFingerprint(t *testing.T) {
 		}
 	})
 
-	t.Run("IsNotComparedWithOneMadeInAnotherWay", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsNotComparedWithOneMadeInAnotherWay", func(t *testing.T) {
 		for name, before := range map[string]idempotency.Option{"canonical": own[1], "off": idempotency.WithFingerprint(nil)} {
 			b := setup(t, subscriber, before)
 			_, err := b.Middleware.Middleware(createLabel)(content(`{"a":1}`))
@@ -120,8 +117,7 @@ func TestFingerprint(t *testing.T) {
 		}
 	})
 
-	t.Run("CountsAsTheHandlerIfItsFunctionFails", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "CountsAsTheHandlerIfItsFunctionFails", func(t *testing.T) {
 		b := setup(t, append(own, idempotency.WithRetries(1))...)
 
 		_, err := b.Middleware.Middleware(createLabel)(content("not JSON"))

@@ -228,7 +228,7 @@ func TestInstall(t *testing.T) {
 
 		b.Install(r.Router)
 
-		require.Equal(t, []string{"error: Install has no effect after router.Run; call it before: <nil>"}, b.logs.all())
+		require.Equal(t, []string{"error: Install has no effect after router.Run; call it before: <nil>"}, b.logs.All())
 	})
 
 	inBubble(t, "PassesMessagesOfTheForwarder", func(t *testing.T) {
@@ -302,7 +302,7 @@ func TestInstall(t *testing.T) {
 
 			require.Zero(t, calls)
 			require.False(t, msg.Ack(), "it is nacked")
-			require.Contains(t, b.logs.all()[0], "messages wait for a correct setup: wrong setup: outer middleware replaced the message's context")
+			require.Contains(t, b.logs.All()[0], "messages wait for a correct setup: wrong setup: outer middleware replaced the message's context")
 		})
 	}
 
@@ -337,8 +337,8 @@ func TestInstall(t *testing.T) {
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
 		require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
 		require.Empty(t, dead.uuids())
-		require.Len(t, b.logs.all(), 1)
-		require.Contains(t, b.logs.all()[0], "AckDeadline of watermill-sql")
+		require.Len(t, b.logs.All(), 1)
+		require.Contains(t, b.logs.All()[0], "AckDeadline of watermill-sql")
 	})
 
 	inBubble(t, "EndsAHandlerThatNeverEnds", func(t *testing.T) {
@@ -351,7 +351,7 @@ func TestInstall(t *testing.T) {
 		<-msg.Nacked()
 
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Returned}, b.outcomes())
-		require.Contains(t, b.logs.all()[1], "messages wait for their handler")
+		require.Contains(t, b.logs.All()[1], "messages wait for their handler")
 		require.Empty(t, dead.uuids())
 	})
 
@@ -375,7 +375,7 @@ func TestInstall(t *testing.T) {
 
 	inBubble(t, "NamesTheHandlersThatItDoesNotCover", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
-		other, err := idempotency.New(b.store, idempotency.WithLogger(b.logs))
+		other, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()))
 		require.NoError(t, err)
 		b.Install(r.Router, "create-label")
 		other.Install(r.Router, "create-invoice")
@@ -385,7 +385,7 @@ func TestInstall(t *testing.T) {
 
 		r.start(t)
 
-		require.Equal(t, []string{"info: handlers that Install was not given may process an event twice: send-mail"}, b.logs.all())
+		require.Equal(t, []string{"info: handlers that Install was not given may process an event twice: send-mail"}, b.logs.All())
 	})
 }
 

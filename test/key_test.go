@@ -33,8 +33,7 @@ func TestKeys(t *testing.T) {
 			"no metadata":   {idempotency.MetadataKey("id"), order("1"), idempotency.ErrMissingKey, `metadata "id" is not set; set it in the producer or use WithKey`},
 			"none of three": {idempotency.FirstKey(idempotency.MetadataKey("id"), idempotency.CloudEventKey), order("1"), idempotency.ErrMissingKey, "no CloudEvents attributes"},
 		} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
+			inBubble(t, name, func(t *testing.T) {
 				b := setup(t, subscriber)
 				if test.key != nil {
 					b = setup(t, subscriber, idempotency.WithKey(test.key))
@@ -51,8 +50,7 @@ func TestKeys(t *testing.T) {
 		}
 	})
 
-	t.Run("AreRefusedIfTheStoreRefusesThem", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "AreRefusedIfTheStoreRefusesThem", func(t *testing.T) {
 		b := setup(t, subscriber)
 		b.store.claim = func(context.Context, idempotency.Claim) error {
 			return fmt.Errorf("%w: not in this encoding", idempotency.ErrInvalidKey)
@@ -64,8 +62,7 @@ func TestKeys(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Refused}, b.outcomes())
 	})
 
-	t.Run("AreBytes", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "AreBytes", func(t *testing.T) {
 		b := setup(t, subscriber)
 		ids := []string{"a", "A", "a ", " a", "á", "a\u0301", "01", "1", strings.Repeat("x", idempotency.MaxEventIDLength)}
 
@@ -77,8 +74,7 @@ func TestKeys(t *testing.T) {
 		require.Len(t, b.store.Effects(), len(ids))
 	})
 
-	t.Run("AreTheUUIDIfThereIsNoEventID", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "AreTheUUIDIfThereIsNoEventID", func(t *testing.T) {
 		b := setup(t, subscriber)
 
 		for _, uuid := range []string{"1", "2", "1"} {

@@ -4,20 +4,19 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -105,7 +104,7 @@ func (tx faultyTx) Fault(err error) idempotency.Fault {
 type bundle struct {
 	*idempotency.Middleware
 	store *faultyStore
-	logs  *logs
+	logs  *logtest.Log
 
 	mu      sync.Mutex
 	results []idempotency.Result
@@ -113,14 +112,14 @@ type bundle struct {
 
 func setup(t *testing.T, opts ...idempotency.Option) *bundle {
 	t.Helper()
-	b := &bundle{store: &faultyStore{MemStore: idempotencytest.NewMemStore()}, logs: &logs{}}
+	b := &bundle{store: &faultyStore{MemStore: idempotencytest.NewMemStore()}, logs: &logtest.Log{}}
 	observe := func(_ context.Context, r idempotency.Result) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.results = append(b.results, r)
 	}
 	var err error
-	b.Middleware, err = idempotency.New(b.store, append([]idempotency.Option{idempotency.WithLogger(b.logs), idempotency.WithObserver(observe)}, opts...)...)
+	b.Middleware, err = idempotency.New(b.store, append([]idempotency.Option{idempotency.WithLogger(b.logs.Brief()), idempotency.WithObserver(observe)}, opts...)...)
 	require.NoError(t, err)
 	return b
 }
@@ -142,29 +141,19 @@ func (b *bundle) outcomes() []idempotency.Outcome {
 	return outcomes
 }
 
-// logs collects what is logged as errors and for information.
-type logs struct {
-	watermill.NopLogger
-	mu    sync.Mutex
-	lines []string
+// inBubble runs a test with synctest's clock.
+func inBubble(t *testing.T, name string, test func(t *testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		synctest.Test(t, test)
+	})
 }
 
-func (l *logs) Error(text string, err error, _ watermill.LogFields) {
-	l.add(fmt.Sprintf("error: %s: %v", text, err))
-}
-func (l *logs) Info(text string, _ watermill.LogFields)          { l.add("info: " + text) }
-func (l *logs) With(watermill.LogFields) watermill.LoggerAdapter { return l }
-
-func (l *logs) add(line string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.lines = append(l.lines, strings.Replace(line, "idempotency: ", "", 1))
-}
-
-func (l *logs) all() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.lines)
+// wait lets time pass in a bubble.
+func wait(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
 }
 
 // order is a message with an event ID.

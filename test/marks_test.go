@@ -22,12 +22,6 @@ import (
 
 var errCarrier = errors.New("503 from the carrier")
 
-// runOnFakeClock runs a parallel subtest in which waiting takes no time.
-func runOnFakeClock(t *testing.T, name string, test func(t *testing.T)) {
-	t.Helper()
-	t.Run(name, func(t *testing.T) { t.Parallel(); synctest.Test(t, test) })
-}
-
 // failingFor returns a handler that fails with err until d has passed, and the number of its runs.
 func failingFor(d time.Duration, err error) (message.HandlerFunc, *atomic.Int32) {
 	began, runs := time.Now(), new(atomic.Int32)
@@ -66,7 +60,7 @@ func TestMarksBehindOtherMiddleware(t *testing.T) {
 		"BothJoined":              {errors.Join(unavailable, permanent), time.Minute, true},
 		"BothNested":              {idempotency.UnavailableFor(permanent, time.Minute), time.Minute, true},
 	} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			b, r, dead := setup(t), newRouter(t), &topic{}
 			poison, err := middleware.PoisonQueue(dead, "dead")
 			require.NoError(t, err)
@@ -128,7 +122,7 @@ func TestRetryAfter(t *testing.T) {
 		"Longest":          {fmt.Errorf("ship: %w", errors.Join(after(time.Second), idempotency.Unavailable(after(time.Minute)))), time.Minute},
 		"DatabaseFailsToo": {errors.Join(errDown, after(time.Minute)), time.Minute},
 	} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			b, began := setup(t, subscriber, idempotency.WithMaxHold(2*time.Hour), idempotency.WithRetries(0)), time.Now()
 			handler, _ := failingFor(time.Millisecond, c.err)
 
@@ -140,7 +134,7 @@ func TestRetryAfter(t *testing.T) {
 		})
 	}
 	for name, deadline := range map[string]time.Duration{"EndsWithTheHold": time.Hour, "EndsWithTheContext": time.Minute} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			b, began := setup(t, subscriber), time.Now()
 			handler, runs := failingFor(time.Hour, after(time.Hour))
 			ctx, cancel := context.WithTimeout(t.Context(), deadline)
@@ -151,7 +145,7 @@ func TestRetryAfter(t *testing.T) {
 			synctest.Wait()
 
 			require.Equal(t, []idempotency.Outcome{idempotency.Retried}, b.outcomes())
-			require.Equal(t, []string{"error: messages wait for an unavailable service: 503 from the carrier"}, b.logs.all())
+			require.Equal(t, []string{"error: messages wait for an unavailable service: 503 from the carrier"}, b.logs.All())
 			<-msg.Nacked()
 			require.Equal(t, min(deadline, 15*time.Minute), time.Since(began).Truncate(time.Second))
 			require.EqualValues(t, 1, runs.Load())
@@ -161,7 +155,7 @@ func TestRetryAfter(t *testing.T) {
 
 func TestUnavailableInASecondHandler(t *testing.T) {
 	t.Parallel()
-	runOnFakeClock(t, "MakesItsCallerWait", func(t *testing.T) {
+	inBubble(t, "MakesItsCallerWait", func(t *testing.T) {
 		b := setup(t, subscriber)
 		inner, _ := failingFor(time.Hour, idempotency.Unavailable(errCarrier))
 		outer := writeThen(func(msg *message.Message) ([]*message.Message, error) {
@@ -175,7 +169,7 @@ func TestUnavailableInASecondHandler(t *testing.T) {
 		require.Empty(t, b.store.Effects())
 		require.False(t, msg.Ack(), "the broker did not get the message back")
 	})
-	runOnFakeClock(t, "IsHeldIfABrokerPassedOnTheContext", func(t *testing.T) {
+	inBubble(t, "IsHeldIfABrokerPassedOnTheContext", func(t *testing.T) {
 		b, r, dead := setup(t), newRouter(t), &topic{}
 		r.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true, BlockPublishUntilSubscriberAck: true}, nil)
 		poison, err := middleware.PoisonQueue(dead, "dead")
@@ -205,7 +199,7 @@ func TestManyFailuresInARowPointToTheMarks(t *testing.T) {
 			for i := range events {
 				_, _ = b.Middleware.Middleware(handler)(order(prefix + strconv.Itoa(i)))
 			}
-			return strings.Count(strings.Join(b.logs.all(), "\n"), "idempotency.Unavailable(err)")
+			return strings.Count(strings.Join(b.logs.All(), "\n"), "idempotency.Unavailable(err)")
 		}
 
 		require.Zero(t, hintsAfter("marked", 20, idempotency.Permanent(errPaper)))

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,21 +12,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 )
-
-// inBubble runs a test with synctest's clock.
-func inBubble(t *testing.T, name string, test func(t *testing.T)) {
-	t.Helper()
-	t.Run(name, func(t *testing.T) {
-		t.Parallel()
-		synctest.Test(t, test)
-	})
-}
-
-// wait lets time pass in a bubble.
-func wait(d time.Duration) {
-	<-time.After(d)
-	synctest.Wait()
-}
 
 // The middleware holds a message as long as the database is at fault.
 func TestHold(t *testing.T) {
@@ -58,7 +42,7 @@ func TestHold(t *testing.T) {
 			require.Equal(t, []string{
 				"error: messages wait for the database or another service: transaction was rolled back: database is down",
 				"info: no message waits for the database or another service any more",
-			}, b.logs.all())
+			}, b.logs.All())
 			results := b.observed()
 			require.Equal(t, len(results), results[len(results)-1].Attempt)
 			require.Less(t, len(results), 80, "the pause grows")
@@ -96,7 +80,7 @@ func TestHold(t *testing.T) {
 			require.False(t, msg.Ack(), "it is nacked")
 			require.Less(t, time.Since(began), time.Second)
 			require.Empty(t, b.store.Effects())
-			require.Equal(t, name == "Mistake", strings.Contains(strings.Join(b.logs.all(), "\n"), "error"), "only a mistake is worth a line at once")
+			require.Equal(t, name == "Mistake", strings.Contains(strings.Join(b.logs.All(), "\n"), "error"), "only a mistake is worth a line at once")
 		})
 	}
 
@@ -133,7 +117,7 @@ func TestHold(t *testing.T) {
 		}
 		require.Equal(t, []string{
 			"error: messages wait for a correct setup: idempotency: no transaction in context of type fmt.Stringer; this store's handlers get a *idempotencytest.MemTx",
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 
 	inBubble(t, "HoldsMessagesWithoutASubscriberID", func(t *testing.T) {
@@ -143,7 +127,7 @@ func TestHold(t *testing.T) {
 
 		require.NoError(t, err)
 		require.False(t, msg.Ack(), "it is nacked")
-		require.Equal(t, "error: messages wait for a correct setup: wrong setup: no router names this handler; use WithSubscriberID", b.logs.all()[0])
+		require.Equal(t, "error: messages wait for a correct setup: wrong setup: no router names this handler; use WithSubscriberID", b.logs.All()[0])
 	})
 
 	inBubble(t, "LogsAMistakeDuringAnOutage", func(t *testing.T) {
@@ -155,11 +139,11 @@ func TestHold(t *testing.T) {
 		}
 
 		wait(2 * time.Minute)
-		require.Len(t, b.logs.all(), 2)
+		require.Len(t, b.logs.All(), 2)
 		_, err := b.Middleware.Middleware(createLabel)(order("3"))
 
 		require.NoError(t, err)
-		require.Len(t, b.logs.all(), 4)
+		require.Len(t, b.logs.All(), 4)
 	})
 }
 
@@ -182,7 +166,7 @@ func TestHandlerErrors(t *testing.T) {
 		require.Equal(t, []string{
 			"info: handler failed; retrying", "info: handler failed; retrying", "info: handler failed; retrying",
 			"error: event failed; a dead-letter queue should take it: " + errPaper.Error(),
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 
 	inBubble(t, "AreReturnedAtTheDeadlineOfTheMessage", func(t *testing.T) {
@@ -247,15 +231,14 @@ func TestRefusedMessages(t *testing.T) {
 func TestObserver(t *testing.T) {
 	t.Parallel()
 
-	t.Run("CannotFailAMessage", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "CannotFailAMessage", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithObserver(func(context.Context, idempotency.Result) { panic("observer") }))
 
 		_, err := b.Middleware.Middleware(createLabel)(order("1"))
 
 		require.NoError(t, err)
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
-		require.Contains(t, b.logs.all()[0], "error: observer failed; the message is not affected: panic: observer")
+		require.Contains(t, b.logs.All()[0], "error: observer failed; the message is not affected: panic: observer")
 	})
 
 	t.Run("GetsOutcomesWithNames", func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
 )
 
-// retryTicket marks a message as the retry of a parked event. Package parking needs a database, which has no simulated clock.
+// retryTicket marks a message as the retry of a parked event. Package parking would need a database.
 type retryTicket struct{ parked.Ticket }
 
 func (retryTicket) Begin(*message.Message) bool          { return true }

@@ -115,7 +115,7 @@ func TestProduced(t *testing.T) {
 		wait(2 * time.Minute)
 
 		require.Equal(t, []int{500, 500, 200}, batches)
-		require.Equal(t, []string{"error: published messages are still stored; trying to delete them until it succeeds: database is down"}, b.logs.all())
+		require.Equal(t, []string{"error: published messages are still stored; trying to delete them until it succeeds: database is down"}, b.logs.All())
 	})
 
 	inBubble(t, "AreNotReturnedToADuplicateThatReadThemBeforeTheyWereDeleted", func(t *testing.T) {
@@ -180,8 +180,7 @@ func TestProduced(t *testing.T) {
 		}
 	})
 
-	t.Run("AreRefusedBeforeTheCommit", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "AreRefusedBeforeTheCommit", func(t *testing.T) {
 		copied := func(uuid string) *message.Message {
 			msg := label(uuid)
 			msg.Metadata = order("1").Metadata

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 var errTooLarge = errors.New("message was too large")
@@ -58,7 +60,7 @@ func TestPublishing(t *testing.T) {
 		require.Len(t, labels.uuids(), 10)
 		require.Len(t, b.observed(), 10, "one delivery each")
 		require.Empty(t, dead.uuids())
-		require.Equal(t, []string{"error: messages wait for a publisher: database is down", "info: no message waits for a publisher any more"}, b.logs.all())
+		require.Equal(t, []string{"error: messages wait for a publisher: database is down", "info: no message waits for a publisher any more"}, b.logs.All())
 		require.Zero(t, unpublished(t, b))
 	})
 
@@ -150,7 +152,7 @@ func TestPublishing(t *testing.T) {
 		r.publish(t, "orders", order("1"))
 		wait(4 * time.Second)
 		require.Empty(t, b.store.Effects())
-		require.Contains(t, b.logs.all()[0], `handler "create-label" returned messages but has no publisher; use router.AddHandler`)
+		require.Contains(t, b.logs.All()[0], `handler "create-label" returned messages but has no publisher; use router.AddHandler`)
 
 		wait(time.Minute)
 		require.Len(t, b.store.Effects(), 1)
@@ -257,7 +259,7 @@ func TestPublishing(t *testing.T) {
 		require.Contains(t, labels.uuids(), "label old 249")
 		require.Contains(t, labels.uuids(), "label late", "what fails is tried again")
 		require.Equal(t, 4, unpublished(t, b))
-		require.Len(t, b.logs.all(), 2, "what cannot be published is logged once")
+		require.Len(t, b.logs.All(), 2, "what cannot be published is logged once")
 	})
 
 	inBubble(t, "StoresTheTopic", func(t *testing.T) {
@@ -286,7 +288,7 @@ func TestPublishing(t *testing.T) {
 			require.NoError(t, tx.Commit(t.Context(), []*message.Message{left}))
 		}
 		wait(time.Hour)
-		renamed, err := idempotency.New(b.store, idempotency.WithLogger(b.logs))
+		renamed, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()))
 		require.NoError(t, err)
 		r, labels := newRouter(t), &topic{}
 		renamed.Install(r.Router)
@@ -300,7 +302,7 @@ func TestPublishing(t *testing.T) {
 		require.ElementsMatch(t, []string{"label 1", "label new 0", "label new 1", "label new 2"}, labels.uuids())
 		require.Empty(t, labels.messages[1].Metadata)
 		var orphans []string
-		for _, line := range b.logs.all() {
+		for _, line := range b.logs.All() {
 			if strings.Contains(line, "left behind") {
 				orphans = append(orphans, line)
 			}
@@ -325,7 +327,7 @@ func TestPublishing(t *testing.T) {
 		r.addConsumer("audit", "orders", createLabel)
 		r.start(t)
 		r.publish(t, "orders-v2", order("1"))
-		return labels.uuids(), b.logs.all()
+		return labels.uuids(), b.logs.All()
 	}
 	createLabels := idempotency.Key{SubscriberID: "create-label", EventID: "old"}
 
@@ -401,16 +403,15 @@ func TestPublishing(t *testing.T) {
 		mails.publish = func(*message.Message) error { <-time.After(2 * time.Minute); return nil }
 		r.publish(t, "orders", order("2"))
 		wait(3 * time.Minute)
-		require.NotContains(t, fmt.Sprint(b.logs.all()), "wait for a publisher", "the consumer's publisher is not that of the event")
+		require.NotContains(t, fmt.Sprint(b.logs.All()), "wait for a publisher", "the consumer's publisher is not that of the event")
 	})
 
-	// In real time, because synctest's clock stands still while a goroutine waits for a lock of the router.
-	t.Run("IsNotRepeatedAfterAShutdown", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsNotRepeatedAfterAShutdown", func(t *testing.T) {
 		b, labels := setup(t), &topic{}
 		r, _ := start(t, b, labels)
 		require.NoError(t, r.channel.Publish("orders", order("1"), order("2"), order("3")))
-		require.Eventually(t, func() bool { return len(b.store.Effects()) == 3 }, time.Minute, time.Millisecond)
+		synctest.Wait()
+		require.Len(t, b.store.Effects(), 3)
 
 		require.NoError(t, r.Close())
 
@@ -418,8 +419,7 @@ func TestPublishing(t *testing.T) {
 		require.Zero(t, unpublished(t, b))
 	})
 
-	t.Run("IsNotRepeatedAfterAShutdownDuringTheHandler", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsNotRepeatedAfterAShutdownDuringTheHandler", func(t *testing.T) {
 		b, r, labels := setup(t), newRouter(t), &topic{}
 		b.Install(r.Router)
 		entered, create := make(chan struct{}), returning(label("1"))
@@ -439,6 +439,7 @@ func TestPublishing(t *testing.T) {
 		require.Zero(t, unpublished(t, b))
 	})
 
+	// The others run in real time, because synctest's clock stands still while a goroutine waits for a lock of the router.
 	t.Run("IsFinishedAfterARestart", func(t *testing.T) {
 		t.Parallel()
 		b := setup(t)
@@ -453,7 +454,7 @@ func TestPublishing(t *testing.T) {
 		restarted, _ := start(t, b, labels)
 		require.NoError(t, restarted.channel.Publish("orders", order("1"))) // the broker redelivers
 
-		require.Eventually(t, func() bool { return len(labels.uuids()) == 1 }, time.Minute, time.Millisecond)
+		await.True(t, func() bool { return len(labels.uuids()) == 1 })
 		require.Len(t, b.store.Effects(), 1)
 	})
 

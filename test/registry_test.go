@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 func TestSubscriberIDOfARouter(t *testing.T) {
@@ -62,6 +63,6 @@ func TestMiddlewareKeepsNoClosedRouterInMemory(t *testing.T) {
 		return weak.Make(r.Router)
 	}()
 
-	require.Eventually(t, func() bool { runtime.GC(); return closed.Value() == nil }, time.Minute, 50*time.Millisecond)
+	await.True(t, func() bool { runtime.GC(); return closed.Value() == nil })
 	runtime.KeepAlive(b)
 }

@@ -141,8 +141,7 @@ func TestReplayHorizon(t *testing.T) {
 	t.Parallel()
 	horizon := idempotency.WithReplayHorizon(time.Hour, idempotency.MetadataTime("placed_at"))
 
-	t.Run("RefusesNewEventsThatAreTooOld", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "RefusesNewEventsThatAreTooOld", func(t *testing.T) {
 		now := time.Now()
 		badTime := order("1")
 		badTime.Metadata.Set("placed_at", "soon")
@@ -171,8 +170,7 @@ func TestReplayHorizon(t *testing.T) {
 		}
 	})
 
-	t.Run("PassesDuplicatesOfAnyAge", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "PassesDuplicatesOfAnyAge", func(t *testing.T) {
 		b := setup(t, subscriber)
 		old := time.Now().Add(-2 * time.Hour)
 		_, err := b.Middleware.Middleware(createLabel)(placedAt(old))

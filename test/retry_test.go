@@ -46,7 +46,7 @@ func TestHandlerCommitsAndThenFails(t *testing.T) {
 		inBubble(t, cause.Error(), func(t *testing.T) {
 			b, r := setup(t), newRouter(t)
 			store := wrappingStore{b.store, func(tx idempotency.Tx) idempotency.Tx { return committedTx{tx} }}
-			idem, err := idempotency.New(store, idempotency.WithLogger(b.logs))
+			idem, err := idempotency.New(store, idempotency.WithLogger(b.logs.Brief()))
 			require.NoError(t, err)
 			dead, poison := poisonQueue(t)
 			r.AddMiddleware(poison, middleware.Retry{MaxRetries: 2}.Middleware)
@@ -59,7 +59,7 @@ func TestHandlerCommitsAndThenFails(t *testing.T) {
 
 			require.Len(t, dead.uuids(), 1)
 			require.Contains(t, dead.messages[0].Metadata.Get(middleware.ReasonForPoisonedKey), cause.Error())
-			require.Len(t, b.logs.all(), 1)
+			require.Len(t, b.logs.All(), 1)
 		})
 	}
 }
@@ -130,7 +130,7 @@ func TestLostConnectionsBetweenFailedClaims(t *testing.T) {
 				return nil
 			}
 			store := wrappingStore{b.store, func(tx idempotency.Tx) idempotency.Tx { return lostTx{tx, test.witness} }}
-			idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(b.logs))
+			idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(b.logs.Brief()))
 			require.NoError(t, err)
 
 			_, err = idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, test.cause })(order("1"))

@@ -13,7 +13,7 @@ func TestSavedErrorGoesWhenItsEventIsProcessed(t *testing.T) {
 	t.Parallel()
 	key := idempotency.Key{SubscriberID: "shipping", EventID: "1"}
 	for name, wait := range map[string]time.Duration{"SameInstance": 2 * time.Second, "OtherInstance": 61 * time.Second} {
-		runOnFakeClock(t, name, func(t *testing.T) {
+		inBubble(t, name, func(t *testing.T) {
 			b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
 			handler, _ := failingFor(time.Millisecond, errPaper)
 			if name == "OtherInstance" {

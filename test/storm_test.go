@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 // Everything fails now and then, instances are restarted, and the broker delivers each event to all of them.
@@ -42,7 +43,7 @@ func TestStorm(t *testing.T) {
 
 	var published, dead []*topic
 	start := func() *router {
-		m, err := idempotency.New(b.store, idempotency.WithLogger(b.logs), idempotency.WithRetries(20))
+		m, err := idempotency.New(b.store, idempotency.WithLogger(b.logs.Brief()), idempotency.WithRetries(20))
 		require.NoError(t, err)
 		r, labels := newRouter(t), &topic{publish: func(*message.Message) error { return sometimes(errDown) }}
 		queue, poison := poisonQueue(t)
@@ -78,7 +79,7 @@ func TestStorm(t *testing.T) {
 	}
 	deliver(start())
 
-	require.Eventually(t, func() bool {
+	await.True(t, func() bool {
 		labels := make(map[string]bool)
 		for _, topic := range published {
 			for _, uuid := range topic.uuids() {
@@ -86,7 +87,7 @@ func TestStorm(t *testing.T) {
 			}
 		}
 		return len(labels) == 2*events
-	}, time.Minute, 10*time.Millisecond)
+	})
 	require.Len(t, b.store.Effects(), 2*events)
 	for _, queue := range dead {
 		require.Empty(t, queue.uuids())

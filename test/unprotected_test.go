@@ -46,11 +46,11 @@ func TestUnusedID(t *testing.T) {
 
 			require.Equal(t, "U", b.observed()[0].Key.EventID)
 			if test.wantKey == "" {
-				require.Empty(t, b.logs.all())
+				require.Empty(t, b.logs.All())
 				return
 			}
-			require.Len(t, b.logs.all(), 1)
-			require.Contains(t, b.logs.all()[0], "set WithKey("+test.wantKey+")")
+			require.Len(t, b.logs.All(), 1)
+			require.Contains(t, b.logs.All()[0], "set WithKey("+test.wantKey+")")
 		})
 	}
 
@@ -71,7 +71,7 @@ func TestUnusedID(t *testing.T) {
 				r.publish(t, topic, msg)
 			}
 
-			require.Len(t, b.logs.all(), test.lines)
+			require.Len(t, b.logs.All(), test.lines)
 		})
 	}
 }
@@ -103,11 +103,11 @@ func TestUnusedIDOfALaterPayload(t *testing.T) {
 			}
 
 			if test.want == "" {
-				require.Empty(t, b.logs.all())
+				require.Empty(t, b.logs.All())
 				return
 			}
-			require.Len(t, b.logs.all(), 1)
-			require.Contains(t, b.logs.all()[0], test.want)
+			require.Len(t, b.logs.All(), 1)
+			require.Contains(t, b.logs.All()[0], test.want)
 		})
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 // selfWaitStore says after some looks that a handler waits for itself.
@@ -51,14 +52,14 @@ func TestSelfWait(t *testing.T) {
 	t.Parallel()
 	handle := func(t *testing.T, store *selfWaitStore, takes time.Duration) []string {
 		t.Helper()
-		logs := &logs{}
+		logs := &logtest.Log{}
 		synctest.Test(t, func(t *testing.T) {
-			idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(logs))
+			idem, err := idempotency.New(store, subscriber, idempotency.WithLogger(logs.Brief()))
 			require.NoError(t, err)
 			_, err = idem.Middleware(taking(takes))(order("1"))
 			require.NoError(t, err)
 		})
-		return logs.all()
+		return logs.All()
 	}
 
 	t.Run("IsLoggedOnce", func(t *testing.T) {
@@ -94,7 +95,7 @@ func TestNoProgress(t *testing.T) {
 		require.Equal(t, []string{
 			"error: messages wait for another delivery of the same event, or for a connection: it takes longer than 1m0s",
 			"info: no message waits for another delivery of the same event, or for a connection any more",
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 
 	inBubble(t, "IsLoggedForEachHandlerThatHangs", func(t *testing.T) {
@@ -115,7 +116,7 @@ func TestNoProgress(t *testing.T) {
 			`error: messages wait for their handler "shop.billing": it takes longer than 1m0s`,
 			`info: no message waits for their handler "shop.shipping" any more`,
 			`info: no message waits for their handler "shop.billing" any more`,
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 
 	// The broker does not end the message's context, or another instance has it.
@@ -137,9 +138,9 @@ func TestNoProgress(t *testing.T) {
 		}
 
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
-		require.Len(t, b.logs.all(), 1)
-		require.Contains(t, b.logs.all()[0], "info: event arrived again while its handler was running")
-		require.Contains(t, b.logs.all()[0], "MaxIdleTime of watermill-redisstream")
+		require.Len(t, b.logs.All(), 1)
+		require.Contains(t, b.logs.All()[0], "info: event arrived again while its handler was running")
+		require.Contains(t, b.logs.All()[0], "MaxIdleTime of watermill-redisstream")
 	})
 
 	inBubble(t, "IsLoggedForAnEventThatTheHandlerNacksEachTime", func(t *testing.T) {
@@ -153,7 +154,7 @@ func TestNoProgress(t *testing.T) {
 			wait(time.Minute)
 		}
 
-		require.Equal(t, []string{"error: event goes back to the broker each time: the handler nacked the message"}, b.logs.all())
+		require.Equal(t, []string{"error: event goes back to the broker each time: the handler nacked the message"}, b.logs.All())
 	})
 
 	inBubble(t, "IsLoggedWithEachReason", func(t *testing.T) {
@@ -172,8 +173,8 @@ func TestNoProgress(t *testing.T) {
 		_, err := b.Middleware.Middleware(createLabel)(order("1"))
 
 		require.NoError(t, err)
-		require.Len(t, b.logs.all(), 4)
-		require.Equal(t, "error: messages wait for the database or another service: database is down", b.logs.all()[1])
+		require.Len(t, b.logs.All(), 4)
+		require.Equal(t, "error: messages wait for the database or another service: database is down", b.logs.All()[1])
 	})
 
 	// A broker with a short deadline gets the message back before the outage is over.
@@ -192,21 +193,23 @@ func TestNoProgress(t *testing.T) {
 		require.Equal(t, []string{
 			"error: messages wait for the database or another service: database is down",
 			"info: no message waits for the database or another service any more",
-		}, b.logs.all())
+		}, b.logs.All())
 	})
 }
 
 func TestLongErrors(t *testing.T) {
 	t.Parallel()
-	b, cause := setup(t, subscriber, idempotency.WithRetries(0)), errors.New(strings.Repeat("é", 100_000)+" out of paper")
+	synctest.Test(t, func(t *testing.T) {
+		b, cause := setup(t, subscriber, idempotency.WithRetries(0)), errors.New(strings.Repeat("é", 100_000)+" out of paper")
 
-	_, err := b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, cause })(order("1"))
+		_, err := b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, cause })(order("1"))
 
-	require.ErrorIs(t, err, cause)
-	require.LessOrEqual(t, len(err.Error()), 1000, "a dead-letter queue must be able to publish it")
-	require.True(t, utf8.ValidString(err.Error()))
-	require.Contains(t, err.Error(), "out of paper")
-	require.Contains(t, b.logs.all()[0], cause.Error())
+		require.ErrorIs(t, err, cause)
+		require.LessOrEqual(t, len(err.Error()), 1000, "a dead-letter queue must be able to publish it")
+		require.True(t, utf8.ValidString(err.Error()))
+		require.Contains(t, err.Error(), "out of paper")
+		require.Contains(t, b.logs.All()[0], cause.Error())
+	})
 }
 
 // Users who do not call Install may put middleware.Retry inside.

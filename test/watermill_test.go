@@ -24,8 +24,8 @@ func TestRetryBehindTimeout(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		require.Len(t, b.logs.all(), 1)
-		require.Contains(t, b.logs.all()[0], "Retry runs inside the transaction")
+		require.Len(t, b.logs.All(), 1)
+		require.Contains(t, b.logs.All()[0], "Retry runs inside the transaction")
 	})
 
 	inBubble(t, "IsFineOutside", func(t *testing.T) {
@@ -34,6 +34,6 @@ func TestRetryBehindTimeout(t *testing.T) {
 		_, err := retried(b.Middleware.Middleware(createLabel))(order("1"))
 
 		require.NoError(t, err)
-		require.Empty(t, b.logs.all())
+		require.Empty(t, b.logs.All())
 	})
 }

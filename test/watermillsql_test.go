@@ -32,8 +32,7 @@ func TestTransactionOfWatermillSQL(t *testing.T) {
 		return <-messages
 	}
 
-	t.Run("IsReplacedByOurs", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsReplacedByOurs", func(t *testing.T) {
 		b, ours := setup(t, subscriber), new(stdsql.Tx)
 		b.store.raw = ours
 
@@ -47,8 +46,7 @@ func TestTransactionOfWatermillSQL(t *testing.T) {
 		require.NoError(t, err)
 	})
 
-	t.Run("IsRefusedIfOursHasAnotherType", func(t *testing.T) {
-		t.Parallel()
+	inBubble(t, "IsRefusedIfOursHasAnotherType", func(t *testing.T) {
 		b := setup(t, subscriber)
 		calls := 0
 
