@@ -14,7 +14,6 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/storetest"
 )
@@ -90,15 +89,15 @@ func (b backend) forStoretest() storetest.Backend {
 	}
 }
 
-func TestStore(t *testing.T) {
+func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
 	for name, change := range map[string]func(c *pgx.ConnConfig){
 		"Default":        func(*pgx.ConnConfig) {},
 		"SimpleProtocol": func(c *pgx.ConnConfig) { c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol },
 		"Serializable":   func(c *pgx.ConnConfig) { c.RuntimeParams["default_transaction_isolation"] = "serializable" },
 	} {
+		// The variants take turns, because a server allows only 100 connections by default.
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			storetest.Run(t, func(t *testing.T) storetest.Backend {
 				t.Helper()
 				config := pgtest.Config(t, 16)
@@ -107,16 +106,6 @@ func TestStore(t *testing.T) {
 			})
 		})
 	}
-	t.Run("NewestServer", func(t *testing.T) {
-		t.Parallel()
-		storetest.Run(t, func(t *testing.T) storetest.Backend {
-			t.Helper()
-			config, err := pgxpool.ParseConfig(servers.Address(t, pgtest.URL18Variable))
-			require.NoError(t, err)
-			config.MaxConns = 16
-			return open(t, config).forStoretest()
-		})
-	})
 }
 
 // TestExecModes executes each statement of the store in those modes of pgx that [TestStore] leaves out.

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -28,7 +28,7 @@ func TestMarkedEventWaitsWithoutAConnection(t *testing.T) {
 	require.NoError(t, err)
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0),
 		idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithObserver(func(context.Context, idempotency.Result) {
-			require.Eventually(t, func() bool { return pool.Stat().AcquiredConns() == 0 }, time.Minute, time.Millisecond)
+			await.True(t, func() bool { return pool.Stat().AcquiredConns() == 0 })
 		}))
 	require.NoError(t, err)
 	attempt := 0

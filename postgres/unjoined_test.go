@@ -3,7 +3,6 @@ package postgres_test
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -22,7 +21,7 @@ func TestStatementWithoutContext(t *testing.T) {
 	write := func(ctx context.Context) error { return b.writeAll(ctx, b.DB()) }
 	subscribe := func(name string, handler func(ctx context.Context) error) func() error {
 		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithRetries(0),
-			idempotency.WithLogger(watermill.NewSlogLogger(slog.New(slog.NewTextHandler(log, nil)))))
+			idempotency.WithLogger(log.Logger()))
 		require.NoError(t, err)
 		handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handler(msg.Context()) })
 		return func() error {

@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"hash/maphash"
-	"net"
 	"strconv"
 	"strings"
-	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,8 +18,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 	"github.com/watermill-idempotency/idempotency/storetest"
@@ -63,71 +62,65 @@ func tenantOf(id string) string {
 	return tenant
 }
 
-// The tenants have databases on different servers, and one of them is down.
+// The tenants have a database each, and one of them is down.
 func TestOutageOfOneShard(t *testing.T) {
 	t.Parallel()
-	pools, stores, dbs := map[string]*pgxpool.Pool{}, map[string]shards.Shard{}, map[string]*postgres.DB{}
-	errAway := errors.New("connection refused")
-	var isDown atomic.Bool
-	for tenant, variable := range map[string]string{"acme": pgtest.URLVariable, "globex": pgtest.URL18Variable} {
-		config, err := pgxpool.ParseConfig(servers.Address(t, servers.Server(variable)))
+	pgtest.Simulate(t, func(t *testing.T) {
+		pools, stores, dbs := map[string]*pgxpool.Pool{}, map[string]shards.Shard{}, map[string]*postgres.DB{}
+		networks := map[string]*nettest.Network{"acme": {}, "globex": {}}
+		for tenant, network := range networks {
+			config := pgtest.Config(t, 4)
+			config.ConnConfig.Database, config.ConnConfig.DialFunc = pgtest.Database(t, ""), network.DialContext
+			pools[tenant] = pgtest.Open(t, config)
+			require.NoError(t, postgres.Migrate(t.Context(), pools[tenant]))
+			store, err := postgres.New(t.Context(), pools[tenant])
+			require.NoError(t, err)
+			stores[tenant], dbs[tenant] = store, store.DB()
+			_, err = pools[tenant].Exec(t.Context(), "create table label (order_id text)")
+			require.NoError(t, err)
+		}
+		store, err := shards.New(stores, tenantOf)
 		require.NoError(t, err)
-		config.ConnConfig.RuntimeParams["search_path"] = pgtest.SchemaAt(t, servers.Address(t, servers.Server(variable)))
-		config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-			if tenant == "globex" && isDown.Load() {
-				return nil, errAway
+		idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithMaxHold(time.Nanosecond), idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+		failed := map[string]bool{}
+		createLabel := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			_, err := dbs[tenantOf(msg.UUID)].Exec(msg.Context(), "insert into label values ($1)", msg.UUID)
+			if !failed[msg.UUID] {
+				failed[msg.UUID] = true
+				return nil, errors.New("out of paper")
 			}
-			return (&net.Dialer{}).DialContext(ctx, network, address)
+			return nil, err
+		})
+		deliver := func(eventID string) (isAcked bool) {
+			t.Helper()
+			msg := message.NewMessage(eventID, nil)
+			_, err := createLabel(msg)
+			require.NoError(t, err)
+			return msg.Ack()
 		}
-		pools[tenant] = pgtest.Open(t, config)
-		require.NoError(t, postgres.Migrate(t.Context(), pools[tenant]))
-		store, err := postgres.New(t.Context(), pools[tenant])
-		require.NoError(t, err)
-		stores[tenant], dbs[tenant] = store, store.DB()
-		_, err = pools[tenant].Exec(t.Context(), "create table label (order_id text)")
-		require.NoError(t, err)
-	}
-	store, err := shards.New(stores, tenantOf)
-	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithMaxHold(time.Nanosecond), idempotency.WithLogger(watermill.NopLogger{}))
-	require.NoError(t, err)
-	failed := map[string]bool{}
-	createLabel := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
-		_, err := dbs[tenantOf(msg.UUID)].Exec(msg.Context(), "insert into label values ($1)", msg.UUID)
-		if !failed[msg.UUID] {
-			failed[msg.UUID] = true
-			return nil, errors.New("out of paper")
+		labels := func(tenant string) (n int) {
+			t.Helper()
+			require.NoError(t, pools[tenant].QueryRow(t.Context(), "select count(*) from label").Scan(&n))
+			return n
 		}
-		return nil, err
+
+		networks["globex"].Down()
+		pools["globex"].Reset()
+		require.True(t, deliver("acme/1"))
+		require.True(t, deliver("acme/1"))
+		require.False(t, deliver("globex/1"), "it goes back to the broker")
+		require.False(t, deliver("initech/1"), "nobody has added the tenant yet")
+		stats, err := store.Stats(t.Context())
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+		require.Len(t, stats, 1, "of the shard that is not down")
+
+		networks["globex"].Up()
+		require.True(t, deliver("globex/1"))
+
+		require.Equal(t, 1, labels("acme"))
+		require.Equal(t, 1, labels("globex"))
 	})
-	deliver := func(eventID string) (isAcked bool) {
-		t.Helper()
-		msg := message.NewMessage(eventID, nil)
-		_, err := createLabel(msg)
-		require.NoError(t, err)
-		return msg.Ack()
-	}
-	labels := func(tenant string) (n int) {
-		t.Helper()
-		require.NoError(t, pools[tenant].QueryRow(t.Context(), "select count(*) from label").Scan(&n))
-		return n
-	}
-
-	isDown.Store(true)
-	pools["globex"].Reset()
-	require.True(t, deliver("acme/1"))
-	require.True(t, deliver("acme/1"))
-	require.False(t, deliver("globex/1"), "it goes back to the broker")
-	require.False(t, deliver("initech/1"), "nobody has added the tenant yet")
-	stats, err := store.Stats(t.Context())
-	require.ErrorIs(t, err, errAway)
-	require.Len(t, stats, 1, "of the shard that is not down")
-
-	isDown.Store(false)
-	require.True(t, deliver("globex/1"))
-
-	require.Equal(t, 1, labels("acme"))
-	require.Equal(t, 1, labels("globex"))
 }
 
 func TestNewRefusesMistakes(t *testing.T) {

@@ -3,10 +3,10 @@ package sqlstore_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -25,7 +25,7 @@ func TestRawStopsWaitingForAFullPool(t *testing.T) {
 	go func() {
 		result <- conn.Raw(func(conn any) error { return conn.(interface{ Raw(func(any) error) error }).Raw(nil) })
 	}()
-	require.Eventually(t, func() bool { return b.Pool.Stats().WaitCount > waits }, time.Minute, time.Millisecond)
+	await.True(t, func() bool { return b.Pool.Stats().WaitCount > waits })
 	cancel()
 
 	require.ErrorIs(t, <-result, context.Canceled)

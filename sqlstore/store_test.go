@@ -33,15 +33,15 @@ func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 }
 
 // TestStore runs on PostgreSQL with pgx. Module sqlstore/drivertest has the other drivers and SQLite.
-func TestStore(t *testing.T) {
+func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
 	for name, change := range map[string]func(c *pgx.ConnConfig){
 		"Default":        func(*pgx.ConnConfig) {},
 		"SimpleProtocol": func(c *pgx.ConnConfig) { c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol },
 		"Serializable":   func(c *pgx.ConnConfig) { c.RuntimeParams["default_transaction_isolation"] = "serializable" },
 	} {
+		// The variants take turns, because a server allows only 100 connections by default.
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			storetest.Run(t, func(t *testing.T) storetest.Backend {
 				t.Helper()
 				config := pgtest.Config(t, 1).ConnConfig

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
@@ -40,11 +40,7 @@ func testHotRow(t *testing.T, open Open) {
 				tx := s.requireNew(t, fmt.Sprint(i))
 				waiters.Go(func() { errs[i] = errors.Join(s.handle(tx, test.statement), tx.Rollback(t.Context())) })
 			}
-			require.Eventually(t, func() bool {
-				var waiting int
-				err := s.beside.QueryRow(t.Context(), "select count(*) from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0", s.Schema).Scan(&waiting)
-				return err == nil && waiting == len(errs)
-			}, time.Minute, 10*time.Millisecond)
+			await.Value(t, len(errs), func() int { return s.sessions(t, "Lock", "%"+s.Schema+"%") })
 
 			s.repeat(t, "done", 900)
 			require.Empty(t, log.With("same rows", s.Schema), "a burst was logged")

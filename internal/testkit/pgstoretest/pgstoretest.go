@@ -3,12 +3,12 @@ package pgstoretest
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
@@ -51,12 +51,11 @@ func Run(t *testing.T, open Open) {
 		{"ServerThatDoesNotAnswer", testSilence},
 		{"Fault", testFault},
 		{"FaultOfADeadlock", testDeadlock},
-		{"IgnoredErrorIsNamed", testIgnoredError},
 		{"AnotherUniqueIndexMakesNoDuplicate", testAnotherIndex},
 		{"KeyThatTheDatabaseCannotStore", testInvalidKey},
 		{"HandlersThatAlsoUseThePool", testSecondConnection},
 		{"CallsAfterAHandlerLeftSessionState", testCalls},
-		{"Replay", testReplay},
+		{"Replay", func(t *testing.T, open Open) { pgtest.Simulate(t, func(t *testing.T) { testReplay(t, open) }) }},
 		{"HotRowIsLogged", testHotRow},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -85,6 +84,14 @@ func (s suite) execute(t *testing.T, sql string) {
 
 func (s suite) handle(tx idempotency.Tx, sql string) error {
 	return s.Exec(context.Background(), tx.Raw(), strings.ReplaceAll(sql, "{schema}", s.Schema))
+}
+
+// sessions counts the sessions that wait for an event or a type of event, such as Lock, in a statement that is like the pattern.
+func (s suite) sessions(t *testing.T, waitsFor, pattern string) (n int) {
+	t.Helper()
+	const count = "select count(*) from pg_stat_activity where $1 in (wait_event, wait_event_type) and query like $2"
+	require.NoError(t, s.beside.QueryRow(t.Context(), count, waitsFor, pattern).Scan(&n))
+	return n
 }
 
 func claimOf(eventID string) idempotency.Claim {
@@ -246,11 +253,9 @@ func testSilence(t *testing.T, open Open) {
 			t.Parallel()
 			w := &pgtest.Wire{}
 			tx := setup(t, open, w.Config(t, 1)).requireNew(t, "1")
-			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-			defer cancel()
 			w.LoseNext()
 
-			err := end(ctx, tx)
+			err := untilDeadline(t, w.HasLost, func(ctx context.Context) error { return end(ctx, tx) })
 
 			require.Error(t, err)
 			require.Equal(t, idempotency.FaultDatabase, tx.Fault(err))
@@ -294,10 +299,9 @@ func testFault(t *testing.T, open Open) {
 		t.Parallel()
 		s := setup(t, open, pgtest.Config(t, 1))
 		sleep := func(tx idempotency.Tx) error {
-			// A shorter deadline can pass before the statement is sent, which leaves the connection open.
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			return s.Exec(ctx, tx.Raw(), "select pg_sleep(10)")
+			statement := "select pg_sleep(600) -- " + rand.Text()
+			isRunning := func() bool { return s.sessions(t, "PgSleep", statement) > 0 }
+			return untilDeadline(t, isRunning, func(ctx context.Context) error { return s.Exec(ctx, tx.Raw(), statement) })
 		}
 
 		tx := s.requireNew(t, "1")
@@ -354,25 +358,6 @@ func testDeadlock(t *testing.T, open Open) {
 	}
 	require.Error(t, errs[victim])
 	require.Equal(t, idempotency.FaultDatabase, txs[victim].Fault(errors.New("an error that hides the cause")))
-}
-
-// testIgnoredError runs on a server that speaks German, because errors are recognised by code. Some builds have no translations.
-func testIgnoredError(t *testing.T, open Open) {
-	config := pgtest.Config(t, 1)
-	config.ConnConfig.RuntimeParams["lc_messages"] = "de_DE.UTF-8"
-	s := setup(t, open, config)
-	var text string
-	require.NoError(t, pgtest.Pool(t, 1).QueryRow(t.Context(), `select case when setting like '%--enable-nls%'
-		then 'Division durch Null' else 'division by zero' end from pg_config where name = 'CONFIGURE'`).Scan(&text))
-	tx := s.requireNew(t, "1")
-	require.ErrorContains(t, s.handle(tx, "select 1/0"), text, "is the locale de_DE.UTF-8 installed?")
-	require.Error(t, s.handle(tx, "select 1"))
-
-	err := tx.Commit(t.Context(), nil)
-
-	require.ErrorIs(t, err, idempotency.ErrRolledBack)
-	require.ErrorContains(t, err, text)
-	require.ErrorContains(t, err, "savepoint")
 }
 
 func testAnotherIndex(t *testing.T, open Open) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -144,11 +145,7 @@ func testSelfWait(t *testing.T, open Open) {
 		SelfWait(ctx context.Context) error
 	}).SelfWait
 	awaitLock := func(query string) {
-		require.Eventually(t, func() bool {
-			var isWaiting bool
-			err := s.beside.QueryRow(t.Context(), "select exists (select from pg_stat_activity where wait_event_type = 'Lock' and query like $1)", query).Scan(&isWaiting)
-			return err == nil && isWaiting
-		}, 10*time.Second, 5*time.Millisecond)
+		await.True(t, func() bool { return s.sessions(t, "Lock", query) > 0 })
 	}
 	go func() {
 		// A redelivery waits for the same transaction, but is not part of the handler.

@@ -8,7 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
-// testKeepAlive looks at the settings only. "make test-long" lets hosts vanish.
+// testKeepAlive looks at the settings only. One of the long runs lets hosts vanish.
 func testKeepAlive(t *testing.T, open Open) {
 	for own, want := range map[string]string{"0": "25000", "5000": "5000"} {
 		config := pgtest.Config(t, 1)
