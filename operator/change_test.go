@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
@@ -26,7 +28,7 @@ var seen = regexp.MustCompile(`name="seen" value="([^"]+)"`)
 // look returns the form that a person gets, to be sent later.
 func (s *site) look(t *testing.T, query string) url.Values {
 	t.Helper()
-	code, body := request(t, http.MethodGet, s.url+query, nil)
+	code, body := request(t, http.MethodGet, s.URL+query, nil)
 	require.Equal(t, http.StatusOK, code, body)
 	return url.Values{"seen": {seen.FindStringSubmatch(body)[1]}}
 }
@@ -34,7 +36,7 @@ func (s *site) look(t *testing.T, query string) url.Values {
 // post sends a form and follows the redirection, as a browser does.
 func (s *site) post(t *testing.T, query string, form url.Values) (code int, body string) {
 	t.Helper()
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.url+query, strings.NewReader(form.Encode()))
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.URL+query, strings.NewReader(form.Encode()))
 	require.NoError(t, err)
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	return do(t, r)
@@ -47,14 +49,14 @@ func TestChangesAreNotRepeated(t *testing.T) {
 	code, body := s.post(t, forget, first)
 	require.Equal(t, http.StatusOK, code, body)
 	require.Contains(t, body, "The event was made new.")
-	s.exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders')`)
+	s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders')`)
 
 	code, body = s.post(t, forget, second)
 
 	require.Equal(t, http.StatusConflict, code)
 	require.Contains(t, body, "This has changed since you looked")
 	require.Contains(t, body, "processed just now")
-	record, err := s.store.Lookup(t.Context(), order)
+	record, err := s.Store.Lookup(t.Context(), operatortest.Order)
 	require.NoError(t, err)
 	require.NotNil(t, record)
 }
@@ -63,7 +65,7 @@ func TestAnswersAreNotOverwrittenUnseen(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	yes, no := s.look(t, executed), s.look(t, notExecuted)
-	s.exec(t, `update idempotency_call set answer = '{"charge":"ch_1"}'`)
+	s.Exec(t, `update idempotency_call set answer = '{"charge":"ch_1"}'`)
 	yes.Set("answer", `{"charge":"ch_2"}`)
 
 	code, body := s.post(t, executed, yes)
@@ -78,7 +80,7 @@ func TestAnswersAreNotOverwrittenUnseen(t *testing.T) {
 	yes.Set("seen", s.look(t, executed).Get("seen"))
 	code, _ = s.post(t, executed, yes)
 	require.Equal(t, http.StatusOK, code)
-	call, err := s.store.LookupCall(t.Context(), payment)
+	call, err := s.Store.LookupCall(t.Context(), operatortest.Payment)
 	require.NoError(t, err)
 	require.JSONEq(t, `{"charge":"ch_2"}`, string(call.Answer))
 }
@@ -87,11 +89,11 @@ func TestAnswersAreNotOverwrittenUnseen(t *testing.T) {
 func TestAnswersHaveTheFieldsOfOthers(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.exec(t, `insert into idempotency_call (name, key, request, answer, begun_at, holder, held_until) values
+	s.Exec(t, `insert into idempotency_call (name, key, request, answer, begun_at, holder, held_until) values
 		('payment.capture', 'O-0', '{}', '{"charge":{"id":"ch_0"},"fee":1}', now() - interval '2 hours', '', now()),
 		('payment.capture', 'O-2', '{}', '{"id":"old"}', now() - interval '1 year', '', now()),
 		('payment.refund', 'O-1', '{}', '{"id":"other"}', now(), '', now())`)
-	_, body := request(t, http.MethodGet, s.url+executed, nil)
+	_, body := request(t, http.MethodGet, s.URL+executed, nil)
 	require.Contains(t, body, `<pre>{&#34;charge&#34;:{&#34;id&#34;:&#34;ch_0&#34;},&#34;fee&#34;:1}</pre>`)
 	form := s.look(t, executed)
 
@@ -101,7 +103,7 @@ func TestAnswersHaveTheFieldsOfOthers(t *testing.T) {
 	require.Contains(t, body, `the answer lacks &#34;charge.id&#34; and has &#34;charge.ID&#34;, unlike other answers.`)
 	require.Contains(t, body, `{&#34;charge&#34;:{&#34;ID&#34;:&#34;ch_1&#34;},&#34;fee&#34;:2}</textarea>`, "nobody has to enter it again")
 	require.Contains(t, body, "Save it anyway")
-	err := operator.Run(t.Context(), s.store, []string{"executed", "--yes", payment.Name, payment.Key, `"ch_1"`}, nil, io.Discard)
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, []string{"executed", "--yes", operatortest.Payment.Name, operatortest.Payment.Key, `"ch_1"`}, nil, io.Discard)
 	require.ErrorContains(t, err, `the answer lacks "charge", "charge.id", "fee", unlike other answers; correct it, or confirm the question`)
 	form.Set("answer", "ch_1")
 	form.Set("anyway", "yes")
@@ -109,17 +111,17 @@ func TestAnswersHaveTheFieldsOfOthers(t *testing.T) {
 	require.Equal(t, http.StatusUnprocessableEntity, code)
 	require.Contains(t, body, "the answer is not JSON")
 	require.NotContains(t, body, "Save it anyway")
-	call, err := s.store.LookupCall(t.Context(), payment)
+	call, err := s.Store.LookupCall(t.Context(), operatortest.Payment)
 	require.NoError(t, err)
 	require.Nil(t, call.Answer)
 
 	form.Set("answer", `{"refusal":"stolen card"}`)
 	code, _ = s.post(t, executed, form)
 	require.Equal(t, http.StatusOK, code)
-	out := s.run(t, "executed", payment.Name, payment.Key, `{"charge":{"id":"ch_1"}}`)
+	out := s.run(t, "executed", operatortest.Payment.Name, operatortest.Payment.Key, `{"charge":{"id":"ch_1"}}`)
 	require.Contains(t, out, `example  {"charge":{"id":"ch_0"},"fee":1}`)
 	require.Contains(t, out, `Caution: your answer lacks "fee", unlike other answers.`)
-	call, err = s.store.LookupCall(t.Context(), payment)
+	call, err = s.Store.LookupCall(t.Context(), operatortest.Payment)
 	require.NoError(t, err)
 	require.JSONEq(t, `{"charge":{"id":"ch_1"}}`, string(call.Answer))
 }
@@ -128,7 +130,7 @@ func TestCallsUnderWayAreNotSettled(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	form := s.look(t, notExecuted)
-	s.exec(t, `update idempotency_call set held_until = now() + interval '1 minute'`)
+	s.Exec(t, `update idempotency_call set held_until = now() + interval '1 hour'`)
 
 	for _, query := range []string{executed, notExecuted} {
 		form.Set("answer", "{}")
@@ -142,7 +144,7 @@ func TestCallsUnderWayAreNotSettled(t *testing.T) {
 func TestChangesThroughProxy(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	target, err := url.Parse(s.url)
+	target, err := url.Parse(s.URL)
 	require.NoError(t, err)
 	target.Path = ""
 	for name, test := range map[string]struct {
@@ -166,7 +168,7 @@ func TestChangesThroughProxy(t *testing.T) {
 		if test.origin == "" {
 			test.origin = proxy.URL
 		}
-		s.exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders') on conflict do nothing`)
+		s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders') on conflict do nothing`)
 
 		code, body := request(t, http.MethodPost, proxy.URL+"/internal/idempotency"+forget, http.Header{"Origin": {test.origin}})
 

@@ -13,32 +13,51 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // run runs a command that must succeed.
 func (s *site) run(t *testing.T, args ...string) string {
 	t.Helper()
 	var out strings.Builder
-	require.NoError(t, operator.Run(t.Context(), s.store, args, strings.NewReader("yes\n"), &out), out.String())
+	require.NoError(t, operator.Run(await.Unhurried(t.Context()), s.Store, args, strings.NewReader("yes\n"), &out), out.String())
 	return out.String()
 }
 
 // deliver gives an event to the handler of billing, as a broker would.
 func (s *site) deliver(t *testing.T, id, payload string, handle func(ctx context.Context) error) error {
 	t.Helper()
-	idem, err := idempotency.New(s.store, idempotency.WithSubscriberID("billing"), idempotency.WithRetries(0))
+	store := savingStore{s.Store, make(chan error, 1)}
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID("billing"), idempotency.WithRetries(0))
 	require.NoError(t, err)
 	msg := message.NewMessage(id, []byte(payload))
 	_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handle(msg.Context()) })(msg)
+	if err != nil {
+		// On a slow machine, the error is saved in the background.
+		require.NoError(t, await.Receive(t, store.saved))
+	}
+	return err
+}
+
+// savingStore signals when it has saved a failure.
+type savingStore struct {
+	*postgres.Store
+	saved chan error
+}
+
+func (s savingStore) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {
+	err := s.Store.SaveFailure(ctx, e)
+	s.saved <- err
 	return err
 }
 
 func TestEventThatWaitsForCall(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.exec(t, `delete from idempotency_produced_message`)
-	s.exec(t, `delete from idempotency_call`)
+	s.Exec(t, `delete from idempotency_produced_message`)
+	s.Exec(t, `delete from idempotency_call`)
 	type receipt struct{ Charge string }
 	var charge string
 	capture := idempotency.Call[int, receipt]{Name: "payment.capture", Do: func(context.Context, string, int) (receipt, error) {
@@ -52,32 +71,32 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	require.ErrorIs(t, s.deliver(t, "order/7", "", pay), idempotency.ErrUncertain)
 
 	// The call is still young, but the event has failed.
-	_, body := request(t, http.MethodGet, s.url, nil)
+	_, body := request(t, http.MethodGet, s.URL, nil)
 	require.Contains(t, body, "1 thing needs you")
 	require.Contains(t, body, "Events that failed")
 	require.Contains(t, body, "the call may have been executed: connection reset")
-	_, body = request(t, http.MethodGet, s.url+"?event=order/7", nil)
+	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
 	require.Contains(t, body, "Settle the call payment.capture/O-7 first")
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
 
-	s.exec(t, `update idempotency_call set begun_at = begun_at - interval '1 hour', held_until = now()`)
-	_, body = request(t, http.MethodGet, s.url, nil)
+	s.Exec(t, `update idempotency_call set begun_at = begun_at - interval '1 hour', held_until = now()`)
+	_, body = request(t, http.MethodGet, s.URL, nil)
 	require.Contains(t, body, "1 thing needs you", "the event counts with its call")
 	require.Contains(t, body, "for order/7 of billing")
-	_, body = request(t, http.MethodGet, s.url+"?event=payment.capture/O-7", nil)
+	_, body = request(t, http.MethodGet, s.URL+"?event=payment.capture/O-7", nil)
 	require.Contains(t, body, "order/7</bdi></a> for billing")
 	require.Contains(t, s.run(t, "event", "payment.capture/O-7"), "waiting  order/7 for billing")
 
 	// An answer with a wrong type fails the event again, and is replaced.
 	s.run(t, "executed", "payment.capture", "O-7", `"ch_1"`)
 	require.Error(t, s.deliver(t, "order/7", "", pay))
-	_, body = request(t, http.MethodGet, s.url+"?event=order/7", nil)
+	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
 	require.Contains(t, body, "cannot unmarshal string")
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
 	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `answer   "ch_1"`)
 	require.NoError(t, s.deliver(t, "order/7", "", pay))
 	require.Equal(t, "ch_1", charge)
-	_, body = request(t, http.MethodGet, s.url, nil)
+	_, body = request(t, http.MethodGet, s.URL, nil)
 	require.Contains(t, body, "Nothing here needs you")
 }
 
@@ -88,7 +107,7 @@ func TestConflictShowsBothEvents(t *testing.T) {
 	require.NoError(t, s.deliver(t, "order/8", "12 EUR", succeed))
 	require.ErrorIs(t, s.deliver(t, "order/8", "13 EUR", succeed), idempotency.ErrConflict)
 
-	_, body := request(t, http.MethodGet, s.url+"?event=order/8", nil)
+	_, body := request(t, http.MethodGet, s.URL+"?event=order/8", nil)
 	require.Contains(t, body, "processed the event just now")
 	require.Contains(t, body, "event ID reused with different content")
 	require.Contains(t, body, "publish this one under an ID of its own")
@@ -114,13 +133,13 @@ func TestFailureWithoutEventID(t *testing.T) {
 	s := newSite(t)
 	require.ErrorIs(t, s.deliver(t, "", "", nil), idempotency.ErrMissingKey)
 
-	_, body := request(t, http.MethodGet, s.url, nil)
+	_, body := request(t, http.MethodGet, s.URL, nil)
 	require.Contains(t, body, "Without an event ID")
-	_, body = request(t, http.MethodGet, s.url+"?event=", nil)
+	_, body = request(t, http.MethodGet, s.URL+"?event=", nil)
 	require.Contains(t, body, "event ID is missing")
 	code, _ := s.post(t, "?do=dismiss&of=billing&id=", url.Values{})
 	require.Equal(t, http.StatusOK, code)
-	_, body = request(t, http.MethodGet, s.url, nil)
+	_, body = request(t, http.MethodGet, s.URL, nil)
 	require.NotContains(t, body, "Without an event ID")
 }
 
@@ -135,12 +154,12 @@ func (w wrapper[T]) Unwrap() T { return w.inner }
 func TestWrappedStoreKeepsItsFailures(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	store := wrapper[idempotency.Operator]{s.store, wrapper[idempotency.Store]{s.store, s.store}}
+	store := wrapper[idempotency.Operator]{s.Store, wrapper[idempotency.Store]{s.Store, s.Store}}
 	s.fail(t, "order/7", "no rate")
 	s.fail(t, "order/8", "no rate")
 
 	for _, args := range [][]string{{"dismiss", "billing", "order/7"}, {"dismiss-group", "billing", parked.GroupOf("no rate")}} {
-		require.NoError(t, operator.Run(t.Context(), store, args, strings.NewReader("yes\n"), new(strings.Builder)))
+		require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, args, strings.NewReader("yes\n"), new(strings.Builder)))
 	}
 
 	require.NotContains(t, s.run(t, "status"), "no rate")

@@ -15,12 +15,13 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
 func (s *site) get(t *testing.T, query string) string {
 	t.Helper()
-	code, body := request(t, http.MethodGet, s.url+query, nil)
+	code, body := request(t, http.MethodGet, s.URL+query, nil)
 	require.Equal(t, http.StatusOK, code, body)
 	return body
 }
@@ -28,17 +29,12 @@ func (s *site) get(t *testing.T, query string) string {
 func (s *site) fail(t *testing.T, id, text string) {
 	t.Helper()
 	require.Error(t, s.deliver(t, id, "", func(context.Context) error { return errors.New(text) }))
-	// On a slow machine, the error is saved in the background.
-	await(t, func() bool {
-		events, _ := s.store.Failed(t.Context(), id, 1)
-		return len(events) == 1
-	})
 }
 
 func serve(t *testing.T, page http.Handler, method, query string) string {
 	t.Helper()
 	w := httptest.NewRecorder()
-	page.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, "/"+query, nil))
+	page.ServeHTTP(w, httptest.NewRequestWithContext(await.Unhurried(t.Context()), method, "/"+query, nil))
 	return w.Body.String()
 }
 
@@ -99,7 +95,7 @@ func TestFailureIsDescribed(t *testing.T) {
 	require.Contains(t, out, `"Kind": "failed"`)
 
 	require.Contains(t, s.get(t, "?event=calls"), "has not failed since")
-	s.exec(t, `update idempotency_failure set times = 9, failed_at = now()`)
+	s.Exec(t, `update idempotency_failure set times = 9, failed_at = now()`)
 	require.Contains(t, s.get(t, "?event=calls"), "may hold up its partition")
 }
 
@@ -128,8 +124,8 @@ func TestDroppedFailuresAreReported(t *testing.T) {
 func TestPageIsBounded(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.exec(t, `insert into idempotency_produced_message select 'billing', 'order/1', i, '', '{}', repeat('<', 9000)::bytea from generate_series(1, 200) i`)
-	s.exec(t, `update idempotency_call set request = ('"' || repeat('x', 500000) || '"')::bytea`)
+	s.Exec(t, `insert into idempotency_produced_message select 'billing', 'order/1', i, '', '{}', repeat('<', 9000)::bytea from generate_series(1, 200) i`)
+	s.Exec(t, `update idempotency_call set request = ('"' || repeat('x', 500000) || '"')::bytea`)
 
 	for query, note := range map[string]string{"?event=order/1": "190 more left out", "?event=payment.capture/O-1": "more bytes left out"} {
 		body := s.get(t, query)

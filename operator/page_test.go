@@ -3,165 +3,27 @@ package operator_test
 import (
 	"bytes"
 	"context"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-var (
-	order   = idempotency.Key{SubscriberID: "shipping", EventID: "order/1"}
-	payment = idempotency.CallID{Name: "payment.capture", Key: "O-1"}
-)
-
-// hostile are event IDs that producers may choose.
-var hostile = []string{
-	`<script>window.isHacked = 1</script>`,
-	`"><img src=x onerror="window.isHacked = 1">`,
-	`{{.}}&lt;&amp;%00%2e?event=x#y+z`,
-	"\u202etxt.exe",
-	"  line\r\nbreak\t ",
-	strings.Repeat("é🙂", 170) + "1024", // bytes
-}
-
-type site struct {
-	url   string // of a page that may change things
-	pool  *pgxpool.Pool
-	store *postgres.Store
-}
+type site struct{ *operatortest.Site }
 
 func newSite(t *testing.T) *site {
 	t.Helper()
-	config := pgtest.Config(t, 2)
-	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
-	s := &site{pool: pgtest.Open(t, config)}
-	require.NoError(t, postgres.Migrate(t.Context(), s.pool))
-	var err error
-	s.store, err = postgres.New(t.Context(), s.pool)
-	require.NoError(t, err)
-	s.exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now() - interval '1 hour', 'orders', 'abc'), ('billing', 'order/1', now(), 'orders', null)`)
-	s.exec(t, `insert into idempotency_produced_message values ('shipping', 'order/1', 1, 'label 1', '{}', E'<b>label</b>\n\tA4')`)
-	s.exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until) values ('payment.capture', 'O-1', '{"amount":12}', now() - interval '1 hour', '', now())`)
-	for _, id := range hostile {
-		_, err := s.pool.Exec(t.Context(), `insert into idempotency_claim values ('hostile', $1, now(), 'orders')`, id)
-		require.NoError(t, err)
-	}
-
-	mux := http.NewServeMux()
-	mux.Handle("/internal/idempotency", operator.Handler(s.store, func(r *http.Request) (string, bool) { return "ann", r.Header.Get("X-Guest") == "" }))
-	mux.Handle("/look/", operator.Handler(s.store, nil))
-	server := httptest.NewServer(mux)
-	t.Cleanup(server.Close)
-	s.url = server.URL + "/internal/idempotency"
-	return s
-}
-
-func (s *site) exec(t *testing.T, statement string) {
-	t.Helper()
-	_, err := s.pool.Exec(t.Context(), statement)
-	require.NoError(t, err)
-}
-
-// lock keeps all others from the table until the test ends.
-func (s *site) lock(t *testing.T, table string) {
-	t.Helper()
-	pool := pgtest.Open(t, s.pool.Config())
-	tx, err := pool.Begin(t.Context())
-	require.NoError(t, err)
-	_, err = tx.Exec(t.Context(), "lock table "+table)
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, tx.Rollback(context.WithoutCancel(t.Context()))) })
-}
-
-func TestPageInBrowser(t *testing.T) {
-	t.Parallel()
-	s, b := newSite(t), startBrowser(t)
-	b.call("Emulation.setDeviceMetricsOverride", object{"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true})
-
-	// With the keyboard: past the title to the search.
-	b.open(s.url)
-	require.Contains(t, b.text(), "2 things need you")
-	b.press("Tab", "")
-	b.press("Tab", "")
-	b.call("Input.insertText", object{"text": "order/1"})
-	b.follow(func() { b.press("Enter", "\r") })
-	require.Contains(t, b.text(), "Redeliveries are skipped, because this subscriber processed the event 1 hour ago.")
-	b.eval("document.querySelector('summary').click()")
-	require.Contains(t, b.text(), "<b>label</b>\n  A4")
-
-	b.click("Discard the messages")
-	require.Contains(t, b.text(), "never published")
-	b.click("Discard the messages")
-	require.Contains(t, b.text(), "The messages were deleted.")
-	record, err := s.store.Lookup(t.Context(), order)
-	require.NoError(t, err)
-	require.Empty(t, record.Produced)
-
-	b.open(s.url + "?event=order/1")
-	b.eval("document.querySelectorAll('section')[1].scrollIntoView()")
-	b.follow(func() { b.eval("void document.querySelectorAll('section')[1].querySelector('nav a').click()") })
-	require.Contains(t, b.text(), "For shipping")
-	b.click("Process it again")
-	record, err = s.store.Lookup(t.Context(), order)
-	require.NoError(t, err)
-	require.Nil(t, record)
-
-	b.open(s.url)
-	b.click("Executed")
-	require.Contains(t, b.text(), `{"amount":12}`)
-	b.eval(`void (document.querySelector('textarea').value = '{"charge":"ch_1"}')`)
-	b.click("It was executed")
-	require.Contains(t, b.text(), "The answer was saved.")
-	b.click("Replace the answer")
-	require.Contains(t, b.text(), `{"charge":"ch_1"}`)
-	b.eval(`void (document.querySelector('textarea').value = '{"id":"ch_1"}')`)
-	b.click("Replace the answer")
-	call, err := s.store.LookupCall(t.Context(), payment)
-	require.NoError(t, err)
-	require.JSONEq(t, `{"id":"ch_1"}`, string(call.Answer))
-	b.open(s.url)
-	require.Contains(t, b.text(), "Nothing here needs you")
-
-	s.exec(t, `update idempotency_call set answer = null`)
-	b.open(s.url)
-	b.click("Not executed")
-	b.click("It was not executed")
-	call, err = s.store.LookupCall(t.Context(), payment)
-	require.NoError(t, err)
-	require.Nil(t, call)
-
-	long := strings.Repeat("create-label", 20)
-	s.exec(t, `insert into idempotency_claim values ('`+long+`', 'order/2', now(), 'orders')`)
-	b.open(s.url + "?do=forget&id=order/2&of=" + long) // which checks the width
-	require.Contains(t, b.text(), long)
-
-	for _, id := range hostile {
-		b.open(s.url + "?event=" + url.QueryEscape(id))
-		require.Contains(t, b.text(), "hostile", "%q", id)
-		b.click("Process again")
-		b.click("Process it again")
-		require.Nil(t, b.eval("window.isHacked"))
-		record, err := s.store.Lookup(t.Context(), idempotency.Key{SubscriberID: "hostile", EventID: id})
-		require.NoError(t, err)
-		require.Nil(t, record, "%q", id)
-	}
-	b.open(s.url + "?event=%00%ff%E2%80%AE")
-	require.Contains(t, b.text(), `\u0000\xff\u202e`)
-	require.Contains(t, b.text(), "No subscriber has processed this event")
+	return &site{operatortest.NewSite(t)}
 }
 
 // request returns the code and the body.
@@ -219,25 +81,25 @@ func TestPageDoesNotWaitForCharts(t *testing.T) {
 func TestPageRefusesChanges(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	readOnly := strings.Replace(s.url, "/internal/idempotency", "/look/", 1)
+	readOnly := strings.Replace(s.URL, "/internal/idempotency", "/look/", 1)
 	for name, test := range map[string]struct {
 		url    string
 		header http.Header
 	}{
 		"read-only":               {readOnly + forget, http.Header{}},
-		"guest":                   {s.url + forget, http.Header{"X-Guest": {"1"}}},
-		"cross-site":              {s.url + forget, http.Header{"Sec-Fetch-Site": {"cross-site"}}},
-		"old browser, cross-site": {s.url + forget, http.Header{"Origin": {"https://evil.example"}}},
+		"guest":                   {s.URL + forget, http.Header{"X-Guest": {"1"}}},
+		"cross-site":              {s.URL + forget, http.Header{"Sec-Fetch-Site": {"cross-site"}}},
+		"old browser, cross-site": {s.URL + forget, http.Header{"Origin": {"https://evil.example"}}},
 	} {
 		code, _ := request(t, http.MethodPost, test.url, test.header)
 		require.Equal(t, http.StatusForbidden, code, name)
 	}
-	code, _ := request(t, http.MethodGet, s.url+forget, http.Header{})
+	code, _ := request(t, http.MethodGet, s.URL+forget, http.Header{})
 	require.Equal(t, http.StatusOK, code, "the question")
-	code, _ = request(t, http.MethodGet, s.url+"?do=drop", http.Header{})
+	code, _ = request(t, http.MethodGet, s.URL+"?do=drop", http.Header{})
 	require.Equal(t, http.StatusNotFound, code)
 
-	record, err := s.store.Lookup(t.Context(), order)
+	record, err := s.Store.Lookup(t.Context(), operatortest.Order)
 	require.NoError(t, err)
 	require.NotNil(t, record)
 	for _, path := range []string{"", "?event=order/1"} {
@@ -246,30 +108,15 @@ func TestPageRefusesChanges(t *testing.T) {
 	}
 }
 
-// buffer is safe for concurrent use.
-type buffer struct {
-	mu sync.Mutex
-	bytes.Buffer
-}
+func TestPageLogsChanges(t *testing.T) { //nolint:paralleltest // Parallel tests log the same line.
+	log, s := logtest.Default(), newSite(t)
+	before := len(log.All())
 
-func (b *buffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.Buffer.Write(p)
-}
-
-func TestPageLogsChanges(t *testing.T) { //nolint:paralleltest // it replaces the default logger
-	var logs buffer
-	previous := slog.Default()
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logs, nil)))
-	defer slog.SetDefault(previous)
-	s := newSite(t)
-
-	code, _ := request(t, http.MethodPost, s.url+forget, http.Header{})
+	code, _ := request(t, http.MethodPost, s.URL+forget, http.Header{})
 	require.Equal(t, http.StatusOK, code)
-	code, body := request(t, http.MethodPost, s.url+forget, http.Header{})
+	code, body := request(t, http.MethodPost, s.URL+forget, http.Header{})
 	require.Equal(t, http.StatusConflict, code)
 	require.Contains(t, body, "there is nothing to change")
 
-	require.Contains(t, logs.String(), "user=ann action=forget of=shipping id=order/1 error=<nil>")
+	require.Contains(t, strings.Join(log.All()[before:], ""), "user=ann action=forget of=shipping id=order/1 error=<nil>")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -25,16 +26,16 @@ import (
 func newQuietSite(t *testing.T) *site {
 	t.Helper()
 	s := newSite(t)
-	s.exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
-	require.NoError(t, parking.Migrate(t.Context(), s.store))
-	require.NoError(t, s.store.ParkingTable().Serve(t.Context(), "billing"))
+	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
+	require.NoError(t, parking.Migrate(t.Context(), s.Store))
+	require.NoError(t, s.Store.ParkingTable().Serve(t.Context(), "billing"))
 	return s
 }
 
 // park has room for one event.
 func (s *site) park(ctx context.Context, id string, f parked.Failure) error {
 	e := parked.Event{Name: "billing", SubscriberID: "billing", EventID: id, Message: message.NewMessage(id, nil)}
-	return s.store.ParkingTable().Park(ctx, e, f, parked.Limits{Events: 1})
+	return s.Store.ParkingTable().Park(ctx, e, f, parked.Limits{Events: 1})
 }
 
 func TestOnlyProcessedEventsLookLikeRecordsInJSON(t *testing.T) {
@@ -84,10 +85,10 @@ func TestHalfCommittedEventHasItsOwnAdvice(t *testing.T) {
 func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 	t.Parallel()
 	s, role := newQuietSite(t), "role_"+strings.ToLower(rand.Text())
-	config := s.pool.Config()
-	s.exec(t, fmt.Sprintf(`create role %s; grant usage on schema %s to %[1]s; grant all on all tables in schema %[2]s to %[1]s;
+	config := s.Pool.Config()
+	s.Exec(t, fmt.Sprintf(`create role %s; grant usage on schema %s to %[1]s; grant all on all tables in schema %[2]s to %[1]s;
 		revoke all on idempotency_parked from %[1]s`, role, config.ConnConfig.RuntimeParams["search_path"]))
-	defer s.exec(t, "drop owned by "+role+"; drop role "+role)
+	defer s.Exec(t, "drop owned by "+role+"; drop role "+role)
 	config.ConnConfig.RuntimeParams["role"] = role
 	store, err := postgres.New(t.Context(), pgtest.Open(t, config))
 	require.NoError(t, err)
@@ -97,5 +98,5 @@ func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 		require.NotRegexp(t, "Nothing here needs you|not arrived", body)
 		require.Contains(t, body, "may not read the tables idempotency_parked")
 	}
-	require.NoError(t, operator.Run(t.Context(), store, []string{"event", "--json", "order/1"}, nil, new(strings.Builder)))
+	require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, []string{"event", "--json", "order/1"}, nil, new(strings.Builder)))
 }

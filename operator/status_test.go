@@ -1,30 +1,35 @@
 package operator_test
 
 import (
+	"context"
 	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 func TestStatusHasAllPages(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.exec(t, `update idempotency_call set held_until = now() + interval '1 hour'`)
-	s.exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until)
+	s.Exec(t, `update idempotency_call set held_until = now() + interval '1 hour'`)
+	s.Exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until)
 		select 'refund', i, '{}', now() - i * interval '1 minute', '', case when i > 480 then now() + interval '1 hour' else now() end from generate_series(6, 505) i`)
-	s.exec(t, `insert into idempotency_claim select 'billing', 'paid/' || i, now() - i * interval '1 minute', 'orders' from generate_series(21, 520) i`)
-	s.exec(t, `delete from idempotency_produced_message`)
-	s.exec(t, `insert into idempotency_produced_message select 'billing', 'paid/' || i, 1, '', '{}', '' from generate_series(21, 520) i`)
+	s.Exec(t, `insert into idempotency_claim select 'billing', 'paid/' || i, now() - i * interval '1 minute', 'orders' from generate_series(21, 520) i`)
+	s.Exec(t, `delete from idempotency_produced_message`)
+	s.Exec(t, `insert into idempotency_produced_message select 'billing', 'paid/' || i, 1, '', '{}', '' from generate_series(21, 520) i`)
 
 	item := regexp.MustCompile(`href="\?event=((?:refund|paid)[^"]*)"`)
 	items := make(map[string]bool)
 	for _, page := range []struct{ query, next string }{{"", "?page=2"}, {"?page=2", "?page=3"}, {"?page=24", "?page=25"}, {"?page=25", ""}} {
-		code, body := request(t, http.MethodGet, s.url+page.query, nil)
+		code, body := request(t, http.MethodGet, s.URL+page.query, nil)
 		require.Equal(t, http.StatusOK, code)
 		require.Contains(t, body, "975 things need you")
 		for _, match := range item.FindAllStringSubmatch(body, -1) {
@@ -36,26 +41,46 @@ func TestStatusHasAllPages(t *testing.T) {
 	require.Len(t, items, 20+20+15+4*20)
 }
 
+// lockedStore returns a store whose statements on the claims wait for a lock until their context ends.
+func lockedStore(t *testing.T) *postgres.Store {
+	t.Helper()
+	s := operatortest.NewStore(t)
+	config := s.Pool.Config()
+	config.ConnConfig.RuntimeParams["lock_timeout"] = "10ms"
+	config.ConnConfig.Tracer = pgtest.OnLockTimeout(func(ctx context.Context) { <-ctx.Done() })
+	store, err := postgres.New(t.Context(), pgtest.Open(t, config))
+	require.NoError(t, err)
+	tx, err := s.Pool.Begin(t.Context())
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, tx.Rollback(context.WithoutCancel(t.Context()))) })
+	_, err = tx.Exec(t.Context(), "lock table idempotency_claim")
+	require.NoError(t, err)
+	return store
+}
+
 func TestStatusWithLockedTable(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	s.lock(t, "idempotency_claim")
 	const missing = "unpublished messages: the database took longer than 3s"
 
 	t.Run("page", func(t *testing.T) {
 		t.Parallel()
-		code, body := request(t, http.MethodGet, s.url, nil)
-		require.Equal(t, http.StatusOK, code)
-		require.Contains(t, body, "At least 1 thing needs you")
-		require.Contains(t, body, "payment.capture/O-1")
-		require.Contains(t, body, missing)
+		pgtest.Simulate(t, func(t *testing.T) {
+			w := httptest.NewRecorder()
+			operator.Handler(lockedStore(t), anybody).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+			require.Equal(t, http.StatusOK, w.Code)
+			for _, part := range []string{"At least 1 thing needs you", "payment.capture/O-1", missing} {
+				require.Contains(t, w.Body.String(), part)
+			}
+		})
 	})
 	t.Run("command", func(t *testing.T) {
 		t.Parallel()
-		var out strings.Builder
-		err := operator.Run(t.Context(), s.store, []string{"status"}, nil, &out)
-		require.ErrorContains(t, err, missing)
-		require.Contains(t, out.String(), "payment.capture")
+		pgtest.Simulate(t, func(t *testing.T) {
+			var out strings.Builder
+			err := operator.Run(t.Context(), lockedStore(t), []string{"status"}, nil, &out)
+			require.ErrorContains(t, err, missing)
+			require.Contains(t, out.String(), "payment.capture")
+		})
 	})
 }
 
@@ -71,14 +96,14 @@ func TestSearch(t *testing.T) {
 		"payment.capture/%ff":   {"No subscriber has processed this event"},
 		"payment.capture/O-104": {"No subscriber has processed this event"},
 	} {
-		code, body := request(t, http.MethodGet, s.url+"?event="+text, nil)
+		code, body := request(t, http.MethodGet, s.URL+"?event="+text, nil)
 		require.Equal(t, http.StatusOK, code)
 		for _, part := range want {
 			require.Contains(t, body, part, "%q", text)
 		}
 	}
 	for _, query := range []string{"?do=executed&of=%00&id=1", "?do=forget&of=1&id=%ff", "?do=discard&of=%ff&id=%00"} {
-		code, body := request(t, http.MethodGet, s.url+query, nil)
+		code, body := request(t, http.MethodGet, s.URL+query, nil)
 		require.Equal(t, http.StatusConflict, code)
 		require.Contains(t, body, "there is nothing to change")
 	}

@@ -1,4 +1,4 @@
-package operator_test
+package browser_test
 
 import (
 	"bytes"
@@ -9,9 +9,11 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // browser is one tab of a headless Chromium. It speaks the DevTools protocol over a pipe.
@@ -35,12 +37,13 @@ type answer struct {
 
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
+	servers.SkipIfShort(t)
 	name, err := exec.LookPath("chromium")
 	if err != nil {
 		name, err = exec.LookPath("google-chrome")
 	}
 	if err != nil {
-		t.Fatal("chromium is not installed; run: make services")
+		t.Fatal("chromium is not installed; run: make test-all PARTS=browser")
 	}
 	theirIn, in, err := os.Pipe()
 	require.NoError(t, err)
@@ -110,13 +113,7 @@ func (b *browser) try(method string, params object) answer {
 	require.NoError(b.t, err)
 	_, err = b.to.Write(append(text, 0))
 	require.NoError(b.t, err)
-	select {
-	case a := <-b.answers:
-		return a
-	case <-time.After(2 * time.Minute):
-		require.FailNow(b.t, "the browser does not answer", method)
-		return answer{}
-	}
+	return await.Receive(b.t, b.answers)
 }
 
 // quote returns a JavaScript string.
@@ -149,12 +146,9 @@ func (b *browser) follow(do func()) {
 // wait waits for a condition. While the browser changes the page, there is no answer.
 func (b *browser) wait(condition string) {
 	b.t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); ; <-time.After(5 * time.Millisecond) {
-		if b.try("Runtime.evaluate", object{"expression": condition, "returnByValue": true}).Result.Result.Value == true {
-			return
-		}
-		require.True(b.t, time.Now().Before(deadline), "%s does not become true", condition)
-	}
+	await.True(b.t, func() bool {
+		return b.try("Runtime.evaluate", object{"expression": condition, "returnByValue": true}).Result.Result.Value == true
+	}, condition)
 }
 
 func (b *browser) open(url string) {

@@ -1,0 +1,114 @@
+// Package browser_test uses the operator's page as a person does. It needs PostgreSQL and Chromium.
+package browser_test
+
+import (
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
+)
+
+func TestPageInBrowser(t *testing.T) {
+	t.Parallel()
+	s, b := operatortest.NewSite(t), startBrowser(t)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true})
+
+	// With the keyboard: past the title to the search.
+	b.open(s.URL)
+	require.Contains(t, b.text(), "2 things need you")
+	b.press("Tab", "")
+	b.press("Tab", "")
+	b.call("Input.insertText", object{"text": "order/1"})
+	b.follow(func() { b.press("Enter", "\r") })
+	require.Contains(t, b.text(), "Redeliveries are skipped, because this subscriber processed the event 1 hour ago.")
+	b.eval("document.querySelector('summary').click()")
+	require.Contains(t, b.text(), "<b>label</b>\n  A4")
+
+	b.click("Discard the messages")
+	require.Contains(t, b.text(), "never published")
+	b.click("Discard the messages")
+	require.Contains(t, b.text(), "The messages were deleted.")
+	record, err := s.Store.Lookup(t.Context(), operatortest.Order)
+	require.NoError(t, err)
+	require.Empty(t, record.Produced)
+
+	b.open(s.URL + "?event=order/1")
+	b.eval("document.querySelectorAll('section')[1].scrollIntoView()")
+	b.follow(func() { b.eval("void document.querySelectorAll('section')[1].querySelector('nav a').click()") })
+	require.Contains(t, b.text(), "For shipping")
+	b.click("Process it again")
+	record, err = s.Store.Lookup(t.Context(), operatortest.Order)
+	require.NoError(t, err)
+	require.Nil(t, record)
+
+	b.open(s.URL)
+	b.click("Executed")
+	require.Contains(t, b.text(), `{"amount":12}`)
+	b.eval(`void (document.querySelector('textarea').value = '{"charge":"ch_1"}')`)
+	b.click("It was executed")
+	require.Contains(t, b.text(), "The answer was saved.")
+	b.click("Replace the answer")
+	require.Contains(t, b.text(), `{"charge":"ch_1"}`)
+	b.eval(`void (document.querySelector('textarea').value = '{"id":"ch_1"}')`)
+	b.click("Replace the answer")
+	call, err := s.Store.LookupCall(t.Context(), operatortest.Payment)
+	require.NoError(t, err)
+	require.JSONEq(t, `{"id":"ch_1"}`, string(call.Answer))
+	b.open(s.URL)
+	require.Contains(t, b.text(), "Nothing here needs you")
+
+	s.Exec(t, `update idempotency_call set answer = null`)
+	b.open(s.URL)
+	b.click("Not executed")
+	b.click("It was not executed")
+	call, err = s.Store.LookupCall(t.Context(), operatortest.Payment)
+	require.NoError(t, err)
+	require.Nil(t, call)
+
+	long := strings.Repeat("create-label", 20)
+	s.Exec(t, `insert into idempotency_claim values ('`+long+`', 'order/2', now(), 'orders')`)
+	b.open(s.URL + "?do=forget&id=order/2&of=" + long) // which checks the width
+	require.Contains(t, b.text(), long)
+
+	for _, id := range operatortest.Hostile {
+		b.open(s.URL + "?event=" + url.QueryEscape(id))
+		require.Contains(t, b.text(), "hostile", "%q", id)
+		b.click("Process again")
+		b.click("Process it again")
+		require.Nil(t, b.eval("window.isHacked"))
+		record, err := s.Store.Lookup(t.Context(), idempotency.Key{SubscriberID: "hostile", EventID: id})
+		require.NoError(t, err)
+		require.Nil(t, record, "%q", id)
+	}
+	b.open(s.URL + "?event=%00%ff%E2%80%AE")
+	require.Contains(t, b.text(), `\u0000\xff\u202e`)
+	require.Contains(t, b.text(), "No subscriber has processed this event")
+}
+
+func TestRetryInBrowser(t *testing.T) {
+	t.Parallel()
+	site, b := operatortest.NewSite(t), startBrowser(t)
+	s := operatortest.NewShop(t, site)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true})
+	s.Send(t, "placed/1", "O-1", operatortest.Hostile[0])
+	s.Send(t, "paid/1", "O-1", "")
+	s.Send(t, "placed/2", "O-2", "")
+	s.IsFixed.Store(true)
+
+	b.open(site.URL)
+	require.Contains(t, b.text(), "4 things need you")
+	b.click("2 events")
+	b.click("placed/1")
+	for _, part := range []string{operatortest.Hostile[0], "customer: Kari", "Key\nO-1", "Attempts\n1", "paid/1", "no rate for O-1"} {
+		require.Contains(t, b.text(), part)
+	}
+	// The next page reloads itself, so the test cannot inspect it as click does.
+	b.eval("void document.querySelector('main button').click()")
+
+	s.AwaitParked(t, "placed/2")
+	b.wait("document.body.innerText.includes('this subscriber processed the event')")
+}

@@ -1,0 +1,87 @@
+// Package operatortest serves the operator's page on PostgreSQL, for the tests with a browser and those without.
+package operatortest
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+// A site has this event and this call.
+var (
+	Order   = idempotency.Key{SubscriberID: "shipping", EventID: "order/1"}
+	Payment = idempotency.CallID{Name: "payment.capture", Key: "O-1"}
+)
+
+// Hostile are event IDs that producers may choose.
+var Hostile = []string{
+	`<script>window.isHacked = 1</script>`,
+	`"><img src=x onerror="window.isHacked = 1">`,
+	`{{.}}&lt;&amp;%00%2e?event=x#y+z`,
+	"\u202etxt.exe",
+	"  line\r\nbreak\t ",
+	strings.Repeat("é🙂", 170) + "1024", // bytes
+}
+
+// Site is a store in a schema of its own.
+type Site struct {
+	// URL is the address of a page that may change things.
+	URL   string
+	Pool  *pgxpool.Pool
+	Store *postgres.Store
+}
+
+// NewStore returns a site without a server. An unpublished message and an uncertain call need a person.
+func NewStore(t *testing.T) *Site {
+	t.Helper()
+	config := pgtest.Config(t, 2)
+	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
+	s := &Site{Pool: pgtest.Open(t, config)}
+	require.NoError(t, postgres.Migrate(t.Context(), s.Pool))
+	var err error
+	s.Store, err = postgres.New(t.Context(), s.Pool)
+	require.NoError(t, err)
+	s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now() - interval '1 hour', 'orders', 'abc'), ('billing', 'order/1', now(), 'orders', null)`)
+	s.Exec(t, `insert into idempotency_produced_message values ('shipping', 'order/1', 1, 'label 1', '{}', E'<b>label</b>\n\tA4')`)
+	s.Exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until) values ('payment.capture', 'O-1', '{"amount":12}', now() - interval '1 hour', '', now())`)
+	for _, id := range Hostile {
+		_, err := s.Pool.Exec(t.Context(), `insert into idempotency_claim values ('hostile', $1, now(), 'orders')`, id)
+		require.NoError(t, err)
+	}
+	return s
+}
+
+// NewSite is [NewStore] with a server, which also has a read-only page at /look/.
+func NewSite(t *testing.T) *Site {
+	t.Helper()
+	s := NewStore(t)
+	mux := http.NewServeMux()
+	mux.Handle("/internal/idempotency", operator.Handler(s.Store, func(r *http.Request) (string, bool) { return "ann", r.Header.Get("X-Guest") == "" }))
+	mux.Handle("/look/", operator.Handler(s.Store, nil))
+	server := httptest.NewUnstartedServer(mux)
+	// The page leaves out the parts that the database does not deliver within seconds.
+	server.Config.BaseContext = func(net.Listener) context.Context { return await.Unhurried(context.Background()) }
+	server.Start()
+	t.Cleanup(server.Close)
+	s.URL = server.URL + "/internal/idempotency"
+	return s
+}
+
+// Exec executes a statement that must succeed.
+func (s *Site) Exec(t *testing.T, statement string) {
+	t.Helper()
+	_, err := s.Pool.Exec(t.Context(), statement)
+	require.NoError(t, err)
+}
