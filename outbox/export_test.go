@@ -2,6 +2,12 @@ package outbox
 
 import "context"
 
+// These times let tests act at the same moment as a forwarder, or wait until it logs.
+const (
+	PollInterval = pollInterval
+	LogAfter     = logAfter
+)
+
 // Covers reports whether o would store messages in the database of other without an error in the log.
 func (o *Outbox) Covers(ctx context.Context, other *Outbox) (bool, error) {
 	return o.isCovered(ctx, *other.place.Load())

@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -22,6 +21,8 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -30,20 +31,22 @@ import (
 // A message is committed while a later one is being forwarded. Another transaction stays open all the time.
 func TestForwardMissesNoLateCommit(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	report, late := s.begin(t), s.begin(t)
-	defer func() { _ = report.Rollback() }()
-	broker := newBroker()
-	commit := sync.OnceValue(late.Commit)
-	broker.refuse = func(*message.Message) error { return commit() }
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		report, late := s.begin(t), s.begin(t)
+		defer func() { _ = report.Rollback() }()
+		broker := newBroker()
+		commit := sync.OnceValue(late.Commit)
+		broker.refuse = func(*message.Message) error { return commit() }
 
-	require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), late), "published first")))
-	s.publish(t, "committed first")
-	s.forward(t, broker)
+		require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), late), "published first")))
+		s.publish(t, "committed first")
+		s.forward(t, broker)
 
-	messages := broker.receive(t, 2)
-	require.Equal(t, "committed first", string(messages[0].Payload))
-	require.Equal(t, "published first", string(messages[1].Payload))
+		messages := broker.receive(t, 2)
+		require.Equal(t, "committed first", string(messages[0].Payload))
+		require.Equal(t, "published first", string(messages[1].Payload))
+	})
 }
 
 // begin begins a transaction that has a number, as if it had written something.
@@ -59,63 +62,69 @@ func (s *service) begin(t *testing.T) *sql.Tx {
 // Two transactions change the same row. The one that began first changes it last.
 func TestForwardKeepsTheOrderOfChanges(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	s.exec(t, "create table {table}_test (state text); insert into {table}_test values ('new')")
-	broker := newBroker()
-	change := func(tx *sql.Tx, state string) {
-		_, err := tx.ExecContext(t.Context(), "update "+s.schema+".idempotency_outbox_test set state = $1", state)
-		require.NoError(t, err)
-		require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), tx), state)))
-		require.NoError(t, tx.Commit())
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.exec(t, "create table {table}_test (state text); insert into {table}_test values ('new')")
+		broker := newBroker()
+		change := func(tx *sql.Tx, state string) {
+			_, err := tx.ExecContext(t.Context(), "update "+s.schema+".idempotency_outbox_test set state = $1", state)
+			require.NoError(t, err)
+			require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), tx), state)))
+			require.NoError(t, tx.Commit())
+		}
 
-	one, two := s.begin(t), s.begin(t)
-	change(two, "printed")
-	change(one, "shipped")
-	s.forward(t, broker)
+		one, two := s.begin(t), s.begin(t)
+		change(two, "printed")
+		change(one, "shipped")
+		s.forward(t, broker)
 
-	messages := broker.receive(t, 2)
-	require.Equal(t, "printed", string(messages[0].Payload))
-	require.Equal(t, "shipped", string(messages[1].Payload))
+		messages := broker.receive(t, 2)
+		require.Equal(t, "printed", string(messages[0].Payload))
+		require.Equal(t, "shipped", string(messages[1].Payload))
+	})
 }
 
 func TestForwardWaitsForTheBroker(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	want := s.publish(t, "1", "2", "3")
-	broker := newBroker()
-	failures := 0
-	broker.refuse = func(msg *message.Message) error {
-		if msg.UUID == want[1] && failures < 2 {
-			failures++
-			return errors.New("not connected")
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		want := s.publish(t, "1", "2", "3")
+		broker := newBroker()
+		failures := 0
+		broker.refuse = func(msg *message.Message) error {
+			if msg.UUID == want[1] && failures < 2 {
+				failures++
+				return errors.New("not connected")
+			}
+			return nil
 		}
-		return nil
-	}
 
-	s.forward(t, broker)
+		s.forward(t, broker)
 
-	require.Equal(t, want, broker.uuids(t, 3))
-	s.requireAllForwarded(t)
+		require.Equal(t, want, broker.uuids(t, 3))
+		s.requireAllForwarded(t)
+	})
 }
 
 func TestForwardAfterAPanic(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	s.publish(t, "")
-	broker := newBroker()
-	first := true
-	broker.refuse = func(*message.Message) error {
-		if first {
-			first = false
-			panic("no connection")
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.publish(t, "")
+		broker := newBroker()
+		first := true
+		broker.refuse = func(*message.Message) error {
+			if first {
+				first = false
+				panic("no connection")
+			}
+			return nil
 		}
-		return nil
-	}
 
-	s.forward(t, broker)
+		s.forward(t, broker)
 
-	broker.receive(t, 1)
+		broker.receive(t, 1)
+	})
 }
 
 // Nothing is published twice because the connection broke at the end of a turn.
@@ -124,22 +133,24 @@ func TestForwardAfterALostConnection(t *testing.T) {
 	for name, isCommitted := range map[string]bool{"before the commit": false, "after the commit": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := setup(t)
-			want := s.publish(t, "1", "2")
-			var wire pgtest.Wire
-			broker := newBroker()
-			broker.refuse = func(msg *message.Message) error {
-				if msg.UUID == want[1] {
-					wire.CutCommit(isCommitted)
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := setup(t)
+				want := s.publish(t, "1", "2")
+				var wire pgtest.Wire
+				broker := newBroker()
+				broker.refuse = func(msg *message.Message) error {
+					if msg.UUID == want[1] {
+						wire.CutCommit(isCommitted)
+					}
+					return nil
 				}
-				return nil
-			}
 
-			s.instance(t, openDB(t, pgtest.Open(t, wire.Config(t, 1)))).forward(t, broker)
-			s.requireAllForwarded(t)
-			last := s.publish(t, "3")
+				s.instance(t, openDB(t, pgtest.Open(t, wire.Config(t, 1)))).forward(t, broker)
+				s.requireAllForwarded(t)
+				last := s.publish(t, "3")
 
-			require.Equal(t, slices.Concat(want, last), broker.uuids(t, 3))
+				require.Equal(t, slices.Concat(want, last), broker.uuids(t, 3))
+			})
 		})
 	}
 }
@@ -147,42 +158,46 @@ func TestForwardAfterALostConnection(t *testing.T) {
 // Otherwise, an outage of the broker would stop vacuum and the subscribers of watermill-sql.
 func TestForwardHoldsNoTransactionWhileTheBrokerWorks(t *testing.T) {
 	t.Parallel()
-	config := pgtest.Config(t, 4)
-	config.ConnConfig.RuntimeParams["application_name"] = t.Name()
-	s := setupWith(t, config)
-	s.publish(t, "")
-	broker := newBroker()
-	open := make(chan int, 1)
-	broker.refuse = func(msg *message.Message) error {
-		var n int
-		err := s.pool.QueryRow(msg.Context(), `select count(*) from pg_stat_activity
+	pgtest.Simulate(t, func(t *testing.T) {
+		config := pgtest.Config(t, 4)
+		config.ConnConfig.RuntimeParams["application_name"] = watermill.NewUUID()
+		s := setupWith(t, config)
+		s.publish(t, "")
+		broker := newBroker()
+		open := make(chan int, 1)
+		broker.refuse = func(msg *message.Message) error {
+			var n int
+			err := s.pool.QueryRow(msg.Context(), `select count(*) from pg_stat_activity
 			where application_name = current_setting('application_name') and pid <> pg_backend_pid() and xact_start is not null`).Scan(&n)
-		open <- n
-		return err
-	}
+			open <- n
+			return err
+		}
 
-	s.forward(t, broker)
+		s.forward(t, broker)
 
-	require.Zero(t, receive(t, open))
+		require.Zero(t, await.Receive(t, open))
+	})
 }
 
 // All messages of a turn are in memory. A message with more bytes than a turn may have goes out alone.
 func TestForwardCountsBytes(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	s.publish(t, "small", strings.Repeat("x", 7<<20), "small") // a third more in the table
-	broker := newBroker()
-	var waiting []int
-	broker.refuse = func(*message.Message) error {
-		n, _, err := s.Backlog(t.Context())
-		waiting = append(waiting, n)
-		return err
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.publish(t, "small", strings.Repeat("x", 7<<20), "small") // a third more in the table
+		broker := newBroker()
+		var waiting []int
+		broker.refuse = func(*message.Message) error {
+			n, _, err := s.Backlog(t.Context())
+			waiting = append(waiting, n)
+			return err
+		}
 
-	s.forward(t, broker)
-	broker.receive(t, 3)
+		s.forward(t, broker)
+		broker.receive(t, 3)
 
-	require.Equal(t, []int{3, 2, 1}, waiting)
+		require.Equal(t, []int{3, 2, 1}, waiting)
+	})
 }
 
 // Roles and databases have settings, for example those of a provider whose disk is almost full.
@@ -197,29 +212,31 @@ func TestForwardUnderSettings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := setup(t)
-			s.exec(t, `create function {table}_slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.2); return old; end';
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := setup(t)
+				s.exec(t, `create function {table}_slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.2); return old; end';
 				create trigger slow before delete on {table} for each row execute function {table}_slow()`)
-			want := s.publish(t, "\\ \x00\xff", "ä")
-			config := pgtest.Config(t, 1)
-			config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec // which reads texts
-			var isSet atomic.Bool
-			config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
-				if !isSet.Load() {
-					return true, nil
+				want := s.publish(t, "\\ \x00\xff", "ä")
+				config := pgtest.Config(t, 1)
+				config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec // which reads texts
+				var isSet atomic.Bool
+				config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
+					if !isSet.Load() {
+						return true, nil
+					}
+					_, err := conn.Exec(ctx, setting)
+					return true, err
 				}
-				_, err := conn.Exec(ctx, setting)
-				return true, err
-			}
-			instance := s.instance(t, openDB(t, pgtest.Open(t, config)))
-			isSet.Store(true)
-			broker := newBroker()
+				instance := s.instance(t, openDB(t, pgtest.Open(t, config)))
+				isSet.Store(true)
+				broker := newBroker()
 
-			instance.forward(t, broker)
+				instance.forward(t, broker)
 
-			require.Equal(t, want, broker.uuids(t, len(want)))
-			s.requireAllForwarded(t)
-			require.Empty(t, broker.messages)
+				require.Equal(t, want, broker.uuids(t, len(want)))
+				s.requireAllForwarded(t)
+				require.Empty(t, broker.messages)
+			})
 		})
 	}
 }
@@ -233,19 +250,21 @@ func TestForwardReplacesASession(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := setup(t)
-			s.publish(t, "")
-			db := open(t, pgtest.Config(t, 1))
-			t.Cleanup(func() { require.NoError(t, db.Close()) })
-			db.SetMaxOpenConns(1)
-			instance := s.instance(t, db)
-			_, err := db.ExecContext(t.Context(), "set role pg_monitor")
-			require.NoError(t, err)
-			broker := newBroker()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := setup(t)
+				s.publish(t, "")
+				db := open(t, pgtest.Config(t, 1))
+				t.Cleanup(func() { require.NoError(t, db.Close()) })
+				db.SetMaxOpenConns(1)
+				instance := s.instance(t, db)
+				_, err := db.ExecContext(t.Context(), "set role pg_monitor")
+				require.NoError(t, err)
+				broker := newBroker()
 
-			instance.forward(t, broker)
+				instance.forward(t, broker)
 
-			broker.receive(t, 1)
+				broker.receive(t, 1)
+			})
 		})
 	}
 }
@@ -253,112 +272,123 @@ func TestForwardReplacesASession(t *testing.T) {
 // The broker is down when the service stops in the middle of a batch.
 func TestForwardKeepsItsProgressAtShutdown(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	want := s.publish(t, "1", "2", "3", "4")
-	first, second := newBroker(), newBroker()
-	reached := make(chan struct{})
-	first.refuse = func(msg *message.Message) error {
-		if msg.UUID == want[2] {
-			close(reached)
-			<-msg.Context().Done()
-			return msg.Context().Err()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		want := s.publish(t, "1", "2", "3", "4")
+		first, second := newBroker(), newBroker()
+		reached := make(chan struct{})
+		first.refuse = func(msg *message.Message) error {
+			if msg.UUID == want[2] {
+				close(reached)
+				<-msg.Context().Done()
+				return msg.Context().Err()
+			}
+			return nil
 		}
-		return nil
-	}
 
-	stop := s.forward(t, first)
-	receive(t, reached)
-	stop()
-	s.forward(t, second)
+		stop := s.forward(t, first)
+		await.Receive(t, reached)
+		stop()
+		s.forward(t, second)
 
-	require.Equal(t, want[:2], first.uuids(t, 2))
-	require.Equal(t, want[2:], second.uuids(t, 2))
+		require.Equal(t, want[:2], first.uuids(t, 2))
+		require.Equal(t, want[2:], second.uuids(t, 2))
+	})
 }
 
 func TestForwardersTakeTurns(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	broker := newBroker()
-	var want, got []string
-	for range 3 {
-		s.forward(t, broker)
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		broker := newBroker()
+		var want, got []string
+		for range 3 {
+			s.forward(t, broker)
+		}
 
-	for range 20 {
-		want = append(want, s.publish(t, make([]string, 25)...)...)
-	}
-	got = broker.uuids(t, len(want))
+		for range 20 {
+			// All forwarders poll at this moment.
+			<-time.After(outbox.PollInterval)
+			want = append(want, s.publish(t, make([]string, 25)...)...)
+		}
+		got = broker.uuids(t, len(want))
 
-	require.Equal(t, want, got)
-	s.requireAllForwarded(t)
-	require.Empty(t, broker.messages)
+		require.Equal(t, want, got)
+		s.requireAllForwarded(t)
+		require.Empty(t, broker.messages)
+	})
 }
 
-// A message is committed at the moment when a turn begins, before those of the turn. The compiler of PostgreSQL makes that moment long.
+// A message is committed at the moment when a turn begins, before those of the turn.
 func TestForwardersTakeTurnsBesideLateCommits(t *testing.T) {
 	t.Parallel()
-	config := pgtest.Config(t, 8)
-	config.ConnConfig.RuntimeParams["jit_above_cost"], config.ConnConfig.RuntimeParams["jit_optimize_above_cost"] = "0", "0"
-	s := setupWith(t, config)
-	broker := newBroker()
-	var want, got []string
-	for range 3 {
-		s.forward(t, broker)
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		broker := newBroker()
+		var want, got []string
+		for range 3 {
+			s.forward(t, broker)
+		}
 
-	for range 10 {
-		late := s.begin(t)
-		msg := label(outbox.InTx(t.Context(), late), "")
-		require.NoError(t, s.Publish("labels", msg))
-		want = append(append(want, msg.UUID), s.publish(t, make([]string, 3)...)...)
-		<-time.After(rand.N(200 * time.Millisecond)) // any moment
-		require.NoError(t, late.Commit())
-	}
+		for range 10 {
+			late := s.begin(t)
+			msg := label(outbox.InTx(t.Context(), late), "")
+			require.NoError(t, s.Publish("labels", msg))
+			want = append(append(want, msg.UUID), s.publish(t, make([]string, 3)...)...)
+			// All forwarders poll at this moment, and the commit falls anywhere among their statements.
+			<-time.After(outbox.PollInterval)
+			_, err := late.ExecContext(t.Context(), "select pg_sleep(random() / 100)")
+			require.NoError(t, err)
+			require.NoError(t, late.Commit())
+		}
 
-	s.requireAllForwarded(t)
-	for len(broker.messages) > 0 {
-		got = append(got, receive(t, broker.messages).UUID)
-	}
-	require.ElementsMatch(t, want, got)
+		s.requireAllForwarded(t)
+		for len(broker.messages) > 0 {
+			got = append(got, await.Receive(t, broker.messages).UUID)
+		}
+		require.ElementsMatch(t, want, got)
+	})
 }
 
 // The others neither publish the same message nor wait for the broker when they stop.
 func TestForwardWhileAnotherInstanceWorks(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	s.publish(t, "")
-	broker := newBroker()
-	reached, recovered := make(chan struct{}), make(chan struct{})
-	var calls atomic.Int32
-	broker.refuse = func(*message.Message) error {
-		if calls.Add(1) == 1 {
-			close(reached)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.publish(t, "")
+		broker := newBroker()
+		reached, recovered := make(chan struct{}), make(chan struct{})
+		var calls atomic.Int32
+		broker.refuse = func(*message.Message) error {
+			if calls.Add(1) == 1 {
+				close(reached)
+			}
+			<-recovered
+			return nil
 		}
-		<-recovered
-		return nil
-	}
-	s.forward(t, broker)
-	receive(t, reached)
-	config := pgtest.Config(t, 1)
-	looks := make(chan struct{}, 1000)
-	config.AfterRelease = func(*pgx.Conn) bool {
-		looks <- struct{}{}
-		return true
-	}
-	other := s.instance(t, openDB(t, pgtest.Open(t, config)))
-	lease := s.lease(t)
+		s.forward(t, broker)
+		await.Receive(t, reached)
+		config := pgtest.ShareClock(pgtest.Config(t, 1), s.schema)
+		looks := make(chan struct{}, 1000)
+		config.AfterRelease = func(*pgx.Conn) bool {
+			looks <- struct{}{}
+			return true
+		}
+		other := s.instance(t, openDB(t, pgtest.Open(t, config)))
+		lease := s.lease(t)
 
-	stop := other.forward(t, broker)
-	require.Eventually(t, func() bool { return s.lease(t) != lease }, patience, 10*time.Millisecond, "the lease is not renewed")
-	for len(looks) > 0 {
-		<-looks
-	}
-	receive(t, looks)
-	stop()
+		stop := other.forward(t, broker)
+		await.True(t, func() bool { return s.lease(t) != lease }, "the lease is not renewed")
+		for len(looks) > 0 {
+			<-looks
+		}
+		await.Receive(t, looks)
+		stop()
 
-	close(recovered)
-	s.requireAllForwarded(t)
-	require.EqualValues(t, 1, calls.Load())
+		close(recovered)
+		s.requireAllForwarded(t)
+		require.EqualValues(t, 1, calls.Load())
+	})
 }
 
 func (s *service) lease(t *testing.T) (metadata string) {
@@ -369,48 +399,52 @@ func (s *service) lease(t *testing.T) (metadata string) {
 
 func TestForwardFinishesTheMessageOnItsWay(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	want := s.publish(t, "1", "2")
-	broker := newBroker()
-	reached, confirmed := make(chan struct{}), make(chan struct{})
-	broker.refuse = func(msg *message.Message) error {
-		close(reached)
-		<-confirmed
-		return msg.Context().Err()
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	stopped := make(chan error, 1)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		want := s.publish(t, "1", "2")
+		broker := newBroker()
+		reached, confirmed := make(chan struct{}), make(chan struct{})
+		broker.refuse = func(msg *message.Message) error {
+			close(reached)
+			<-confirmed
+			return msg.Context().Err()
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		stopped := make(chan error, 1)
 
-	go func() { stopped <- s.Forward(ctx, broker, nil) }()
-	receive(t, reached)
-	cancel()
-	close(confirmed)
+		go func() { stopped <- s.Forward(ctx, broker, nil) }()
+		await.Receive(t, reached)
+		cancel()
+		close(confirmed)
 
-	require.NoError(t, receive(t, stopped))
-	require.Equal(t, want[:1], broker.uuids(t, 1))
-	require.Equal(t, 1, s.waiting(t))
+		require.NoError(t, await.Receive(t, stopped))
+		require.Equal(t, want[:1], broker.uuids(t, 1))
+		require.Equal(t, 1, s.waiting(t))
+	})
 }
 
 // Not all publishers give up when the context of their message ends.
 func TestForwardStopsAlthoughThePublisherHangs(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	s.publish(t, "")
-	broker := newBroker()
-	reached, released := make(chan struct{}), make(chan struct{})
-	defer close(released)
-	broker.refuse = func(*message.Message) error {
-		close(reached)
-		<-released
-		return nil
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.publish(t, "")
+		broker := newBroker()
+		reached, released := make(chan struct{}), make(chan struct{})
+		defer close(released)
+		broker.refuse = func(*message.Message) error {
+			close(reached)
+			<-released
+			return nil
+		}
 
-	stop := s.forward(t, broker)
-	receive(t, reached)
-	stop()
+		stop := s.forward(t, broker)
+		await.Receive(t, reached)
+		stop()
 
-	require.Equal(t, 1, s.waiting(t))
+		require.Equal(t, 1, s.waiting(t))
+	})
 }
 
 // Each trouble is logged once, and once when it is over.
@@ -435,8 +469,8 @@ func TestForwardLogsTrouble(t *testing.T) {
 				return errors.New("too large")
 			}
 			return func() {
-				receive(t, refused)
-				receive(t, refused) // then it has had time to log the one before
+				await.Receive(t, refused)
+				await.Receive(t, refused) // then it has had time to log the one before
 				isRepaired.Store(true)
 			}
 		}},
@@ -458,80 +492,73 @@ func TestForwardLogsTrouble(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := setup(t)
-			s.publish(t, "")
-			broker := newBroker()
-			end := test.begin(t, s, broker)
-			logs := logs{errors: make(chan error, 100), infos: make(chan string, 100)}
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			stopped := make(chan error, 1)
+			pgtest.Simulate(t, func(t *testing.T) {
+				config := pgtest.Config(t, 8)
+				config.ConnConfig.Tracer = pgtest.OnLockTimeout(func(context.Context) { <-time.After(outbox.LogAfter) })
+				s := setupWith(t, config)
+				s.publish(t, "")
+				broker, log := newBroker(), &logtest.Log{}
+				end := test.begin(t, s, broker)
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				stopped := make(chan error, 1)
 
-			go func() { stopped <- s.Forward(ctx, broker, logs) }()
-			err := receive(t, logs.errors)
-			end()
-			broker.receive(t, 1)
-			receive(t, logs.infos)
-			cancel()
-			require.NoError(t, receive(t, stopped))
+				go func() { stopped <- s.Forward(ctx, broker, log.Brief()) }()
+				line := log.Await(t, "error: ")
+				end()
+				broker.receive(t, 1)
+				log.Await(t, "info: ")
+				cancel()
+				require.NoError(t, await.Receive(t, stopped))
 
-			require.ErrorContains(t, err, test.text)
-			require.Empty(t, logs.errors)
-			require.Empty(t, logs.infos)
+				require.Contains(t, line, test.text)
+				require.Len(t, log.All(), 2)
+			})
 		})
 	}
 }
 
-// logs is a logger that hands on what it gets.
-type logs struct {
-	watermill.NopLogger
-	errors chan error
-	infos  chan string
-}
-
-// Error implements [watermill.LoggerAdapter].
-func (l logs) Error(_ string, err error, _ watermill.LogFields) { l.errors <- err }
-
-// Info implements [watermill.LoggerAdapter].
-func (l logs) Info(text string, _ watermill.LogFields) { l.infos <- text }
-
 // The server lets go of a forwarder's locks when its host has vanished.
 func TestForwardSetsKeepalives(t *testing.T) {
 	t.Parallel()
-	s := setupWith(t, pgtest.Config(t, 1))
-	tx := s.begin(t) // a claim would set them
-	require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), tx), "")))
-	require.NoError(t, tx.Commit())
-	broker := newBroker()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setupWith(t, pgtest.Config(t, 1))
+		tx := s.begin(t) // a claim would set them
+		require.NoError(t, s.Publish("labels", label(outbox.InTx(t.Context(), tx), "")))
+		require.NoError(t, tx.Commit())
+		broker := newBroker()
 
-	s.forward(t, broker)
-	broker.receive(t, 1)
+		s.forward(t, broker)
+		broker.receive(t, 1)
 
-	var setting string
-	require.NoError(t, s.pool.QueryRow(t.Context(), "select current_setting('tcp_user_timeout')").Scan(&setting))
-	require.Equal(t, "25000", setting)
+		var setting string
+		require.NoError(t, s.pool.QueryRow(t.Context(), "select current_setting('tcp_user_timeout')").Scan(&setting))
+		require.Equal(t, "25000", setting)
+	})
 }
 
 // The process dies in the middle of a batch.
 func TestForwardRepeatsWithTheSameUUIDs(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	want := s.publish(t, "1", "2", "3", "4")
-	broker := newBroker()
-	process := proctest.Command(forwarderSchema + "=" + s.schema)
-	stdout, err := process.StdoutPipe()
-	require.NoError(t, err)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		want := s.publish(t, "1", "2", "3", "4")
+		broker := newBroker()
+		process := proctest.Command(forwarderSchema + "=" + s.schema)
+		stdout, err := process.StdoutPipe()
+		require.NoError(t, err)
 
-	require.NoError(t, process.Start())
-	var got []string
-	for lines := bufio.NewScanner(stdout); len(got) < survivors && lines.Scan(); {
-		got = append(got, lines.Text())
-	}
-	require.NoError(t, proctest.Kill(process))
-	s.forward(t, broker)
+		require.NoError(t, process.Start())
+		var got []string
+		for lines := bufio.NewScanner(stdout); len(got) < survivors && lines.Scan(); {
+			got = append(got, lines.Text())
+		}
+		require.NoError(t, proctest.Kill(process))
+		s.forward(t, broker)
 
-	require.Equal(t, want[:survivors], got)
-	require.Equal(t, want, broker.uuids(t, len(want)))
+		require.Equal(t, want[:survivors], got)
+		require.Equal(t, want, broker.uuids(t, len(want)))
+	})
 }
 
 const (

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -17,6 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -29,9 +29,6 @@ func TestMain(m *testing.M) {
 	}
 	goleak.VerifyTestMain(m)
 }
-
-// patience is how long a test waits for something that must happen.
-const patience = time.Minute
 
 // service has an outbox and a store in a schema of its own.
 type service struct {
@@ -49,7 +46,10 @@ func setup(t *testing.T) *service {
 
 func setupWith(t *testing.T, config *pgxpool.Config) *service {
 	t.Helper()
-	s := &service{schema: pgtest.SchemaAt(t, config.ConnString()), pool: pgtest.Open(t, config)}
+	s := &service{schema: pgtest.ClockSchema(t)}
+	// Tests compare the texts of errors.
+	config.ConnConfig.RuntimeParams["lc_messages"] = "C"
+	s.pool = pgtest.Open(t, pgtest.ShareClock(config, s.schema))
 	s.db = openDB(t, s.pool)
 	require.NoError(t, outbox.Migrate(t.Context(), s.db, outbox.WithSchema(s.schema)))
 	var err error
@@ -130,7 +130,7 @@ func (s *service) waiting(t *testing.T) int {
 // requireAllForwarded waits until the outbox is empty.
 func (s *service) requireAllForwarded(t *testing.T) {
 	t.Helper()
-	require.Eventually(t, func() bool { return s.waiting(t) == 0 }, patience, 10*time.Millisecond)
+	await.Value(t, 0, func() int { return s.waiting(t) })
 }
 
 // exec executes a statement in which {table} stands for the outbox.
@@ -180,7 +180,7 @@ func (b *broker) receive(t *testing.T, n int) []published {
 	t.Helper()
 	messages := make([]published, n)
 	for i := range messages {
-		messages[i] = receive(t, b.messages)
+		messages[i] = await.Receive(t, b.messages)
 	}
 	return messages
 }
@@ -195,16 +195,6 @@ func (b *broker) uuids(t *testing.T, n int) []string {
 	return uuids
 }
 
-func receive[T any](t *testing.T, from <-chan T) (value T) {
-	t.Helper()
-	select {
-	case value = <-from:
-	case <-time.After(patience):
-		require.FailNow(t, "nothing came")
-	}
-	return value
-}
-
 // forward forwards to the broker until stop is called or the test ends.
 func (s *service) forward(t *testing.T, to message.Publisher) (stop func()) {
 	t.Helper()
@@ -213,7 +203,7 @@ func (s *service) forward(t *testing.T, to message.Publisher) (stop func()) {
 	go func() { stopped <- s.Forward(ctx, to, watermill.NopLogger{}) }()
 	stop = sync.OnceFunc(func() {
 		cancel()
-		require.NoError(t, receive(t, stopped))
+		require.NoError(t, await.Receive(t, stopped))
 	})
 	t.Cleanup(stop)
 	return stop

@@ -140,43 +140,47 @@ func TestPublishRefusesMessagesBeforeTheDatabaseDoes(t *testing.T) {
 // The messages share a map that also belongs to the handler.
 func TestPublishDoesNotWriteToMetadata(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	headers := message.Metadata{"source": "shop"}
-	before := maps.Clone(headers)
-	broker := newBroker()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		headers := message.Metadata{"source": "shop"}
+		before := maps.Clone(headers)
+		broker := newBroker()
 
-	require.NoError(t, s.handle(t, func(ctx context.Context) error {
-		one, two := message.NewMessageWithContext(ctx, "", nil), message.NewMessageWithContext(ctx, "", nil)
-		one.Metadata, two.Metadata = headers, headers
-		return s.Publish("labels", one, two)
-	}))
+		require.NoError(t, s.handle(t, func(ctx context.Context) error {
+			one, two := message.NewMessageWithContext(ctx, "", nil), message.NewMessageWithContext(ctx, "", nil)
+			one.Metadata, two.Metadata = headers, headers
+			return s.Publish("labels", one, two)
+		}))
 
-	s.forward(t, broker)
-	messages := broker.receive(t, 2)
-	require.Equal(t, before, headers)
-	require.Equal(t, before, messages[0].Metadata)
-	require.NotEmpty(t, messages[0].UUID)
-	require.NotEqual(t, messages[0].UUID, messages[1].UUID)
+		s.forward(t, broker)
+		messages := broker.receive(t, 2)
+		require.Equal(t, before, headers)
+		require.Equal(t, before, messages[0].Metadata)
+		require.NotEmpty(t, messages[0].UUID)
+		require.NotEqual(t, messages[0].UUID, messages[1].UUID)
+	})
 }
 
 // Tracing adds metadata when a message is forwarded. If that panics, the message holds up those behind it.
 func TestForwardedMessagesHaveMetadata(t *testing.T) {
 	t.Parallel()
-	s := setup(t)
-	broker := newBroker()
-	broker.refuse = func(msg *message.Message) error {
-		msg.Metadata.Set("traceparent", "1")
-		return nil
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		broker := newBroker()
+		broker.refuse = func(msg *message.Message) error {
+			msg.Metadata.Set("traceparent", "1")
+			return nil
+		}
 
-	require.NoError(t, s.handle(t, func(ctx context.Context) error {
-		msg := &message.Message{UUID: "1"}
-		msg.SetContext(ctx)
-		return s.Publish("labels", msg)
-	}))
+		require.NoError(t, s.handle(t, func(ctx context.Context) error {
+			msg := &message.Message{UUID: "1"}
+			msg.SetContext(ctx)
+			return s.Publish("labels", msg)
+		}))
 
-	s.forward(t, broker)
-	broker.receive(t, 1)
+		s.forward(t, broker)
+		broker.receive(t, 1)
+	})
 }
 
 // The modes differ in who knows the types of parameters. PgBouncer needs some of them.
@@ -188,31 +192,33 @@ func TestMessagesAreForwardedUnchanged(t *testing.T) {
 	} {
 		t.Run(mode.String(), func(t *testing.T) {
 			t.Parallel()
-			config := pgtest.Config(t, 4)
-			config.ConnConfig.DefaultQueryExecMode = mode
-			s := setupWith(t, config)
-			broker := newBroker()
-			payloads := []string{"", "\x00\xff<&>", strings.Repeat("x", 1<<17)}
-			for i := range 250 {
-				payloads = append(payloads, strconv.Itoa(i))
-			}
-			metadata := message.Metadata{"name\x00<&>\u2028": "välue\x00"}
-			var want []*message.Message
-
-			require.NoError(t, s.handle(t, func(ctx context.Context) error {
-				for _, payload := range payloads {
-					msg := label(ctx, payload)
-					msg.UUID += "\x00 and more than 36 bytes"
-					msg.Metadata = metadata
-					want = append(want, msg)
+			pgtest.Simulate(t, func(t *testing.T) {
+				config := pgtest.Config(t, 4)
+				config.ConnConfig.DefaultQueryExecMode = mode
+				s := setupWith(t, config)
+				broker := newBroker()
+				payloads := []string{"", "\x00\xff<&>", strings.Repeat("x", 1<<17)}
+				for i := range 250 {
+					payloads = append(payloads, strconv.Itoa(i))
 				}
-				return s.Publish("labels", want...)
-			}))
+				metadata := message.Metadata{"name\x00<&>\u2028": "välue\x00"}
+				var want []*message.Message
 
-			s.forward(t, broker)
-			for i, msg := range broker.receive(t, len(want)) {
-				require.True(t, want[i].Equals(msg.Message), "message %d", i)
-			}
+				require.NoError(t, s.handle(t, func(ctx context.Context) error {
+					for _, payload := range payloads {
+						msg := label(ctx, payload)
+						msg.UUID += "\x00 and more than 36 bytes"
+						msg.Metadata = metadata
+						want = append(want, msg)
+					}
+					return s.Publish("labels", want...)
+				}))
+
+				s.forward(t, broker)
+				for i, msg := range broker.receive(t, len(want)) {
+					require.True(t, want[i].Equals(msg.Message), "message %d", i)
+				}
+			})
 		})
 	}
 }

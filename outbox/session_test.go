@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -29,18 +29,20 @@ func setupOnStore(t *testing.T, connections int) *service {
 
 func TestFailureLeavesNoTransactionInThePool(t *testing.T) {
 	t.Parallel()
-	s := setupOnStore(t, 1)
-	var session int
-	require.NoError(t, s.db.QueryRowContext(t.Context(), "select pg_backend_pid()").Scan(&session))
-	s.exec(t, "drop table {table}")
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setupOnStore(t, 1)
+		var session int
+		require.NoError(t, s.db.QueryRowContext(t.Context(), "select pg_backend_pid()").Scan(&session))
+		s.exec(t, "drop table {table}")
 
-	_, _, err := s.Backlog(t.Context())
+		_, _, err := s.Backlog(t.Context())
 
-	require.Error(t, err)
-	var isOpen bool
-	err = s.pool.QueryRow(t.Context(), "select exists (select from pg_stat_activity where pid = $1 and state like 'idle in%')", session).Scan(&isOpen)
-	require.NoError(t, err)
-	require.False(t, isOpen)
+		require.Error(t, err)
+		var isOpen bool
+		err = s.pool.QueryRow(t.Context(), "select exists (select from pg_stat_activity where pid = $1 and state like 'idle in%')", session).Scan(&isOpen)
+		require.NoError(t, err)
+		require.False(t, isOpen)
+	})
 }
 
 func TestBacklogDoesNotCommitAHandler(t *testing.T) {
@@ -61,13 +63,15 @@ func TestBacklogDoesNotCommitAHandler(t *testing.T) {
 
 func TestForwardStopsWhileThePoolIsFull(t *testing.T) {
 	t.Parallel()
-	s := setupOnStore(t, 1)
-	conn, err := s.db.Conn(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, conn.Close()) }()
-	waits := s.db.Stats().WaitCount
-	stop := s.forward(t, newBroker())
-	require.Eventually(t, func() bool { return s.db.Stats().WaitCount > waits }, patience, time.Millisecond)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setupOnStore(t, 1)
+		conn, err := s.db.Conn(t.Context())
+		require.NoError(t, err)
+		defer func() { require.NoError(t, conn.Close()) }()
+		waits := s.db.Stats().WaitCount
+		stop := s.forward(t, newBroker())
+		await.True(t, func() bool { return s.db.Stats().WaitCount > waits })
 
-	stop()
+		stop()
+	})
 }

@@ -82,23 +82,25 @@ func TestNewAcceptsOlderSetups(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := setup(t)
-			role, db := s.newRole(t)
-			s.exec(t, "alter table {table} alter payload type "+test.payload+" using null")
-			for _, privilege := range []string{"usage on schema " + s.schema, "usage on {table}_offset_seq", "select, insert, delete, " + test.update + " on {table}"} {
-				s.exec(t, "grant "+privilege+" to "+role)
-			}
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := setup(t)
+				role, db := s.newRole(t)
+				s.exec(t, "alter table {table} alter payload type "+test.payload+" using null")
+				for _, privilege := range []string{"usage on schema " + s.schema, "usage on {table}_offset_seq", "select, insert, delete, " + test.update + " on {table}"} {
+					s.exec(t, "grant "+privilege+" to "+role)
+				}
 
-			for _, key := range []func(string, *message.Message) string{nil, func(topic string, _ *message.Message) string { return topic }} {
-				var err error
-				s.Outbox, err = outbox.New(t.Context(), db, outbox.WithSchema(s.schema), outbox.WithKey(key))
-				require.NoError(t, err)
-				want, broker := s.publish(t, "1", "2"), newBroker()
-				stop := s.forward(t, broker)
-				require.Equal(t, want, broker.uuids(t, 2))
-				s.requireAllForwarded(t)
-				stop()
-			}
+				for _, key := range []func(string, *message.Message) string{nil, func(topic string, _ *message.Message) string { return topic }} {
+					var err error
+					s.Outbox, err = outbox.New(t.Context(), db, outbox.WithSchema(s.schema), outbox.WithKey(key))
+					require.NoError(t, err)
+					want, broker := s.publish(t, "1", "2"), newBroker()
+					stop := s.forward(t, broker)
+					require.Equal(t, want, broker.uuids(t, 2))
+					s.requireAllForwarded(t)
+					stop()
+				}
+			})
 		})
 	}
 }
@@ -106,7 +108,7 @@ func TestNewAcceptsOlderSetups(t *testing.T) {
 func TestNewOnAReadOnlyServer(t *testing.T) {
 	t.Parallel()
 	config := pgtest.Config(t, 1)
-	config.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
+	config.ConnConfig.RuntimeParams["default_transaction_read_only"], config.ConnConfig.RuntimeParams["lc_messages"] = "on", "C"
 
 	_, err := outbox.New(t.Context(), openDB(t, pgtest.Open(t, config)), outbox.WithSchema(setup(t).schema))
 

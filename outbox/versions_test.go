@@ -11,11 +11,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
 // During a deployment, instances with watermill-sql and Watermill's forwarder use the same table. They know no leases, so both may
-// publish a message.
+// publish a message. The test runs in real time, because the other version keeps its locks while it waits.
 func TestForwardBesideAnotherVersion(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
@@ -31,7 +32,7 @@ func TestForwardBesideAnotherVersion(t *testing.T) {
 	require.NoError(t, err)
 	stopped := make(chan error, 1)
 	go func() { stopped <- other.Run(context.WithoutCancel(t.Context())) }()
-	receive(t, other.Running())
+	await.Receive(t, other.Running())
 
 	s.forward(t, broker)
 	var want []string
@@ -52,7 +53,7 @@ func TestForwardBesideAnotherVersion(t *testing.T) {
 	}
 	s.requireAllForwarded(t)
 	require.NoError(t, other.Close())
-	require.NoError(t, receive(t, stopped))
+	require.NoError(t, await.Receive(t, stopped))
 
 	var got []string
 	for len(got) < len(want) {

@@ -2,96 +2,95 @@ package outbox_test
 
 import (
 	"context"
-	"log"
-	"log/slog"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
 func TestForwardLogsASecondPublisher(t *testing.T) {
 	t.Parallel()
-	type incomparable struct {
-		*broker
-		_ []string
-	}
-	s, first := setup(t), newBroker()
-	second := s.instance(t, openDB(t, pgtest.Pool(t, 1)))
-	start := func(to message.Publisher) (stop func()) {
-		stop = s.forward(t, to)
-		s.publish(t, "")
-		s.requireAllForwarded(t)
-		return stop
-	}
+	pgtest.Simulate(t, func(t *testing.T) {
+		type incomparable struct {
+			*broker
+			_ []string
+		}
+		s, first := setup(t), newBroker()
+		second := s.instance(t, openDB(t, pgtest.Pool(t, 1)))
+		start := func(to message.Publisher) (stop func()) {
+			stop = s.forward(t, to)
+			s.publish(t, "")
+			s.requireAllForwarded(t)
+			return stop
+		}
 
-	stop := start(first)
-	require.Len(t, second.errorsAtStart(t, newBroker()), 1)
-	require.Empty(t, second.errorsAtStart(t, first), "the same publisher")
-	require.Empty(t, setup(t).errorsAtStart(t, newBroker()), "another table")
-	stop()
-	require.Empty(t, second.errorsAtStart(t, newBroker()), "one after the other")
-	start(incomparable{broker: first})
-	require.Len(t, second.errorsAtStart(t, incomparable{broker: newBroker()}), 1)
+		stop := start(first)
+		require.Len(t, second.errorsAtStart(t, newBroker()), 1)
+		require.Empty(t, second.errorsAtStart(t, first), "the same publisher")
+		require.Empty(t, setup(t).errorsAtStart(t, newBroker()), "another table")
+		stop()
+		require.Empty(t, second.errorsAtStart(t, newBroker()), "one after the other")
+		start(incomparable{broker: first})
+		require.Len(t, second.errorsAtStart(t, incomparable{broker: newBroker()}), 1)
+	})
 }
 
-func (s *service) errorsAtStart(t *testing.T, to message.Publisher) chan error {
+func (s *service) errorsAtStart(t *testing.T, to message.Publisher) []string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	logs := logs{errors: make(chan error, 10)}
-	require.NoError(t, s.Forward(ctx, to, logs))
-	return logs.errors
+	log := &logtest.Log{}
+	require.NoError(t, s.Forward(ctx, to, log.Brief()))
+	return log.With("error: ")
 }
 
-//nolint:paralleltest // The test replaces the default logger.
 func TestPublishInAnotherDatabase(t *testing.T) {
-	s := setup(t)
-	config := pgtest.Config(t, 4)
-	config.ConnConfig.Database = pgtest.Database(t, "")
-	pool := pgtest.Open(t, config)
-	db := openDB(t, pool)
-	require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(s.schema)))
-	lines := make(logLines, 10)
-	defer log.SetOutput(log.Writer())
-	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(lines, nil)))
-	publish := func() (errs [2]error) {
-		ofPgx, err := pool.Begin(t.Context())
-		require.NoError(t, err)
-		ofSQL, err := db.BeginTx(t.Context(), nil)
-		require.NoError(t, err)
-		for i, tx := range []any{ofPgx, ofSQL} {
-			errs[i] = s.Publish("labels", label(outbox.InTx(t.Context(), tx), ""))
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, log := setup(t), logtest.Default()
+		config := pgtest.Config(t, 4)
+		config.ConnConfig.Database = pgtest.Database(t, "")
+		pool := pgtest.Open(t, config)
+		db := openDB(t, pool)
+		require.NoError(t, outbox.Migrate(t.Context(), db, outbox.WithSchema(s.schema)))
+		publish := func() (errs [2]error) {
+			ofPgx, err := pool.Begin(t.Context())
+			require.NoError(t, err)
+			ofSQL, err := db.BeginTx(t.Context(), nil)
+			require.NoError(t, err)
+			for i, tx := range []any{ofPgx, ofSQL} {
+				errs[i] = s.Publish("labels", label(outbox.InTx(t.Context(), tx), ""))
+			}
+			require.NoError(t, ofPgx.Commit(t.Context()))
+			require.NoError(t, ofSQL.Commit())
+			return errs
 		}
-		require.NoError(t, ofPgx.Commit(t.Context()))
-		require.NoError(t, ofSQL.Commit())
-		return errs
-	}
 
-	// Nobody has opened the outbox of that database.
-	for _, err := range publish() {
-		require.ErrorIs(t, err, idempotency.ErrSetup)
-	}
+		// Nobody has opened the outbox of that database.
+		for _, err := range publish() {
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+		}
 
-	// Another process may forward it.
-	other := s.instance(t, db)
-	require.Zero(t, publish())
-	require.Contains(t, receive(t, lines), "database="+config.ConnConfig.Database)
-	require.Equal(t, 2, other.waiting(t))
+		// Another process may forward it.
+		other := s.instance(t, db)
+		require.Zero(t, publish())
+		require.Contains(t, log.Await(t, s.schema), "database="+config.ConnConfig.Database)
+		require.Equal(t, 2, other.waiting(t))
 
-	// This process forwards it.
-	other.forward(t, newBroker())
-	other.requireAllForwarded(t)
-	isCovered, err := s.Covers(t.Context(), other.Outbox)
-	require.NoError(t, err)
-	require.True(t, isCovered)
-	require.Empty(t, s.errorsAtStart(t, newBroker()))
-	require.Empty(t, lines)
+		// This process forwards it.
+		other.forward(t, newBroker())
+		other.requireAllForwarded(t)
+		isCovered, err := s.Covers(t.Context(), other.Outbox)
+		require.NoError(t, err)
+		require.True(t, isCovered)
+		require.Empty(t, s.errorsAtStart(t, newBroker()))
+		require.Len(t, log.With(s.schema), 1)
+	})
 }
 
 func TestFailoverIsNotAnotherDatabase(t *testing.T) {
@@ -103,11 +102,4 @@ func TestFailoverIsNotAnotherDatabase(t *testing.T) {
 
 	require.NoError(t, err)
 	require.True(t, isCovered)
-}
-
-type logLines chan string
-
-func (l logLines) Write(line []byte) (int, error) {
-	l <- string(line)
-	return len(line), nil
 }

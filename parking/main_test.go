@@ -4,20 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -26,14 +26,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const (
-	patience = time.Minute
-	poll     = 20 * time.Millisecond
-)
-
 var errBroken = errors.New("broken")
 
-// shop is a service on a schema of its own. Its fields from options on apply to the instances that start afterwards.
+// shop is a service on a schema of its own, for [pgtest.Simulate]. Its fields from options on apply to the instances that start afterwards.
 type shop struct {
 	*testing.T
 	pool   *pgxpool.Pool
@@ -53,10 +48,16 @@ type shop struct {
 
 func newShop(t *testing.T, opts ...parking.Option) *shop {
 	t.Helper()
+	s := &shop{T: t, schema: pgtest.ClockSchema(t)}
 	// The pool is smaller than the number of retries at once.
-	s := &shop{T: t, schema: pgtest.Schema(t), pool: pgtest.Pool(t, 3)}
+	s.pool = pgtest.Open(t, pgtest.ShareClock(pgtest.Config(t, 3), s.schema))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("%.4000s", strings.Join(s.log.All(), ""))
+		}
+	})
 	s.options = append([]parking.Option{
-		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6), parking.WithLogger(s.logger()),
+		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6), parking.WithLogger(s.log.Logger()),
 		parking.WithKey(func(msg *message.Message) string { return strings.TrimRight(msg.UUID, "0123456789") }),
 	}, opts...)
 	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
@@ -69,10 +70,6 @@ func newShop(t *testing.T, opts ...parking.Option) *shop {
 	require.NoError(t, err)
 	s.exec("create table %s.effect (n serial, name text, id text)")
 	return s
-}
-
-func (s *shop) logger() watermill.LoggerAdapter {
-	return watermill.NewSlogLogger(slog.New(slog.NewTextHandler(&s.log, nil)))
 }
 
 func (s *shop) exec(statement string) {
@@ -127,47 +124,29 @@ func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()
 	require.NoError(s, err)
 	router.AddMiddleware(s.outer...)
 	if s.claims != nil {
-		idem, err := idempotency.New(s.claims, append([]idempotency.Option{idempotency.WithRetries(0), idempotency.WithLogger(s.logger())}, s.middleware...)...)
+		idem, err := idempotency.New(s.claims, append([]idempotency.Option{idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger())}, s.middleware...)...)
 		require.NoError(s, err)
 		idem.Install(router)
 	}
 	addHandlers(router, lot)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Context()))
 	ended := make(chan error, 1)
-	go func() { ended <- router.Run(context.Background()) }()
-	s.awaitClosed(router.Running())
-	stop = sync.OnceFunc(func() { require.NoError(s, errors.Join(router.Close(), <-ended)) })
+	go func() { ended <- router.Run(ctx) }()
+	await.Receive(s, router.Running())
+	// Close would hold a mutex while the handlers end, which stops the simulated clock.
+	stop = sync.OnceFunc(func() {
+		synctest.Wait()
+		cancel()
+		require.NoError(s, <-ended)
+	})
 	s.Cleanup(stop)
 	return stop
-}
-
-// await waits until get returns what is wanted.
-func await[T comparable](s *shop, want T, get func() T) {
-	s.Helper()
-	got := get()
-	for deadline := time.Now().Add(patience); got != want && time.Now().Before(deadline); got = get() {
-		<-time.After(poll)
-	}
-	require.Equal(s, want, got, "%.4000s", strings.Join(s.log.With(), ""))
-}
-
-func (s *shop) awaitClosed(ch <-chan struct{}) {
-	s.Helper()
-	select {
-	case <-ch:
-	case <-time.After(patience):
-		s.Fatal("the signal did not come", s.log.With())
-	}
-}
-
-func (s *shop) awaitLog(texts ...string) {
-	s.Helper()
-	await(s, true, func() bool { return len(s.log.With(texts...)) > 0 })
 }
 
 // awaitEffects waits until a handler has committed exactly these events, in this order.
 func (s *shop) awaitEffects(name, ids string) {
 	s.Helper()
-	await(s, ids, func() (got string) {
+	await.Value(s, ids, func() (got string) {
 		query := "select coalesce(string_agg(id, ' ' order by n), '') from " + s.schema + ".effect where name = $1"
 		require.NoError(s, s.pool.QueryRow(s.Context(), query, name).Scan(&got))
 		return got
@@ -177,7 +156,7 @@ func (s *shop) awaitEffects(name, ids string) {
 // awaitParked waits until the table has events in exactly these states, and returns them.
 func (s *shop) awaitParked(states ...parking.State) (events []parking.Event) {
 	s.Helper()
-	await(s, fmt.Sprint(states), func() string {
+	await.Value(s, fmt.Sprint(states), func() string {
 		var err error
 		events, err = s.table.List(s.Context(), parking.Query{})
 		require.NoError(s, err)
@@ -226,13 +205,7 @@ func (f *feed) send(ids ...string) {
 func (f *feed) deliver(msg *message.Message) {
 	f.t.Helper()
 	f.messages <- msg
-	select {
-	case <-msg.Acked():
-	case <-msg.Nacked():
-		f.t.Fatal("the message was nacked")
-	case <-time.After(patience):
-		f.t.Fatal("the message was not acked")
-	}
+	await.Receive(f.t, msg.Acked())
 }
 
 // offer delivers an event without waiting for its ack.

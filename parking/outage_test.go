@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -26,75 +28,84 @@ func ownKeys(prefix string, n int) (ids []string) {
 
 func TestServiceThatIsBackGetsItsEventsWhileAnotherIsDown(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0), parking.WithBackoff(time.Second, time.Second))
-	handle := func(msg *message.Message) error {
-		switch service, _, _ := strings.Cut(msg.UUID, "-"); {
-		case service == "bank":
-			return idempotency.Unavailable(errors.New("the bank is down"))
-		case service == "never", !s.isFixed.Load():
-			return idempotency.Unavailable(errors.New("the carrier is down"))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0), parking.WithBackoff(time.Second, time.Second))
+		handle := func(msg *message.Message) error {
+			switch service, _, _ := strings.Cut(msg.UUID, "-"); {
+			case service == "bank":
+				return idempotency.Unavailable(errors.New("the bank is down"))
+			case service == "never", !s.isFixed.Load():
+				return idempotency.Unavailable(errors.New("the carrier is down"))
+			}
+			return nil
 		}
-		return nil
-	}
-	s.start(handle).ship.send(slices.Concat(ownKeys("bank", 10), ownKeys("never", 1), ownKeys("carrier", 70))...)
+		s.start(handle).ship.send(slices.Concat(ownKeys("bank", 10), ownKeys("never", 1), ownKeys("carrier", 70))...)
 
-	s.isFixed.Store(true)
+		s.isFixed.Store(true)
 
-	// At one event a poll, this would not finish in time.
-	s.awaitParked(slices.Repeat([]parking.State{parking.Unavailable}, 11)...)
-	require.Len(t, s.log.With("level=ERROR", "unavailable service"), 1)
+		began := time.Now()
+		s.awaitParked(slices.Repeat([]parking.State{parking.Unavailable}, 11)...)
+		require.Less(t, time.Since(began), time.Minute, "at one event a poll, this takes longer")
+		require.Len(t, s.log.With("level=ERROR", "unavailable service"), 1)
+	})
 }
 
 func TestProbesHonourRetryAfter(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
 
-	s.start(s.failing("a1", idempotency.UnavailableFor(errBroken, time.Hour))).ship.send("a1")
+		s.start(s.failing("a1", idempotency.UnavailableFor(errBroken, time.Hour))).ship.send("a1")
 
-	e := s.awaitParked(parking.Unavailable)[0]
-	require.WithinDuration(t, e.ParkedAt.Add(time.Hour), e.DueAt, time.Minute)
+		e := s.awaitParked(parking.Unavailable)[0]
+		require.Equal(t, time.Hour, e.DueAt.Sub(e.ParkedAt))
+	})
 }
 
 func TestBreakerKeepsNewEventsFromAServiceThatIsDown(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithBackoff(time.Second, time.Second))
-	var carrier parking.Breaker
-	var failed atomic.Int64
-	began := time.Now()
-	in := s.start(func(msg *message.Message) error {
-		return carrier.Do(msg.Context(), func() error {
-			if s.isFixed.Load() {
-				return nil
-			}
-			failed.Add(1)
-			return idempotency.Unavailable(errBroken)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+		var carrier parking.Breaker
+		var failed atomic.Int64
+		began := time.Now()
+		in := s.start(func(msg *message.Message) error {
+			return carrier.Do(msg.Context(), func() error {
+				if s.isFixed.Load() {
+					return nil
+				}
+				failed.Add(1)
+				return idempotency.Unavailable(errBroken)
+			})
 		})
+
+		in.ship.send(ownKeys("order", 40)...)
+		s.isFixed.Store(true)
+
+		// Each second allows one probe and one other call.
+		require.LessOrEqual(t, failed.Load(), 7+2*int64(time.Since(began)/time.Second))
+		s.awaitParked()
 	})
-
-	in.ship.send(ownKeys("order", 40)...)
-	s.isFixed.Store(true)
-
-	// Each second allows one probe and one other call.
-	require.LessOrEqual(t, failed.Load(), 7+2*int64(time.Since(began)/time.Second))
-	s.awaitParked()
 }
 
 func TestSlowProbesLeaveTimeForOtherEvents(t *testing.T) {
 	t.Parallel()
-	const timeout = 400 * time.Millisecond
-	s := newShop(t)
-	starts := make(chan time.Time, 3)
+	pgtest.Simulate(t, func(t *testing.T) {
+		const timeout = 400 * time.Millisecond
+		s := newShop(t)
+		starts := make(chan time.Time, 3)
 
-	s.start(func(*message.Message) error {
-		select {
-		case starts <- time.Now():
-			<-time.After(timeout)
-		default:
-		}
-		return idempotency.Unavailable(errBroken)
-	}).ship.send("a1")
+		s.start(func(*message.Message) error {
+			select {
+			case starts <- time.Now():
+				<-time.After(timeout)
+			default:
+			}
+			return idempotency.Unavailable(errBroken)
+		}).ship.send("a1")
 
-	await(s, 3, func() int { return len(starts) })
-	_, first, second := <-starts, <-starts, <-starts
-	require.GreaterOrEqual(t, second.Sub(first), 2*timeout)
+		await.Value(t, 3, func() int { return len(starts) })
+		_, first, second := <-starts, <-starts, <-starts
+		require.GreaterOrEqual(t, second.Sub(first), 2*timeout)
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -36,33 +37,37 @@ func TestProcessedEventIsRefusedAfterItsClaimIsPurged(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newShop(t, parking.WithRetries(0))
-			s.retry(s.leaveProcessed())
-			s.exec("update %s.idempotency_parked set parked_at = parked_at - 7200e6")
-			s.exec("delete from %s.idempotency_claim")
-			// A failure in between must not make the row forget its claim.
-			s.claims, s.middleware = downStore{s.store, s}, []idempotency.Option{option, idempotency.WithMaxHold(time.Millisecond)}
-			s.start(s.failing("", nil))
-			s.awaitParked(parking.Unavailable, parking.Behind)
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t, parking.WithRetries(0))
+				s.retry(s.leaveProcessed())
+				s.exec("update %s.idempotency_parked set parked_at = parked_at - 7200e6")
+				s.exec("delete from %s.idempotency_claim")
+				// A failure in between must not make the row forget its claim.
+				s.claims, s.middleware = downStore{s.store, s}, []idempotency.Option{option, idempotency.WithMaxHold(time.Millisecond)}
+				s.start(s.failing("", nil))
+				s.awaitParked(parking.Unavailable, parking.Behind)
 
-			s.isFixed.Store(true)
+				s.isFixed.Store(true)
 
-			s.awaitEffects("ship", "a1 a2")
-			require.True(t, s.awaitParked(parking.Stuck)[0].IsAside)
+				s.awaitEffects("ship", "a1 a2")
+				require.True(t, s.awaitParked(parking.Stuck)[0].IsAside)
+			})
 		})
 	}
 }
 
 func TestPersonMayProcessAParkedEventAgain(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.middleware = append(s.middleware, idempotency.WithRetention(time.Hour))
-	e := s.leaveProcessed()
-	_, err := s.store.Forget(t.Context(), idempotency.Key{SubscriberID: "ship", EventID: "a1"})
-	require.NoError(t, err)
-	s.retry(e)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.middleware = append(s.middleware, idempotency.WithRetention(time.Hour))
+		e := s.leaveProcessed()
+		_, err := s.store.Forget(t.Context(), idempotency.Key{SubscriberID: "ship", EventID: "a1"})
+		require.NoError(t, err)
+		s.retry(e)
 
-	s.start(s.failing("", nil))
+		s.start(s.failing("", nil))
 
-	s.awaitEffects("ship", "a1 a1 a2")
+		s.awaitEffects("ship", "a1 a1 a2")
+	})
 }

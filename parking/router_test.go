@@ -15,6 +15,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -49,25 +51,27 @@ func (s *shop) leaveParked() {
 
 func TestRetryHasTheMessageAsItArrived(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.outer = append(s.outer, middleware.Retry{MaxRetries: 2}.Middleware, middleware.Timeout(patience), before(func(msg *message.Message) error {
-		msg.Payload[0]++
-		msg.Metadata["passes"] += "x"
-		return nil
-	}))
-	in := s.start(func(msg *message.Message) error {
-		if got := string(msg.Payload) + msg.Metadata["passes"]; got != "1x" {
-			t.Errorf("outer middleware changed the stored message: %s", got)
-		}
-		_, _ = watermillsql.TxFromContext(msg.Context())
-		return s.failing("a1", errBroken)(msg)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.outer = append(s.outer, middleware.Retry{MaxRetries: 2}.Middleware, middleware.Timeout(await.Patience), before(func(msg *message.Message) error {
+			msg.Payload[0]++
+			msg.Metadata["passes"] += "x"
+			return nil
+		}))
+		in := s.start(func(msg *message.Message) error {
+			if got := string(msg.Payload) + msg.Metadata["passes"]; got != "1x" {
+				t.Errorf("outer middleware changed the stored message: %s", got)
+			}
+			_, _ = watermillsql.TxFromContext(msg.Context())
+			return s.failing("a1", errBroken)(msg)
+		})
+
+		in.ship.deliver(message.NewMessage("a1", []byte("0")))
+		s.isFixed.Store(true)
+
+		s.awaitEffects("ship", "a1")
+		s.log.Await(t, "a retry has no transaction of watermill-sql")
 	})
-
-	in.ship.deliver(message.NewMessage("a1", []byte("0")))
-	s.isFixed.Store(true)
-
-	s.awaitEffects("ship", "a1")
-	s.awaitLog("a retry has no transaction of watermill-sql")
 }
 
 func TestRetryIsKeptIfOuterMiddlewareEndsIt(t *testing.T) {
@@ -75,81 +79,91 @@ func TestRetryIsKeptIfOuterMiddlewareEndsIt(t *testing.T) {
 	for name, outer := range map[string][]message.HandlerMiddleware{"nack": nil, "ack": {swallowErrors}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newShop(t, parking.WithRetries(2))
-			s.leaveParked()
-			s.outer = slices.Concat(outer, []message.HandlerMiddleware{before(s.failing("a1", errBroken))})
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t, parking.WithRetries(2))
+				s.leaveParked()
+				s.outer = slices.Concat(outer, []message.HandlerMiddleware{before(s.failing("a1", errBroken))})
 
-			s.start(s.failing("", nil))
+				s.start(s.failing("", nil))
 
-			first := s.awaitParked(parking.Stuck, parking.Behind)[0]
-			require.Contains(t, first.Error, "outer middleware")
+				first := s.awaitParked(parking.Stuck, parking.Behind)[0]
+				require.Contains(t, first.Error, "outer middleware")
 
-			s.isFixed.Store(true)
-			s.retry(first)
+				s.isFixed.Store(true)
+				s.retry(first)
 
-			s.awaitEffects("ship", "a1 a2")
+				s.awaitEffects("ship", "a1 a2")
+			})
 		})
 	}
 }
 
 func TestEarlyAckLosesNoParkedEvent(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.leaveParked()
-	s.outer = append(s.outer, middleware.InstantAck)
-	s.start(s.failing("a1", errBroken))
-	first := s.awaitParked(parking.Stuck, parking.Behind)[0]
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.leaveParked()
+		s.outer = append(s.outer, middleware.InstantAck)
+		s.start(s.failing("a1", errBroken))
+		first := s.awaitParked(parking.Stuck, parking.Behind)[0]
 
-	s.isFixed.Store(true)
-	s.retry(first)
+		s.isFixed.Store(true)
+		s.retry(first)
 
-	s.awaitParked()
-	s.awaitEffects("ship", "a1 a2")
+		s.awaitParked()
+		s.awaitEffects("ship", "a1 a2")
+	})
 }
 
 func TestHandlerWithoutTheMiddlewareIsLoggedAndNotRepeated(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
-	s.claims = nil
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+		s.leaveParked()
+		s.claims = nil
 
-	s.start(s.failing("", nil)).bill.send("b1")
+		s.start(s.failing("", nil)).bill.send("b1")
 
-	s.awaitLog("a message cannot be parked", "name=bill")
-	s.awaitParked(parking.Stuck, parking.Behind)
-	s.awaitEffects("ship", "a1")
+		s.log.Await(t, "a message cannot be parked", "name=bill")
+		s.awaitParked(parking.Stuck, parking.Behind)
+		s.awaitEffects("ship", "a1")
+	})
 }
 
 func TestMiddlewareOnAnotherStoreHoldsMessages(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.claims = newShop(t).store
-	in := s.start(s.failing("", nil))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.claims = newShop(t).store
+		in := s.start(s.failing("", nil))
 
-	held := in.ship.offer("a1")
-	s.awaitLog("have different stores")
-	in.stop()
+		held := in.ship.offer("a1")
+		s.log.Await(t, "have different stores")
+		in.stop()
 
-	s.awaitClosed(held.Nacked())
-	s.awaitEffects("ship", "")
+		await.Receive(t, held.Nacked())
+		s.awaitEffects("ship", "")
+	})
 }
 
 func TestShutdownDuringARetryUsesUpNoRetry(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.leaveParked()
-	running, setRunning := context.WithCancel(t.Context())
-	in := s.start(func(msg *message.Message) error {
-		setRunning()
-		<-msg.Context().Done()
-		return msg.Context().Err()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.leaveParked()
+		running, setRunning := context.WithCancel(t.Context())
+		in := s.start(func(msg *message.Message) error {
+			setRunning()
+			<-msg.Context().Done()
+			return msg.Context().Err()
+		})
+		await.Receive(t, running.Done())
+
+		in.stop()
+		s.start(s.failing("", nil))
+
+		s.awaitEffects("ship", "a1 a2")
 	})
-	s.awaitClosed(running.Done())
-
-	in.stop()
-	s.start(s.failing("", nil))
-
-	s.awaitEffects("ship", "a1 a2")
 }
 
 type publisherFunc func(*message.Message) error
@@ -159,112 +173,122 @@ func (publisherFunc) Close() error                                           { r
 
 func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
-	s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond), idempotency.WithSubscriberID("ship"))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveParked()
+		s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond), idempotency.WithSubscriberID("ship"))
 
-	s.run(func(router *message.Router, lot *parking.Lot) {
-		router.AddHandler("renamed", "moved", lot.Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
-			func(msg *message.Message) ([]*message.Message, error) {
-				return []*message.Message{message.NewMessage("label-"+msg.UUID, nil)}, s.write("ship", msg)
-			})
+		s.run(func(router *message.Router, lot *parking.Lot) {
+			router.AddHandler("renamed", "moved", lot.Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
+				func(msg *message.Message) ([]*message.Message, error) {
+					return []*message.Message{message.NewMessage("label-"+msg.UUID, nil)}, s.write("ship", msg)
+				})
+		})
+
+		s.log.Await(t, "parked for a retry", "cannot be published")
+		s.awaitEffects("ship", "a1")
+
+		s.isFixed.Store(true)
+
+		s.awaitParked()
+		s.awaitEffects("ship", "a1 a2")
 	})
-
-	s.awaitLog("parked for a retry", "cannot be published")
-	s.awaitEffects("ship", "a1")
-
-	s.isFixed.Store(true)
-
-	s.awaitParked()
-	s.awaitEffects("ship", "a1 a2")
 }
 
 func TestRetriesRunBesideOtherEventsOnlyIfTheSubscriberIsParallel(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	var running atomic.Int64
-	in := s.start(func(msg *message.Message) error {
-		defer running.Add(-1)
-		if running.Add(1) > 1 {
-			t.Error("the handler has two messages at once")
-		}
-		if _, err := s.store.DB().Exec(msg.Context(), "select pg_sleep(0.03)"); err != nil || s.isFixed.Load() {
-			return err
-		}
-		return errBroken
-	})
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		var running atomic.Int64
+		in := s.start(func(msg *message.Message) error {
+			defer running.Add(-1)
+			if running.Add(1) > 1 {
+				t.Error("the handler has two messages at once")
+			}
+			if <-time.After(30 * time.Millisecond); s.isFixed.Load() {
+				return nil
+			}
+			return errBroken
+		})
 
-	in.ship.send("a1", "b1", "c1", "d1", "e1")
-	s.isFixed.Store(true)
-	s.awaitParked()
+		in.ship.send("a1", "b1", "c1", "d1", "e1")
+		s.isFixed.Store(true)
+		s.awaitParked()
 
-	meeting := make(chan struct{})
-	in = s.start(func(msg *message.Message) error {
-		select {
-		case meeting <- struct{}{}:
-		case <-meeting:
-		case <-msg.Context().Done():
-		}
-		return nil
+		meeting := make(chan struct{})
+		in = s.start(func(msg *message.Message) error {
+			select {
+			case meeting <- struct{}{}:
+			case <-meeting:
+			case <-msg.Context().Done():
+			}
+			return nil
+		})
+		in.ship.offer("f1")
+		in.ship.send("g1")
 	})
-	in.ship.offer("f1")
-	in.ship.send("g1")
 }
 
 func TestNestedHandlerDoesNotParkItsCallersEvent(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithRetries(0), idempotency.WithLogger(s.logger()))
-	require.NoError(t, err)
-	inner := idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errBroken })
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		idem, err := idempotency.New(idempotencytest.NewMemStore(), idempotency.WithRetries(0), idempotency.WithLogger(s.log.Logger()))
+		require.NoError(t, err)
+		inner := idem.Middleware(func(*message.Message) ([]*message.Message, error) { return nil, errBroken })
 
-	s.start(func(msg *message.Message) error {
-		_, err := inner(message.NewMessageWithContext(msg.Context(), "inner", nil))
-		return err
-	}).ship.send("a1")
+		s.start(func(msg *message.Message) error {
+			_, err := inner(message.NewMessageWithContext(msg.Context(), "inner", nil))
+			return err
+		}).ship.send("a1")
 
-	require.Equal(t, "a1", s.awaitParked(parking.Stuck)[0].EventID)
-	s.awaitEffects("ship", "")
+		require.Equal(t, "a1", s.awaitParked(parking.Stuck)[0].EventID)
+		s.awaitEffects("ship", "")
+	})
 }
 
 func TestEventsOfAnOldNameAreLogged(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
-	s.exec("update %s.idempotency_parked_name set served_at = served_at - 3600e6")
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+		s.leaveParked()
+		s.exec("update %s.idempotency_parked_name set served_at = served_at - 3600e6")
 
-	s.run(func(router *message.Router, lot *parking.Lot) {
-		router.AddConsumerHandler("ship", "to-ship", lot.Subscriber("renamed", newFeed(t)), s.failing("", nil))
+		s.run(func(router *message.Router, lot *parking.Lot) {
+			router.AddConsumerHandler("ship", "to-ship", lot.Subscriber("renamed", newFeed(t)), s.failing("", nil))
+		})
+
+		s.log.Await(t, `no subscriber serves \"ship\"`)
 	})
-
-	s.awaitLog(`no subscriber serves \"ship\"`)
 }
 
 func TestMistakesInTheSetupAreRefused(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
 
-	_, err := parking.New(t.Context(), nil,
-		parking.WithRetries(-1), parking.WithBackoff(0, -1), parking.WithLimit(0, 1), parking.WithKeyLimit(1, 0), parking.WithLogger(nil))
-	for _, text := range []string{"cannot park", "WithRetries", "too short", "exceeds", "WithLimit", "WithKeyLimit", "WithLogger"} {
-		require.ErrorContains(t, err, text)
-	}
+		_, err := parking.New(t.Context(), nil,
+			parking.WithRetries(-1), parking.WithBackoff(0, -1), parking.WithLimit(0, 1), parking.WithKeyLimit(1, 0), parking.WithLogger(nil))
+		for _, text := range []string{"cannot park", "WithRetries", "too short", "exceeds", "WithLimit", "WithKeyLimit", "WithLogger"} {
+			require.ErrorContains(t, err, text)
+		}
 
-	lot, err := parking.New(t.Context(), s.store, s.options...)
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
-	first := lot.Subscriber("ship", newFeed(t))
-	messages, err := first.Subscribe(ctx, "one")
-	require.NoError(t, err)
-	for _, wrong := range []message.Subscriber{first, lot.Subscriber("", newFeed(t)), lot.Subscriber("nil", nil), lot.Subscriber("twice", first)} {
-		_, err = wrong.Subscribe(ctx, "two")
-		require.ErrorIs(t, err, idempotency.ErrSetup)
-	}
-	require.Equal(t, "parking_test.feed", fmt.Sprint(first))
-	cancel()
-	<-messages
+		lot, err := parking.New(t.Context(), s.store, s.options...)
+		require.NoError(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		first := lot.Subscriber("ship", newFeed(t))
+		messages, err := first.Subscribe(ctx, "one")
+		require.NoError(t, err)
+		for _, wrong := range []message.Subscriber{first, lot.Subscriber("", newFeed(t)), lot.Subscriber("nil", nil), lot.Subscriber("twice", first)} {
+			_, err = wrong.Subscribe(ctx, "two")
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+		}
+		require.Equal(t, "parking_test.feed", fmt.Sprint(first))
+		cancel()
+		<-messages
 
-	s.exec("drop table %s.idempotency_parked")
-	_, err = parking.New(t.Context(), s.store)
-	require.ErrorContains(t, err, "Migrate")
+		s.exec("drop table %s.idempotency_parked")
+		_, err = parking.New(t.Context(), s.store)
+		require.ErrorContains(t, err, "Migrate")
+	})
 }

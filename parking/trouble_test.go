@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -29,27 +30,31 @@ func (s *shop) abandon(n int) (last parked.Leased) {
 
 func TestEventThatKeepsKillingItsProcessWaitsForAPerson(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
-	s.abandon(5)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveParked()
+		s.abandon(5)
 
-	s.start(s.failing("", nil))
+		s.start(s.failing("", nil))
 
-	s.awaitLog("level=ERROR", "may crash the process", "event_id=a1")
-	s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
-	s.awaitEffects("ship", "a1 a2")
+		s.log.Await(t, "level=ERROR", "may crash the process", "event_id=a1")
+		s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
+		s.awaitEffects("ship", "a1 a2")
+	})
 }
 
 func TestShutdownsAndAFewCrashesNeedNobody(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.leaveParked()
-	require.NoError(t, s.store.ParkingTable().Hold(t.Context(), s.abandon(4), 0))
-	s.abandon(4)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.leaveParked()
+		require.NoError(t, s.store.ParkingTable().Hold(t.Context(), s.abandon(4), 0))
+		s.abandon(4)
 
-	s.start(s.failing("", nil))
+		s.start(s.failing("", nil))
 
-	s.awaitEffects("ship", "a1 a2")
+		s.awaitEffects("ship", "a1 a2")
+	})
 }
 
 // downStore grants no claim until its shop is fixed.
@@ -67,150 +72,168 @@ func (d downStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.
 
 func TestTroubleOfTheDatabaseUsesUpNoRetry(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	in := s.start(s.failing("a1", errBroken))
-	in.ship.send("b1", "a1")
-	in.ship.deliver(message.NewMessage("b1", []byte("a conflict")))
-	in.stop()
-	for _, e := range s.awaitParked(parking.Stuck, parking.Stuck) {
-		s.retry(e)
-	}
-	s.claims, s.middleware = downStore{s.store, s}, []idempotency.Option{idempotency.WithMaxHold(time.Millisecond)}
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		in := s.start(s.failing("a1", errBroken))
+		in.ship.send("b1", "a1")
+		in.ship.deliver(message.NewMessage("b1", []byte("a conflict")))
+		in.stop()
+		for _, e := range s.awaitParked(parking.Stuck, parking.Stuck) {
+			s.retry(e)
+		}
+		s.claims, s.middleware = downStore{s.store, s}, []idempotency.Option{idempotency.WithMaxHold(time.Millisecond)}
 
-	s.start(s.failing("", nil))
+		s.start(s.failing("", nil))
 
-	require.Contains(t, s.awaitParked(parking.Unavailable, parking.Unavailable)[0].Error, "too many connections")
+		require.Contains(t, s.awaitParked(parking.Unavailable, parking.Unavailable)[0].Error, "too many connections")
 
-	s.exec("delete from %s.idempotency_claim")
-	s.isFixed.Store(true)
+		s.exec("delete from %s.idempotency_claim")
+		s.isFixed.Store(true)
 
-	s.awaitParked(parking.Stuck)
-	s.awaitEffects("ship", "b1 a1")
+		s.awaitParked(parking.Stuck)
+		s.awaitEffects("ship", "b1 a1")
+	})
 }
 
 func TestHandlersThatShareANameLoseNothing(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	start := func(name string, handle message.NoPublishHandlerFunc) *feed {
-		sub := newFeed(t)
-		s.run(func(router *message.Router, lot *parking.Lot) {
-			router.AddConsumerHandler(name, "orders", lot.Subscriber("shared", sub), func(msg *message.Message) error {
-				return errors.Join(s.write(name, msg), handle(msg))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		start := func(name string, handle message.NoPublishHandlerFunc) *feed {
+			sub := newFeed(t)
+			s.run(func(router *message.Router, lot *parking.Lot) {
+				router.AddConsumerHandler(name, "orders", lot.Subscriber("shared", sub), func(msg *message.Message) error {
+					return errors.Join(s.write(name, msg), handle(msg))
+				})
 			})
-		})
-		return sub
-	}
-	ship, bill := start("ship", s.failing("a1", errBroken)), start("bill", s.failing("", nil))
+			return sub
+		}
+		ship, bill := start("ship", s.failing("a1", errBroken)), start("bill", s.failing("", nil))
 
-	bill.send("a1")
-	ship.send("a1", "a2")
-	bill.send("a2")
-	s.isFixed.Store(true)
+		bill.send("a1")
+		ship.send("a1", "a2")
+		bill.send("a2")
+		s.isFixed.Store(true)
 
-	s.awaitEffects("ship", "a1 a2")
-	s.awaitEffects("bill", "a1 a2")
-	s.awaitLog("level=ERROR", "its own name")
+		s.awaitEffects("ship", "a1 a2")
+		s.awaitEffects("bill", "a1 a2")
+		s.log.Await(t, "level=ERROR", "its own name")
+	})
 }
 
 func TestAnotherServiceWithTheSameNameLeavesEventsAlone(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveParked()
 
-	stop := s.run(func(router *message.Router, lot *parking.Lot) {
-		router.AddConsumerHandler("other", "orders", lot.Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
+		stop := s.run(func(router *message.Router, lot *parking.Lot) {
+			router.AddConsumerHandler("other", "orders", lot.Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
+		})
+
+		s.log.Await(t, "level=ERROR", "its own name")
+
+		stop()
+		s.start(s.failing("", nil))
+
+		s.awaitEffects("ship", "a1 a2")
+		s.awaitEffects("other", "")
 	})
-
-	s.awaitLog("level=ERROR", "its own name")
-
-	stop()
-	s.start(s.failing("", nil))
-
-	s.awaitEffects("ship", "a1 a2")
-	s.awaitEffects("other", "")
 }
 
 func TestUnreadableCopyOfAProcessedEventIsSetAside(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
-		if len(msg.Payload) > 0 {
-			return nil, errBroken
-		}
-		return nil, nil
-	}))
-	in := s.start(s.failing("", nil))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
+			if len(msg.Payload) > 0 {
+				return nil, errBroken
+			}
+			return nil, nil
+		}))
+		in := s.start(s.failing("", nil))
 
-	in.ship.send("a1")
-	in.ship.deliver(message.NewMessage("a1", []byte("garbled")))
-	in.ship.send("a2")
+		in.ship.send("a1")
+		in.ship.deliver(message.NewMessage("a1", []byte("garbled")))
+		in.ship.send("a2")
 
-	s.awaitParked(parking.Stuck)
-	s.awaitEffects("ship", "a1 a2")
+		s.awaitParked(parking.Stuck)
+		s.awaitEffects("ship", "a1 a2")
+	})
 }
 
 func TestCorrectionOfADiscardedEventWithoutAFingerprintIsAConflict(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithRetries(0))
-	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
-		if len(msg.Payload) == 0 {
-			return nil, errBroken
-		}
-		return msg.Payload, nil
-	}))
-	in := s.start(s.failing("", nil))
-	in.ship.send("a1")
-	_, err := s.table.Discard(t.Context(), s.awaitParked(parking.Stuck)[0].ID)
-	require.NoError(t, err)
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
+			if len(msg.Payload) == 0 {
+				return nil, errBroken
+			}
+			return msg.Payload, nil
+		}))
+		in := s.start(s.failing("", nil))
+		in.ship.send("a1")
+		_, err := s.table.Discard(t.Context(), s.awaitParked(parking.Stuck)[0].ID)
+		require.NoError(t, err)
 
-	in.ship.deliver(message.NewMessage("a1", []byte("corrected")))
+		in.ship.deliver(message.NewMessage("a1", []byte("corrected")))
 
-	require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, idempotency.ErrConflict.Error())
+		require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, idempotency.ErrConflict.Error())
+	})
 }
 
 func TestInvalidIDsAreSetAside(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithKey(nil))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithKey(nil))
 
-	s.start(s.failing("", nil)).ship.send("a\x00", "a\xff", strings.Repeat("a", 5000), "a1")
+		s.start(s.failing("", nil)).ship.send("a\x00", "a\xff", strings.Repeat("a", 5000), "a1")
 
-	s.awaitParked(parking.Stuck, parking.Stuck, parking.Stuck)
-	s.awaitEffects("ship", "a1")
+		s.awaitParked(parking.Stuck, parking.Stuck, parking.Stuck)
+		s.awaitEffects("ship", "a1")
+	})
 }
 
 func TestParkedEventsSurviveAnotherFingerprint(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveParked()
-	s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) { return []byte(msg.UUID), nil }))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveParked()
+		s.middleware = append(s.middleware, idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) { return []byte(msg.UUID), nil }))
 
-	s.start(s.failing("a1", errBroken)).ship.send("a1", "a2", "a3")
-	s.isFixed.Store(true)
+		s.start(s.failing("a1", errBroken)).ship.send("a1", "a2", "a3")
+		s.isFixed.Store(true)
 
-	s.awaitParked()
-	s.awaitEffects("ship", "a1 a2 a3")
+		s.awaitParked()
+		s.awaitEffects("ship", "a1 a2 a3")
+	})
 }
 
 func TestRepeatThatDiffersInAnIgnoredFieldIsParkedOnce(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.middleware = append(s.middleware, idempotency.WithIgnoredFields("sent_at"))
-	in := s.start(s.failing("a1", errBroken))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.middleware = append(s.middleware, idempotency.WithIgnoredFields("sent_at"))
+		in := s.start(s.failing("a1", errBroken))
 
-	for _, payload := range []string{`{"n":1}`, `{ "n": 1 }`, `{"n":1,"sent_at":1}`, `{"n":1,"sent_at":2}`} {
-		in.ship.deliver(message.NewMessage("a1", []byte(payload)))
-	}
+		for _, payload := range []string{`{"n":1}`, `{ "n": 1 }`, `{"n":1,"sent_at":1}`, `{"n":1,"sent_at":2}`} {
+			in.ship.deliver(message.NewMessage("a1", []byte(payload)))
+		}
 
-	events, err := s.table.List(t.Context(), parking.Query{})
-	require.NoError(t, err)
-	require.Len(t, events, 1)
+		events, err := s.table.List(t.Context(), parking.Query{})
+		require.NoError(t, err)
+		require.Len(t, events, 1)
+	})
 }
 
 func TestHandlerThatStandsForLackOfKeysIsLogged(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, parking.WithKey(nil))
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithKey(nil))
 
-	s.start(s.failing("a1", errBroken)).ship.send("a1", "b1", "c1")
+		s.start(s.failing("a1", errBroken)).ship.send("a1", "b1", "c1")
 
-	require.Len(t, s.log.With("level=ERROR", "WithKey"), 1)
+		require.Len(t, s.log.With("level=ERROR", "WithKey"), 1)
+	})
 }
