@@ -8,10 +8,10 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
-	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 )
 
 // TestCalls charges a card at a provider that takes no idempotency keys.
@@ -42,28 +42,26 @@ func TestCalls(t *testing.T) {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 
-			finding := find(t, server(t), func(s *idempotencytest.Service) *message.Router {
+			finding := handlertest.Find(t, server(t), func(s *idempotencytest.Service) *message.Router {
 				charge := h.newCharge(func(_ context.Context, order string) (string, error) {
 					s.Effect("", "charge of "+order)
 					return "receipt for " + order, nil
 				})
 				_, store := open(s)
 				return s.Handle(store, idempotency.ConsumerHandler(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-					if _, err := tx.Exec(ctx, takeStock); err != nil {
+					if _, err := tx.Exec(ctx, handlertest.TakeStock); err != nil {
 						return err
 					}
-					receipt, err := charge(ctx, orderID(msg))
+					receipt, err := charge(ctx, handlertest.OrderID(msg))
 					if err != nil {
 						return err
 					}
-					_, err = tx.Exec(ctx, `insert into label values ($1, $2)`, orderID(msg), receipt)
+					_, err = tx.Exec(ctx, `insert into label values ($1, $2)`, handlertest.OrderID(msg), receipt)
 					return err
 				}))
-			}, orderPlaced("O-104"))
+			}, handlertest.OrderPlaced("O-104"))
 
-			t.Log(finding)
-			requireFinding(t, finding, h.finds...)
-			require.Equal(t, len(h.finds) > 0, finding != "", "%s", finding)
+			handlertest.RequireParts(t, finding, h.finds...)
 		})
 	}
 }

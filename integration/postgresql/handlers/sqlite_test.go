@@ -12,12 +12,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-type sqlHandler = func(ctx context.Context, tx *sql.Tx, msg *message.Message) error
-
-func onSQLite(newHandler func(s *idempotencytest.Service, db *sql.DB) sqlHandler) start {
+func onSQLite(newHandler func(s *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler) handlertest.Start {
 	return func(s *idempotencytest.Service) *message.Router {
 		db, err := sql.Open(s.Driver, s.DSN+"?_pragma=journal_mode(WAL)&_pragma=busy_timeout(100)")
 		require.NoError(s, err)
@@ -37,25 +36,25 @@ func TestSQLite(t *testing.T) {
 	for _, h := range []struct {
 		name  string
 		finds []string
-		start start
+		start handlertest.Start
 	}{
-		{"correct", nil, onSQLite(func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"correct", nil, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				if _, err := tx.ExecContext(ctx, `insert into label (order_id, at) values (?, ?)`, orderID(msg), time.Now().Format(time.RFC3339)); err != nil {
+				if _, err := tx.ExecContext(ctx, `insert into label (order_id, at) values (?, ?)`, handlertest.OrderID(msg), time.Now().Format(time.RFC3339)); err != nil {
 					return err
 				}
-				_, err := tx.ExecContext(ctx, takeStock)
+				_, err := tx.ExecContext(ctx, handlertest.TakeStock)
 				return err
 			}
 		})},
-		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", takeStock, ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.Ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				_, _ = tx.ExecContext(ctx, takeStock)
-				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, orderID(msg))
+				_, _ = tx.ExecContext(ctx, handlertest.TakeStock)
+				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"ignores the error of a prepared statement", []string{"the tables differ", ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"ignores the error of a prepared statement", []string{"the tables differ", handlertest.Ignored}, onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				take, err := tx.PrepareContext(ctx, `update stock set n = n - ? where sku = 'A'`)
 				if err != nil {
@@ -63,27 +62,27 @@ func TestSQLite(t *testing.T) {
 				}
 				defer func() { _ = take.Close() }()
 				_, _ = take.ExecContext(ctx, 1)
-				_, err = tx.ExecContext(ctx, `insert into label (order_id) values (?)`, orderID(msg))
+				_, err = tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, onSQLite(func(s *idempotencytest.Service, _ *sql.DB) sqlHandler {
+		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, onSQLite(func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				s.Effect("", "mail")
-				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, orderID(msg))
+				_, err := tx.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"writes through the pool", []string{"the event is never processed", "database is locked", outside}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) sqlHandler {
+		{"writes through the pool", []string{"the event is never processed", "database is locked", handlertest.Outside}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
-				_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, orderID(msg))
+				_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 				return err
 			}
 		})},
-		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) sqlHandler {
+		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, onSQLite(func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
 				return idempotency.AfterCommit(ctx, func(ctx context.Context) error {
-					_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, orderID(msg))
+					_, err := db.ExecContext(ctx, `insert into label (order_id) values (?)`, handlertest.OrderID(msg))
 					return err
 				})
 			}
@@ -92,11 +91,9 @@ func TestSQLite(t *testing.T) {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 
-			finding := find(t, "sqlite", h.start, orderPlaced("O-104"))
+			finding := handlertest.Find(t, "sqlite", h.start, handlertest.OrderPlaced("O-104"))
 
-			t.Log(finding)
-			requireFinding(t, finding, h.finds...)
-			require.Equal(t, len(h.finds) > 0, finding != "", "%s", finding)
+			handlertest.RequireParts(t, finding, h.finds...)
 		})
 	}
 }

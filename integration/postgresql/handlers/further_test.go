@@ -14,35 +14,36 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 )
 
 // further are mistakes that were written down before the kit saw them.
 var further = []struct {
 	name  string
-	start start
+	start handlertest.Start
 }{
 	{"audit log through the pool, errors ignored", onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 		return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			_, _ = pool.Exec(ctx, `insert into shipment (order_id, ref) values ($1, 'audit')`, orderID(msg))
+			_, _ = pool.Exec(ctx, `insert into shipment (order_id, ref) values ($1, 'audit')`, handlertest.OrderID(msg))
 			return createLabel(ctx, tx, msg)
 		}
 	})},
 	{"store.DB() without the message's context", func(s *idempotencytest.Service) *message.Router {
 		_, store := open(s)
 		return s.Handle(store, func(msg *message.Message) error {
-			_, err := store.DB().Exec(context.Background(), insertLabel, orderID(msg))
+			_, err := store.DB().Exec(context.Background(), insertLabel, handlertest.OrderID(msg))
 			return err
 		})
 	}},
 	{"cache that is filled before the commit", onPGX(func(*idempotencytest.Service, *pgxpool.Pool) handler {
 		customers := make(map[string]int64)
 		return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			id, ok := customers[orderID(msg)]
+			id, ok := customers[handlertest.OrderID(msg)]
 			if !ok {
-				if err := tx.QueryRow(ctx, `insert into shipment (order_id) values ($1) returning id`, orderID(msg)).Scan(&id); err != nil {
+				if err := tx.QueryRow(ctx, `insert into shipment (order_id) values ($1) returning id`, handlertest.OrderID(msg)).Scan(&id); err != nil {
 					return err
 				}
-				customers[orderID(msg)] = id
+				customers[handlertest.OrderID(msg)] = id
 			}
 			_, err := tx.Exec(ctx, `insert into parcel (shipment_id, n) values ($1, 1)`, id)
 			return err
@@ -71,12 +72,12 @@ var further = []struct {
 		if err := tx.QueryRow(ctx, `select coalesce(max(number), 0) + 1 from shipment`).Scan(&next); err != nil {
 			return err
 		}
-		_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, orderID(msg), next)
+		_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, handlertest.OrderID(msg), next)
 		return err
 	})},
 	{"webhook in a deferred function", onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 		return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			defer s.Effect("", "webhook for "+orderID(msg)) // also after an error
+			defer s.Effect("", "webhook for "+handlertest.OrderID(msg)) // also after an error
 			return createLabel(ctx, tx, msg)
 		}
 	})},
@@ -84,7 +85,7 @@ var further = []struct {
 		return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			done := make(chan error, 1)
 			go func() {
-				_, err := pool.Exec(ctx, takeStock)
+				_, err := pool.Exec(ctx, handlertest.TakeStock)
 				done <- err
 			}()
 			return errors.Join(createLabel(ctx, tx, msg), <-done)
@@ -110,7 +111,7 @@ var further = []struct {
 			if err := createLabel(ctx, tx, msg); err != nil {
 				return err
 			}
-			jobs <- orderID(msg)
+			jobs <- handlertest.OrderID(msg)
 			return nil
 		}
 	})},
@@ -122,7 +123,7 @@ func TestFurtherHandlers(t *testing.T) {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 
-			finding := find(t, server(t), h.start, orderPlaced("O-104"))
+			finding := handlertest.Find(t, server(t), h.start, handlertest.OrderPlaced("O-104"))
 
 			t.Log(finding)
 			require.NotEmpty(t, finding)

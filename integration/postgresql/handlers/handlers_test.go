@@ -1,12 +1,9 @@
-// Package handlers tests package idempotencytest with broken and correct handlers, and with the libraries that they use.
+// Package handlers tests package idempotencytest with broken and correct handlers on PostgreSQL and SQLite.
 package handlers
 
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
-	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -14,18 +11,16 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("database/sql.(*DB).connectionOpener"))
-}
+func TestMain(m *testing.M) { handlertest.Main(m) }
 
 const schema = `
 create table if not exists label (order_id text not null, kind text not null default 'initial');
@@ -35,42 +30,19 @@ create table if not exists parcel (id bigserial primary key, shipment_id bigint 
 create table if not exists stock (sku text primary key, n int not null);
 insert into stock values ('A', 100), ('B', 100) on conflict do nothing;`
 
-const (
-	insertLabel = `insert into label (order_id) values ($1)`
-	takeStock   = `update stock set n = n - 1 where sku = 'A'`
-)
-
-type order struct {
-	OrderID string `json:"order_id"`
-}
-
-func orderPlaced(id string) *message.Message {
-	payload, _ := json.Marshal(order{id})
-	msg := message.NewMessage("uuid-of-"+id, payload)
-	msg.Metadata.Set(idempotency.EventIDMetadata, id+"-placed")
-	msg.Metadata.Set("name", "order") // for CQRS
-	return msg
-}
-
-func orderID(msg *message.Message) string {
-	var o order
-	_ = json.Unmarshal(msg.Payload, &o)
-	return o.OrderID
-}
-
-type start = func(s *idempotencytest.Service) *message.Router
+const insertLabel = `insert into label (order_id) values ($1)`
 
 type handler = func(ctx context.Context, tx pgx.Tx, msg *message.Message) error
 
 // onPGX is a service with one handler on pgx.
-func onPGX(newHandler func(s *idempotencytest.Service, pool *pgxpool.Pool) handler) start {
+func onPGX(newHandler func(s *idempotencytest.Service, pool *pgxpool.Pool) handler) handlertest.Start {
 	return func(s *idempotencytest.Service) *message.Router {
 		pool, store := open(s)
 		return s.Handle(store, idempotency.ConsumerHandler(newHandler(s, pool)))
 	}
 }
 
-func plain(h handler) start {
+func plain(h handler) handlertest.Start {
 	return onPGX(func(*idempotencytest.Service, *pgxpool.Pool) handler { return h })
 }
 
@@ -103,32 +75,7 @@ func openSQL(s *idempotencytest.Service) *sqlstore.Store {
 	return store
 }
 
-// recorder keeps the finding of a test that should fail.
-type recorder struct {
-	testing.TB
-	finding string
-}
-
-func (r *recorder) Error(args ...any) { r.finding += fmt.Sprint(args...) }
-
-// find returns what the kit finds, or "".
-func find(t *testing.T, server string, start start, events ...*message.Message) string {
-	t.Helper()
-	r := &recorder{TB: t}
-	idempotencytest.Run(r, server, start, events...)
-	return r.finding
-}
-
 func server(t *testing.T) string {
 	t.Helper()
 	return pgtest.URL(t)
-}
-
-func requireFinding(t *testing.T, finding string, want ...string) {
-	t.Helper()
-	for _, part := range want {
-		if !strings.Contains(finding, part) {
-			t.Errorf("found %q, which lacks %q", finding, part)
-		}
-	}
 }

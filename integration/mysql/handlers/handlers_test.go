@@ -1,3 +1,4 @@
+// Package handlers tests package idempotencytest with broken and correct handlers on MySQL or MariaDB.
 package handlers
 
 import (
@@ -12,11 +13,14 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-func onMySQL(newHandler func(s *idempotencytest.Service, db *sql.DB) sqlHandler) start {
+func TestMain(m *testing.M) { handlertest.Main(m) }
+
+func onMySQL(newHandler func(s *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler) handlertest.Start {
 	return func(s *idempotencytest.Service) *message.Router {
 		db, err := sql.Open(s.Driver, s.DSN)
 		require.NoError(s, err)
@@ -39,7 +43,7 @@ func onMySQL(newHandler func(s *idempotencytest.Service, db *sql.DB) sqlHandler)
 	}
 }
 
-const insertLabelInMySQL = `insert into label (order_id) values (?)`
+const insertLabel = `insert into label (order_id) values (?)`
 
 func TestMySQL(t *testing.T) {
 	t.Parallel()
@@ -47,11 +51,11 @@ func TestMySQL(t *testing.T) {
 	for _, h := range []struct {
 		name       string
 		finds      []string
-		newHandler func(s *idempotencytest.Service, db *sql.DB) sqlHandler
+		newHandler func(s *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler
 	}{
-		{"correct", nil, func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"correct", nil, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				label, err := tx.ExecContext(ctx, insertLabelInMySQL, orderID(msg))
+				label, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				if err != nil {
 					return err
 				}
@@ -62,48 +66,48 @@ func TestMySQL(t *testing.T) {
 				if _, err := tx.ExecContext(ctx, `insert into parcel (label_id) values (?)`, id); err != nil {
 					return err
 				}
-				_, err = tx.ExecContext(ctx, takeStock)
+				_, err = tx.ExecContext(ctx, handlertest.TakeStock)
 				return err
 			}
 		}},
-		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", takeStock, ignored}, func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"ignores the error of a statement", []string{"the tables differ", "- stock: n=99 sku=A", handlertest.TakeStock, handlertest.Ignored}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				_, _ = tx.ExecContext(ctx, takeStock)
-				_, err := tx.ExecContext(ctx, insertLabelInMySQL, orderID(msg))
+				_, _ = tx.ExecContext(ctx, handlertest.TakeStock)
+				_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}},
-		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, func(s *idempotencytest.Service, _ *sql.DB) sqlHandler {
+		{"sends a mail before the commit", []string{`the effects were ["mail" "mail"] instead of ["mail"]`}, func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
 				s.Effect("", "mail")
-				_, err := tx.ExecContext(ctx, insertLabelInMySQL, orderID(msg))
+				_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}},
-		{"writes through the pool", []string{"was rolled back, and this remains", "+ label: ", outside}, func(_ *idempotencytest.Service, db *sql.DB) sqlHandler {
+		{"writes through the pool", []string{"was rolled back, and this remains", "+ label: ", handlertest.Outside}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				if _, err := db.ExecContext(ctx, insertLabelInMySQL, orderID(msg)); err != nil {
+				if _, err := db.ExecContext(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 					return err
 				}
-				_, err := tx.ExecContext(ctx, takeStock)
+				_, err := tx.ExecContext(ctx, handlertest.TakeStock)
 				return err
 			}
 		}},
-		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, func(_ *idempotencytest.Service, db *sql.DB) sqlHandler {
+		{"relies on AfterCommit", []string{"the tables differ", "ran after the commit"}, func(_ *idempotencytest.Service, db *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, _ *sql.Tx, msg *message.Message) error {
 				return idempotency.AfterCommit(ctx, func(ctx context.Context) error {
-					_, err := db.ExecContext(ctx, insertLabelInMySQL, orderID(msg))
+					_, err := db.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 					return err
 				})
 			}
 		}},
-		{"counts in memory", []string{"the database does not count it", "use a sequence"}, func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"counts in memory", []string{"the database does not count it", "use a sequence"}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
-				_, err := tx.ExecContext(ctx, insertLabelInMySQL, number.Add(1))
+				_, err := tx.ExecContext(ctx, insertLabel, number.Add(1))
 				return err
 			}
 		}},
-		{"calculates from what it has read", []string{"two events at once", "n=99", takeStockInGo}, func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		{"calculates from what it has read", []string{"two events at once", "n=99", takeStockInGo}, func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
 				var n int
 				if err := tx.QueryRowContext(ctx, `select n from stock where sku = 'A'`).Scan(&n); err != nil {
@@ -117,11 +121,9 @@ func TestMySQL(t *testing.T) {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
 			for _, options := range []string{"", "?multiStatements=true&parseTime=true"} {
-				finding := find(t, servers.Address(t, servers.MySQL)+options, onMySQL(h.newHandler), orderPlaced("O-104"))
+				finding := handlertest.Find(t, servers.Address(t, servers.MySQL)+options, onMySQL(h.newHandler), handlertest.OrderPlaced("O-104"))
 
-				t.Log(finding)
-				requireFinding(t, finding, h.finds...)
-				require.Equal(t, len(h.finds) > 0, finding != "", "%s", finding)
+				handlertest.RequireParts(t, finding, h.finds...)
 			}
 		})
 	}
@@ -137,11 +139,18 @@ func TestMySQLWithoutTheDriverOfTheService(t *testing.T) {
 		require.NoError(s, err)
 		require.ErrorContains(s, db.PingContext(s.Context()), "open_this_with_Driver_of_Service")
 		require.NoError(s, db.Close())
-		return onMySQL(func(*idempotencytest.Service, *sql.DB) sqlHandler {
+		return onMySQL(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 			return func(ctx context.Context, tx *sql.Tx, msg *message.Message) error {
-				_, err := tx.ExecContext(ctx, insertLabelInMySQL, orderID(msg))
+				_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		})(s)
-	}, orderPlaced("O-104"))
+	}, handlertest.OrderPlaced("O-104"))
+}
+
+// The claim of the first run is slow and is sent twice, so later runs have fewer statements.
+func TestStatementsOfTheLibraryHideNoScenario(t *testing.T) {
+	t.Parallel()
+	handlertest.StatementsOfTheLibraryHideNoScenario(t, servers.Address(t, servers.MySQL), "mysql", sqlstore.MySQL(),
+		"create trigger slow before insert on idempotency_claim for each row set @slept = coalesce(@slept, sleep(0.3))", "drop trigger slow")
 }

@@ -16,10 +16,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 )
 
 // deadLettering is a service with a PoisonQueue and without retries.
-func deadLettering(h handler) start {
+func deadLettering(h handler) handlertest.Start {
 	return func(s *idempotencytest.Service) *message.Router {
 		_, store := open(s)
 		router := s.Handle(store, idempotency.ConsumerHandler(h), idempotency.WithRetries(0))
@@ -33,30 +34,26 @@ func deadLettering(h handler) start {
 func TestUnprocessedEventIsLogged(t *testing.T) {
 	t.Parallel()
 	service := deadLettering(func(_ context.Context, _ pgx.Tx, msg *message.Message) error {
-		if orderID(msg) == "bad" {
+		if handlertest.OrderID(msg) == "bad" {
 			return errors.New("unknown order")
 		}
 		return nil
 	})
-	good, reused := orderPlaced("O-1"), orderPlaced("O-1")
+	good, reused := handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-1")
 	reused.Payload = []byte("other")
 	for name, c := range map[string]struct {
 		events []*message.Message
 		want   []string
 	}{
-		"dead letter": {[]*message.Message{good, orderPlaced("bad")}, []string{"not tried: event 2;", "unknown order"}},
-		"first":       {[]*message.Message{orderPlaced("bad"), good}, []string{"not tried: event 1;", "unknown order"}},
+		"dead letter": {[]*message.Message{good, handlertest.OrderPlaced("bad")}, []string{"not tried: event 2;", "unknown order"}},
+		"first":       {[]*message.Message{handlertest.OrderPlaced("bad"), good}, []string{"not tried: event 1;", "unknown order"}},
 		"no ID":       {[]*message.Message{good, message.NewMessage("", nil)}, []string{"not tried: event 2;", "has no UUID"}},
 		"reused ID":   {[]*message.Message{good, reused}, []string{"not tried: event 2;", "different content"}},
-		"duplicate":   {[]*message.Message{good, good, orderPlaced("bad")}, []string{"not tried: event 2;", "not tried: event 3;"}},
+		"duplicate":   {[]*message.Message{good, good, handlertest.OrderPlaced("bad")}, []string{"not tried: event 2;", "not tried: event 3;"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := &logRecorder{TB: t}
-
-			idempotencytest.Run(r, server(t), service, c.events...)
-
-			requireFinding(t, r.log, c.want...)
+			handlertest.RequireParts(t, handlertest.Log(t, server(t), service, c.events...), c.want...)
 		})
 	}
 }
@@ -66,7 +63,7 @@ func TestLaterEventThatIsLostIsFound(t *testing.T) {
 	service := func(s *idempotencytest.Service) *message.Router {
 		hasRun := false
 		return deadLettering(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			if orderID(msg) == "O-1" {
+			if handlertest.OrderID(msg) == "O-1" {
 				return nil
 			}
 			if hasRun {
@@ -77,11 +74,11 @@ func TestLaterEventThatIsLostIsFound(t *testing.T) {
 		})(s)
 	}
 
-	requireFinding(t, find(t, server(t), service, orderPlaced("O-1"), orderPlaced("O-2")), "acked without a claim, so it is lost")
+	handlertest.RequireParts(t, handlertest.Find(t, server(t), service, handlertest.OrderPlaced("O-1"), handlertest.OrderPlaced("O-2")), "acked without a claim, so it is lost")
 }
 
 // publishing is a service that publishes a payload. It counts a total in memory, which a failed attempt doubles.
-func publishing(payload func(total, shipmentID int) string, mayDiffer ...string) start {
+func publishing(payload func(total, shipmentID int) string, mayDiffer ...string) handlertest.Start {
 	return func(s *idempotencytest.Service) *message.Router {
 		s.MayDiffer(mayDiffer...)
 		_, store := open(s)
@@ -99,7 +96,7 @@ func TestPayloadsAreCompared(t *testing.T) {
 	t.Parallel()
 	sent := 0
 	for name, c := range map[string]struct {
-		service start
+		service handlertest.Start
 		want    []string
 	}{
 		"text": {publishing(func(total, _ int) string { return fmt.Sprint("total ", total) }), []string{`+ topic:produced: "total 20"`}},
@@ -125,11 +122,9 @@ func TestPayloadsAreCompared(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 
-			finding := find(t, server(t), c.service, orderPlaced("O-104"))
+			finding := handlertest.Find(t, server(t), c.service, handlertest.OrderPlaced("O-104"))
 
-			t.Log(finding)
-			requireFinding(t, finding, c.want...)
-			require.Equal(t, len(c.want) > 0, finding != "", "%s", finding)
+			handlertest.RequireParts(t, finding, c.want...)
 		})
 	}
 }
@@ -137,12 +132,12 @@ func TestPayloadsAreCompared(t *testing.T) {
 func TestWhatIsLeftOutIsLogged(t *testing.T) {
 	t.Parallel()
 
-	log := logOf(t, "sqlite", onSQLite(func(*idempotencytest.Service, *sql.DB) sqlHandler {
+	log := handlertest.Log(t, "sqlite", onSQLite(func(*idempotencytest.Service, *sql.DB) handlertest.SQLHandler {
 		return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
 			_, err := tx.ExecContext(ctx, `insert into label (order_id, at) values ('O-104', ?)`, fmt.Sprintf(`{"total":10,"at":%q}`, time.Now()))
 			return err
 		}
-	}))
+	}), handlertest.OrderPlaced("O-104"))
 
-	requireFinding(t, log, "not compared: label.at;", "not tried: two events at once; SQLite")
+	handlertest.RequireParts(t, log, "not compared: label.at;", "not tried: two events at once; SQLite")
 }

@@ -23,12 +23,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 )
 
 const (
-	outside = "ran outside the event's transaction; use the transaction that the handler is given"
 	remains = "the transaction was rolled back, and this remains"
-	ignored = "and the handler ignored the error"
 	atOnce  = "two events at once"
 )
 
@@ -41,28 +40,28 @@ var (
 var broken = []struct {
 	name  string
 	finds []string
-	start start
+	start handlertest.Start
 }{
 	{
 		"writes through the pool",
-		[]string{remains, "+ label: kind=initial order_id=O-104", `"insert into label (order_id) values ($1)" ` + outside},
+		[]string{remains, "+ label: kind=initial order_id=O-104", `"insert into label (order_id) values ($1)" ` + handlertest.Outside},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, _ pgx.Tx, msg *message.Message) error {
-				_, err := pool.Exec(ctx, insertLabel, orderID(msg))
+				_, err := pool.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
 	},
 	{
 		"has a second pool",
-		[]string{remains, "- stock: n=100 sku=A", "+ stock: n=99 sku=A", `"update stock set n = n - 1 where sku = 'A'" ` + outside},
+		[]string{remains, "- stock: n=100 sku=A", "+ stock: n=99 sku=A", `"update stock set n = n - 1 where sku = 'A'" ` + handlertest.Outside},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			other := newPool(s)
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				if _, err := tx.Exec(ctx, insertLabel, orderID(msg)); err != nil {
+				if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 					return err
 				}
-				_, err := other.Exec(ctx, takeStock)
+				_, err := other.Exec(ctx, handlertest.TakeStock)
 				return err
 			}
 		}),
@@ -71,16 +70,16 @@ var broken = []struct {
 		"counts in memory",
 		[]string{"shipment.number was ", "the database does not count it"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, orderID(msg), counter.Add(1))
+			_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, handlertest.OrderID(msg), counter.Add(1))
 			return err
 		}),
 	},
 	{
 		"ignores an SQL error",
-		[]string{"the event is never processed", "duplicate key value", ignored},
+		[]string{"the event is never processed", "duplicate key value", handlertest.Ignored},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			_, _ = tx.Exec(ctx, `insert into stock values ('A', 1)`) // is there already
-			_, _ = tx.Exec(ctx, insertLabel, orderID(msg))
+			_, _ = tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 			return nil
 		}),
 	},
@@ -93,7 +92,7 @@ var broken = []struct {
 		"executes COMMIT",
 		[]string{"the handler ended the event's transaction"},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			if _, err := tx.Exec(ctx, insertLabel, orderID(msg)); err != nil {
+			if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 				return err
 			}
 			_, err := tx.Exec(ctx, "commit")
@@ -105,8 +104,8 @@ var broken = []struct {
 		[]string{"stock: n="},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				time.AfterFunc(5*time.Millisecond, func() { _, _ = pool.Exec(context.Background(), takeStock) })
-				_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+				time.AfterFunc(5*time.Millisecond, func() { _, _ = pool.Exec(context.Background(), handlertest.TakeStock) })
+				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
@@ -124,7 +123,7 @@ var broken = []struct {
 				if err := s.Broker.Publish("labels", message.NewMessage(watermill.NewUUID(), msg.Payload)); err != nil {
 					return err
 				}
-				_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
@@ -134,37 +133,37 @@ var broken = []struct {
 		[]string{`the effects were ["charge of O-104" "charge of O-104"] instead of ["charge of O-104"]`, "Call.Once"},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				s.Effect(fmt.Sprint(orderID(msg), time.Now().UnixNano()), "charge of "+orderID(msg))
-				_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+				s.Effect(fmt.Sprint(handlertest.OrderID(msg), time.Now().UnixNano()), "charge of "+handlertest.OrderID(msg))
+				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
 	},
 	{"ignores the error of its first statement", nil, // PostgreSQL does not, so this is harmless; see TestSQLite
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			_, _ = tx.Exec(ctx, takeStock)
-			_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+			_, _ = tx.Exec(ctx, handlertest.TakeStock)
+			_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 			return err
 		})},
 	{
 		"ignores the error of its last statement",
-		[]string{takeStock, ignored},
+		[]string{handlertest.TakeStock, handlertest.Ignored},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			if _, err := tx.Exec(ctx, insertLabel, orderID(msg)); err != nil {
+			if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 				return err
 			}
-			_, _ = tx.Exec(ctx, takeStock)
+			_, _ = tx.Exec(ctx, handlertest.TakeStock)
 			return nil
 		}),
 	},
 	{
 		"has a transaction of its own",
-		[]string{remains, outside},
+		[]string{remains, handlertest.Outside},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(_ context.Context, _ pgx.Tx, msg *message.Message) error {
 				ctx := context.Background()
 				return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-					_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+					_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 					return err
 				})
 			}
@@ -177,7 +176,7 @@ var broken = []struct {
 			if _, err := tx.Exec(ctx, `create temp table if not exists import (id text)`); err != nil {
 				return err
 			}
-			_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+			_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 			return err
 		}),
 	},
@@ -188,7 +187,7 @@ var broken = []struct {
 			if _, err := tx.Exec(ctx, `select pg_advisory_lock(42)`); err != nil {
 				return err
 			}
-			_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+			_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 			return err
 		}),
 	},
@@ -197,21 +196,21 @@ var broken = []struct {
 		[]string{`the effects were ["mail about O-104" "mail about O-104"]`},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				if _, err := tx.Exec(ctx, insertLabel, orderID(msg)); err != nil {
+				if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 					return err
 				}
-				s.Effect("", "mail about "+orderID(msg)) // what a fake SMTP server sees
+				s.Effect("", "mail about "+handlertest.OrderID(msg)) // what a fake SMTP server sees
 				return nil
 			}
 		}),
 	},
 	{
 		"does half of a batch",
-		[]string{"the tables differ", "- label: kind=box order_id=O-104", ignored},
+		[]string{"the tables differ", "- label: kind=box order_id=O-104", handlertest.Ignored},
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			for _, kind := range []string{"box", "invoice"} {
 				_ = pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // a savepoint, and the next one goes on
-					_, err := tx.Exec(ctx, `insert into label values ($1, $2)`, orderID(msg), kind)
+					_, err := tx.Exec(ctx, `insert into label values ($1, $2)`, handlertest.OrderID(msg), kind)
 					return err
 				})
 			}
@@ -227,14 +226,14 @@ var broken = []struct {
 				if _, known := seen.LoadOrStore(msg.Metadata.Get("event_id"), true); known {
 					return nil
 				}
-				_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
 	},
 	{
 		"uses a global GORM",
-		[]string{remains, outside},
+		[]string{remains, handlertest.Outside},
 		func(s *idempotencytest.Service) *message.Router {
 			_, store := open(s)
 			db, err := gorm.Open(gormpostgres.Open(s.DSN), &gorm.Config{Logger: quiet})
@@ -243,16 +242,16 @@ var broken = []struct {
 			require.NoError(s, err)
 			s.Cleanup(func() { _ = pool.Close() })
 			return s.Handle(store, idempotency.ConsumerHandler(func(ctx context.Context, _ pgx.Tx, msg *message.Message) error {
-				return db.WithContext(ctx).Create(&Shipment{OrderID: orderID(msg)}).Error
+				return db.WithContext(ctx).Create(&Shipment{OrderID: handlertest.OrderID(msg)}).Error
 			}))
 		},
 	},
 	{
 		"writes through the pool, on conflict do nothing",
-		[]string{remains, outside},
+		[]string{remains, handlertest.Outside},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, _ pgx.Tx, msg *message.Message) error {
-				_, err := pool.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, orderID(msg))
+				_, err := pool.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, handlertest.OrderID(msg))
 				return err
 			}
 		}),
@@ -263,10 +262,10 @@ var broken = []struct {
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				var n int
-				if err := pool.QueryRow(ctx, `select count(*) from label where order_id = $1`, orderID(msg)).Scan(&n); err != nil || n > 0 {
+				if err := pool.QueryRow(ctx, `select count(*) from label where order_id = $1`, handlertest.OrderID(msg)).Scan(&n); err != nil || n > 0 {
 					return err
 				}
-				_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 				return err
 			}
 		}),
@@ -288,14 +287,14 @@ var broken = []struct {
 	},
 	{
 		"relies on AfterCommit",
-		[]string{"the tables differ", takeStock, "ran after the commit"},
+		[]string{"the tables differ", handlertest.TakeStock, "ran after the commit"},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				if _, err := tx.Exec(ctx, insertLabel, orderID(msg)); err != nil {
+				if _, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg)); err != nil {
 					return err
 				}
 				return idempotency.AfterCommit(ctx, func(ctx context.Context) error {
-					_, err := pool.Exec(ctx, takeStock)
+					_, err := pool.Exec(ctx, handlertest.TakeStock)
 					return err
 				})
 			}
@@ -303,14 +302,14 @@ var broken = []struct {
 	},
 	{
 		"has a check of its own before two steps",
-		[]string{remains, outside},
+		[]string{remains, handlertest.Outside},
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, _ pgx.Tx, msg *message.Message) error {
-				tag, err := pool.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, orderID(msg))
+				tag, err := pool.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, handlertest.OrderID(msg))
 				if err != nil || tag.RowsAffected() == 0 {
 					return err // done before
 				}
-				_, err = pool.Exec(ctx, takeStock)
+				_, err = pool.Exec(ctx, handlertest.TakeStock)
 				return err
 			}
 		}),
@@ -320,15 +319,15 @@ var broken = []struct {
 		[]string{`the effects were ["paid O-104"] instead of ["paid O-104" "mail about O-104"]`},
 		onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				if slices.Contains(s.Effects(), "paid "+orderID(msg)) { // asks the provider
+				if slices.Contains(s.Effects(), "paid "+handlertest.OrderID(msg)) { // asks the provider
 					return nil
 				}
-				s.Effect(orderID(msg), "paid "+orderID(msg))
+				s.Effect(handlertest.OrderID(msg), "paid "+handlertest.OrderID(msg))
 				var n int
 				if err := tx.QueryRow(ctx, `select n from stock where sku = 'A'`).Scan(&n); err != nil {
 					return err
 				}
-				s.Effect("mail "+orderID(msg), "mail about "+orderID(msg))
+				s.Effect("mail "+handlertest.OrderID(msg), "mail about "+handlertest.OrderID(msg))
 				return nil
 			}
 		}),
@@ -341,7 +340,7 @@ var broken = []struct {
 				if ctx.Err() != nil {
 					return nil
 				}
-				if _, err := tx.Exec(ctx, `insert into label values ($1, $2)`, orderID(msg), kind); err != nil {
+				if _, err := tx.Exec(ctx, `insert into label values ($1, $2)`, handlertest.OrderID(msg), kind); err != nil {
 					return err
 				}
 			}
@@ -356,7 +355,7 @@ var broken = []struct {
 			router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 			require.NoError(s, err)
 			router.AddConsumerHandler("create-label", "orders", s.Broker, func(msg *message.Message) error {
-				_, err := pool.Exec(msg.Context(), insertLabel, orderID(msg))
+				_, err := pool.Exec(msg.Context(), insertLabel, handlertest.OrderID(msg))
 				return err
 			})
 			return router
@@ -426,7 +425,7 @@ var broken = []struct {
 		"leaves a goroutine that sleeps for a minute", nil,
 		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				time.AfterFunc(time.Minute, func() { _, _ = pool.Exec(context.Background(), takeStock) })
+				time.AfterFunc(time.Minute, func() { _, _ = pool.Exec(context.Background(), handlertest.TakeStock) })
 				return createLabel(ctx, tx, msg)
 			}
 		}),
@@ -434,7 +433,7 @@ var broken = []struct {
 	{
 		"calls something that the kit does not see", nil,
 		plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-			_ = os.WriteFile(filepath.Join(os.TempDir(), "idempotency-outside"), []byte(orderID(msg)), 0o600)
+			_ = os.WriteFile(filepath.Join(os.TempDir(), "idempotency-outside"), []byte(handlertest.OrderID(msg)), 0o600)
 			return createLabel(ctx, tx, msg)
 		}),
 	},
@@ -442,7 +441,7 @@ var broken = []struct {
 }
 
 func createLabel(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-	_, err := tx.Exec(ctx, insertLabel, orderID(msg))
+	_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
 	return err
 }
 
@@ -457,8 +456,8 @@ func calculate(ctx context.Context, tx pgx.Tx) error {
 
 var withExpressOrders = onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 	return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-		if strings.HasPrefix(orderID(msg), "EXPRESS") {
-			if _, err := pool.Exec(ctx, takeStock); err != nil {
+		if strings.HasPrefix(handlertest.OrderID(msg), "EXPRESS") {
+			if _, err := pool.Exec(ctx, handlertest.TakeStock); err != nil {
 				return err
 			}
 		}
@@ -468,7 +467,7 @@ var withExpressOrders = onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Poo
 
 func TestAnotherKindOfEvent(t *testing.T) {
 	t.Parallel()
-	requireFinding(t, find(t, server(t), withExpressOrders, orderPlaced("EXPRESS-1")), remains, takeStock)
+	handlertest.RequireParts(t, handlertest.Find(t, server(t), withExpressOrders, handlertest.OrderPlaced("EXPRESS-1")), remains, handlertest.TakeStock)
 }
 
 func TestBrokenHandlers(t *testing.T) {
@@ -477,11 +476,9 @@ func TestBrokenHandlers(t *testing.T) {
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
 
-			finding := find(t, server(t), b.start, orderPlaced("O-104"))
+			finding := handlertest.Find(t, server(t), b.start, handlertest.OrderPlaced("O-104"))
 
-			t.Log(finding)
-			requireFinding(t, finding, b.finds...)
-			require.Equal(t, len(b.finds) > 0, finding != "", "%s", finding)
+			handlertest.RequireParts(t, finding, b.finds...)
 		})
 	}
 }

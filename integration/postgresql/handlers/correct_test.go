@@ -23,6 +23,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 )
 
 var quiet = logger.Default.LogMode(logger.Silent)
@@ -41,14 +42,14 @@ var random atomic.Int64
 
 var correct = []struct {
 	name  string
-	start start
+	start handlertest.Start
 }{
 	{"pgx", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-		tag, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, orderID(msg))
+		tag, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1) on conflict do nothing`, handlertest.OrderID(msg))
 		if err != nil || tag.RowsAffected() == 0 {
 			return err
 		}
-		_, err = tx.Exec(ctx, takeStock)
+		_, err = tx.Exec(ctx, handlertest.TakeStock)
 		return err
 	})},
 	{"database/sql, with a locked row", func(s *idempotencytest.Service) *message.Router {
@@ -60,7 +61,7 @@ var correct = []struct {
 			if _, err := tx.ExecContext(ctx, `update stock set n = $1 where sku = 'A'`, n-1); err != nil {
 				return err
 			}
-			_, err := tx.ExecContext(ctx, insertLabel, orderID(msg))
+			_, err := tx.ExecContext(ctx, insertLabel, handlertest.OrderID(msg))
 			return err
 		}))
 	}},
@@ -69,7 +70,7 @@ var correct = []struct {
 		store := openSQL(s)
 		db := sqlx.NewDb(store.DB(), "pgx")
 		return s.Handle(store, func(msg *message.Message) error {
-			_, err := db.NamedExecContext(msg.Context(), `insert into label (order_id) values (:id)`, map[string]any{"id": orderID(msg)})
+			_, err := db.NamedExecContext(msg.Context(), `insert into label (order_id) values (:id)`, map[string]any{"id": handlertest.OrderID(msg)})
 			return err
 		})
 	}},
@@ -90,7 +91,7 @@ var correct = []struct {
 			Marshaler: cqrs.JSONMarshaler{GenerateName: cqrs.StructName},
 		})
 		require.NoError(s, err)
-		require.NoError(s, processor.AddHandlers(cqrs.NewEventHandler("create-label", func(ctx context.Context, event *order) error {
+		require.NoError(s, processor.AddHandlers(cqrs.NewEventHandler("create-label", func(ctx context.Context, event *handlertest.Order) error {
 			_, err := store.DB().Exec(ctx, insertLabel, event.OrderID)
 			return err
 		})))
@@ -99,18 +100,18 @@ var correct = []struct {
 	{"payment with the event's key", onPGX(func(s *idempotencytest.Service, _ *pgxpool.Pool) handler {
 		return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 			key, _ := idempotency.KeyFromContext(ctx)
-			s.Effect(key.EventID, "charge of "+orderID(msg))
+			s.Effect(key.EventID, "charge of "+handlertest.OrderID(msg))
 			return createLabel(ctx, tx, msg)
 		}
 	})},
 	{"times in seconds, alone and in texts", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 		now := time.Now()
-		_, err := tx.Exec(ctx, `insert into shipment (order_id, number, ref) values ($1, $2, $3)`, orderID(msg), now.Unix(), "O-"+now.Format("150405"))
+		_, err := tx.Exec(ctx, `insert into shipment (order_id, number, ref) values ($1, $2, $3)`, handlertest.OrderID(msg), now.Unix(), "O-"+now.Format("150405"))
 		return err
 	})},
 	{"small random numbers", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 		n := random.Add(1)
-		_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, orderID(msg), n*n*n%900)
+		_, err := tx.Exec(ctx, `insert into shipment (order_id, number) values ($1, $2)`, handlertest.OrderID(msg), n*n*n%900)
 		return err
 	})},
 	{"Retry and PoisonQueue", func(s *idempotencytest.Service) *message.Router {
@@ -123,16 +124,16 @@ var correct = []struct {
 		return router
 	}},
 	{"unique key that refuses a second event", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-		_, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1)`, orderID(msg))
+		_, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1)`, handlertest.OrderID(msg))
 		return err
 	})},
 	{"another way after a unique violation", plain(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 		err := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1)`, orderID(msg))
+			_, err := tx.Exec(ctx, `insert into once_label (order_id) values ($1)`, handlertest.OrderID(msg))
 			return err
 		})
 		if pg := (*pgconn.PgError)(nil); errors.As(err, &pg) && pg.Code == "23505" {
-			_, err = tx.Exec(ctx, `insert into label values ($1, 'further')`, orderID(msg))
+			_, err = tx.Exec(ctx, `insert into label values ($1, 'further')`, handlertest.OrderID(msg))
 		}
 		return err
 	})},
@@ -159,11 +160,11 @@ func newRouter(s *idempotencytest.Service, store idempotency.Store) *message.Rou
 // TestEvents delivers two events that belong together.
 func TestEvents(t *testing.T) {
 	t.Parallel()
-	placed, cancelled := orderPlaced("O-104"), orderPlaced("O-104")
+	placed, cancelled := handlertest.OrderPlaced("O-104"), handlertest.OrderPlaced("O-104")
 	cancelled.UUID = "2"
 	cancelled.Metadata.Set(idempotency.EventIDMetadata, "O-104-cancelled")
 	cancelled.Metadata.Set("type", "cancelled")
-	handle := func(write func(ctx context.Context, tx pgx.Tx, pool *pgxpool.Pool) error) start {
+	handle := func(write func(ctx context.Context, tx pgx.Tx, pool *pgxpool.Pool) error) handlertest.Start {
 		return onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
 			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 				if msg.Metadata.Get("type") == "cancelled" {
@@ -180,11 +181,11 @@ func TestEvents(t *testing.T) {
 		return err
 	}), placed, cancelled)
 
-	finding := find(t, server(t), handle(func(ctx context.Context, _ pgx.Tx, pool *pgxpool.Pool) error {
+	finding := handlertest.Find(t, server(t), handle(func(ctx context.Context, _ pgx.Tx, pool *pgxpool.Pool) error {
 		_, err := pool.Exec(ctx, cancel)
 		return err
 	}), placed, cancelled)
-	requireFinding(t, finding, cancel, outside)
+	handlertest.RequireParts(t, finding, cancel, handlertest.Outside)
 }
 
 func TestTopic(t *testing.T) {
@@ -196,7 +197,7 @@ func TestTopic(t *testing.T) {
 		router.AddConsumerHandler("create-label", "orders", s.Broker, idempotency.ConsumerHandler(createLabel))
 		router.AddConsumerHandler("refund", "payments", s.Broker, func(*message.Message) error { return errors.New("no payment") })
 		return router
-	}, orderPlaced("O-104"))
+	}, handlertest.OrderPlaced("O-104"))
 }
 
 func TestCorrectHandlers(t *testing.T) {
@@ -204,7 +205,7 @@ func TestCorrectHandlers(t *testing.T) {
 	for _, c := range correct {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			idempotencytest.Run(t, server(t), c.start, orderPlaced("O-104"))
+			idempotencytest.Run(t, server(t), c.start, handlertest.OrderPlaced("O-104"))
 		})
 	}
 }
@@ -216,7 +217,7 @@ func shipment(s *idempotencytest.Service) *message.Router {
 	require.NoError(s, err)
 	return s.Handle(store, func(msg *message.Message) error {
 		db := db.WithContext(msg.Context())
-		shipment := Shipment{OrderID: orderID(msg), Ref: watermill.NewUUID(), At: time.Now()}
+		shipment := Shipment{OrderID: handlertest.OrderID(msg), Ref: watermill.NewUUID(), At: time.Now()}
 		if err := db.Create(&shipment).Error; err != nil {
 			return err
 		}

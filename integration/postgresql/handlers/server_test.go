@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -50,7 +51,7 @@ func TestPlainRole(t *testing.T) {
 			create or replace trigger touch after insert or delete on parcel for each statement execute function touch()`)
 		require.NoError(s, err)
 		return router
-	}, orderPlaced("O-104"))
+	}, handlertest.OrderPlaced("O-104"))
 }
 
 func TestTLS(t *testing.T) {
@@ -59,7 +60,7 @@ func TestTLS(t *testing.T) {
 	address := withTLS(t, net.JoinHostPort(config.Host, fmt.Sprint(config.Port)))
 	server := fmt.Sprintf("postgres://%s:%s@%s/%s?sslmode=require", config.User, config.Password, address, config.Database)
 
-	idempotencytest.Run(t, server, plain(createLabel), orderPlaced("O-104"))
+	idempotencytest.Run(t, server, plain(createLabel), handlertest.OrderPlaced("O-104"))
 }
 
 // withTLS returns the address of a proxy that takes only connections with TLS.
@@ -120,5 +121,5 @@ func TestParameters(t *testing.T) {
 		require.NoError(s, pool.QueryRow(s.Context(), "show application_name").Scan(&name))
 		require.Equal(s, "a b", name)
 		return createLabel
-	}), orderPlaced("O-104"))
+	}), handlertest.OrderPlaced("O-104"))
 }
