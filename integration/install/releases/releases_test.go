@@ -1,4 +1,5 @@
-package install
+// Package releases checks that earlier releases and the checkout work on the same data.
+package releases
 
 import (
 	"bufio"
@@ -8,20 +9,32 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	_ "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/installtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 const (
-	firstRelease  = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
-	secondRelease = "e45498e965776d6b2c2d0225cb4354e8d29d35fa"
+	root    = "../../.."
+	library = installtest.Library
 )
+
+// releases are the commits that users are known to run.
+var releases = []string{
+	installtest.FirstRelease,
+	"e45498e965776d6b2c2d0225cb4354e8d29d35fa",
+	"b687aab43705aafe7c7dc9a5f0d61f375745b345",
+}
+
+// program is testdata/shop, with a binary for each commit.
+type program struct{ installtest.Program }
 
 // dialectFile completes the program in testdata/shop.
 const dialectFile = `package main
@@ -34,13 +47,11 @@ import (
 
 var driver, dialect = `
 
-// TestReleases runs testdata/shop with each release and with the checkout, on the same data.
+// TestReleases runs testdata/shop with the checkout, and with each release and the commit before the checkout.
 func TestReleases(t *testing.T) {
 	t.Parallel()
-	if os.Getenv("IDEMPOTENCY_TEST_RELEASES") == "" {
-		t.Skip("builds a program for each release and database: run make release-check")
-	}
-	user := newUser(t)
+	user := installtest.NewUser(t, root)
+	last := strings.TrimSpace(installtest.Run(t, root, nil, "git", "rev-parse", "HEAD^"))
 
 	for name, database := range map[string]struct {
 		driver, dialect string
@@ -52,24 +63,29 @@ func TestReleases(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := user.newProgram(t)
-			p.allowFirstRelease(t)
-			require.NoError(t, os.CopyFS(p.dir, os.DirFS("testdata/shop")))
+			p := program{user.NewProgram(t)}
+			p.AllowFirstRelease(t)
+			require.NoError(t, os.CopyFS(p.Dir, os.DirFS("testdata/shop")))
 			code := strings.Replace(dialectFile, "DRIVER", database.driver, 1) + database.dialect
-			require.NoError(t, os.WriteFile(filepath.Join(p.dir, "dialect.go"), []byte(code), 0o600))
+			require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "dialect.go"), []byte(code), 0o600))
 			build := func(commit string) {
-				p.get(t, commit, library, library+"/metrics")
-				p.run(t, "get", ".")
-				p.run(t, "build", "-o", commit)
+				p.Get(t, commit, library, library+"/metrics")
+				p.Go(t, "get", ".")
+				require.Contains(t, p.Go(t, "list", "-m", library), commit[:12], "the go command has chosen another version")
+				p.Go(t, "build", "-o", commit)
 			}
-			build(user.commit)
+			build(user.Commit)
 
-			for _, release := range releases(t, "internal/database/tables/migrations/"+name) {
+			for _, release := range slices.Concat(releases, []string{last}) {
+				// MySQL came with the second release.
+				if name == "mysql" && release == installtest.FirstRelease {
+					continue
+				}
 				build(release)
 				t.Run(release[:7], func(t *testing.T) {
-					p.update(t, "./"+release, "./"+user.commit, database.create(t))
-					p.deploy(t, "./"+release, "./"+user.commit, database.create(t))
-					p.repeat(t, "./"+release, "./"+user.commit, database.create(t))
+					p.update(t, "./"+release, "./"+user.Commit, database.create(t))
+					p.deploy(t, "./"+release, "./"+user.Commit, database.create(t))
+					p.repeat(t, "./"+release, "./"+user.Commit, database.create(t))
 					if driver, ok := map[string]string{"postgresql": "pgx", "mysql": "mysql"}[name]; ok {
 						p.addNamedOutbox(t, "./"+release, driver, database.create(t))
 					}
@@ -82,9 +98,9 @@ func TestReleases(t *testing.T) {
 // update updates the library alone, then the tables, and then goes back to the release.
 func (p program) update(t *testing.T, release, checkout, address string) {
 	t.Helper()
-	before := run(t, p.dir, nil, release, address)
+	before := installtest.Run(t, p.Dir, nil, release, address)
 	for _, command := range [][]string{{checkout, "-migrate=false", address}, {checkout, address}, {release, address}} {
-		after := run(t, p.dir, nil, command[0], command[1:]...)
+		after := installtest.Run(t, p.Dir, nil, command[0], command[1:]...)
 		for line := range strings.Lines(before) {
 			require.Contains(t, after, line, command)
 		}
@@ -99,7 +115,7 @@ func (p program) deploy(t *testing.T, release, checkout, address string) {
 	var outputs []*bufio.Scanner
 	for _, command := range [][2]string{{release, "-migrate"}, {checkout, "-migrate=false"}, {checkout, "-migrate"}, {release, "-migrate"}} {
 		cmd := exec.CommandContext(t.Context(), command[0], command[1], "-serve", address)
-		cmd.Dir, cmd.Stderr = p.dir, t.Output()
+		cmd.Dir, cmd.Stderr = p.Dir, t.Output()
 		input, err := cmd.StdinPipe()
 		require.NoError(t, err)
 		output, err := cmd.StdoutPipe()
@@ -137,26 +153,8 @@ func (p program) repeat(t *testing.T, release, checkout, address string) {
 		{release, "binary", "paid", "duplicate"},
 		{release, "binary", "refunded", "conflict"},
 	} {
-		require.Contains(t, run(t, p.dir, nil, step.version, "-event", step.id, address, step.payload), "outcome "+step.want, step)
+		require.Contains(t, installtest.Run(t, p.Dir, nil, step.version, "-event", step.id, address, step.payload), "outcome "+step.want, step)
 	}
-}
-
-// allowFirstRelease excludes a version that does not exist. The metrics and otel of the first release require it.
-func (p program) allowFirstRelease(t *testing.T) {
-	t.Helper()
-	p.run(t, "mod", "edit", "-exclude="+library+"@v0.0.0-00010101000000-000000000000")
-}
-
-// releases returns the releases and the commit before the checkout, as far as they have the folder.
-func releases(t *testing.T, migrations string) (commits []string) {
-	t.Helper()
-	last := strings.TrimSpace(run(t, root, nil, "git", "rev-parse", "HEAD^"))
-	for _, commit := range []string{firstRelease, secondRelease, last} {
-		if run(t, root, nil, "git", "ls-tree", "--full-tree", commit, migrations) != "" {
-			commits = append(commits, commit)
-		}
-	}
-	return commits
 }
 
 func createPostgreSQL(t *testing.T) string {

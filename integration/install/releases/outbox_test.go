@@ -1,4 +1,4 @@
-package install
+package releases
 
 import (
 	"bufio"
@@ -12,6 +12,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/installtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -20,9 +21,9 @@ func (p program) addNamedOutbox(t *testing.T, release, driver, address string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	run(t, p.dir, nil, release, "-serve", address)
+	installtest.Run(t, p.Dir, nil, release, "-serve", address)
 	cmd := exec.CommandContext(ctx, release, "-serve", "-forward", address)
-	cmd.Dir, cmd.Stderr = p.dir, t.Output()
+	cmd.Dir, cmd.Stderr = p.Dir, t.Output()
 	output, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())

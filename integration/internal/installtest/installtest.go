@@ -1,0 +1,118 @@
+// Package installtest builds programs as users of the library do: with the go command, from a git repository.
+package installtest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+)
+
+const (
+	// Library is the path of the root module.
+	Library = "github.com/watermill-idempotency/idempotency"
+
+	// FirstRelease is the oldest commit that users may have installed.
+	FirstRelease = "7c84fe801729232416d8e5ef47a6c5537cfda2f1"
+)
+
+// User has an empty module cache.
+type User struct {
+	// Commit has the files of the checkout.
+	Commit string
+	env    []string
+}
+
+// NewUser commits the files of the checkout to a temporary repository, which the user's git takes for the published one.
+func NewUser(t *testing.T, root string) User {
+	t.Helper()
+	servers.SkipIfShort(t)
+	checkout, err := filepath.Abs(root)
+	require.NoError(t, err)
+	repository := t.TempDir()
+	git := func(args ...string) string {
+		args = append([]string{"--git-dir=" + repository, "--work-tree=" + checkout, "-c", "user.name=test", "-c", "user.email=test"}, args...)
+		return strings.TrimSpace(Run(t, checkout, nil, "git", args...))
+	}
+	Run(t, repository, nil, "git", "init", "--quiet", "--bare", "--initial-branch=main")
+	git("fetch", "--quiet", checkout, "HEAD:main")
+	git("add", "--all")
+	git("commit", "--quiet", "--allow-empty", "--message=test")
+
+	cache, proxy, _ := strings.Cut(strings.TrimSpace(Run(t, root, nil, "go", "env", "GOMODCACHE", "GOPROXY")), "\n")
+	return User{Commit: git("rev-parse", "HEAD"), env: []string{
+		"GOWORK=off",
+		"GOFLAGS=-modcacherw -trimpath", // deletes modules with the test, and reuses what earlier tests have compiled
+		"GOMODCACHE=" + t.TempDir(),
+		"GOBIN=" + t.TempDir(),
+		"GOPROXY=file://" + cache + "/cache/download," + proxy,
+		"GOPRIVATE=" + Library,
+		"GIT_CONFIG_COUNT=1",
+		"GIT_CONFIG_KEY_0=url." + repository + ".insteadOf",
+		"GIT_CONFIG_VALUE_0=https://" + Library,
+	}}
+}
+
+// Program is a module outside of the checkout.
+type Program struct {
+	env []string
+	Dir string
+}
+
+// NewProgram returns a module without code or requirements.
+func (u User) NewProgram(t *testing.T) Program {
+	t.Helper()
+	p := Program{u.env, t.TempDir()}
+	p.Go(t, "mod", "init", "example.com/shop")
+	return p
+}
+
+// Get requires packages at a commit.
+func (p Program) Get(t *testing.T, commit string, packages ...string) {
+	t.Helper()
+	args := []string{"get"}
+	for _, name := range packages {
+		args = append(args, name+"@"+commit)
+	}
+	p.Go(t, args...)
+}
+
+// Build compiles a package that imports others.
+func (p Program) Build(t *testing.T, packages ...string) {
+	t.Helper()
+	p.Write(t, "package shop\n\nimport _ \""+strings.Join(packages, "\"\nimport _ \"")+"\"\n")
+	p.Go(t, "build")
+}
+
+// Write writes main.go.
+func (p Program) Write(t *testing.T, code string) {
+	t.Helper()
+	require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "main.go"), []byte(code), 0o600))
+}
+
+// AllowFirstRelease excludes a version that does not exist. The metrics and otel of the first release require it.
+func (p Program) AllowFirstRelease(t *testing.T) {
+	t.Helper()
+	p.Go(t, "mod", "edit", "-exclude="+Library+"@v0.0.0-00010101000000-000000000000")
+}
+
+// Go runs the go command in the module, and returns what it prints.
+func (p Program) Go(t *testing.T, args ...string) string {
+	t.Helper()
+	return Run(t, p.Dir, p.env, "go", args...)
+}
+
+// Run returns what a command prints.
+func Run(t *testing.T, dir string, env []string, name string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), name, args...) //nolint:gosec // The test names the command.
+	var stdout, stderr strings.Builder
+	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(os.Environ(), env...), &stdout, &stderr
+	require.NoError(t, cmd.Run(), "%s %s\n%s", name, strings.Join(args, " "), &stderr)
+	return stdout.String()
+}
