@@ -1,4 +1,5 @@
-package main
+// Package large measures the operator page and the metrics on large tables.
+package large
 
 import (
 	"context"
@@ -7,7 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,21 +15,26 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
+	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 const largeClaims = 20_000_000
 
 // TestLarge measures the page and the statements of a scrape with 20 million claims. The aim is 200 ms for each, once the
-// database has its indexes in memory. "make test-large" runs it.
+// database has its indexes in memory. It takes ten minutes, and its figures count only without the race detector.
 func TestLarge(t *testing.T) { //nolint:paralleltest // it measures
-	if os.Getenv("IDEMPOTENCY_TEST_LARGE") == "" {
-		t.Skip("takes several minutes: run make test-large")
-	}
+	servers.SkipIfShort(t)
 	// 10 subscribers process the same events, one every 0.6 seconds. The rows come in the order of both indexes.
 	const events = `insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic, fingerprint)
 		with recursive s (s) as (select 0 union all select s + 1 from s where s < 9),
@@ -43,10 +48,8 @@ func TestLarge(t *testing.T) { //nolint:paralleltest // it measures
 	t.Run("PostgreSQL", func(t *testing.T) {
 		name := pgtest.Database(t, "")
 		url := strings.Replace(pgtest.URL(t), "/postgres?", "/"+name+"?", 1)
-		store, closeStore, err := openPostgreSQL(t.Context(), url, "", true)
-		require.NoError(t, err)
-		defer closeStore()
-		fill(t, openDB(t, "pgx", url),
+		store := openPostgreSQL(t, url)
+		fill(t, commandtest.OpenDB(t, "pgx", url),
 			"drop index idempotency_claim_age",
 			"alter table idempotency_claim drop constraint idempotency_claim_pkey",
 			fmt.Sprintf(events, "now() - make_interval(secs => (12000000 - i) * 0.6)"),
@@ -55,21 +58,31 @@ func TestLarge(t *testing.T) { //nolint:paralleltest // it measures
 			"create index idempotency_claim_age on idempotency_claim (subscriber_id, claimed_at)",
 			"vacuum analyze idempotency_claim")
 		measure(t, store)
-		consumers, closeConsumers, err := openPostgreSQL(t.Context(), url, "", false)
-		require.NoError(t, err)
-		defer closeConsumers()
-		measureConsumers(t, consumers, store)
+		measureConsumers(t, openPostgreSQL(t, url), store)
 	})
 	t.Run("SQLite", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "large.db")
-		store, closeStore, err := openSQLite(t.Context(), file, true)
+		db := commandtest.OpenDB(t, "sqlite", file+"?_pragma=busy_timeout(5000)")
+		require.NoError(t, sqlstore.Migrate(t.Context(), db, sqlstore.SQLite(), sqlstore.RequireLatest()))
+		store, err := sqlstore.New(t.Context(), db, sqlstore.SQLite(), sqlstore.ForOperators())
 		require.NoError(t, err)
-		defer closeStore()
-		fill(t, openDB(t, "sqlite", file+"?_pragma=journal_mode(WAL)&_pragma=cache_size(-1000000)"),
+		fill(t, commandtest.OpenDB(t, "sqlite", file+"?_pragma=journal_mode(WAL)&_pragma=cache_size(-1000000)"),
 			fmt.Sprintf(events, "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ((i - 12000000) * 0.6) || ' seconds')"),
 			fmt.Sprintf(calls, "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', ((i - 12000000) * 0.6) || ' seconds')"))
 		measure(t, store)
 	})
+}
+
+// openPostgreSQL returns a store with a pool of its own.
+func openPostgreSQL(t *testing.T, url string) *postgres.Store {
+	t.Helper()
+	config, err := pgxpool.ParseConfig(url)
+	require.NoError(t, err)
+	pool := pgtest.Open(t, config)
+	require.NoError(t, postgres.Migrate(t.Context(), pool, postgres.RequireLatest()))
+	store, err := postgres.New(t.Context(), pool, postgres.ForOperators())
+	require.NoError(t, err)
+	return store
 }
 
 func fill(t *testing.T, db *sql.DB, statements ...string) {
@@ -131,7 +144,7 @@ func measure(t *testing.T, store operator.Store) {
 
 // measureConsumers compares how many events consumers process while nobody looks and while somebody reloads the overview each
 // second. The order changes from round to round.
-func measureConsumers(t *testing.T, consumers, view operator.Store) {
+func measureConsumers(t *testing.T, consumers idempotency.Store, view operator.Store) {
 	t.Helper()
 	const rounds, period = 30, time.Second
 	page := operator.Handler(view, nil)
@@ -145,7 +158,7 @@ func measureConsumers(t *testing.T, consumers, view operator.Store) {
 				views.Go(func() { page.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)) })
 			}
 			key := idempotency.Key{SubscriberID: "subscriber-1", EventID: rand.Text()}
-			tx, _, err := consumers.(idempotency.Store).Claim(t.Context(), idempotency.Claim{Key: key, Topic: "orders"})
+			tx, _, err := consumers.Claim(t.Context(), idempotency.Claim{Key: key, Topic: "orders"})
 			require.NoError(t, err)
 			require.NoError(t, tx.Commit(t.Context(), nil))
 			if isViewed {
