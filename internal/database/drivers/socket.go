@@ -17,7 +17,7 @@ var watched sync.Map
 
 // WatchSocket makes a TCP connection fail 25 seconds after the server's host has vanished, where Linux would wait for 15 minutes.
 // Slow statements are not affected, because the host answers. It ignores other connections and those that have a timeout already.
-// Package tables does the same for the server's side.
+// The statement tables.KeepAlive does the same for the server's side.
 func WatchSocket(conn net.Conn) {
 	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok {
 		conn = secure.NetConn()

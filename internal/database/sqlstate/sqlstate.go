@@ -1,4 +1,4 @@
-// Package sqlstate judges the error codes of the databases: whether the handler or the database caused an error.
+// Package sqlstate decides from the code of an error whether the handler or the database caused it.
 package sqlstate
 
 import (

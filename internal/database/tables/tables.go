@@ -6,7 +6,7 @@
 //   - failurelog has the errors of failed events.
 //   - parkedevents has the events that wait for a retry or a person.
 //   - queries has what operators do with claims.
-//   - migrations creates the tables.
+//   - migrations creates and checks the tables.
 package tables
 
 import (

@@ -13,9 +13,9 @@ import (
 
 // Inspect finds the tables and their version. Its errors wrap [idempotency.ErrSetup] if claims would get lost. The caller adds the
 // access to the pool.
-func Inspect(ctx context.Context, of tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
-	d, t := dialectOf(of), &tables.Tables{}
-	if t.Sharding, err = findSharding(ctx, of, db, config); err != nil {
+func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
+	d, t := dialectOf(kind), &tables.Tables{}
+	if t.Sharding, err = findSharding(ctx, kind, db, config); err != nil {
 		return nil, 0, err
 	}
 	if t.Sharding != nil && config.ShardKey == nil && !config.ForOperators {

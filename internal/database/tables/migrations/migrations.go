@@ -29,7 +29,6 @@ const (
 
 // features says what is off before each version.
 var features = map[int]string{
-	// FailuresVersion adds the table of failed events.
 	FailuresVersion:  "the list of failed events",
 	openCallsVersion: "the index of open calls",
 }
@@ -57,9 +56,9 @@ func dialectOf(d tables.Dialect) dialect {
 
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
 // them. So if the tables work as they are, it only logs its error.
-func Migrate(ctx context.Context, of tables.Dialect, db *sql.DB, config tables.Config) error {
-	d := dialectOf(of)
-	sharding, err := findSharding(ctx, of, db, config)
+func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
+	d := dialectOf(kind)
+	sharding, err := findSharding(ctx, kind, db, config)
 	if err != nil {
 		return err
 	}
