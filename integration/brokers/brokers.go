@@ -76,11 +76,15 @@ func kafkaConfig() *sarama.Config {
 	return config
 }
 
-// amqpConfig has quorum queues with a limit of deliveries. RabbitMQ 4 sets 20 by default, but chaos may kill as many consumers of a
-// message during one slow commit.
+// QuorumQueue returns the arguments of a queue with a limit of deliveries. RabbitMQ 4 sets 20 by default, but a test may kill as many
+// consumers of a message during one slow commit.
+func QuorumQueue() amqp091.Table {
+	return amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": int32(50)}
+}
+
 func amqpConfig() amqp.Config {
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
-	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": int32(50)}
+	config.Queue.Arguments = QuorumQueue()
 	config.Marshaler = amqpmessage.Marshaler{}
 	return config
 }

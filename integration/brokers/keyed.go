@@ -69,7 +69,7 @@ func fanOut(group Group) amqp.Config {
 	config.Marshaler, config.Queue.Arguments = queues.Marshaler, queues.Queue.Arguments
 	if group.IsOrdered {
 		config.Queue.Arguments["x-single-active-consumer"] = true
-		// A strict order needs a queue without a limit, because chaos may kill any number of consumers of a message.
+		// A strict order needs a queue without a limit, because a test may kill any number of consumers of a message.
 		config.Queue.Arguments["x-delivery-limit"] = int32(-1)
 	}
 	return config

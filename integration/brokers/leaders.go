@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 // AwaitingLeaders returns a Kafka subscriber whose new topics can be used at once.
@@ -30,7 +32,7 @@ func AwaitLeaders(topic string) error {
 	if err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); <-time.After(20 * time.Millisecond) {
+	for deadline := time.Now().Add(await.Patience); time.Now().Before(deadline); <-time.After(20 * time.Millisecond) {
 		if err = askLeaders(client, topic); err == nil {
 			return client.Close()
 		}

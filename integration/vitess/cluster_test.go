@@ -11,24 +11,24 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 )
 
 const keyspace = "shop"
 
 // A cluster is a Vitess that belongs to one test.
 type cluster struct {
-	t   *testing.T
+	t   *killtest.Run
 	dir string
 	// The shards serve the keyspace, and the next ones will replace them.
 	shards, next []string
 }
 
 // startCluster returns a cluster with the one shard "0".
-func startCluster(t *testing.T, dir string) *cluster {
-	t.Helper()
+func startCluster(t *killtest.Run, dir string) *cluster {
 	c := &cluster{t: t, dir: dir, shards: []string{"0"}}
 	c.run("down")
 	t.Cleanup(func() { c.run("down") })
@@ -47,9 +47,9 @@ func (c *cluster) up() {
 
 // kill sends SIGKILL to a server, which must be running, and waits for its end.
 func (c *cluster) kill(server string) {
-	pid := must(strconv.Atoi(c.read(server, "pid")))
+	pid := killtest.Must(strconv.Atoi(c.read(server, "pid")))
 	require.NoError(c.t, syscall.Kill(pid, syscall.SIGKILL), server)
-	await(c.t, "the end of "+server, func() bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
+	c.t.AwaitTrue("the end of "+server, func() bool { return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) })
 }
 
 // copyTo lets new shards copy and follow the serving ones.
@@ -58,7 +58,7 @@ func (c *cluster) copyTo(shards ...string) {
 	c.up()
 	create := reshardArgs("create", "--source-shards="+strings.Join(c.shards, ","), "--target-shards="+strings.Join(c.next, ","))
 	// A new primary opens its replication engine in the background.
-	await(c.t, "the new primaries", func() bool {
+	c.t.AwaitTrue("the new primaries", func() bool {
 		output, err := c.try(create...)
 		require.True(c.t, err == nil || strings.Contains(output, "vreplication engine is closed"), "%v: %s", err, output)
 		return err == nil
@@ -71,11 +71,11 @@ func (c *cluster) switchShards() {
 	const healthyStreams = `select count(*) from _vt.vreplication where state = 'Running' and pos <> ''
 		and cast(message as char) not like '%error%'`
 	for _, shard := range c.next {
-		await(c.t, "the copy on shard "+shard, func() bool {
+		c.t.AwaitTrue("the copy on shard "+shard, func() bool {
 			return c.count(shard, healthyStreams) == len(c.shards)
 		})
 	}
-	c.run(reshardArgs("switchtraffic", "--timeout="+patience.String(), "--max-replication-lag-allowed="+patience.String())...)
+	c.run(reshardArgs("switchtraffic", "--timeout="+c.t.Patience.String(), "--max-replication-lag-allowed="+c.t.Patience.String())...)
 	c.run(reshardArgs("complete")...)
 	for _, shard := range c.shards {
 		c.kill(ofShard("vttablet", shard))
@@ -92,13 +92,26 @@ func (c *cluster) address() string {
 	return "root@tcp(127.0.0.1:" + c.read("vtgate", "port") + ")/" + keyspace
 }
 
-// count runs a query on the MySQL server of a shard, so that the result does not depend on vtgate's routing.
-func (c *cluster) count(shard, query string) (n int) {
-	socket := must(filepath.EvalSymlinks(filepath.Join(c.dir, "data", ofShard("mysqld", shard), "socket")))
-	db := must(sql.Open("mysql", "root@unix("+socket+")/vt_"+keyspace))
+// open connects to the MySQL server of a shard, so that results do not depend on vtgate's routing.
+func (c *cluster) open(shard string) *sql.DB {
+	socket := killtest.Must(filepath.EvalSymlinks(filepath.Join(c.dir, "data", ofShard("mysqld", shard), "socket")))
+	return killtest.Must(sql.Open("mysql", "root@unix("+socket+")/vt_"+keyspace))
+}
+
+func (c *cluster) count(shard, query string) int {
+	db := c.open(shard)
 	defer func() { require.NoError(c.t, db.Close()) }()
-	require.NoError(c.t, db.QueryRowContext(c.t.Context(), query).Scan(&n))
-	return n
+	return c.t.Count(db, query)
+}
+
+func (c *cluster) judge(events int, query string) {
+	var shards []*sql.DB
+	for _, shard := range c.shards {
+		db := c.open(shard)
+		defer func() { require.NoError(c.t, db.Close()) }()
+		shards = append(shards, db)
+	}
+	c.t.Judge(events, query, shards...)
 }
 
 func (c *cluster) sum(query string) (n int) {
@@ -122,7 +135,7 @@ func (c *cluster) try(args ...string) (string, error) {
 }
 
 func (c *cluster) read(server, file string) string {
-	return strings.TrimSpace(string(must(os.ReadFile(filepath.Join(c.dir, "data", server, file)))))
+	return strings.TrimSpace(string(killtest.Must(os.ReadFile(filepath.Join(c.dir, "data", server, file)))))
 }
 
 // ofShard returns the name that cluster.sh has for a server of a shard.

@@ -4,18 +4,16 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
-	"fmt"
-	mathrand "math/rand/v2"
 	"strconv"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
-	_ "github.com/go-sql-driver/mysql"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -31,17 +29,18 @@ var byCustomer = sqlstore.WithShardKey(customer)
 
 func customer(msg *message.Message) string { return msg.Metadata.Get("customer") }
 
-// consume runs an instance of the service. The names of its queues begin with queue.
-func consume(address, queue string) error {
-	ctx := context.Background()
-	pool := must(sql.Open("mysql", address))
+// The names of all queues of a consumer begin with Queue.
+type consumer struct{ Database, Queue string }
+
+func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
+	pool := killtest.Must(sql.Open("mysql", c.Database))
 	pool.SetMaxOpenConns(24)
 	pool.SetMaxIdleConns(24)
-	store := must(sqlstore.New(ctx, pool, sqlstore.MySQL(), byCustomer))
-	box := must(outbox.New(ctx, store.DB(), outbox.WithKey(func(_ string, msg *message.Message) string { return customer(msg) })))
+	store := killtest.Must(sqlstore.New(ctx, pool, sqlstore.MySQL(), byCustomer))
+	box := killtest.Must(outbox.New(ctx, store.DB(), outbox.WithKey(func(_ string, msg *message.Message) string { return customer(msg) })))
 	write := func(msg *message.Message, kind string) error {
 		_, err := store.DB().ExecContext(msg.Context(), "insert into effects (id, customer, kind, event) values (?, ?, ?, ?)",
-			rand.Text(), must(strconv.Atoi(customer(msg))), kind, string(msg.Payload))
+			rand.Text(), killtest.Must(strconv.Atoi(customer(msg))), kind, string(msg.Payload))
 		return err
 	}
 	pay := func(msg *message.Message) ([]*message.Message, error) {
@@ -49,22 +48,21 @@ func consume(address, queue string) error {
 			return nil, err
 		}
 		// The pause makes kills and the split fall between two statements.
-		<-time.After(mathrand.N(time.Second))
+		<-time.After(random.Duration(time.Second))
 		if err := write(msg, credit); err != nil {
 			return nil, err
 		}
-		return []*message.Message{followUp(msg)}, box.Publish(queue+forwarded, followUp(msg))
+		return []*message.Message{followUp(msg)}, box.Publish(c.Queue+forwarded, followUp(msg))
 	}
 
 	log, rabbitMQ := watermill.NewSlogLogger(nil), brokers.All["rabbitmq"]
-	publisher := must(rabbitMQ.Publisher())
-	router := must(message.NewRouter(message.RouterConfig{}, nil))
+	publisher := killtest.Must(rabbitMQ.Publisher())
 	// Without retries, an event fails as soon as its handler gets the blame for an outage.
-	must(idempotency.New(store, idempotency.WithLogger(log), idempotency.WithRetries(0), idempotency.WithObserver(reportFailure))).Install(router)
+	router := killtest.NewRouter(store, idempotency.WithLogger(log), idempotency.WithRetries(0), idempotency.WithObserver(reportFailure))
 	router.AddMiddleware(reportDelivery)
-	router.AddHandler("pay", queue, must(rabbitMQ.Subscriber(queue, instances)), queue+returned, publisher, pay)
+	router.AddHandler("pay", c.Queue, killtest.Must(rabbitMQ.Subscriber(c.Queue, instances)), c.Queue+returned, publisher, pay)
 	for _, kind := range []string{returned, forwarded} {
-		router.AddConsumerHandler(kind, queue+kind, must(rabbitMQ.Subscriber(queue+kind, instances)), func(msg *message.Message) error {
+		router.AddConsumerHandler(kind, c.Queue+kind, killtest.Must(rabbitMQ.Subscriber(c.Queue+kind, instances)), func(msg *message.Message) error {
 			return write(msg, kind)
 		})
 	}
@@ -82,16 +80,16 @@ func followUp(msg *message.Message) *message.Message {
 	return next
 }
 
-// An instance reports to the test in lines that begin with one of these words.
+// An instance reports to the test with these words.
 const began, ended, done, retried, failed = "began", "ended", "done", "retried", "failed"
 
 func reportDelivery(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
-		fmt.Println(began)
-		defer fmt.Println(ended)
+		killtest.Report(began, "")
+		defer killtest.Report(ended, "")
 		produced, err := next(msg)
 		if id := msg.Metadata.Get("copy"); err == nil && id != "" {
-			fmt.Println(done, id)
+			killtest.Report(done, id)
 		}
 		return produced, err
 	}
@@ -99,8 +97,8 @@ func reportDelivery(next message.HandlerFunc) message.HandlerFunc {
 
 func reportFailure(_ context.Context, result idempotency.Result) {
 	if result.Outcome == idempotency.Retried {
-		fmt.Printf("%s %q\n", retried, result.Err)
+		killtest.Report(retried, "")
 	} else if result.Err != nil {
-		fmt.Printf("%s %q\n", failed, result.Err)
+		killtest.Report(failed, strconv.Quote(result.Err.Error()))
 	}
 }

@@ -1,36 +1,29 @@
 package vitess_test
 
 import (
-	"bufio"
 	"context"
 	"crypto/rand"
 	"maps"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 )
 
 const instances, customers = 2, 101
 
 // A service is the test's view of the consumers and their queues.
 type service struct {
-	t              *testing.T
-	address, queue string
-	channel        *amqp091.Channel
-	instances      [instances]*instance
+	*killtest.Run
+	queue   string
+	channel *amqp091.Channel
+	fleet   *killtest.Fleet
 
 	// pending has the published copies of events that no instance has finished.
 	pending             sync.Map
@@ -39,27 +32,12 @@ type service struct {
 	window atomic.Int64
 }
 
-type instance struct {
-	kill         func()
-	began, ended atomic.Int64
-}
+func isBusy(p *killtest.Process) bool { return p.Reports(ended) < p.Reports(began) }
 
-func (i *instance) isBusy() bool { return i.ended.Load() < i.began.Load() }
-
-func startService(t *testing.T, address string) *service {
-	t.Helper()
-	conn := must(amqp091.Dial(servers.Address(t, servers.RabbitMQ)))
-	t.Cleanup(func() { require.NoError(t, conn.Close()) })
-	s := &service{t: t, address: address, queue: "test_" + rand.Text(), channel: must(conn.Channel())}
-	for _, queue := range s.queues() {
-		subscriber := must(brokers.All["rabbitmq"].Subscriber(queue, 1))
-		require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(queue))
-		require.NoError(t, subscriber.Close())
-		t.Cleanup(func() { must(s.channel.QueueDelete(queue, false, false, false)) })
-	}
-	for i := range s.instances {
-		s.instances[i] = s.startInstance()
-	}
+func startService(run *killtest.Run, address string) *service {
+	s := &service{Run: run, queue: killtest.NewName()}
+	s.channel = run.NewQueues(brokers.QuorumQueue(), s.queues()...)
+	s.fleet = run.StartFleet(instances, consumer{address, s.queue}, s.record)
 	return s
 }
 
@@ -67,67 +45,32 @@ func (s *service) queues() []string {
 	return []string{s.queue, s.queue + returned, s.queue + forwarded}
 }
 
-func (s *service) startInstance() *instance {
-	cmd := proctest.Command(addressVariable+"="+s.address, queueVariable+"="+s.queue)
-	reports, output, err := os.Pipe()
-	require.NoError(s.t, err)
-	var log strings.Builder
-	cmd.Stdout, cmd.Stderr = output, &log
-	require.NoError(s.t, cmd.Start())
-	require.NoError(s.t, output.Close())
-
-	i := &instance{}
-	var reader sync.WaitGroup
-	reader.Go(func() {
-		for lines := bufio.NewScanner(reports); lines.Scan(); {
-			s.record(i, lines.Text())
-		}
-	})
-	i.kill = sync.OnceFunc(func() {
-		if err := proctest.Kill(cmd); err != nil || s.t.Failed() {
-			s.t.Errorf("an instance has ended with %v:\n%s", cmd.ProcessState, &log)
-		}
-		reader.Wait()
-		require.NoError(s.t, reports.Close())
-	})
-	s.t.Cleanup(i.kill)
-	return i
-}
-
-func (s *service) record(i *instance, report string) {
-	switch word, rest, _ := strings.Cut(report, " "); word {
-	case began:
-		i.began.Add(1)
-	case ended:
-		i.ended.Add(1)
+func (s *service) record(word, text string) {
+	switch word {
+	case began, ended:
 	case retried:
 		s.retries.Add(1)
 	case done:
-		if _, ok := s.pending.LoadAndDelete(rest); ok {
+		if _, ok := s.pending.LoadAndDelete(text); ok {
 			s.done.Add(1)
 		}
 	default:
-		s.t.Error(report)
+		s.Error(word, text)
 	}
 }
 
 // flow keeps the instances busy with new events until stop, which returns their number.
 func (s *service) flow() (stop func() int) {
-	ctx, cancel := context.WithCancel(s.t.Context())
-	var producer sync.WaitGroup
 	events := 0
-	producer.Go(func() {
-		for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
-			if s.sent.Load()-s.done.Load() < s.window.Load() {
-				s.publish(events)
-				events++
-			}
+	stopProducer := s.Repeat(func(context.Context, killtest.Random) {
+		if s.sent.Load()-s.done.Load() < s.window.Load() {
+			s.publish(events)
+			events++
 		}
+		<-time.After(20 * time.Millisecond)
 	})
-	s.t.Cleanup(producer.Wait)
 	return func() int {
-		cancel()
-		producer.Wait()
+		stopProducer()
 		return events
 	}
 }
@@ -141,7 +84,7 @@ func (s *service) publish(event int) {
 		Headers: amqp091.Table{"copy": id, "customer": strconv.Itoa(event % customers)},
 	})
 	if err != nil {
-		s.t.Error(err)
+		s.Error(err)
 	}
 }
 
@@ -154,22 +97,24 @@ func (s *service) deliverAgain(events int) {
 
 // awaitProgress waits until each instance works, and the events that are pending now are finished.
 func (s *service) awaitProgress() {
-	for _, i := range s.instances {
-		await(s.t, "the start of an instance", func() bool { return i.ended.Load() > 0 })
+	for _, p := range s.fleet.Processes {
+		s.AwaitTrue("the start of an instance", func() bool { return p.Reports(ended) > 0 })
 	}
-	for id := range maps.Collect(s.pending.Range) {
-		await(s.t, "a pending event", func() bool {
+	pending := maps.Collect(s.pending.Range)
+	s.Await("the pending events", func() (any, bool) {
+		maps.DeleteFunc(pending, func(id, _ any) bool {
 			_, isPending := s.pending.Load(id)
 			return !isPending
 		})
-	}
+		return len(pending), len(pending) == 0
+	})
 }
 
 func (s *service) isIdle() bool {
 	for _, queue := range s.queues() {
-		if must(s.channel.QueueDeclarePassive(queue, true, false, false, false, nil)).Messages > 0 {
+		if killtest.Queue(s.channel, queue).Messages > 0 {
 			return false
 		}
 	}
-	return s.done.Load() == s.sent.Load() && !slices.ContainsFunc(s.instances[:], (*instance).isBusy)
+	return s.done.Load() == s.sent.Load() && !slices.ContainsFunc(s.fleet.Processes, isBusy)
 }

@@ -1,52 +1,42 @@
-// Package vitess kills consumers and the servers of Vitess, and splits a shard, while events flow.
-//
-// The consumers are processes: this test binary, run again.
+// Package vitess kills consumers and the servers of Vitess, and splits a shard, while events flow. It needs RabbitMQ, and starts
+// its own cluster below IDEMPOTENCY_VITESS_DIR.
 package vitess_test
 
 import (
-	"cmp"
 	"database/sql"
-	"log"
 	"os"
 	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const (
-	addressVariable, queueVariable = "SPLIT_DATABASE", "SPLIT_QUEUE"
-
-	patience = 5 * time.Minute
-
-	// New shards apply one transaction at a time. On a busy machine, they only catch up with few events at once.
-	fullFlow, slowFlow = 12, 3
-)
+// New shards apply one transaction at a time. On a busy machine, they only catch up with few events at once.
+const fullFlow, slowFlow = 12, 3
 
 func TestMain(m *testing.M) {
-	if address := os.Getenv(addressVariable); address != "" {
-		log.Fatal(consume(address, os.Getenv(queueVariable)))
-	}
+	killtest.ServeIfChild[consumer](killtest.Fail)
 	goleak.VerifyTestMain(m)
 }
 
 // A third of the kills come before the split, a third while the new shards follow the old one, and a third afterwards.
 func TestVitessKillsAndSplit(t *testing.T) {
 	t.Parallel()
+	run := killtest.Begin(t, 4)
+	// The steps of Vitess show no progress.
+	run.Patience, run.Poll = 5*time.Minute, 100*time.Millisecond
 	dir := os.Getenv("IDEMPOTENCY_VITESS_DIR")
-	if dir == "" {
-		t.Skip(`"make vitess" runs this test`)
-	}
-	kills := max(3, must(strconv.Atoi(cmp.Or(os.Getenv("IDEMPOTENCY_TEST_KILLS"), "50"))))
-	c := startCluster(t, filepath.Join(dir, "split"))
-	createTables(t, c)
-	s := startService(t, c.address())
+	require.NotEmpty(t, dir, "IDEMPOTENCY_VITESS_DIR is not set; run: make test-long PARTS=vitess")
+	kills := max(3, run.Kills)
+	c := startCluster(run, filepath.Join(dir, "split"))
+	createTables(run, c)
+	s := startService(run, c.address())
 	s.window.Store(fullFlow)
 	stop := s.flow()
 	s.awaitProgress()
@@ -77,9 +67,9 @@ func TestVitessKillsAndSplit(t *testing.T) {
 	events := stop()
 
 	// The second delivery would repair a loss, so the first one has its own check.
-	checkEffects(t, c, s, events)
+	checkEffects(s, c, events)
 	s.deliverAgain(events)
-	checkEffects(t, c, s, events)
+	checkEffects(s, c, events)
 
 	require.Equal(t, customers, c.sum("select count(distinct customer) from effects"), "a customer is on both shards")
 	for _, shard := range c.shards {
@@ -95,35 +85,33 @@ func TestVitessKillsAndSplit(t *testing.T) {
 	c.copyTo("-")
 	c.switchShards()
 	s.deliverAgain(events)
-	checkEffects(t, c, s, events)
+	checkEffects(s, c, events)
 }
 
-func createTables(t *testing.T, c *cluster) {
-	t.Helper()
+func createTables(t *killtest.Run, c *cluster) {
 	c.run("ctl", "ApplyVSchema", `--vschema={"tables": {"idempotency_outbox_seq": {"type": "sequence"}}}`, "sequences")
 	c.run("ctl", "ApplyVSchema", "--vschema-file=testdata/vschema.json", keyspace)
-	db := must(sql.Open("mysql", c.address()))
+	db := killtest.Must(sql.Open("mysql", c.address()))
 	defer func() { require.NoError(t, db.Close()) }()
-	await(t, "the VSchema", func() bool {
+	t.AwaitTrue("the VSchema", func() bool {
 		_, err := db.ExecContext(t.Context(), "show vschema vindexes on effects")
 		return err == nil
 	})
-	must(db.ExecContext(t.Context(), createEffects))
-	must(db.ExecContext(t.Context(), `create table sequences.idempotency_outbox_seq (id int primary key, next_id bigint, cache bigint)
-		comment 'vitess_sequence'`))
-	must(db.ExecContext(t.Context(), "insert into sequences.idempotency_outbox_seq (id, next_id, cache) values (0, 1, 1000)"))
+	t.Exec(db, createEffects)
+	t.Exec(db, `create table sequences.idempotency_outbox_seq (id int primary key, next_id bigint, cache bigint)
+		comment 'vitess_sequence'`)
+	t.Exec(db, "insert into sequences.idempotency_outbox_seq (id, next_id, cache) values (0, 1, 1000)")
 	require.NoError(t, sqlstore.Migrate(t.Context(), db, sqlstore.MySQL(), byCustomer))
 	require.NoError(t, outbox.Migrate(t.Context(), db))
 }
 
 // killConsumer kills an instance until a kill has interrupted a delivery.
 func killConsumer(s *service, n int) {
-	await(s.t, "a kill during a delivery", func() bool {
-		victim := s.instances[n]
-		victim.kill()
-		s.instances[n] = s.startInstance()
+	s.AwaitTrue("a kill during a delivery", func() bool {
+		victim := s.fleet.Processes[n]
+		s.fleet.Replace(n)
 		s.awaitProgress()
-		return victim.isBusy()
+		return isBusy(victim)
 	})
 }
 
@@ -131,32 +119,19 @@ func killConsumer(s *service, n int) {
 func killServer(s *service, c *cluster, server string) {
 	c.kill(server)
 	retries := s.retries.Load()
-	await(s.t, "a retry without "+server, func() bool { return s.retries.Load() > retries })
+	s.AwaitTrue("a retry without "+server, func() bool { return s.retries.Load() > retries })
 	c.up()
 	s.awaitProgress()
 }
 
-func checkEffects(t *testing.T, c *cluster, s *service, events int) {
-	t.Helper()
-	await(t, "the last messages", func() bool { return c.sum("select count(*) from idempotency_outbox") == 0 && s.isIdle() })
+func checkEffects(s *service, c *cluster, events int) {
+	s.Await("the last messages", func() (any, bool) {
+		unsent := c.sum("select count(*) from idempotency_outbox")
+		return []int{unsent, c.sum("select count(*) from effects")}, unsent == 0 && s.isIdle()
+	})
 	for _, kind := range []string{debit, credit, returned, forwarded} {
 		effects := " from effects where kind = '" + kind + "'"
-		await(t, "lost effects of kind "+kind, func() bool { return c.sum("select count(distinct event)"+effects) >= events })
-		require.Equal(t, events, c.sum("select count(*)"+effects), "effects of kind %s are doubled", kind)
+		s.AwaitCount("lost effects of kind "+kind, events, func() int { return c.sum("select count(distinct event)" + effects) })
+		c.judge(events, "select event, 0"+effects)
 	}
-}
-
-// await calls isDone in the goroutine of the test, which lets it fail the test.
-func await(t *testing.T, what string, isDone func() bool) {
-	t.Helper()
-	for start := time.Now(); !isDone(); <-time.After(100 * time.Millisecond) {
-		require.Less(t, time.Since(start), patience, "still waiting for %s", what)
-	}
-}
-
-func must[T any](value T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return value
 }

@@ -17,6 +17,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // Node is a server that may be killed, alone or in a cluster.
@@ -29,6 +32,7 @@ type Node struct {
 
 func newNode(t *testing.T, program string, args ...string) *Node {
 	t.Helper()
+	servers.SkipIfShort(t)
 	n := &Node{program: program, dir: filepath.Join(t.TempDir(), "data")}
 	// Only the packages for a cluster add the user mysql. That user must be able to enter the folder.
 	account := "mysql"
@@ -52,8 +56,8 @@ func newNode(t *testing.T, program string, args ...string) *Node {
 // open starts a new server and makes the database.
 func (n *Node) open(t *testing.T, args ...string) *Node {
 	t.Helper()
-	t.Cleanup(n.Kill)
-	require.NoError(t, n.Start(args...))
+	t.Cleanup(n.kill)
+	require.NoError(t, n.start(args...))
 	db, err := sql.Open("mysql", n.root())
 	require.NoError(t, err)
 	_, err = db.ExecContext(t.Context(), "create database if not exists shop")
@@ -73,9 +77,9 @@ func (n *Node) Address() string {
 
 func (n *Node) isInCluster() bool { return strings.Contains(strings.Join(n.args, " "), "--wsrep-on") }
 
-// Start returns when the server answers and is in sync.
-func (n *Node) Start(args ...string) error {
-	n.server = exec.Command(n.program, append(n.args, args...)...) //nolint:noctx // Kill ends it
+// start returns when the server answers and is in sync.
+func (n *Node) start(args ...string) error {
+	n.server = exec.Command(n.program, append(n.args, args...)...) //nolint:noctx // The method kill ends it.
 	var log bytes.Buffer
 	n.server.Stderr = &log
 	if err := n.server.Start(); err != nil {
@@ -91,7 +95,7 @@ func (n *Node) Start(args ...string) error {
 		return err
 	}
 	defer func() { _ = db.Close() }()
-	for deadline := time.After(2 * time.Minute); ; {
+	for deadline := time.After(await.Patience); ; {
 		var name, state string
 		err := db.QueryRow("show status like 'wsrep_local_state_comment'").Scan(&name, &state)
 		if err == nil && state == "Synced" || !n.isInCluster() && (err == nil || errors.Is(err, sql.ErrNoRows)) {
@@ -102,35 +106,42 @@ func (n *Node) Start(args ...string) error {
 			continue
 		case <-n.ended:
 		case <-deadline:
-			n.Kill()
+			n.kill()
 		}
 		return fmt.Errorf("%s does not start: %w: %s", n.program, err, log.Bytes())
 	}
 }
 
-// Kill sends SIGKILL and waits.
-func (n *Node) Kill() {
+// Crash sends SIGKILL, and returns when the server has recovered.
+func (n *Node) Crash() error {
+	n.kill()
+	return n.start()
+}
+
+func (n *Node) kill() {
 	_ = n.server.Process.Kill()
 	<-n.ended
 }
 
 // StartMariaDB returns one node.
-func StartMariaDB(t *testing.T) []*Node {
+func StartMariaDB(t *testing.T) *Node {
 	t.Helper()
-	return []*Node{newNode(t, "mariadbd").open(t)}
+	return newNode(t, "mariadbd").open(t)
 }
 
 // StartMySQL returns one node, which runs the program that IDEMPOTENCY_MYSQLD names.
-func StartMySQL(t *testing.T) []*Node {
+func StartMySQL(t *testing.T) *Node {
 	t.Helper()
+	servers.SkipIfShort(t)
 	program := os.Getenv("IDEMPOTENCY_MYSQLD")
-	require.NotEmpty(t, program, "IDEMPOTENCY_MYSQLD is not set; run: make mysql")
-	return []*Node{newNode(t, program, "--loose-mysqlx=OFF", "--secure-file-priv=").open(t)}
+	require.NotEmpty(t, program, "IDEMPOTENCY_MYSQLD is not set; run: integration/services/start.sh mysql && . .services/env")
+	return newNode(t, program, "--loose-mysqlx=OFF", "--secure-file-priv=").open(t)
 }
 
 // StartCluster returns three nodes that are in sync.
 func StartCluster(t *testing.T) []*Node {
 	t.Helper()
+	servers.SkipIfShort(t)
 	nodes := make([]*Node, 3)
 	ports := freePorts(t, 3*len(nodes))
 	var peers []string

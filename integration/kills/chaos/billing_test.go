@@ -1,14 +1,14 @@
-package main
+package chaos_test
 
 import (
 	"context"
 	"database/sql"
 	"errors"
-	"math/rand/v2"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -34,25 +34,22 @@ func migrateOutboxes(ctx context.Context, db *sql.DB, shop string) error {
 	return errors.Join(outbox.Migrate(ctx, db, schema), outbox.Migrate(ctx, db, schema, outbox.WithName(archive)))
 }
 
-func openOutboxes(ctx context.Context, db *sql.DB, shop string) (o outboxes, err error) {
-	if o.unnamed, err = outbox.New(ctx, db, outbox.WithSchema(shop)); err != nil {
-		return o, err
-	}
-	o.archive, err = outbox.New(ctx, db, outbox.WithSchema(shop), outbox.WithName(archive))
-	return o, err
+func openOutboxes(ctx context.Context, db *sql.DB, shop string) outboxes {
+	schema := outbox.WithSchema(shop)
+	return outboxes{killtest.Must(outbox.New(ctx, db, schema)), killtest.Must(outbox.New(ctx, db, schema, outbox.WithName(archive)))}
 }
 
 // createInvoice returns a handler that notes an order and publishes its invoice through both outboxes. Some first attempts fail after
 // that, so that later orders get a chance to overtake.
-func createInvoice(note message.NoPublishHandlerFunc, o outboxes) message.NoPublishHandlerFunc {
+func (s service) createInvoice(note message.NoPublishHandlerFunc, o outboxes, random killtest.Random) message.NoPublishHandlerFunc {
 	var tried sync.Map
 	return func(order *message.Message) error {
 		err := inOrder(
 			func() error { return note(order) },
-			func() error { return o.unnamed.Publish(invoices, followUp(order, invoices)) },
-			func() error { return o.archive.Publish(invoices, followUp(order, archivedInvoices)) },
+			func() error { return o.unnamed.Publish(s.topic(invoices), followUp(order, s.topic(invoices))) },
+			func() error { return o.archive.Publish(s.topic(invoices), followUp(order, s.topic(archivedInvoices))) },
 		)
-		if _, isRetry := tried.LoadOrStore(string(order.Payload), true); err == nil && !isRetry && rand.N(50) == 0 {
+		if _, isRetry := tried.LoadOrStore(string(order.Payload), true); err == nil && !isRetry && random.IntN(50) == 0 {
 			return errors.New("the tax rate is unknown")
 		}
 		return err

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 
@@ -20,16 +19,15 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// consumerVariable holds a [consumer] in the processes that are one.
-const consumerVariable = "IDEMPOTENCY_CALLS_CONSUMER"
+const dead = ".dead"
 
 // consumer is a service that captures a payment for each event.
 type consumer struct {
-	Schema   string
+	Database string
 	Queue    string
 	Provider string // its address
 	Kind     kind
@@ -51,59 +49,12 @@ type payment struct{ ID string }
 
 type receipt struct{ Charge int }
 
-func consume(encoded string) int {
-	var c consumer
-	err := json.Unmarshal([]byte(encoded), &c)
-	if err == nil {
-		err = c.run()
-	}
-	fmt.Fprintln(os.Stderr, "consumer:", err)
-	return 1 // it runs until it is killed
-}
-
-func (c *consumer) run() error {
-	ctx := context.Background()
-	config, err := pgxpool.ParseConfig(os.Getenv(pgtest.URLVariable) + "&search_path=" + c.Schema)
-	if err != nil {
-		return err
-	}
-	config.MaxConns = int32(c.InFlight + 1)
-	pool, err := pgxpool.NewWithConfig(ctx, config)
-	if err != nil {
-		return err
-	}
-	store, err := postgres.New(ctx, pool)
-	if err != nil {
-		return err
-	}
-	idem, err := idempotency.New(stoppingStore{store, c}, idempotency.WithLogger(watermill.NopLogger{}))
-	if err != nil {
-		return err
-	}
-
-	broker := brokerConfig()
-	publisher, err := amqp.NewPublisher(broker, watermill.NopLogger{})
-	if err != nil {
-		return err
-	}
-	subscriber, err := amqp.NewSubscriber(broker, watermill.NopLogger{})
-	if err != nil {
-		return err
-	}
-	parallel, err := amqpmessage.Parallel(subscriber, c.InFlight)
-	if err != nil {
-		return err
-	}
-	poison, err := middleware.PoisonQueue(publisher, c.Queue+".dead")
-	if err != nil {
-		return err
-	}
-	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
-	if err != nil {
-		return err
-	}
-	idem.Install(router)
-	router.AddMiddleware(poison)
+func (c consumer) Serve(ctx context.Context, _ killtest.Random) error {
+	store := killtest.Must(postgres.New(ctx, killtest.Must(pgxpool.New(ctx, fmt.Sprint(c.Database, "&pool_max_conns=", c.InFlight+1)))))
+	publisher := killtest.Must(amqp.NewPublisher(brokerConfig(), watermill.NopLogger{}))
+	parallel := killtest.Must(amqpmessage.Parallel(killtest.Must(amqp.NewSubscriber(brokerConfig(), watermill.NopLogger{})), c.InFlight))
+	router := killtest.NewRouter(stoppingStore{store, c})
+	router.AddMiddleware(killtest.Must(middleware.PoisonQueue(publisher, c.Queue+dead)))
 	capture, db := c.call(), store.DB()
 	router.AddConsumerHandler("pay", c.Queue, parallel, func(msg *message.Message) error {
 		id := paymentOf(msg.UUID)
@@ -131,7 +82,7 @@ func paymentOf(eventID string) string {
 	return id
 }
 
-func (c *consumer) call() idempotency.Call[payment, receipt] {
+func (c consumer) call() idempotency.Call[payment, receipt] {
 	call := idempotency.Call[payment, receipt]{Name: "capture", Timeout: c.Timeout, Do: c.capture}
 	if c.Kind != noKeys {
 		call.Repeat = time.Hour
@@ -139,8 +90,8 @@ func (c *consumer) call() idempotency.Call[payment, receipt] {
 	return call
 }
 
-func (c *consumer) capture(ctx context.Context, key string, p payment) (r receipt, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Provider+"/capture?"+c.values(p.ID).Encode(), nil)
+func (c consumer) capture(ctx context.Context, key string, p payment) (r receipt, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.Provider+"/capture?"+url.Values{"payment": {p.ID}}.Encode(), nil)
 	if err != nil {
 		return r, err
 	}
@@ -161,10 +112,6 @@ func (c *consumer) capture(ctx context.Context, key string, p payment) (r receip
 	return r, errors.New(res.Status)
 }
 
-func (c *consumer) values(paymentID string) url.Values {
-	return url.Values{"payment": {paymentID}, "pid": {strconv.Itoa(os.Getpid())}}
-}
-
 // Points at which the test can kill a consumer, besides those of the provider.
 const (
 	beforeIntent = "before the intent"
@@ -174,13 +121,11 @@ const (
 )
 
 // stop gives the test time to kill this process.
-func (c *consumer) stop(point, paymentID string) error {
+func (c consumer) stop(point, paymentID string) error {
 	if !c.Points {
 		return nil
 	}
-	values := c.values(paymentID)
-	values.Set("point", point)
-	res, err := http.Get(c.Provider + "/stop?" + values.Encode())
+	res, err := http.Get(c.Provider + "/stop?" + url.Values{"payment": {paymentID}, "point": {point}}.Encode())
 	if err != nil {
 		return err
 	}
@@ -189,7 +134,7 @@ func (c *consumer) stop(point, paymentID string) error {
 
 type stoppingStore struct {
 	*postgres.Store
-	*consumer
+	consumer
 }
 
 func (s stoppingStore) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
@@ -216,7 +161,7 @@ func (s stoppingStore) Claim(ctx context.Context, c idempotency.Claim) (idempote
 
 type stoppingTx struct {
 	idempotency.Tx
-	*consumer
+	consumer
 	paymentID string
 }
 

@@ -1,20 +1,22 @@
-package order_test
+// Package shards checks that a shard whose database is down does not hold up the others. It needs PostgreSQL, Kafka and RabbitMQ.
+package shards_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest/ordered"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
@@ -23,14 +25,16 @@ import (
 // The service starts while only one of four tenants has a database that answers.
 func TestShardsInTrouble(t *testing.T) {
 	t.Parallel()
+	killtest.NeedBrokers(t)
 	const eventsEach, keysEach = 30, 10
 	for name, broker := range brokers.Keyed {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			run := killtest.Begin(t, 0)
 			outage, repair := context.WithCancel(t.Context())
 			defer repair()
-			store, pools := troubledShards(outage, t)
-			topic := "shards-" + watermill.NewShortUUID()
+			store, databases := troubledShards(outage, run)
+			topic := killtest.NewName()
 			subscriber, err := broker.Subscriber(brokers.Group{Name: topic, AtOnce: 2})
 			require.NoError(t, err)
 			require.NoError(t, subscriber.SubscribeInitialize(topic))
@@ -46,14 +50,12 @@ func TestShardsInTrouble(t *testing.T) {
 			require.NoError(t, publisher.Close())
 
 			consumeShards(t, store, topic, subscriber)
-			await(t, pools["healthy"], eventsEach)
+			run.AwaitQuery(databases["healthy"], eventsEach, ordered.Count)
 			repair()
 
-			for _, pool := range pools {
-				await(t, pool, eventsEach)
-				var effects, doubled, disordered int
-				require.NoError(t, pool.QueryRow(t.Context(), judge).Scan(&effects, &doubled, &disordered))
-				require.Equal(t, []int{eventsEach, 0, 0}, []int{effects, doubled, disordered})
+			for _, db := range databases {
+				run.AwaitQuery(db, eventsEach, ordered.Count)
+				run.Judge(eventsEach, ordered.Select, db)
 			}
 		})
 	}
@@ -67,12 +69,12 @@ func tenantOf(id string) string {
 // troubledShards also returns pools that the outage does not affect.
 //
 //nolint:contextcheck // The pools outlast the outage.
-func troubledShards(outage context.Context, t *testing.T) (*shards.Store, map[string]*pgxpool.Pool) {
-	t.Helper()
-	tenants, direct, affected := []string{"down", "silent", "healthy"}, map[string]*pgxpool.Pool{}, map[string]*pgxpool.Pool{}
+func troubledShards(outage context.Context, run *killtest.Run) (*shards.Store, map[string]*sql.DB) {
+	tenants, direct, affected := []string{"down", "silent", "healthy"}, map[string]*sql.DB{}, map[string]*pgxpool.Pool{}
 	for _, tenant := range tenants {
-		direct[tenant] = open(t, pgtest.Schema(t))
-		config := direct[tenant].Config()
+		address, db := ordered.NewDatabase(run)
+		direct[tenant] = db
+		config := killtest.Must(pgxpool.ParseConfig(address))
 		config.MaxConns = 3
 		config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 			if tenant == "down" && outage.Err() == nil {
@@ -83,29 +85,24 @@ func troubledShards(outage context.Context, t *testing.T) (*shards.Store, map[st
 			}
 			return new(net.Dialer).DialContext(ctx, network, address)
 		}
-		affected[tenant] = pgtest.Open(t, config)
+		affected[tenant] = pgtest.Open(run, config)
 	}
 	store, err := shards.NewLazy(tenants, func(ctx context.Context, tenant string) (shards.Shard, error) {
 		return postgres.New(ctx, affected[tenant])
 	}, tenantOf)
-	require.NoError(t, err)
+	require.NoError(run, err)
 	return store, direct
 }
 
 func consumeShards(t *testing.T, store *shards.Store, topic string, subscriber message.Subscriber) {
 	t.Helper()
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
-	require.NoError(t, err)
-	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
-	require.NoError(t, err)
-	idem.Install(router)
+	router := killtest.NewRouter(store)
 	router.AddConsumerHandler(topic, topic, subscriber, func(msg *message.Message) error {
 		shard, err := store.Shard(msg.Context(), tenantOf(msg.UUID))
 		if err != nil {
 			return err
 		}
-		_, err = shard.(*postgres.Store).DB().Exec(msg.Context(), "insert into effect (event_key, number) values ($1, $2::text::int)",
-			msg.Metadata.Get(brokers.KeyMetadata), string(msg.Payload))
+		_, err = shard.(*postgres.Store).DB().Exec(msg.Context(), ordered.Insert, msg.Metadata.Get(brokers.KeyMetadata), string(msg.Payload))
 		return err
 	})
 	stopped := make(chan error, 1)

@@ -1,12 +1,9 @@
-package main
+package chaos_test
 
 import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
-	"math/rand/v2"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,11 +13,11 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
-	_ "github.com/jackc/pgx/v5/stdlib" // the driver "pgx"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -46,75 +43,51 @@ var (
 // ackDeadline is how long a subscriber waits for an ack. That of watermill-sql and watermill-nats waits for 30 seconds.
 const ackDeadline = 2 * time.Second
 
-// serve runs the service of a shop until ctx ends. It makes a label and an invoice for each order, and notes each message that
-// follows from that.
-func serve(ctx context.Context, shop string) error {
-	db, err := sql.Open("pgx", os.Getenv(postgresURL))
-	if err != nil {
-		return err
-	}
-	boxes, err := openOutboxes(ctx, db, shop)
-	if err != nil {
-		return err
-	}
-	store, exec, err := openStore(ctx, db, shop)
-	if err != nil {
-		return err
-	}
-	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix(shop+"."), idempotency.WithObserver(printDuplicate))
-	if err != nil {
-		return err
-	}
+// The service of a shop makes a label and an invoice for each order, and notes each message that follows from that.
+type service struct {
+	Shop     string // It is the name of the broker.
+	Database string
+	Run      string // It keeps the topics apart from those of earlier runs.
+}
+
+func (s service) topic(name string) string { return name + "-" + s.Run }
+
+//nolint:contextcheck // Each message has a context.
+func (s service) Serve(ctx context.Context, random killtest.Random) error {
+	db, broker := killtest.Must(sql.Open("pgx", s.Database)), brokers.Keyed[s.Shop]
+	boxes := openOutboxes(ctx, db, s.Shop)
+	store, exec := s.openStore(ctx, db)
+	idem := killtest.Must(idempotency.New(store, idempotency.WithSubscriberPrefix(s.Shop+"."), idempotency.WithObserver(reportDuplicate)))
 	// The router closes its publisher while the outboxes still forward, so they have another one.
-	forwarded, err := brokers.Keyed[shop].Publisher()
-	if err != nil {
-		return err
-	}
-	publisher, err := brokers.Keyed[shop].Publisher()
-	if err != nil {
-		return err
-	}
-	poisonQueue, err := middleware.PoisonQueue(publisher, deadLetters)
-	if err != nil {
-		return err
-	}
-	router, err := message.NewRouter(message.RouterConfig{}, watermill.NewSlogLogger(nil))
-	if err != nil {
-		return err
-	}
-	idem.Install(router) //nolint:contextcheck // each message has a context
-	router.AddMiddleware(poisonQueue)
+	forwarded, publisher := killtest.Must(broker.Publisher()), killtest.Must(broker.Publisher())
+	router := killtest.Must(message.NewRouter(message.RouterConfig{}, watermill.NewSlogLogger(nil)))
+	idem.Install(router)
+	router.AddMiddleware(killtest.Must(middleware.PoisonQueue(publisher, s.topic(deadLetters))))
 	router.AddSubscriberDecorators(func(s message.Subscriber) (message.Subscriber, error) { return impatient{s}, nil })
 
-	subscribers := make(map[brokers.Group]message.Subscriber)
-	for group := range topics {
-		if subscribers[group], err = brokers.Keyed[shop].Subscriber(group); err != nil {
-			return err
-		}
-	}
-	write := func(msg *message.Message, order int, label string) error { //nolint:contextcheck // see above
+	toShip, toBill := killtest.Must(broker.Subscriber(shipping)), killtest.Must(broker.Subscriber(billing))
+	write := func(msg *message.Message, order int, label string) error {
 		ctx, want := msg.Context(), msg.Metadata.Get(destination)
 		if msg.Metadata.Get(middleware.PoisonedTopicKey) != "" {
-			want = deadLetters
+			want = s.topic(deadLetters)
 		}
 		return exec(ctx, "insert into effect values ($1, $2, $3, $4, $5)",
-			shop, message.HandlerNameFromCtx(ctx), order, label, message.SubscribeTopicFromCtx(ctx) != want)
+			s.Shop, message.HandlerNameFromCtx(ctx), order, label, message.SubscribeTopicFromCtx(ctx) != want)
 	}
 	var tried sync.Map
-	//nolint:contextcheck // each message has a context
-	router.AddHandler("create-label", orders, subscribers[shipping], labels, publisher, func(msg *message.Message) ([]*message.Message, error) {
+	router.AddHandler("create-label", s.topic(orders), toShip, s.topic(labels), publisher, func(msg *message.Message) ([]*message.Message, error) {
 		order, err := strconv.Atoi(string(msg.Payload))
 		if err != nil {
 			return nil, err
 		}
-		label := followUp(msg, labels)
+		label := followUp(msg, s.topic(labels))
 		if err := write(msg, order, label.UUID); err != nil {
 			return nil, err
 		}
 		if _, isRetry := tried.LoadOrStore(order, true); !isRetry {
-			switch chance := rand.N(200); {
+			switch chance := random.IntN(200); {
 			case chance == 0: // the printer is slow
-				time.Sleep(ackDeadline + time.Second)
+				<-time.After(ackDeadline + time.Second)
 			case chance < 20:
 				return nil, errors.New("out of paper")
 			}
@@ -125,11 +98,11 @@ func serve(ctx context.Context, shop string) error {
 		order, err := strconv.Atoi(strings.TrimSuffix(string(msg.Payload), unreadable))
 		return errors.Join(err, write(msg, order, msg.UUID))
 	}
-	router.AddConsumerHandler("note-label", labels, subscribers[shipping], note)
-	router.AddConsumerHandler("note-dead-letter", deadLetters, subscribers[shipping], note)
-	router.AddConsumerHandler("create-invoice", orders, subscribers[billing], createInvoice(note, boxes)) //nolint:contextcheck // see above
-	router.AddConsumerHandler("note-invoice", invoices, subscribers[billing], note)
-	router.AddConsumerHandler("note-archived-invoice", archivedInvoices, subscribers[billing], note)
+	router.AddConsumerHandler("note-label", s.topic(labels), toShip, note)
+	router.AddConsumerHandler("note-dead-letter", s.topic(deadLetters), toShip, note)
+	router.AddConsumerHandler("create-invoice", s.topic(orders), toBill, s.createInvoice(note, boxes, random))
+	router.AddConsumerHandler("note-invoice", s.topic(invoices), toBill, note)
+	router.AddConsumerHandler("note-archived-invoice", s.topic(archivedInvoices), toBill, note)
 
 	running, ctx := errgroup.WithContext(ctx)
 	running.Go(func() error { return router.Run(ctx) })
@@ -187,29 +160,24 @@ func handOver(msg *message.Message, out chan<- *message.Message) {
 	}
 }
 
-// printDuplicate prints a byte for each duplicate.
-func printDuplicate(_ context.Context, r idempotency.Result) {
+func reportDuplicate(_ context.Context, r idempotency.Result) {
 	if r.Outcome == idempotency.Duplicate {
-		fmt.Print(".")
+		killtest.Report("duplicate", "")
 	}
 }
 
 // openStore returns a store and a function that joins the transaction of a message. Each shop uses another package.
-func openStore(ctx context.Context, db *sql.DB, shop string) (idempotency.Store, func(ctx context.Context, query string, args ...any) error, error) {
-	if shop == "kafka" {
-		pool, err := pgxpool.New(ctx, os.Getenv(postgresURL))
-		if err != nil {
-			return nil, nil, err
-		}
-		store, err := postgres.New(ctx, pool)
+func (s service) openStore(ctx context.Context, db *sql.DB) (idempotency.Store, func(ctx context.Context, query string, args ...any) error) {
+	if s.Shop == "kafka" {
+		store := killtest.Must(postgres.New(ctx, killtest.Must(pgxpool.New(ctx, s.Database))))
 		return store, func(ctx context.Context, query string, args ...any) error {
 			_, err := store.DB().Exec(ctx, query, args...)
 			return err
-		}, err
+		}
 	}
-	store, err := sqlstore.New(ctx, db, sqlstore.PostgreSQL())
+	store := killtest.Must(sqlstore.New(ctx, db, sqlstore.PostgreSQL()))
 	return store, func(ctx context.Context, query string, args ...any) error {
 		_, err := store.DB().ExecContext(ctx, query, args...)
 		return err
-	}, err
+	}
 }

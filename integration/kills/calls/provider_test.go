@@ -2,13 +2,12 @@ package calls_test
 
 import (
 	"encoding/json"
-	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
-	"strconv"
 	"sync"
-	"testing"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 )
 
 // provider is the other service.
@@ -16,10 +15,11 @@ type provider struct {
 	kind   kind
 	faulty float64 // the share of calls that fail
 	slow   time.Duration
+	random killtest.Random
 
 	mu      sync.Mutex
 	charges map[string]int // by payment
-	stops   map[stop]func(pid int)
+	stops   map[stop]func()
 }
 
 // stop is a point that a consumer reaches with a payment.
@@ -32,19 +32,19 @@ const (
 	afterExecution  = "during the call, after it was executed"
 )
 
-func startProvider(t *testing.T, p *provider) (url string) {
-	t.Helper()
-	p.charges, p.stops = make(map[string]int), make(map[stop]func(pid int))
+func startProvider(run *killtest.Run, p *provider) (url string) {
+	p.random = run.Random
+	p.charges, p.stops = make(map[string]int), make(map[stop]func())
 	mux := http.NewServeMux()
 	mux.HandleFunc("/stop", func(_ http.ResponseWriter, r *http.Request) { p.reach(r, r.FormValue("point")) })
 	mux.HandleFunc("/capture", p.capture)
 	server := httptest.NewServer(mux)
-	t.Cleanup(server.Close)
+	run.Cleanup(server.Close)
 	return server.URL
 }
 
 // at calls fn once, when a consumer reaches a point.
-func (p *provider) at(point, paymentID string, fn func(pid int)) {
+func (p *provider) at(point, paymentID string, fn func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stops[stop{point, paymentID}] = fn
@@ -57,8 +57,7 @@ func (p *provider) reach(r *http.Request, point string) (isStopped bool) {
 	delete(p.stops, at)
 	p.mu.Unlock()
 	if fn != nil {
-		pid, _ := strconv.Atoi(r.FormValue("pid"))
-		fn(pid)
+		fn()
 	}
 	return fn != nil
 }
@@ -71,8 +70,8 @@ func (p *provider) capture(w http.ResponseWriter, r *http.Request) {
 	p.reach(r, beforeExecution)
 
 	fault := -1
-	if rand.Float64() < p.faulty {
-		fault = rand.IntN(4)
+	if p.random.Float64() < p.faulty {
+		fault = p.random.IntN(4)
 	}
 	if fault == 0 {
 		http.Error(w, "try again later", http.StatusServiceUnavailable)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -60,34 +61,34 @@ func book(db *gorm.DB, request string, showID int64) error {
 	})
 }
 
-// serve runs an instance of the service. The names of its queues begin with queue.
-func serve(address, queue string) error {
-	ctx := context.Background()
-	pool := must(sql.Open("mysql", address))
+// The names of all queues of a service begin with Queue.
+type service struct{ Database, Queue string }
+
+func (s service) Serve(ctx context.Context, _ killtest.Random) error {
+	pool := killtest.Must(sql.Open("mysql", s.Database))
 	pool.SetMaxOpenConns(16)
 	pool.SetMaxIdleConns(16)
 	if err := sqlstore.Migrate(ctx, pool, sqlstore.MySQL()); err != nil {
 		return err
 	}
-	store := must(sqlstore.New(ctx, pool, sqlstore.MySQL()))
-	db := must(openGORM(store.DB()))
+	store := killtest.Must(sqlstore.New(ctx, pool, sqlstore.MySQL()))
+	db := killtest.Must(openGORM(store.DB()))
 	if err := outbox.Migrate(ctx, store.DB()); err != nil {
 		return err
 	}
-	box := must(outbox.New(ctx, store.DB()))
+	box := killtest.Must(outbox.New(ctx, store.DB()))
 
 	log, rabbitMQ := watermill.NewSlogLogger(nil), brokers.All["rabbitmq"]
-	publisher := must(rabbitMQ.Publisher())
-	router := must(message.NewRouter(message.RouterConfig{}, nil))
-	must(idempotency.New(store, idempotency.WithLogger(log))).Install(router)
-	router.AddMiddleware(recordDeliveries(db), must(middleware.PoisonQueue(publisher, queue+dead)))
-	router.AddConsumerHandler("book", queue, must(rabbitMQ.Subscriber(queue, instances)), func(msg *message.Message) error {
-		if err := book(db.WithContext(msg.Context()), msg.UUID, must(strconv.ParseInt(string(msg.Payload), 10, 64))); err != nil {
+	publisher := killtest.Must(rabbitMQ.Publisher())
+	router := killtest.NewRouter(store, idempotency.WithLogger(log))
+	router.AddMiddleware(recordDeliveries(db), killtest.Must(middleware.PoisonQueue(publisher, s.Queue+dead)))
+	router.AddConsumerHandler("book", s.Queue, killtest.Must(rabbitMQ.Subscriber(s.Queue, instances)), func(msg *message.Message) error {
+		if err := book(db.WithContext(msg.Context()), msg.UUID, killtest.Must(strconv.ParseInt(string(msg.Payload), 10, 64))); err != nil {
 			return err
 		}
-		return box.Publish(queue+booked, message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(msg.UUID)))
+		return box.Publish(s.Queue+booked, message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(msg.UUID)))
 	})
-	router.AddConsumerHandler("write", queue+booked, must(rabbitMQ.Subscriber(queue+booked, instances)), func(msg *message.Message) error {
+	router.AddConsumerHandler("write", s.Queue+booked, killtest.Must(rabbitMQ.Subscriber(s.Queue+booked, instances)), func(msg *message.Message) error {
 		return db.WithContext(msg.Context()).Create(&letter{Request: string(msg.Payload)}).Error
 	})
 
@@ -112,11 +113,4 @@ func recordDeliveries(db *gorm.DB) message.HandlerMiddleware {
 			return produced, err
 		}
 	}
-}
-
-func must[T any](value T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return value
 }

@@ -1,0 +1,84 @@
+package parking_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+const atOnce = 8
+
+// A consumer notes each event in the database. Of all attempts, 15 % fail after their write.
+type consumer struct{ Broker, Topic, Driver, Address string }
+
+func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
+	slog.SetLogLoggerLevel(slog.LevelWarn)
+	store, note, err := c.open(ctx)
+	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
+		return err
+	}
+	if err := parking.Migrate(ctx, store); err != nil {
+		return err
+	}
+	lot := killtest.Must(parking.New(ctx, store, parking.WithBackoff(200*time.Millisecond, time.Second), parking.WithLogger(watermill.NopLogger{})))
+	router := killtest.NewRouter(store, idempotency.WithRetries(0))
+	router.AddConsumerHandler("note", c.Topic, lot.Subscriber("note", c.subscriber()), func(msg *message.Message) error {
+		key, number, _ := strings.Cut(msg.UUID, "/")
+		if err := note(msg.Context(), key, number); err != nil {
+			return err
+		}
+		switch chance := random.IntN(100); {
+		case chance < 3:
+			return idempotency.Unavailable(errors.New("the printer is off"))
+		case chance < 15:
+			return errors.New("out of paper")
+		}
+		return nil
+	})
+	return router.Run(ctx)
+}
+
+func (c consumer) subscriber() brokers.Subscriber {
+	return killtest.Must(brokers.Keyed[c.Broker].Subscriber(brokers.Group{Name: c.Topic, AtOnce: atOnce, IsOrdered: true}))
+}
+
+// open returns a store, and a function that writes an effect.
+func (c consumer) open(ctx context.Context) (idempotency.Store, func(ctx context.Context, key, number string) error, error) {
+	if c.Driver == "mysql" {
+		db := killtest.Must(sql.Open(c.Driver, c.Address))
+		db.SetMaxOpenConns(atOnce + 1)
+		db.SetMaxIdleConns(atOnce + 1)
+		if err := sqlstore.Migrate(ctx, db, sqlstore.MySQL()); err != nil {
+			return nil, nil, err
+		}
+		store, err := sqlstore.New(ctx, db, sqlstore.MySQL())
+		return store, func(ctx context.Context, key, number string) error {
+			_, err := store.DB().ExecContext(ctx, "insert into effect (event_key, number) values (?, ?)", key, number)
+			return err
+		}, err
+	}
+	pool := killtest.Must(pgxpool.New(ctx, c.Address+"&pool_max_conns=9"))
+	if err := postgres.Migrate(ctx, pool); err != nil {
+		return nil, nil, err
+	}
+	store, err := postgres.New(ctx, pool)
+	return store, func(ctx context.Context, key, number string) error {
+		_, err := store.DB().Exec(ctx, "insert into effect (event_key, number) values ($1, $2)", key, number)
+		return err
+	}, err
+}
