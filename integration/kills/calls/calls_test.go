@@ -162,7 +162,7 @@ func TestCrashPoints(t *testing.T) {
 	for _, kind := range []kind{withKeys, noKeys} {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
-			w := setup(killtest.Begin(t, 0), &provider{kind: kind}, consumer{InFlight: 1, Timeout: time.Hour, Points: true})
+			w := setup(killtest.Begin(t, 0), &provider{kind: kind}, consumer{InFlight: 1, Timeout: await.Patience, Points: true})
 			points := []string{beforeIntent, neverExecuted, beforeExecution, afterExecution, beforeSave, beforeCommit, afterCommit}
 			reached, killed := make(chan struct{}, len(points)), make(chan struct{}, len(points))
 			defer close(killed)
@@ -217,7 +217,7 @@ func (w *world) requireAllPaidOnce() {
 // first is under way.
 func TestTwoInstances(t *testing.T) {
 	t.Parallel()
-	w := setup(killtest.Begin(t, 0), &provider{kind: noKeys}, consumer{InFlight: 1, Timeout: time.Hour, Points: true})
+	w := setup(killtest.Begin(t, 0), &provider{kind: noKeys}, consumer{InFlight: 1, Timeout: await.Patience, Points: true})
 	isUnderWay, isAskedAgain := make(chan struct{}), make(chan struct{})
 	w.at(beforeExecution, "1", func() {
 		w.at(beforeIntent, "1", func() { close(isAskedAgain) })
