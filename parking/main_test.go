@@ -204,6 +204,8 @@ func (f *feed) send(ids ...string) {
 
 func (f *feed) deliver(msg *message.Message) {
 	f.t.Helper()
+	// Without time between them, no event would meet a retry.
+	<-time.After(10 * time.Millisecond)
 	f.messages <- msg
 	await.Receive(f.t, msg.Acked())
 }

@@ -80,7 +80,7 @@ func TestRetryIsKeptIfOuterMiddlewareEndsIt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
-				s := newShop(t, parking.WithRetries(2))
+				s := newShop(t, parking.WithRetries(2), parking.WithBackoff(time.Second, time.Second))
 				s.leaveParked()
 				s.outer = slices.Concat(outer, []message.HandlerMiddleware{before(s.failing("a1", errBroken))})
 

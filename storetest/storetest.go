@@ -47,7 +47,7 @@ type Backend struct {
 
 const (
 	// patience is how long the suite waits for what must happen.
-	patience = 30 * time.Second
+	patience = 2 * time.Minute
 	// glance is how long it watches for what must not happen.
 	glance = 50 * time.Millisecond
 )

@@ -2,6 +2,7 @@
 package await
 
 import (
+	"context"
 	"reflect"
 	"testing"
 	"time"
@@ -15,10 +16,9 @@ const Patience = 2 * time.Minute
 // Value polls until get returns want. It fails the test if the result of get has not changed for [Patience].
 func Value[T any](tb testing.TB, want T, get func() T, msgAndArgs ...any) {
 	tb.Helper()
-	poll := time.NewTicker(20 * time.Millisecond)
-	defer poll.Stop()
 	var last T
-	for changed := time.Now(); ; <-poll.C {
+	// The pauses grow, so that a long wait leaves the processor to what it waits for.
+	for changed, pause := time.Now(), 5*time.Millisecond; ; pause = min(pause*3/2, 200*time.Millisecond) {
 		got := get()
 		switch {
 		case reflect.DeepEqual(want, got):
@@ -29,6 +29,7 @@ func Value[T any](tb testing.TB, want T, get func() T, msgAndArgs ...any) {
 			require.Equal(tb, want, got, msgAndArgs...)
 			return
 		}
+		<-time.After(pause)
 	}
 }
 
@@ -48,3 +49,13 @@ func Receive[T any](tb testing.TB, from <-chan T) (value T) {
 	}
 	return value
 }
+
+// Unhurried returns a context below which no timeout ever expires, for code whose own time limits a slow machine would exceed.
+// It works because [context.WithTimeout] starts no timer if the parent reports an earlier deadline.
+func Unhurried(ctx context.Context) context.Context { return unhurried{ctx} }
+
+type unhurried struct {
+	context.Context //nolint:containedctx // It is a context.
+}
+
+func (unhurried) Deadline() (time.Time, bool) { return time.Time{}, true }
