@@ -29,7 +29,7 @@ type backend struct {
 
 func open(t *testing.T, config *pgxpool.Config) backend {
 	t.Helper()
-	b := backend{pool: pgtest.Open(t, config), schema: pgtest.SchemaAt(t, config.ConnString())}
+	b := backend{pool: pgtest.Open(t, config), schema: pgtest.Schema(t)}
 	require.NoError(t, postgres.Migrate(t.Context(), b.pool, postgres.WithSchema(b.schema)))
 	var err error
 	b.Store, err = postgres.New(t.Context(), b.pool, postgres.WithSchema(b.schema))

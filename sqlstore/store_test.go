@@ -29,7 +29,7 @@ func openDB(t *testing.T, config *pgx.ConnConfig, size int) *sql.DB {
 
 func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 	t.Helper()
-	return sqltest.Open(t, openDB(t, config, size), sqlstore.PostgreSQL(), pgtest.SchemaAt(t, config.ConnString()))
+	return sqltest.Open(t, openDB(t, config, size), sqlstore.PostgreSQL(), pgtest.Schema(t))
 }
 
 // TestStore runs on PostgreSQL with pgx. Module sqlstore/drivertest has the other drivers and SQLite.

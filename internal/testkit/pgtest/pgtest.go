@@ -17,11 +17,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
-// These environment variables name the main server and the newest version that is tested.
-const (
-	URLVariable   = "IDEMPOTENCY_POSTGRES_URL"
-	URL18Variable = "IDEMPOTENCY_POSTGRES18_URL"
-)
+// URLVariable is the environment variable that holds the address of the server.
+const URLVariable = string(servers.PostgreSQL)
 
 // URL returns the address of the server. Without one the test fails; under -short it is skipped.
 func URL(tb testing.TB) string {
@@ -53,8 +50,7 @@ func Pool(tb testing.TB, n int32) *pgxpool.Pool {
 	return Open(tb, Config(tb, n))
 }
 
-// Schema makes an empty schema, drops it with the test, and returns its name. The search path does not
-// lead to it.
+// Schema makes an empty schema, drops it with the test, and returns its name. The search path does not lead to it.
 func Schema(tb testing.TB) string {
 	tb.Helper()
 	return SchemaAt(tb, URL(tb))
