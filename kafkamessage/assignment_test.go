@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fake is a partition without Kafka, for what takes hours there or depends on chance.
+// fake is a partition without Kafka, for what takes hours there, or depends on chance or on the speed of the machine.
 type fake struct {
 	sarama.ConsumerGroupSession
 	sarama.ConsumerGroupClaim
@@ -40,18 +40,33 @@ func consume(t *testing.T, n int, unmarshaler kafka.Unmarshaler) (f *fake, end f
 
 func resume(t *testing.T, n int, unmarshaler kafka.Unmarshaler, saved *checkpoint) (f *fake, end func()) {
 	t.Helper()
-	logger := watermill.NewCaptureLogger()
-	subscriber, err := Parallel(kafka.SubscriberConfig{Brokers: []string{"none"}, Unmarshaler: unmarshaler, ConsumerGroup: "shipping"}, n, logger)
+	return subscribe(t, newSubscriber(t, n, unmarshaler), saved)
+}
+
+func newSubscriber(t *testing.T, n int, unmarshaler kafka.Unmarshaler) *Subscriber {
+	t.Helper()
+	config := kafka.SubscriberConfig{Brokers: []string{"none"}, Unmarshaler: unmarshaler, ConsumerGroup: "shipping"}
+	subscriber, err := Parallel(config, n, watermill.NewCaptureLogger())
 	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
+	return subscriber
+}
+
+// subscribe adds a topic with one partition to the subscriber.
+func subscribe(t *testing.T, subscriber *Subscriber, saved *checkpoint) (f *fake, end func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(subscriber.closing)
 	f = &fake{
-		ctx: ctx, incoming: make(chan *sarama.ConsumerMessage, 20_000), logger: logger, messages: make(chan *message.Message),
-		returned: make(chan error, 1), marked: saved.offset, metadata: saved.metadata(),
+		ctx: ctx, incoming: make(chan *sarama.ConsumerMessage, 20_000), logger: subscriber.logger.(*watermill.CaptureLoggerAdapter),
+		messages: make(chan *message.Message), returned: make(chan error, 1), marked: saved.offset, metadata: saved.metadata(),
 	}
-	sub := &subscription{Subscriber: subscriber, ctx: t.Context(), logger: logger, messages: f.messages}
+	sub := &subscription{Subscriber: subscriber, ctx: subscriber.closing, logger: f.logger, messages: f.messages, ticket: make(chan struct{}, 1)}
 	sub.decoder.unmarshaler = subscriber.config.Unmarshaler
 	f.member = &member{subscription: sub, checkpoints: map[int32]*checkpoint{0: saved}}
-	t.Cleanup(sub.handlers.Wait)
+	t.Cleanup(func() {
+		subscriber.close()
+		sub.handlers.Wait()
+	})
+	sub.handlers.Go(func() { subscriber.slots.reserve(sub.ctx) })
 	sub.handlers.Go(func() { f.returned <- f.member.ConsumeClaim(f, f) })
 	return f, func() {
 		cancel()
@@ -174,6 +189,8 @@ func TestOthersWaitAfterAnHourBehindAnEvent(t *testing.T) {
 		f, end := consume(t, 4, kafka.DefaultMarshaler{})
 		f.publish(0, "a")
 		go func() {
+			// No event may arrive at the same instant as the partition's tick, because either could come first.
+			<-time.After(time.Millisecond)
 			for offset := range int64(100) {
 				<-time.After(5 * time.Minute)
 				f.publish(1+offset, fmt.Sprint(offset))
@@ -304,5 +321,25 @@ func TestAnEventIsRevokedAfterTheRebalanceTimeout(t *testing.T) {
 		<-ctx.Done()
 
 		require.ErrorAs(t, context.Cause(ctx), new(interface{ Revoked() bool }))
+	})
+}
+
+// watermill-kafka does not wait, so each shutdown leads to duplicates.
+func TestCloseCommitsWhatFinishesSoon(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f, end := consume(t, 2, nil)
+		defer end()
+		f.publish(0, "a")
+		f.publish(1, "b")
+		first, second := <-f.messages, <-f.messages
+
+		require.NoError(t, f.member.Close())
+		<-time.After(grace - time.Millisecond)
+		first.Ack()
+		second.Ack()
+
+		require.NoError(t, <-f.returned)
+		require.Equal(t, int64(2), f.marked)
 	})
 }

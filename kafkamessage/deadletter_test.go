@@ -85,7 +85,7 @@ func (t *topic) publisher(marshaler kafka.Marshaler) message.Publisher {
 	t.Helper()
 	config := *t.config
 	config.Producer.Compression, config.Producer.MaxMessageBytes = sarama.CompressionZSTD, 64<<20
-	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers(), Marshaler: marshaler, OverwriteSaramaConfig: &config}, nil)
+	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: t.brokers, Marshaler: marshaler, OverwriteSaramaConfig: &config}, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, publisher.Close()) })
 	return publisher

@@ -22,26 +22,22 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
 }
 
-// patience is how long a test waits for something that must happen.
-const patience = 30 * time.Second
+// patience is how long a test waits for something that must happen. Only a test that fails waits that long.
+const patience = 2 * time.Minute
 
 // topic is a topic with a consumer group of the same name. Change config before the clients are made.
 type topic struct {
 	*testing.T
-	name   string
-	config *sarama.Config
-	admin  sarama.ClusterAdmin
-	logger *watermill.CaptureLoggerAdapter
+	name    string
+	brokers []string
+	config  *sarama.Config
+	admin   sarama.ClusterAdmin
+	logger  *watermill.CaptureLoggerAdapter
 }
 
 func newTopic(t *testing.T, partitions int32) *topic {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs Kafka: not run with -short")
-	}
-	if os.Getenv("IDEMPOTENCY_KAFKA_BROKERS") == "" {
-		t.Fatal("IDEMPOTENCY_KAFKA_BROKERS is not set; run: make services && . .services/env")
-	}
+	brokers := addresses(t, "IDEMPOTENCY_KAFKA_BROKERS")
 	config := kafka.DefaultSaramaSubscriberConfig()
 	config.Version = sarama.V2_1_0_0
 	config.Metadata.AllowAutoTopicCreation = false
@@ -50,12 +46,16 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	config.Consumer.Group.Heartbeat.Interval = 200 * time.Millisecond
 	config.Producer.Return.Successes = true
 	config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, sarama.WaitForAll, 1 // keeps the order
+	// The default timeouts are too short for a busy machine. With 3 seconds, Kafka reports a failure and creates the topic anyway.
+	config.Admin.Timeout, config.Producer.Timeout, config.Net.ReadTimeout = patience, patience, patience
+	config.Consumer.Group.Session.Timeout = patience / 2
+	// A refresh would end the session if it came while a test recreates its topic.
+	config.Metadata.RefreshFrequency = time.Hour
 	unchanged := *config
-	admin, err := sarama.NewClusterAdmin(brokers(), &unchanged)
+	admin, err := sarama.NewClusterAdmin(brokers, &unchanged)
 	require.NoError(t, err)
-	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), config: config, admin: admin, logger: watermill.NewCaptureLogger()}
+	topic := &topic{T: t, name: "kafkamessage-" + watermill.NewShortUUID(), brokers: brokers, config: config, admin: admin, logger: watermill.NewCaptureLogger()}
 	topic.create(partitions)
-	topic.awaitCoordinator()
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the subscribers logged: %+v", topic.logger.Captured())
@@ -66,45 +66,46 @@ func newTopic(t *testing.T, partitions int32) *topic {
 	return topic
 }
 
-func brokers() []string { return strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",") }
+// addresses skips the test under -short, and fails it if the variable is not set.
+func addresses(t *testing.T, variable string) []string {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("needs Kafka: not run with -short")
+	}
+	require.NotEmpty(t, os.Getenv(variable), "%s is not set; run: make services && . .services/env", variable)
+	return strings.Split(os.Getenv(variable), ",")
+}
 
 // create returns when the topic can be used.
 func (t *topic) create(partitions int32) {
 	t.Helper()
-	require.Eventually(t, func() bool { // Kafka may still be deleting an old topic of that name
-		return t.admin.CreateTopic(t.name, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false) == nil
-	}, patience, 20*time.Millisecond)
-	for partition := range partitions {
-		t.awaitEmpty(partition)
-	}
+	require.NoError(t, t.admin.CreateTopic(t.name, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
+	t.awaitNew(0, partitions)
 }
 
-// awaitEmpty waits until the broker serves a new partition. An answer is not enough, because a busy broker serves a deleted topic
-// for a while, and then deletes the events that it has accepted.
-func (t *topic) awaitEmpty(partition int32) {
+// awaitNew waits until the broker serves the group and a range of new partitions. They must be empty, because a busy broker serves
+// a deleted topic for a while, and then deletes the events that it has accepted.
+func (t *topic) awaitNew(from, to int32) {
 	t.Helper()
-	client, err := sarama.NewClient(brokers(), t.config)
+	client, err := sarama.NewClient(t.brokers, t.config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
-	require.Eventually(t, func() bool {
-		end, err := client.GetOffset(t.name, partition, sarama.OffsetNewest)
-		return err == nil && end == 0
-	}, patience, 10*time.Millisecond)
-}
-
-// awaitCoordinator waits until the broker serves the group. A new broker names a coordinator before it has loaded its offsets.
-func (t *topic) awaitCoordinator() {
-	t.Helper()
-	require.Eventually(t, func() bool {
+	await(t.T, func() bool {
+		for partition := from; partition < to; partition++ {
+			if end, err := client.GetOffset(t.name, partition, sarama.OffsetNewest); err != nil || end != 0 {
+				return false
+			}
+		}
+		// A new broker names a coordinator before it has loaded its offsets.
 		_, err := t.admin.ListConsumerGroupOffsets(t.name, map[string][]int32{t.name: {0}})
 		return err == nil
-	}, patience, 20*time.Millisecond)
+	}, "Kafka does not serve the topic")
 }
 
 // publish publishes events such as "a1", whose key is "a". Those such as "1" have no key.
 func (t *topic) publish(ids ...string) {
 	t.Helper()
-	producer, err := sarama.NewSyncProducer(brokers(), t.config)
+	producer, err := sarama.NewSyncProducer(t.brokers, t.config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, producer.Close()) }()
 	var events []*sarama.ProducerMessage
@@ -134,7 +135,7 @@ func series(n int, keys ...string) (ids []string) {
 func (t *topic) subscriber(n int, change ...func(*kafka.SubscriberConfig)) *kafkamessage.Subscriber {
 	t.Helper()
 	config := kafka.SubscriberConfig{
-		Brokers: brokers(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: t.name, OverwriteSaramaConfig: t.config,
+		Brokers: t.brokers, Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: t.name, OverwriteSaramaConfig: t.config,
 		NackResendSleep: 10 * time.Millisecond,
 	}
 	for _, change := range change {
@@ -168,7 +169,7 @@ func (t *topic) lastCommit() *sarama.OffsetFetchResponseBlock {
 
 func (t *topic) awaitCommitted(offset int64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return t.committed() == offset }, patience, 20*time.Millisecond, "offset %d", offset)
+	await(t.T, func() bool { return t.committed() == offset }, "the offset is not %d", offset)
 }
 
 // logged returns the errors that contain the text. The subscribers must be closed.
@@ -191,6 +192,13 @@ func (t *topic) commit(offset int64, metadata string) {
 	response, err := coordinator.CommitOffset(request)
 	require.NoError(t, err)
 	require.Equal(t, sarama.ErrNoError, response.Errors[t.name][0])
+}
+
+func await(t *testing.T, condition func() bool, msgAndArgs ...any) {
+	t.Helper()
+	for began := time.Now(); !condition(); <-time.After(20 * time.Millisecond) {
+		require.Less(t, time.Since(began), patience, msgAndArgs...)
+	}
 }
 
 func receive[T any](t *testing.T, from <-chan T) (value T) {

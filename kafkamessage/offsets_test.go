@@ -131,7 +131,7 @@ func TestTheLagReachesZeroAfterTransactions(t *testing.T) {
 	config := *topic.config
 	config.Producer.Transaction.ID, config.Producer.Transaction.Retry.Backoff = topic.name, 500*time.Millisecond
 	config.Producer.Compression = sarama.CompressionZSTD
-	producer, err := sarama.NewSyncProducer(brokers(), &config)
+	producer, err := sarama.NewSyncProducer(topic.brokers, &config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, producer.Close()) }()
 	transact := func(id string, end func() error) {
@@ -172,7 +172,7 @@ func TestNewPartitionsAreRead(t *testing.T) {
 	take(t, 1, messages)
 
 	require.NoError(t, topic.admin.CreatePartitions(topic.name, 2, nil, false))
-	topic.awaitEmpty(1)
+	topic.awaitNew(1, 2)
 	topic.publish("a2", "b1")
 
 	require.ElementsMatch(t, []string{"a2", "b1"}, take(t, 2, messages))

@@ -130,6 +130,7 @@ func TestOneAtATimeIsOneOfEachPartition(t *testing.T) {
 func TestFunctionsOfWatermillKafkaFindTheEvent(t *testing.T) {
 	t.Parallel()
 	topic := newTopic(t, 1)
+	before := time.Now().Truncate(time.Millisecond)
 	topic.publish("a1", "b1")
 	subscriber := topic.subscriber(1)
 	type mine struct{}
@@ -147,7 +148,7 @@ func TestFunctionsOfWatermillKafkaFindTheEvent(t *testing.T) {
 	require.Equal(t, "b", string(key))
 	require.Zero(t, partition)
 	require.Equal(t, int64(1), offset)
-	require.WithinDuration(t, time.Now(), timestamp, patience)
+	require.WithinRange(t, timestamp, before, time.Now())
 	require.Equal(t, "value", ctx.Value(mine{}))
 }
 
@@ -159,12 +160,12 @@ func TestTopicsCanBeCreatedAndMeasured(t *testing.T) {
 		c.InitializeTopicDetails = &sarama.TopicDetail{NumPartitions: 3, ReplicationFactor: 1}
 	})
 
-	require.Eventually(t, func() bool { return subscriber.SubscribeInitialize(topic.name) == nil }, patience, 20*time.Millisecond)
+	require.NoError(t, subscriber.SubscribeInitialize(topic.name))
 
-	require.Eventually(t, func() bool {
-		offsets, err := subscriber.PartitionOffset(topic.name)
-		return err == nil && len(offsets) == 3
-	}, patience, 20*time.Millisecond)
+	topic.awaitNew(0, 3)
+	offsets, err := subscriber.PartitionOffset(topic.name)
+	require.NoError(t, err)
+	require.Len(t, offsets, 3)
 }
 
 // Nothing stays behind when the subscriber closes, which TestMain checks.
@@ -177,26 +178,21 @@ func TestTracing(t *testing.T) {
 	require.NoError(t, subscriber.Close())
 }
 
-// watermill-kafka does not wait, so each shutdown leads to duplicates.
-func TestCloseCommitsWhatFinishesSoon(t *testing.T) {
+// TestCloseCommitsWhatFinishesSoon covers handlers that are still running.
+func TestCloseCommitsWhatHasFinished(t *testing.T) {
 	t.Parallel()
 	topic := newTopic(t, 1)
+	topic.config.Consumer.Offsets.AutoCommit.Interval = time.Hour
 	topic.publish("a1", "b1")
 	subscriber := topic.subscriber(2)
 	messages := topic.subscribe(subscriber)
-	first, second := receive(t, messages), receive(t, messages)
+	take(t, 2, messages)
 
-	closed := make(chan error, 1)
-	go func() { closed <- subscriber.Close() }()
-	require.Eventually(t, func() bool {
-		_, err := subscriber.Subscribe(t.Context(), topic.name)
-		return err != nil
-	}, patience, time.Millisecond)
-	first.Ack()
-	second.Ack()
+	require.NoError(t, subscriber.Close())
 
-	require.NoError(t, receive(t, closed))
 	require.Equal(t, int64(2), topic.committed())
 	_, isOpen := <-messages
 	require.False(t, isOpen)
+	_, err := subscriber.Subscribe(t.Context(), topic.name)
+	require.ErrorContains(t, err, "closed")
 }

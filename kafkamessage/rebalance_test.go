@@ -4,7 +4,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -54,7 +53,7 @@ func TestAnExpelledConsumerCancelsItsHandlers(t *testing.T) {
 	topic.config.Consumer.Group.Rebalance.Timeout = 10 * patience
 	topic.publish("a1")
 	old := receive(t, topic.subscribe(topic.subscriber(4)))
-	client, err := sarama.NewClient(brokers(), topic.config)
+	client, err := sarama.NewClient(topic.brokers, topic.config)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
 	coordinator, err := client.Coordinator(topic.name)
@@ -110,52 +109,16 @@ func TestRebalancesKeepTheOrder(t *testing.T) {
 		}()
 		return subscriber
 	}
-	await := func(n int) {
+	awaitEvents := func(n int) {
 		for range n {
 			receive(t, first)
 		}
 	}
 
 	leaving := consume()
-	await(500)
+	awaitEvents(500)
 	consume() // takes a partition
-	await(1500)
+	awaitEvents(1500)
 	require.NoError(t, leaving.Close())
-	await(2000)
-}
-
-func TestSubscriptionsShareOneLimit(t *testing.T) {
-	t.Parallel()
-	const n, events = 2, 50
-	topic := newTopic(t, 1)
-	subscriber := topic.subscriber(n)
-	var inProgress, most int
-	var mu sync.Mutex
-	count := func(change int) {
-		mu.Lock()
-		defer mu.Unlock()
-		inProgress += change
-		most = max(most, inProgress)
-	}
-	done := make(chan struct{}, 100*events) // a rebalance leads to duplicates
-	for range 3 {
-		other := newTopic(t, 1)
-		other.publish(series(events, "a", "b")...)
-		messages := other.subscribe(subscriber)
-		go func() {
-			for msg := range messages {
-				count(1)
-				go func() {
-					<-time.After(time.Millisecond) // handlers overlap
-					count(-1)
-					msg.Ack()
-					done <- struct{}{}
-				}()
-			}
-		}()
-	}
-	for range 3 * 2 * events {
-		receive(t, done)
-	}
-	require.Equal(t, n, most)
+	awaitEvents(2000)
 }

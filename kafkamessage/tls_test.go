@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/http/httptest"
-	"os"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
@@ -41,7 +40,7 @@ func TestLogin(t *testing.T) {
 	config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, "idempotency", "idempotency"
 
 	messages := topic.subscribe(topic.subscriber(2, func(c *kafka.SubscriberConfig) {
-		c.Brokers, c.OverwriteSaramaConfig = []string{os.Getenv("IDEMPOTENCY_KAFKA_LOGIN_BROKERS")}, &config
+		c.Brokers, c.OverwriteSaramaConfig = addresses(t, "IDEMPOTENCY_KAFKA_LOGIN_BROKERS"), &config
 	}))
 
 	require.ElementsMatch(t, []string{"a1", "b1"}, take(t, 2, messages))

@@ -3,7 +3,6 @@ package kafkamessage_test
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -104,38 +103,6 @@ func TestAHeldTopicStopsNoOther(t *testing.T) {
 	case <-held:
 		require.Fail(t, "the held topic has left no database connection for the other")
 	default:
-	}
-}
-
-// The slow topic finishes events all the time, so its handlers never look stalled.
-func TestASlowTopicLeavesASlotToTheOthers(t *testing.T) {
-	t.Parallel()
-	orders, payments := newTopic(t, 1), newTopic(t, 1)
-	subscriber := orders.subscriber(4)
-	slow, healthy := orders.subscribe(subscriber), payments.subscribe(subscriber)
-	orders.publish("a1")
-	payments.publish("a1")
-	take(t, 1, slow)
-	take(t, 1, healthy)
-	orders.publish(series(50, strings.Split("abcdefghijklmnop", "")...)...)
-	running := []*message.Message{receive(t, slow), receive(t, slow), receive(t, slow)}
-
-	payments.publish(series(50, "p")...)
-
-	finished := 0
-	for left := 50; left > 0; {
-		select {
-		case msg := <-healthy:
-			msg.Ack()
-			left--
-		case msg := <-slow:
-			running = append(running, msg)
-		case <-time.After(time.Second):
-			finished++
-			require.Less(t, finished, 20, "the healthy topic waits for the slots of the slow one")
-			running[0].Ack()
-			running = running[1:]
-		}
 	}
 }
 

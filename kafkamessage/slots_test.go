@@ -1,0 +1,74 @@
+package kafkamessage
+
+import (
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+)
+
+func TestSubscriptionsShareOneLimit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const n, topics, events = 2, 3, 100
+		subscriber := newSubscriber(t, n, nil)
+		running := make(chan *message.Message, topics*events)
+		for range topics {
+			f, end := subscribe(t, subscriber, &checkpoint{})
+			defer end()
+			for offset := range events {
+				f.publish(int64(offset), strconv.Itoa(offset%2))
+			}
+			go func() {
+				for range events {
+					running <- <-f.messages
+				}
+			}()
+		}
+
+		most := 0
+		for range topics * events {
+			synctest.Wait()
+			most = max(most, len(running))
+			(<-running).Ack()
+		}
+
+		require.Equal(t, n, most)
+	})
+}
+
+// The other topic does not wait until the handlers look stalled, because a topic that is only slow never does.
+func TestASlowTopicLeavesASlotToTheOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		subscriber := newSubscriber(t, 4, nil)
+		slow, endSlow := subscribe(t, subscriber, &checkpoint{})
+		defer endSlow()
+		healthy, endHealthy := subscribe(t, subscriber, &checkpoint{})
+		defer endHealthy()
+		synctest.Wait()
+		began := time.Now()
+		for offset := range 800 {
+			slow.publish(int64(offset), strconv.Itoa(offset%16))
+		}
+		next := func(f *fake) (msg *message.Message) {
+			select {
+			case msg = <-f.messages:
+			case <-time.After(time.Minute):
+			}
+			require.Zero(t, time.Since(began), "a topic waits for a slot")
+			return msg
+		}
+		running := []*message.Message{next(slow), next(slow), next(slow)}
+
+		for offset := range int64(50) {
+			healthy.publish(offset, "p")
+			next(healthy).Ack()
+			running[0].Ack()
+			running = append(running[1:], next(slow))
+		}
+	})
+}
