@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -44,6 +45,7 @@ func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string,
 	logSubscriberSettings(config, logger)
 	s := &Subscriber{
 		config: config, key: key, n: n, shared: make(chan struct{}, n-1), logger: logger, connection: connection{config: config.Connection},
+		standbyPause: standbyPause,
 	}
 	s.closing, s.cancel = context.WithCancel(context.Background())
 	return s, nil
@@ -58,6 +60,8 @@ type Subscriber struct {
 	shared     chan struct{}
 	logger     watermill.LoggerAdapter
 	connection connection
+	// standbyPause is a field, so that tests can change it.
+	standbyPause time.Duration
 
 	closing context.Context //nolint:containedctx // ends with Close
 	cancel  context.CancelFunc

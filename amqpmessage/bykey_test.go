@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -204,10 +203,7 @@ func TestParallelByKeySparesTheNeighboursOfACrash(t *testing.T) {
 			}
 
 			require.Equal(t, "0", string(dead.get().Body))
-			require.Eventually(t, func() bool {
-				state, err := q.state(q.name)
-				return err == nil && state.Messages == 0
-			}, patience, 5*time.Millisecond)
+			q.awaitReady(0)
 			state, err := dead.state(dead.name)
 			require.NoError(t, err)
 			require.Zero(t, state.Messages)

@@ -83,7 +83,7 @@ func (c *consumer) start() error {
 			return c.fetch(1)
 		case queue.Messages == 0:
 		case c.isSingleActive() && queue.Consumers > 0:
-			pause(c.closing, standbyPause)
+			pause(c.closing, c.standbyPause)
 		default:
 			c.narrowed = now
 			return c.probe()
@@ -106,7 +106,7 @@ func (c *consumer) probe() error {
 		if !c.isEarly() {
 			c.hold(delivery)
 		}
-	case <-time.After(standbyPause):
+	case <-time.After(c.standbyPause):
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (c *consumer) hold(delivery amqp091.Delivery) {
 			c.logger.Error("Fetching one message at a time to save the others; another crash changes their order",
 				fmt.Errorf("a message had %d failed deliveries; find out why the service stops", failures(delivery)), c.fields)
 		})
-	case !c.isSingleActive() || time.Since(c.narrowed) < standbyPause*9/10:
+	case !c.isSingleActive() || time.Since(c.narrowed) < c.standbyPause*9/10:
 		c.widen()
 	}
 }

@@ -18,13 +18,15 @@ func (q *queue) forgivesNacks() bool {
 	return version.Compare(fmt.Sprint("go", q.conn.Properties["version"]), "go4.3") >= 0
 }
 
-// eachQuorumQueue runs a test with and without a single active consumer.
+// eachQuorumQueue runs a test of one instance at a time, with and without a single active consumer.
 func eachQuorumQueue(t *testing.T, limit int, test func(q *queue)) {
 	t.Helper()
 	for _, isSingle := range []bool{false, true} {
 		t.Run(fmt.Sprintf("SingleActiveConsumer=%t", isSingle), func(t *testing.T) {
 			t.Parallel()
-			test(newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": limit, "x-single-active-consumer": isSingle}))
+			q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": limit, "x-single-active-consumer": isSingle})
+			q.isAlone = true
+			test(q)
 		})
 	}
 }
@@ -34,8 +36,7 @@ func (q *queue) crash(messages int) {
 	q.Helper()
 	s := q.subscribe(2)
 	s.next()
-	s.sockets.breakAll()
-	_ = s.Close()
+	s.crash()
 	q.awaitReady(messages)
 }
 
@@ -68,8 +69,7 @@ func TestACrashLoopOfTwoInstancesDropsNoMessages(t *testing.T) {
 	for range 8 {
 		running.next()
 		next := q.subscribe(2)
-		running.sockets.breakAll()
-		_ = running.Close()
+		running.crash()
 		running = next
 	}
 
@@ -124,8 +124,7 @@ func TestAbortedStartsKeepTheOrder(t *testing.T) {
 
 		for range 5 {
 			s := q.subscribe(2)
-			s.sockets.breakAll()
-			_ = s.Close()
+			s.crash()
 			q.awaitReady(len(sent))
 		}
 
@@ -154,7 +153,9 @@ func TestAStandbyDoesNotOvertake(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 2, "x-single-active-consumer": true})
 	sent := q.fill(make([]string, 12)...)
+	q.isAlone = true
 	q.crash(len(sent))
+	q.isAlone = false
 	active, standby := q.subscribe(2), q.subscribe(2)
 
 	require.Equal(t, sent[:8], active.ack(8))
@@ -170,6 +171,7 @@ func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
 	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum", "x-single-active-consumer": true})
 	sent := q.fill(make([]string, 6)...)
 	handled := make(chan string, len(sent))
+	allHaveSubscribed := make(chan struct{})
 
 	var connected, subscribed sync.WaitGroup
 	connected.Add(1)
@@ -180,8 +182,9 @@ func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
 		subscribed.Go(func() {
 			connected.Wait()
 			q.run(subscriber, func(msg *message.Message) error {
+				// An instance that overtakes has its message when Subscribe returns.
 				if msg.UUID == "0" {
-					<-time.After(500 * time.Millisecond) // The others get time to overtake.
+					<-allHaveSubscribed
 				}
 				handled <- msg.UUID
 				return nil
@@ -190,6 +193,7 @@ func TestInstancesThatStartTogetherKeepTheOrder(t *testing.T) {
 	}
 	connected.Done()
 	subscribed.Wait()
+	close(allHaveSubscribed)
 
 	for _, uuid := range sent {
 		require.Equal(t, uuid, receive(t, handled))
@@ -204,7 +208,9 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 	s := q.subscribe(2)
 
 	held := s.next()
-	<-time.After(time.Second) // The other messages have time left when the first one has none.
+	// RabbitMQ's clock cannot be simulated. This pause makes the first message older, so that it times out alone. The checks below
+	// hold for a pause of any length.
+	<-time.After(time.Second)
 	sent := []string{"0", "1", "2"}
 	for _, uuid := range sent[1:] {
 		q.send(q.name, amqp091.Publishing{MessageId: uuid})

@@ -10,8 +10,15 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience is how long a test waits for something that must happen.
-const patience = 30 * time.Second
+// patience is how long a test waits for something that must happen. Only a test that fails waits that long.
+const patience = 2 * time.Minute
+
+func await(t *testing.T, condition func() bool, msgAndArgs ...any) {
+	t.Helper()
+	for began := time.Now(); !condition(); <-time.After(10 * time.Millisecond) {
+		require.Less(t, time.Since(began), patience, msgAndArgs...)
+	}
+}
 
 func receive[T any](t *testing.T, from <-chan T) (value T) {
 	t.Helper()

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -99,7 +100,7 @@ func TestPublishConnectsAgain(t *testing.T) {
 
 	sockets.breakAll()
 
-	require.Eventually(t, func() bool { return publisher.Publish(q.name, message.NewMessage("2", nil)) == nil }, patience, 1)
+	await(t, func() bool { return publisher.Publish(q.name, message.NewMessage("2", nil)) == nil })
 }
 
 // Errors belong to the message that RabbitMQ has returned.
@@ -128,16 +129,25 @@ func TestPublishFromSeveralGoroutines(t *testing.T) {
 
 // sockets are connections that a test can break.
 type sockets struct {
+	// isDown refuses new connections.
+	isDown atomic.Bool
+
 	mu   sync.Mutex
 	open []net.Conn
 }
 
 func (s *sockets) dial(network, address string) (net.Conn, error) {
+	if s.isDown.Load() {
+		return nil, net.ErrClosed
+	}
 	conn, err := amqp091.DefaultDial(patience)(network, address)
+	if err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open = append(s.open, conn)
-	return conn, err
+	return conn, nil
 }
 
 func (s *sockets) breakAll() {

@@ -6,7 +6,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -24,6 +23,8 @@ type queue struct {
 	name   string
 	conn   *amqp091.Connection
 	config amqp.Config
+	// isAlone says that only one instance runs at a time, so none has to widen before a standby comes.
+	isAlone bool
 }
 
 func newQueue(t *testing.T, arguments amqp091.Table) *queue {
@@ -35,7 +36,7 @@ func newQueue(t *testing.T, arguments amqp091.Table) *queue {
 	if url == "" {
 		t.Fatal("IDEMPOTENCY_AMQP_URL is not set; run: make services && . .services/env")
 	}
-	conn, err := amqp091.Dial(url)
+	conn, err := amqp091.DialConfig(url, amqp091.Config{Dial: amqp091.DefaultDial(patience)})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	channel, err := conn.Channel()
@@ -67,13 +68,13 @@ func (q *queue) send(to string, publishing amqp091.Publishing) {
 // get waits for a delivery.
 func (q *queue) get() (delivery amqp091.Delivery) {
 	q.Helper()
-	require.Eventually(q, func() bool {
+	await(q.T, func() bool {
 		var ok bool
 		var err error
 		delivery, ok, err = q.Get(q.name, false)
 		require.NoError(q, err)
 		return ok
-	}, patience, 5*time.Millisecond)
+	})
 	return delivery
 }
 
@@ -88,10 +89,10 @@ func (q *queue) state(name string) (state amqp091.Queue, err error) {
 
 func (q *queue) waitForConsumer() {
 	q.Helper()
-	require.Eventually(q, func() bool {
+	await(q.T, func() bool {
 		state, err := q.state(q.name)
 		return err == nil && state.Consumers == 1
-	}, patience, 20*time.Millisecond, "the subscriber has not reconnected")
+	}, "the subscriber has not reconnected")
 }
 
 func (q *queue) publish(messages ...*message.Message) {
@@ -227,10 +228,7 @@ func TestParallelGivesAHandlerSeveralMessages(t *testing.T) {
 	for range atOnce {
 		receive(t, entered)
 	}
-	require.Eventually(t, func() bool {
-		state, err := q.state(q.name)
-		return err == nil && state.Messages == all-atOnce
-	}, patience, 5*time.Millisecond)
+	q.awaitReady(all - atOnce)
 	require.Empty(t, entered)
 
 	close(leave)

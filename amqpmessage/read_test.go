@@ -67,7 +67,7 @@ func TestKeysOfThePayloadWaitForAnUnreadableMessage(t *testing.T) {
 			messages, err := subscriber.Subscribe(t.Context(), q.name)
 			require.NoError(t, err)
 
-			require.Eventually(t, func() bool { return decoder.failures.Load() > 1 }, patience, patience/1000)
+			await(t, func() bool { return decoder.failures.Load() > 1 })
 			decoder.isRepaired.Store(true)
 
 			require.Equal(t, sent, (&instance{q: q, messages: messages}).ack(3))

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -86,6 +85,9 @@ func (q *queue) subscribe(n int) *instance {
 	var err error
 	s.Subscriber, err = amqpmessage.ParallelByKey(config, n, keyOf, watermill.NewSlogLogger(s.log.logger()))
 	require.NoError(q, err)
+	if q.isAlone {
+		s.SetStandbyPause(patience)
+	}
 	q.Cleanup(func() { _ = s.Close() })
 	s.messages, err = s.Subscribe(q.Context(), q.name)
 	require.NoError(q, err)
@@ -95,6 +97,13 @@ func (q *queue) subscribe(n int) *instance {
 func (s *instance) next() *message.Message {
 	s.q.Helper()
 	return receive(s.q.T, s.messages)
+}
+
+// crash ends the instance without a word to RabbitMQ.
+func (s *instance) crash() {
+	s.sockets.isDown.Store(true)
+	s.sockets.breakAll()
+	_ = s.Close()
 }
 
 // ack returns the UUIDs of the next messages.
@@ -110,7 +119,7 @@ func (s *instance) ack(count int) (uuids []string) {
 
 func (s *instance) awaitLog(text string) {
 	s.q.Helper()
-	require.Eventually(s.q, func() bool { return strings.Contains(s.log.String(), text) }, patience, 10*time.Millisecond)
+	await(s.q.T, func() bool { return strings.Contains(s.log.String(), text) }, "no log line has %q", text)
 }
 
 // fill sends a message for each key to the empty queue. It returns their UUIDs, which count from 0.
@@ -126,10 +135,10 @@ func (q *queue) fill(keys ...string) (uuids []string) {
 
 func (q *queue) awaitReady(messages int) {
 	q.Helper()
-	require.Eventually(q, func() bool {
+	await(q.T, func() bool {
 		state, err := q.state(q.name)
 		return err == nil && state.Messages == messages
-	}, patience, 5*time.Millisecond, "the queue does not have %d messages", messages)
+	}, "the queue does not have %d messages", messages)
 }
 
 type logText struct {
