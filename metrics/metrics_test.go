@@ -44,16 +44,18 @@ func (s hangingStore) Stats(context.Context) ([]idempotency.SubscriberStats, err
 
 func TestScrapeWhileDatabaseHangs(t *testing.T) {
 	t.Parallel()
-	store := hangingStore{end: make(chan struct{})}
-	defer close(store.end)
-	m := metrics.New(store, 0)
-	m.Observe(t.Context(), processed)
-	began := time.Now()
+	synctest.Test(t, func(t *testing.T) {
+		store := hangingStore{end: make(chan struct{})}
+		defer close(store.end)
+		m := metrics.New(store, 0)
+		m.Observe(t.Context(), processed)
+		began := time.Now()
 
-	n := testutil.CollectAndCount(m, "idempotency_store_up", "idempotency_attempts_total")
+		n := testutil.CollectAndCount(m, "idempotency_store_up", "idempotency_attempts_total")
 
-	require.Equal(t, 1+int(idempotency.Conflict), n)
-	require.Less(t, time.Since(began), 8*time.Second)
+		require.Equal(t, 1+int(idempotency.Conflict), n)
+		require.Less(t, time.Since(began), 8*time.Second)
+	})
 }
 
 func TestHandlerThatHangs(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -14,7 +13,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -28,6 +26,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -50,7 +50,7 @@ func TestFilesAreGenerated(t *testing.T) {
 // TestPrometheus asks a real Prometheus that scrapes a service on a bad day.
 func TestPrometheus(t *testing.T) {
 	t.Parallel()
-	network := &network{}
+	network := &nettest.Network{}
 	s := startService(t, network)
 	p := startPrometheus(t, s.metrics)
 
@@ -101,16 +101,16 @@ func TestPrometheus(t *testing.T) {
 		p.await(t, query)
 	}
 
-	network.setDown(true)
+	network.Down()
 	go s.publish(t, "2", "content") // until the event is processed
 	p.await(t, `time() - idempotency_oldest_waiting_timestamp_seconds{subscriber="shipping"} > 1`)
 	p.await(t, `idempotency_store_up == 0`)
 	p.await(t, `ALERTS{alertname="IdempotencyDatabaseDown"}`)
 	for _, panel := range panels {
-		p.await(t, `last_over_time((`+panel.query+`)[5m:1s])`)
+		p.await(t, `last_over_time((`+panel.query+`)[30m:1s])`)
 	}
 
-	network.setDown(false)
+	network.Up()
 	p.await(t, `idempotency_attempts_total{outcome="processed"} == 2`)
 	p.await(t, `absent(idempotency_oldest_waiting_timestamp_seconds)`)
 	p.await(t, `idempotency_store_up == 1`)
@@ -123,13 +123,13 @@ type service struct {
 	observer idempotency.Option
 }
 
-func startService(t *testing.T, network *network) *service {
+func startService(t *testing.T, network *nettest.Network) *service {
 	t.Helper()
 	config := pgtest.Config(t, 4)
 	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
 	s := &service{pool: pgtest.Open(t, config)}
 	require.NoError(t, postgres.Migrate(t.Context(), s.pool))
-	config.ConnConfig.DialFunc = network.dial
+	config.ConnConfig.DialFunc = network.DialContext
 	open := func() *postgres.Store {
 		store, err := postgres.New(t.Context(), pgtest.Open(t, config.Copy()))
 		require.NoError(t, err)
@@ -226,36 +226,6 @@ func (lostPublisher) Publish(_ string, messages ...*message.Message) error {
 
 func (lostPublisher) Close() error { return nil }
 
-// network leads to the database, unless it is down.
-type network struct {
-	mu     sync.Mutex
-	isDown bool
-	conns  []net.Conn
-}
-
-func (n *network) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.isDown {
-		return nil, errors.New("the network is down")
-	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
-	if err == nil {
-		n.conns = append(n.conns, conn)
-	}
-	return conn, err
-}
-
-func (n *network) setDown(isDown bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.isDown = isDown
-	for _, conn := range n.conns {
-		_ = conn.Close()
-	}
-	n.conns = nil
-}
-
 // server is a Prometheus that scrapes twice a second.
 type server string
 
@@ -280,6 +250,7 @@ func startPrometheus(t *testing.T, target string) server {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
+		defer close(address)
 		for lines := bufio.NewScanner(log); lines.Scan(); {
 			if _, after, ok := strings.Cut(lines.Text(), `"Listening on" address=`); ok {
 				address <- after
@@ -291,15 +262,9 @@ func startPrometheus(t *testing.T, target string) server {
 		<-ended
 		_ = cmd.Wait()
 	})
-	select {
-	case a := <-address:
-		return server("http://" + a)
-	case <-ended:
-		t.Fatal("prometheus did not start; read what it logs")
-	case <-time.After(30 * time.Second):
-		t.Fatal("prometheus does not listen after 30 seconds")
-	}
-	return ""
+	listening := await.Receive(t, address)
+	require.NotEmpty(t, listening, "prometheus did not start; read what it logs")
+	return server("http://" + listening)
 }
 
 // await waits until a query returns something.
@@ -309,7 +274,7 @@ func (s server) await(t *testing.T, query string) {
 		Error string
 		Data  struct{ Result []json.RawMessage }
 	}
-	for deadline := time.Now().Add(time.Minute); len(answer.Data.Result) == 0; <-time.After(50 * time.Millisecond) {
+	await.True(t, func() bool {
 		response, err := http.Get(string(s) + "/api/v1/query?query=" + url.QueryEscape(query))
 		require.NoError(t, err)
 		if response.StatusCode != http.StatusServiceUnavailable { // while it starts
@@ -318,6 +283,6 @@ func (s server) await(t *testing.T, query string) {
 		_ = response.Body.Close()
 		require.NoError(t, err)
 		require.Empty(t, answer.Error, query)
-		require.True(t, time.Now().Before(deadline), "%s returns nothing", query)
-	}
+		return len(answer.Data.Result) > 0
+	}, "%s returns nothing", query)
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // scenario is what Prometheus has seen until a moment, with a value for each minute.
@@ -274,9 +276,7 @@ var rules = map[string]struct {
 
 func TestRules(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("needs Prometheus: not run with -short")
-	}
+	servers.SkipIfShort(t)
 	for _, p := range panels {
 		if p.alert == "" {
 			continue
