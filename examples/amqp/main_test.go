@@ -1,20 +1,20 @@
 package main
 
 import (
-	"os"
 	"testing"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestRabbitMQ(t *testing.T) {
 	t.Parallel()
-	topic := brokertest.Run(t, "IDEMPOTENCY_AMQP_URL", connect)
+	topic := brokertest.Run(t, servers.RabbitMQ, connect)
 
-	conn, err := amqp091.Dial(os.Getenv("IDEMPOTENCY_AMQP_URL"))
+	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
 	channel, err := conn.Channel()

@@ -1,6 +1,6 @@
 //go:build !docs
 
-// Package docs tests the documentation.
+// Package docs tests the documentation. The code of its pages runs on PostgreSQL and RabbitMQ.
 package docs
 
 import (
@@ -24,7 +24,9 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 const root = "../.."
@@ -39,6 +41,7 @@ var (
 // given_test.go imports and declares. Then it runs the tests there, which call functions of the documentation.
 func TestCodeBlocks(t *testing.T) {
 	t.Parallel()
+	servers.Address(t, servers.PostgreSQL)
 	overlay := newOverlay(t)
 	for name, text := range pages(t) {
 		for _, at := range fence.FindAllStringSubmatchIndex(text, -1) {
@@ -56,9 +59,6 @@ func TestCodeBlocks(t *testing.T) {
 	require.Greater(t, len(overlay.Replace), 20)
 
 	args := []string{"test", "-tags=docs", "-overlay=" + overlay.write(t), "-count=1"}
-	if testing.Short() {
-		args = append(args, "-short")
-	}
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		args = append(args, "-race")
 	}
@@ -73,7 +73,7 @@ func TestREADME(t *testing.T) {
 
 	lines, stop := run(nil)
 
-	require.Equal(t, "label for order O-104", <-lines)
+	require.Equal(t, "label for order O-104", await.Receive(t, lines))
 	select {
 	case line := <-lines:
 		t.Errorf("the event took effect twice, or the program ended: %q", line)
@@ -89,9 +89,9 @@ func TestService(t *testing.T) {
 	run := build(t, "docs/guides/service.md", strings.NewReplacer(`"orders`, `"`+schema+`.orders`, `"labels"`, `"`+schema+`.labels"`))
 	env := []string{
 		"DATABASE_URL=" + pgtest.URL(t) + "&pool_max_conns=15&search_path=" + schema,
-		"AMQP_URL=" + os.Getenv("IDEMPOTENCY_AMQP_URL"),
+		"AMQP_URL=" + servers.Address(t, servers.RabbitMQ),
 	}
-	conn, err := amqp091.Dial(os.Getenv("IDEMPOTENCY_AMQP_URL"))
+	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
 	channel, err := conn.Channel()
@@ -102,23 +102,32 @@ func TestService(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}()
+	pool := pgtest.Pool(t, 1)
+	// The program prints before it commits. If it stopped too early, its next run would print or publish again.
+	awaitPublished := func(want int) {
+		await.True(t, func() bool {
+			labels, err := channel.QueueDeclarePassive(schema+".labels", true, false, false, false, nil)
+			require.NoError(t, err)
+			var unpublished int
+			require.NoError(t, pool.QueryRow(t.Context(), "select count(*) from "+schema+".idempotency_produced_message").Scan(&unpublished))
+			return labels.Messages == want && unpublished == 0
+		}, "the program has not published %d labels", want)
+	}
 
 	lines, stop := run(env, "O-104", "O-105")
-	require.ElementsMatch(t, []string{"label for order O-104", "label for order O-105"}, []string{<-lines, <-lines})
+	require.ElementsMatch(t, []string{"label for order O-104", "label for order O-105"}, []string{await.Receive(t, lines), await.Receive(t, lines)})
+	awaitPublished(2)
 	stop()
 	lines, stop = run(env, "O-104", "O-105", "O-106")
-	require.Equal(t, "label for order O-106", <-lines)
-
-	require.Eventually(t, func() bool {
-		labels, err := channel.QueueDeclarePassive(schema+".labels", true, false, false, false, nil)
-		return err == nil && labels.Messages == 3
-	}, time.Minute, 10*time.Millisecond)
+	require.Equal(t, "label for order O-106", await.Receive(t, lines))
+	awaitPublished(3)
 	stop()
 }
 
 // build builds the program of a page. The result starts it with variables and arguments, and returns what it prints until it is stopped.
 func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env []string, args ...string) (lines <-chan string, stop func())) {
 	t.Helper()
+	servers.SkipIfShort(t)
 	_, program, _ := strings.Cut(pages(t)[page], "```go\n")
 	program, _, _ = strings.Cut(program, "```")
 	dir := t.TempDir()
@@ -152,7 +161,7 @@ func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env 
 // TestTroubleshooting looks for the messages that the guide explains in the code.
 func TestTroubleshooting(t *testing.T) {
 	t.Parallel()
-	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*.go"), "")
+	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*/*.go", "internal/*/*/*/*.go"), "")
 	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/guides/troubleshooting.md"], -1)
 	require.Greater(t, len(rows), 10)
 	for _, row := range rows {

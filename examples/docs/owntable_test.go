@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"regexp"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -26,8 +25,10 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -92,7 +93,7 @@ func startShop(t *testing.T, tables string) *shop {
 	s.pool = pgtest.Open(t, config)
 	s.execute(t, tables+"create table label (event_id uuid, version text)")
 
-	conn, err := amqp091.Dial(os.Getenv(amqpVariable))
+	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
 	require.NoError(t, err)
 	s.channel, err = conn.Channel()
 	require.NoError(t, err)
@@ -109,10 +110,8 @@ func startShop(t *testing.T, tables string) *shop {
 	return s
 }
 
-const amqpVariable = "IDEMPOTENCY_AMQP_URL"
-
 func brokerConfig() amqp.Config {
-	config := amqp.NewDurableQueueConfig(os.Getenv(amqpVariable))
+	config := amqp.NewDurableQueueConfig(os.Getenv(string(servers.RabbitMQ)))
 	config.Marshaler = amqpmessage.Marshaler{}
 	return config
 }
@@ -186,10 +185,10 @@ func (s *shop) run(t *testing.T, versions []string, do func()) {
 // await waits until the queue is in a state.
 func (s *shop) await(t *testing.T, isReached func(amqp091.Queue) bool) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	await.True(t, func() bool {
 		q, err := s.channel.QueueDeclarePassive(s.queue, true, false, false, false, nil)
 		return err == nil && isReached(q)
-	}, time.Minute, 10*time.Millisecond)
+	})
 }
 
 // consume is the service. It creates a label for each event.

@@ -4,7 +4,6 @@ package docs
 
 import (
 	"context"
-	"flag"
 	"os"
 	"testing"
 
@@ -14,14 +13,14 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // The guide "Test your handler" uses these variables.
 var (
-	server = os.Getenv(pgtest.URLVariable)
+	server = os.Getenv(string(servers.PostgreSQL))
 	s      *idempotencytest.Service
 )
 
@@ -59,14 +58,10 @@ func newService(ctx context.Context, pool *pgxpool.Pool, publisher message.Publi
 	return router, nil
 }
 
-// TestMain skips the guide's own test, which needs a server, under -short. In some processes, it is a consumer of [TestOwnTable].
+// TestMain lets the test binary be a consumer of [TestOwnTable].
 func TestMain(m *testing.M) {
 	if version := os.Getenv(versionVariable); version != "" {
 		consume(version)
-	}
-	flag.Parse()
-	if testing.Short() {
-		_ = flag.Set("test.skip", "^TestLabelIsCreatedOnce$")
 	}
 	os.Exit(m.Run())
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill"
@@ -11,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
-
-const variable = "IDEMPOTENCY_KAFKA_BROKERS"
 
 func TestKafka(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, variable, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
+	brokertest.Run(t, servers.Kafka, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 		awaitLeaders(t, topic)
 		return connect(topic, logger)
 	})
@@ -26,14 +25,14 @@ func TestKafka(t *testing.T) {
 // awaitLeaders makes Kafka create the topic, which may take longer than the publisher retries.
 func awaitLeaders(t *testing.T, topic string) {
 	t.Helper()
-	client, err := sarama.NewClient(strings.Split(brokertest.Address(t, variable), ","), nil)
+	client, err := sarama.NewClient(strings.Split(servers.Address(t, servers.Kafka), ","), nil)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool {
+	await.True(t, func() bool {
 		partitions, err := client.Partitions(topic)
 		for i := 0; i < len(partitions) && err == nil; i++ {
 			_, err = client.GetOffset(topic, partitions[i], sarama.OffsetNewest)
 		}
 		return err == nil
-	}, time.Minute, 20*time.Millisecond)
+	}, "Kafka does not serve the topic")
 	require.NoError(t, client.Close())
 }

@@ -4,9 +4,10 @@ import (
 	"testing"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestNATS(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, "IDEMPOTENCY_NATS_URL", connect)
+	brokertest.Run(t, servers.NATS, connect)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestEachHandlerGetsItsEvents(t *testing.T) {
@@ -55,7 +56,7 @@ type service struct {
 
 func setup(t *testing.T) service {
 	t.Helper()
-	s := service{Service: brokertest.NewService(t, 10), url: brokertest.Address(t, "IDEMPOTENCY_NATS_URL"), topic: rand.Text()}
+	s := service{Service: brokertest.NewService(t, 10), url: servers.Address(t, servers.NATS), topic: rand.Text()}
 	conn, err := client.Connect(s.url)
 	require.NoError(t, err)
 	t.Cleanup(conn.Close)

@@ -8,9 +8,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
 func TestOperate(t *testing.T) {
@@ -31,8 +32,8 @@ func TestOperate(t *testing.T) {
 	}
 	require.NoError(t, response.Body.Close())
 
-	await := func(path, want string) {
-		require.Eventually(t, func() bool {
+	awaitText := func(path, want string) {
+		await.True(t, func() bool {
 			response, err := http.Get("http://" + listener.Addr().String() + path)
 			if err != nil {
 				return false
@@ -40,16 +41,16 @@ func TestOperate(t *testing.T) {
 			defer func() { _ = response.Body.Close() }()
 			body, _ := io.ReadAll(response.Body)
 			return strings.Contains(string(body), want)
-		}, time.Minute, 50*time.Millisecond, want)
+		}, "%s lacks %s", path, want)
 	}
-	await("/idempotency/", "payment.capture/O-48102")
-	await("/metrics", `idempotency_attempts_total{outcome="processed"`)
-	await("/idempotency/", "2 more behind")
+	awaitText("/idempotency/", "payment.capture/O-48102")
+	awaitText("/metrics", `idempotency_attempts_total{outcome="processed"`)
+	awaitText("/idempotency/", "2 more behind")
 
 	response, err = http.PostForm("http://"+listener.Addr().String()+"/idempotency/?do=retry&of=shipping.create-label&id=1", nil)
 	require.NoError(t, err)
 	require.NoError(t, response.Body.Close())
-	await("/idempotency/?event=order-packed/O-48220", "do=forget&amp;of=shipping.create-label")
+	awaitText("/idempotency/?event=order-packed/O-48220", "do=forget&amp;of=shipping.create-label")
 
 	cancel()
 	require.NoError(t, <-stopped)

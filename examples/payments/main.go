@@ -35,13 +35,13 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "provider" {
 		log.Fatal(serveProvider())
 	}
-	if err := compare(os.Stdout); err != nil {
+	if err := compare(os.Stdout, startProvider); err != nil {
 		log.Fatal(err)
 	}
 }
 
 // compare prints a column for each shop.
-func compare(out io.Writer) error {
+func compare(out io.Writer, start starter) error {
 	shops := []*shop{
 		{name: "without Once"},
 		{name: "with Once", once: true},
@@ -50,7 +50,7 @@ func compare(out io.Writer) error {
 	errs := make([]error, len(shops))
 	var all sync.WaitGroup
 	for i, s := range shops {
-		all.Go(func() { errs[i] = s.run() })
+		all.Go(func() { errs[i] = s.run(start) })
 	}
 	all.Wait()
 	if err := errors.Join(errs...); err != nil {
@@ -142,9 +142,9 @@ func (s *shop) post(path string) func(ctx context.Context, key, order string) (r
 }
 
 // run delivers the events to a shop that has a provider and a database of its own.
-func (s *shop) run() (err error) {
+func (s *shop) run(start starter) (err error) {
 	ctx := context.Background()
-	url, stop, err := startProvider(ctx)
+	url, stop, err := start(ctx)
 	if err != nil {
 		return err
 	}
@@ -166,6 +166,7 @@ func (s *shop) run() (err error) {
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, store.DB().Close()) }()
 	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
 	if err != nil {
 		return err

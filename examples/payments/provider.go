@@ -22,9 +22,12 @@ type provider struct {
 	known map[string]bool
 }
 
+func newProvider() *provider {
+	return &provider{seen: make(map[string]bool), Made: make(map[string]int), known: make(map[string]bool)}
+}
+
 // serveProvider runs the provider in this process until stdin is closed.
 func serveProvider() error {
-	p := &provider{seen: make(map[string]bool), Made: make(map[string]int), known: make(map[string]bool)}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
@@ -34,7 +37,7 @@ func serveProvider() error {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(0)
 	}()
-	return http.Serve(listener, p) //nolint:gosec // it serves this example alone
+	return http.Serve(listener, newProvider()) //nolint:gosec // it serves this example alone
 }
 
 func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -92,6 +95,9 @@ func (p *provider) execute(path, key string) {
 	}
 	p.known[key] = true
 }
+
+// starter starts a provider.
+type starter func(ctx context.Context) (url string, stop func() error, err error)
 
 // startProvider starts a provider as a process of its own.
 func startProvider(ctx context.Context) (url string, stop func() error, err error) {

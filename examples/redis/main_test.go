@@ -4,9 +4,10 @@ import (
 	"testing"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestRedis(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, "IDEMPOTENCY_REDIS_URL", connect)
+	brokertest.Run(t, servers.Redis, connect)
 }

@@ -8,15 +8,15 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill-redisstream/pkg/redisstream"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestHandlersSurviveALostStream(t *testing.T) {
 	t.Parallel()
-	url, topic := brokertest.Address(t, "IDEMPOTENCY_REDIS_URL"), rand.Text()
+	url, topic := servers.Address(t, servers.Redis), rand.Text()
 	options, err := redis.ParseURL(url)
 	require.NoError(t, err)
 	admin := redis.NewClient(options)

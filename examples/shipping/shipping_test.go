@@ -2,7 +2,6 @@ package shipping_test
 
 import (
 	"io"
-	"log/slog"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -12,12 +11,13 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
 func TestLabelIsCreatedOnce(t *testing.T) {
 	t.Parallel()
-	slog.SetLogLoggerLevel(slog.LevelError) // the service starts often
+	logtest.Default() // The service starts often, and its log would fill the output.
 	order := message.NewMessage("1", []byte("O-104"))
 	order.Metadata.Set(idempotency.EventIDMetadata, "order-placed/O-104")
 

@@ -5,9 +5,10 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestSQL(t *testing.T) {
-	t.Setenv(pgtest.URLVariable, pgtest.URL(t)+"&search_path="+pgtest.Schema(t))
-	brokertest.Run(t, pgtest.URLVariable, connect)
+	t.Setenv(string(servers.PostgreSQL), pgtest.URL(t)+"&search_path="+pgtest.Schema(t))
+	brokertest.Run(t, servers.PostgreSQL, connect)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -83,11 +83,11 @@ func (s *Service) Start(publisher message.Publisher, deadLetters string) {
 // Await waits until a handler has committed n payloads or more, and returns them in their order.
 func (s *Service) Await(handler string, n int) (payloads []string) {
 	s.t.Helper()
-	for deadline := time.Now().Add(patience); len(payloads) < n; <-time.After(20 * time.Millisecond) {
-		require.True(s.t, time.Now().Before(deadline), "%s has committed only %q", handler, payloads)
+	await.Value(s.t, n, func() int {
 		row := s.Pool.QueryRow(s.t.Context(), "select array_agg(payload order by n) from effect where handler = $1", handler)
 		require.NoError(s.t, row.Scan(&payloads))
-	}
+		return min(len(payloads), n)
+	}, "%s has committed too few payloads", handler)
 	return payloads
 }
 
