@@ -30,8 +30,8 @@ func TestStatsOfManyClaims(t *testing.T) { //nolint:tparallel // Two copies of S
 	// Under the race detector, the driver in C inserts many times faster.
 	loaded := dbtest.Mattn.Open(t)
 	loaded.Exec(t, `insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic)
-			with recursive n (i) as (select 1 union all select i + 1 from n where i < 30000)
-			select 'shipping', i, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', (-i) || ' seconds'), 'orders' from n`)
+		with recursive n (i) as (select 1 union all select i + 1 from n where i < 30000)
+		select 'shipping', i, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', (-i) || ' seconds'), 'orders' from n`)
 	require.NoError(t, loaded.Pool.Close())
 
 	for _, d := range drivers.Only("SQLite") {

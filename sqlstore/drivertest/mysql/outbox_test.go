@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -181,7 +180,7 @@ func TestMySQLOutbox(t *testing.T) {
 	t.Run("KeepsItsTurnWhileTheBrokerWorks", func(t *testing.T) {
 		t.Parallel()
 		// On a real clock, the instance would give up its turn if the test paused for 10 seconds.
-		synctest.Test(t, func(t *testing.T) {
+		dbtest.MySQL.Simulate(t, func(t *testing.T) {
 			config := dbtest.MySQLConfig(t, "")
 			db, first := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 4), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
 			box, firstBox := outboxtest.Open(t, db), outboxtest.Open(t, first)

@@ -13,7 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -319,7 +318,7 @@ func TestMySQLRoundTrips(t *testing.T) {
 		t.Run(options, func(t *testing.T) {
 			t.Parallel()
 			// On a real clock, a slow claim would look as if it had waited, and be repeated.
-			synctest.Test(t, func(t *testing.T) {
+			dbtest.MySQL.Simulate(t, func(t *testing.T) {
 				var w wire
 				b := w.open(t, options, 1)
 				requests := func(do func()) int64 {

@@ -4,14 +4,18 @@ package dbtest
 
 import (
 	"database/sql"
+	"net"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -68,6 +72,21 @@ func (d Driver) OpenSmall(t *testing.T, size int) Subject {
 	s := Subject{sqltest.Open(t, db, d.Dialect, schema), d.Name}
 	t.Cleanup(func() { require.NoError(t, s.DB().Close()) })
 	return s
+}
+
+// Simulate runs a test on a simulated clock, which stands still while PostgreSQL or MySQL works. The server's own clock is real.
+func (d Driver) Simulate(t *testing.T, test func(t *testing.T)) {
+	t.Helper()
+	if d.Is("PostgreSQL") {
+		pgtest.Simulate(t, test)
+		return
+	}
+	// The resolver makes global channels at its first use, and those must not belong to one simulation.
+	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
+	require.NoError(t, err)
+	host, _, _ := net.SplitHostPort(config.Addr)
+	_, _ = net.DefaultResolver.LookupHost(t.Context(), host)
+	synctest.Test(t, test)
 }
 
 // Drivers are those that the tests of one folder use.

@@ -28,7 +28,7 @@ func OpenDB(t *testing.T, driver, source string, size int) *sql.DB {
 	return db
 }
 
-// MySQLConfig makes an empty database and returns its address. options are those of the driver.
+// MySQLConfig makes an empty database and returns its address, with these options of the driver.
 func MySQLConfig(t *testing.T, options string) *mysql.Config {
 	t.Helper()
 	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL) + "?" + options)

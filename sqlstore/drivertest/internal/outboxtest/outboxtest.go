@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -35,11 +34,11 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 }
 
-// simulated gives a scenario an empty schema and a simulated clock, which stands still while the server works. The server's clock
-// is real, so a scenario must not wait for a lease to expire.
+// simulated gives a scenario an empty schema and a simulated clock. Leases follow the server's clock, so a scenario must not wait
+// for one to expire.
 func simulated(scenario func(t *testing.T, db *sql.DB)) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
-		synctest.Test(t, func(t *testing.T) {
+		d.Simulate(t, func(t *testing.T) {
 			db, _ := d.Empty(t, 4)
 			scenario(t, db)
 		})

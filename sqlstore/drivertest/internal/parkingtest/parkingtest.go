@@ -27,5 +27,5 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 
 func testTable(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
-	Conform(t, s.Store, s.Exec)
+	conform(t, s.Store, s.Exec, d.Is("SQLite"))
 }

@@ -48,6 +48,11 @@ func testTableOfPgxpool(t *testing.T, _ dbtest.Driver) {
 // Conform holds the table of a store to the contract. exec puts the schema in the place of {schema}.
 func Conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string)) {
 	t.Helper()
+	conform(t, store, exec, false)
+}
+
+func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string), isSQLite bool) {
+	t.Helper()
 	y := newYard(t, store, "")
 	require.ErrorIs(t, dbtest.ErrorOf(y.operator.Stats(t.Context())), errors.ErrUnsupported)
 	require.ErrorIs(t, dbtest.ErrorOf(y.operator.Discard(t.Context(), 1)), errors.ErrUnsupported)
@@ -69,7 +74,6 @@ func Conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"ProbesInTurn":        yard.probesInTurn,
 		"ActsOnWhatWasSeen":   yard.actsOnWhatWasSeen,
 		"Discards":            yard.discards,
-		"YieldsToHandler":     yard.yieldsToHandler,
 		"Searches":            yard.searches,
 		"DrainsWhileItFills":  yard.drainsWhileItFills,
 		"ReleasesProcessed":   yard.releasesProcessed,
@@ -77,6 +81,12 @@ func Conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 	} {
 		t.Run(name, func(t *testing.T) { test(newYard(t, store, name)) })
 	}
+
+	// Without WAL, SQLite refuses a handler's COMMIT while the operator reads. This comes last, because the file keeps that mode.
+	if isSQLite {
+		exec(t, "pragma journal_mode = wal")
+	}
+	t.Run("YieldsToHandler", func(t *testing.T) { newYard(t, store, "YieldsToHandler").yieldsToHandler() })
 }
 
 // yard is the parked events of one name, which is also their subscriber ID.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -26,7 +25,7 @@ func testLostConnections(t *testing.T, d dbtest.Driver) {
 	for _, trouble := range []string{"InAStatement", "BeforeCommit", "OfAll"} {
 		t.Run(trouble, func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
+			d.Simulate(t, func(t *testing.T) {
 				all, end := &nettest.Network{}, time.Now().Add(3*time.Minute)
 				store, disconnect := openOn(t, d, all)
 				idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(1), idempotency.WithLogger(watermill.NopLogger{}))
