@@ -51,7 +51,8 @@ func Receive[T any](tb testing.TB, from <-chan T) (value T) {
 }
 
 // Unhurried returns a context below which no timeout ever expires, for code whose own time limits a slow machine would exceed.
-// It works because [context.WithTimeout] starts no timer if the parent reports an earlier deadline.
+// It works because [context.WithTimeout] starts no timer if the parent reports an earlier deadline. Code that reads that deadline
+// finds that it has passed.
 func Unhurried(ctx context.Context) context.Context { return unhurried{ctx} }
 
 type unhurried struct {

@@ -48,6 +48,8 @@ func NewStore(t *testing.T) *Site {
 	t.Helper()
 	config := pgtest.Config(t, 2)
 	config.ConnConfig.RuntimeParams["search_path"] = pgtest.Schema(t)
+	// A ping would copy the deadline of await.Unhurried, which has passed.
+	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	s := &Site{Pool: pgtest.Open(t, config)}
 	require.NoError(t, postgres.Migrate(t.Context(), s.Pool))
 	var err error
