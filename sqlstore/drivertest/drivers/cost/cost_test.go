@@ -68,6 +68,18 @@ func TestStatsAreNeverCompiled(t *testing.T) {
 	require.NoError(t, err)
 }
 
+// Whether a purge meets the threshold depends on the statistics and on the version of the server.
+func TestPurgeIsNeverCompiled(t *testing.T) {
+	t.Parallel()
+	m := meterPostgreSQL(t)
+	m.Fill(t, 0, 10)
+	m.Exec(t, "set jit_above_cost = 0")
+
+	_, err := m.Purge(t.Context(), "shipping", 0)
+
+	require.NoError(t, err)
+}
+
 // meterPostgreSQL has the server send the plan of each statement that it has executed.
 func meterPostgreSQL(t *testing.T) *costtest.Meter {
 	t.Helper()
