@@ -62,12 +62,14 @@ func TestChaos(t *testing.T) {
 // disturb places orders until so many instances are killed, each fault of the database has happened, and each broker has restarted.
 func disturb(run *killtest.Run, server *database, shops []*shop, kills int) {
 	var stopFaults, stopOrders []func()
-	goal, restarts := int64(kills), make(map[*shop]int64)
+	killed := func() int { return int(shops[0].kills.Load() + shops[1].kills.Load()) }
+	goal, restarts := killed()+kills, make(map[*shop]int64)
+	hasEnoughKills := func() bool { return killed() >= goal }
 	for _, s := range shops {
-		goal, restarts[s] = goal+s.kills.Load(), s.restarts.Load()
+		restarts[s] = s.restarts.Load()
 		stopOrders = append(stopOrders, run.Repeat(s.order))
 		for range instances {
-			stopFaults = append(stopFaults, run.Repeat(s.runInstance))
+			stopFaults = append(stopFaults, run.Repeat(func(ctx context.Context, random killtest.Random) { s.runInstance(ctx, random, hasEnoughKills) }))
 		}
 		stopFaults = append(stopFaults, run.Repeat(func(ctx context.Context, random killtest.Random) {
 			if random.Sleep(ctx, time.Minute*time.Duration(max(kills, killsARound/2))/killsARound) {
@@ -76,8 +78,7 @@ func disturb(run *killtest.Run, server *database, shops []*shop, kills int) {
 		}))
 	}
 	faults := server.disturb(func() bool {
-		return shops[0].kills.Load()+shops[1].kills.Load() >= goal &&
-			!slices.ContainsFunc(shops, func(s *shop) bool { return s.restarts.Load() == restarts[s] })
+		return hasEnoughKills() && !slices.ContainsFunc(shops, func(s *shop) bool { return s.restarts.Load() == restarts[s] })
 	})
 	for _, stop := range slices.Concat(stopFaults, stopOrders) {
 		stop()

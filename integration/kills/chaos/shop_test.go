@@ -90,10 +90,14 @@ func (s *shop) orderOne(random killtest.Random) {
 
 func (s *shop) countDuplicate(string, string) { s.duplicates.Add(1) }
 
-// runInstance ends most instances with a kill.
-func (s *shop) runInstance(ctx context.Context, random killtest.Random) {
+// runInstance ends most instances with a kill. After enough kills, an instance lives until the round ends. Otherwise a slow machine
+// would have more kills, and RabbitMQ would drop messages at its limit of deliveries.
+func (s *shop) runInstance(ctx context.Context, random killtest.Random, hasEnoughKills func() bool) {
 	instance := s.Start(s.service, s.countDuplicate)
 	random.Sleep(ctx, lifetimes[s.service.Shop])
+	if hasEnoughKills() {
+		<-ctx.Done()
+	}
 	switch random.IntN(8) {
 	case 0:
 		instance.Stop()
