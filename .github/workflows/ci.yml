@@ -38,7 +38,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
-      - run: make test-modules
+      - run: make test-all PARTS=modules
 
   release:
     runs-on: ubuntu-latest
