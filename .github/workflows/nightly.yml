@@ -16,7 +16,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - id: list
-        run: echo "names=$(make -s long-parts | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
+        run: |
+          echo "names=$(make | sed -n 's/^PARTS of test-long: //p' | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
 
   long:
     needs: parts
