@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
 
 var _ idempotency.FailureLog = (*MemStore)(nil)

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/stores"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // failure is a failed event that is not parked, so the broker has its message.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 // mySQL is the [dialect] on MySQL and MariaDB. Its statements have no arguments, because drivers convert texts to a character set that

@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 const mysqlTables = `create table {table} (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // Breaker keeps new events from calling a service that is down. Without one, each event calls once before it is parked, because

@@ -10,8 +10,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/stores"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // Table lets operators see, retry and discard the parked events of a store. It is safe for concurrent use.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // lookout finds parked events that no subscriber serves, as after a change of its name. The subscriptions of a [Lot] share it.

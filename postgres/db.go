@@ -11,8 +11,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 )
 
 // tx is a transaction that holds a claim.

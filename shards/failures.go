@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
 
 // SaveFailure implements [idempotency.FailureLog]. The first shard that works keeps the failures of messages without an event ID.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/queries"
+	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
 )
 
 // Lookup implements [idempotency.Operator].

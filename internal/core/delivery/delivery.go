@@ -17,12 +17,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // Runner has what the deliveries of one middleware share. Its fields never change.

@@ -14,10 +14,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // This file has the five ways in which an attempt ends: success, another attempt, parking, failure and nack.

@@ -1,4 +1,4 @@
-// Package tablestest gives the tests of internal/database the library's tables on PostgreSQL, without a store around them.
+// Package tablestest gives the tests of internal/tables the library's tables on PostgreSQL, without a store around them.
 package tablestest
 
 import (
@@ -12,9 +12,9 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/stores"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 )
 

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/parked"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables"
-	"github.com/watermill-idempotency/idempotency/internal/database/tables/parkedevents"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/parkedevents"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/costtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"

@@ -1,0 +1,118 @@
+// Package claims runs the transaction of an event, from the insert of its claim to the commit with the messages that it produced.
+package claims
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// Table holds the claims of a store. It is safe for concurrent use.
+type Table struct {
+	dialect
+	Statements
+	tables  *tables.Tables
+	replays replays
+	hotRows hotRows
+}
+
+// New returns the claims in the tables.
+func New(t *tables.Tables) *Table {
+	d, in := dialectOf(t.Dialect), tables.In(t.Schema)
+	s := d.statements(in)
+	if t.Sharding != nil {
+		s = s.withShardKey(in)
+	}
+	return &Table{dialect: d, Statements: s, tables: t}
+}
+
+// Rehearse returns an error that wraps [idempotency.ErrSetup] if the database would refuse the statements of an event.
+func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) error {
+	type statement struct {
+		text string
+		args []any
+	}
+	// The database checks columns, keys and privileges when it plans a statement. That is the last one of a text.
+	statements := []statement{
+		{t.Record, []any{"", ""}},
+		{t.Claim, []any{"", "", "", nil}},
+		// The mark must be a date, because some dialects read it as one.
+		{t.Produce, t.ProducedArgs(idempotency.Key{}, "2000-01-01", []*message.Message{{}})[0]},
+		{t.deleteProduced, []any{tables.KeyList{{"", ""}}}},
+	}
+	if onlyReads {
+		statements = statements[:1]
+	}
+	for _, statement := range statements {
+		err := tables.UntilFree(ctx, func() error {
+			_, err := conn.ExecContext(ctx, "explain "+statement.text[strings.LastIndex(statement.text, ";\n")+1:], statement.args...)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+		}
+	}
+	return nil
+}
+
+// Levels returns what chooses the isolation level of handlers' transactions.
+func (t *Table) Levels(ctx context.Context) (levels *handlertx.Levels, err error) {
+	err = t.tables.Access(func(db *sql.DB) error {
+		levels, err = t.levels(ctx, db)
+		return err
+	})
+	return levels, tables.Describe("read the isolation level", err)
+}
+
+// Claimed is what the database returns for a new claim, see [Statements].
+type Claimed struct {
+	Mark         string
+	At           time.Time
+	IsNewSession bool
+
+	// These fields are the query of [Claimed.Prove].
+	proof string
+	args  []any
+}
+
+// Insert begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
+func (t *Table) Insert(ctx context.Context, conn tables.Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
+	args := Args(c)
+	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, isSerializable)
+	claimed.proof, claimed.args = t.proof, args
+	if t.tables.IsDuplicate(err) {
+		err = sql.ErrNoRows
+	}
+	return claimed, err
+}
+
+func scanClaim(ctx context.Context, conn tables.Conn, text string, args []any) (c Claimed, err error) {
+	err = conn.Scan(ctx, text, args, &c.Mark, tables.Timestamp{To: &c.At}, &c.IsNewSession)
+	return c, err
+}
+
+// Args returns the arguments of [Statements.Claim].
+func Args(c idempotency.Claim) []any {
+	return []any{c.SubscriberID, c.EventID, c.Topic, tables.Nullable(c.Fingerprint)}
+}
+
+// Explain returns why an event is neither new nor has a record.
+func Explain(record *idempotency.Record, err error) error {
+	if sqlstate.IsDataException(err) {
+		return fmt.Errorf("%w: the database cannot store it: %w", idempotency.ErrInvalidKey, err)
+	}
+	if err == nil && record == nil {
+		return errors.New("the claim was purged in this moment")
+	}
+	return err
+}

@@ -1,0 +1,70 @@
+package claims
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+type sqlite struct{ tables.SQLite }
+
+func (sqlite) statements(func(text string) string) Statements {
+	return Statements{
+		// The mark is the time of the claim.
+		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+			on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false`,
+
+		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+			from main.idempotency_claim c
+			left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+			where c.subscriber_id = $1 and c.event_id = $2 order by p.position`,
+
+		Produce: `insert into main.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
+			from (select 1 as n, $4 as uuid, cast($5 as blob) as metadata, cast($6 as blob) as payload) p, main.idempotency_claim
+			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`,
+		produceSize: 1,
+
+		deleteProduced: `delete from main.idempotency_produced_message where (subscriber_id, event_id) in (
+				select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1))`,
+	}
+}
+
+func (d sqlite) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, _ bool) (Claimed, error) {
+	if err := d.Begin(ctx, conn.Conn); err != nil {
+		return Claimed{}, err
+	}
+	return scanClaim(ctx, conn, text, args)
+}
+
+// Check implements [dialect].
+func (sqlite) Check(ctx context.Context, conn *sql.Conn, _ string) error {
+	_, err := conn.ExecContext(ctx, "release idempotency_claim; savepoint idempotency_claim")
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+		return handlertx.ErrEnded
+	}
+	return err
+}
+
+// Commit implements [dialect].
+func (sqlite) Commit(ctx context.Context, conn *sql.Conn) error {
+	_, err := conn.ExecContext(ctx, "commit")
+	return err
+}
+
+// IsGone implements [dialect]. Some errors roll back everything, for example a full disk, INSERT OR ROLLBACK and a context that ends
+// during a write.
+func (sqlite) IsGone(ctx context.Context, conn *sql.Conn) bool {
+	// This statement fails inside a transaction.
+	_, err := conn.ExecContext(context.WithoutCancel(ctx), "begin")
+	return err == nil
+}
+
+func (sqlite) levels(context.Context, *sql.DB) (*handlertx.Levels, error) {
+	return &handlertx.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable}, nil
+}

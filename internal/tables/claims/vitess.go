@@ -1,0 +1,86 @@
+package claims
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+type vitess struct {
+	mySQL
+	server tables.Vitess
+}
+
+// statements implements [dialect].
+func (d vitess) statements(in func(text string) string) Statements {
+	s := d.mySQL.statements(in)
+	// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
+	s.Claim = strings.Replace(s.Claim, "@@wait_timeout > 1800", "@@transaction_isolation <> '"+d.server.Level+"'", 1)
+	s.Record = "rollback;\n" + tables.StreamResults + s.Record[strings.Index(s.Record, ";\n"):]
+	// A plain read would start the handler's snapshot. If another transaction has the lock, this one has lost the claim.
+	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2 limit 1 for update nowait`)
+	return s
+}
+
+// beginWithClaim implements [dialect]. By default, vtgate commits shards and keyspaces one by one, so a claim could commit alone.
+// It also rolls back after many errors that a handler may hide. Without autocommit, later statements then begin another transaction,
+// which [Claimed.Prove] keeps from committing.
+func (d vitess) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, isSerializable bool) (Claimed, error) {
+	text = "set autocommit = 0, transaction_mode = 'single';\n" + text
+	if isSerializable {
+		text = "set session transaction isolation level serializable;\n" + text
+	}
+	c, err := d.mySQL.beginWithClaim(ctx, conn, text, args, false)
+	if c.IsNewSession && !isSerializable {
+		c, err = d.mySQL.beginWithClaim(ctx, conn, "rollback;\n"+d.server.Reset+";\n"+d.server.ResetLevel+";\n"+text, args, false)
+	}
+	c.IsNewSession = false
+	return c, err
+}
+
+// Check implements [dialect]. If the handler has only read a second shard, this is the first statement that vtgate refuses.
+func (vitess) Check(ctx context.Context, conn *sql.Conn, _ string) error {
+	_, err := conn.ExecContext(ctx, "release savepoint idempotency_claim")
+	return endedWithoutSavepoint(sqlstate.Explain(err))
+}
+
+// Commit implements [dialect].
+func (vitess) Commit(ctx context.Context, conn *sql.Conn) error {
+	_, err := conn.ExecContext(ctx, "commit")
+	return err
+}
+
+// IsGone implements [dialect]. It serves only after a failed COMMIT, when vtgate has forgotten the transaction. Before that,
+// [Claimed.Prove] decides.
+func (vitess) IsGone(context.Context, *sql.Conn) bool { return true }
+
+// Prove returns an error if Vitess has rolled back the claim. Only the row shows that, because vtgate accepts COMMIT without a
+// transaction, and RELEASE SAVEPOINT in an empty one. On other databases, Prove does nothing.
+func (c Claimed) Prove(ctx context.Context, conn tables.Conn) error {
+	if c.proof == "" {
+		return nil
+	}
+	var mark string
+	err := conn.Scan(ctx, c.proof, c.args, &mark)
+	if errors.Is(err, sql.ErrNoRows) || err == nil && mark != c.Mark {
+		return tables.ErrClaimLost
+	}
+	return err
+}
+
+// withShardKey adds the shard key to the statements of MySQL or Vitess.
+func (s Statements) withShardKey(in func(text string) string) Statements {
+	tables.Route(&s.Claim, &s.proof, &s.Record)
+	s.Produce = in(`insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
+		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
+		where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
+		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`)
+
+	// Each shard commits by itself, so one that is down does not keep the messages of the others.
+	s.deleteProduced = strings.Replace(s.deleteProduced, "delete ", "delete /*vt+ MULTI_SHARD_AUTOCOMMIT */ ", 1)
+	return s
+}

@@ -1,0 +1,55 @@
+package migrations
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"log/slog"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// Inspect finds the tables and their version. Its errors wrap [idempotency.ErrSetup] if claims would get lost. The caller adds the
+// access to the pool.
+func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
+	d, t := dialectOf(kind), &tables.Tables{}
+	if t.Sharding, err = findSharding(ctx, kind, db, config); err != nil {
+		return nil, 0, err
+	}
+	if t.Sharding != nil && config.ShardKey == nil && !config.ForOperators {
+		return nil, 0, errNoShardKey
+	}
+	t.Dialect, t.Schema, t.Identity, err = d.inspect(ctx, db, config.Schema)
+	if err == nil {
+		version, err = d.version(ctx, db, t.Schema)
+	}
+	if err == nil {
+		err = checkVersion(ctx, d, t.Schema, version)
+	}
+	if _, hasPath := d.(postgreSQL); err == nil && hasPath && !config.ForOperators {
+		err = keepPlace(ctx, db, config.Schema, claimTable, t.Schema)
+	}
+	return t, version, err
+}
+
+// checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
+func checkVersion(ctx context.Context, d dialect, quoted string, version int) error {
+	if version < oldestVersion {
+		return tooOld(d, quoted, version)
+	}
+	var off []string
+	for next := version + 1; next <= d.latest(); next++ {
+		off = append(off, features[next])
+	}
+	if len(off) > 0 {
+		slog.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate",
+			"off", strings.Join(off, ", "), "schema", withoutDot(quoted), "version", version)
+	}
+	return nil
+}
+
+func tooOld(d dialect, quoted string, version int) error {
+	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, d.latest())
+}

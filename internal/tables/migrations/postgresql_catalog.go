@@ -1,0 +1,149 @@
+package migrations
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+func (postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened tables.Dialect, quoted, identity string, err error) {
+	t, err := find(ctx, db, schema, claimTable)
+	if err != nil {
+		return nil, "", "", err
+	}
+	// Some hosting providers do not let users read the control file.
+	_ = db.QueryRowContext(ctx, `select s.system_identifier || '/' || d.oid || '/' || to_regclass($1)::oid
+		from pg_control_system() s, pg_database d where d.datname = current_database()`, t.schema+claimTable).Scan(&identity)
+	return tables.PostgreSQL{}, t.schema, identity, nil
+}
+
+func (postgreSQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
+	p, err := choose(ctx, db, schema, claimTable)
+	if err != nil {
+		return "", err
+	}
+	s, err := lookUp(ctx, db, p.name, claimTable)
+	return s.schema, err
+}
+
+func (postgreSQL) version(ctx context.Context, db *sql.DB, quoted string) (version int, err error) {
+	err = db.QueryRowContext(ctx, "select coalesce(max("+versionInComment+"), 0) from pg_class c where c.relnamespace = to_regnamespace($1) and c.relname = $2",
+		withoutDot(quoted), claimTable).Scan(&version)
+	return version, err
+}
+
+const versionInComment = "substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int"
+
+// Find returns the quoted schema, with a dot, of a table that [MigrateTable] has made. Its errors wrap [idempotency.ErrSetup] if
+// rows would get lost.
+func Find(ctx context.Context, db *sql.DB, schema, table string) (quoted string, err error) {
+	t, err := find(ctx, db, schema, table)
+	if err == nil && !t.exists {
+		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, t.schema, table)
+	}
+	if err == nil {
+		err = keepPlace(ctx, db, schema, table, t.schema)
+	}
+	return t.schema, err
+}
+
+func find(ctx context.Context, db *sql.DB, schema, table string) (state, error) {
+	p, err := choose(ctx, db, schema, table)
+	if err != nil {
+		return state{}, err
+	}
+	t, err := lookUp(ctx, db, p.name, table)
+	switch {
+	case err != nil:
+		return t, err
+	case t.isStandby:
+		return t, fmt.Errorf("%w: the server is a standby; connect to the primary, for example with target_session_attrs=read-write", idempotency.ErrSetup)
+	case t.isUnlogged:
+		return t, fmt.Errorf("%w: a crash of the server would empty unlogged tables; execute: alter table %s%s set logged", idempotency.ErrSetup, t.schema, table)
+	case p.hidden != "":
+		return t, fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; choose one with WithSchema, or run Migrate for new tables", idempotency.ErrSetup, table, p.hidden, p.name)
+	case !t.exists:
+		return t, nil
+	}
+	// A policy with a condition may be correct, so the service starts.
+	if err := checkRowSecurity(ctx, db, t.schema, table); err != nil {
+		slog.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
+	}
+	return t, nil
+}
+
+// checkRowSecurity fails if row-level security may hide rows from the role, or keep it from writing them. Only a policy without a
+// condition surely does neither. The table of claims stands for all tables of the store.
+func checkRowSecurity(ctx context.Context, db *sql.DB, schema, table string) error {
+	var role, command string
+	err := db.QueryRowContext(ctx, `with policy as (
+			select polrelid, polcmd, polpermissive,
+				coalesce(pg_get_expr(polwithcheck, polrelid), pg_get_expr(polqual, polrelid)) = 'true'
+					and coalesce(pg_get_expr(polqual, polrelid), 'true') = 'true' as is_open
+			from pg_policy
+			where exists (select from unnest(polroles) role where role = 0 or pg_has_role(role, 'usage'))
+		)
+		select current_user::text, c.relname::text, command.name
+		from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
+		where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
+			and (c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox') and has_table_privilege(c.oid, command.name)
+			and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
+			and (
+				not exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and p.polpermissive and p.is_open)
+				or exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and not p.polpermissive and p.is_open is not true)
+			)
+		order by c.relname, command.code limit 1`, withoutDot(schema), table).Scan(&role, &table, &command)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf(`row-level security may keep role %s from some rows of %s%s on %s; add a policy with "using (true)", or execute: alter table %s%s disable row level security`,
+		role, schema, table, command, schema, table)
+}
+
+// claimTable is the table that says which version all of them have.
+const claimTable = "idempotency_claim"
+
+// state is what the catalogue says about the tables.
+type state struct {
+	// schema is quoted and ends with a dot.
+	schema               string
+	schemaExists, exists bool
+	// version comes from the table's comment, so it needs no table of its own. It is 0 for tables that predate versions.
+	version               int
+	isUnlogged, isStandby bool
+	// invalidIndex names what an interrupted build has left, if the role can repair it.
+	invalidIndex string
+}
+
+func (s state) isUpToDate(version int) bool {
+	return s.exists && s.version >= version && s.invalidIndex == ""
+}
+
+// queryer is a pool or a transaction.
+type queryer interface {
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// lookUp reads the catalogue and locks nothing.
+func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err error) {
+	err = db.QueryRowContext(ctx, `select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
+			coalesce(`+versionInComment+`, 0),
+			exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
+			pg_is_in_recovery(),
+			coalesce((
+				select format('%I.%I', n.name, i.relname) from pg_index x join pg_class i on i.oid = x.indexrelid
+				where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')
+			), '')
+		from (select $1::text as name) n
+		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`, schema, table).
+		Scan(&s.schema, &s.schemaExists, &s.exists, &s.version, &s.isUnlogged, &s.isStandby, &s.invalidIndex)
+	return s, err
+}

@@ -1,0 +1,218 @@
+package parkedevents
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+const (
+	// seenFormat is that of a token, which holds a name, a revision and a group. Turns commit in the order of their revisions, so an event that joins the
+	// group after a person's look has a greater one.
+	seenFormat = "%x.%d.%s"
+	// batchSize is how many events one turn changes, while consumers wait for theirs.
+	batchSize = 200
+)
+
+// choice is events of one name. An event is left alone unless applies reports true for it in its turn.
+type choice struct {
+	name    string
+	ids     []int64
+	applies func(r row) bool
+}
+
+// Retry implements [parked.Operator].
+func (p *Table) Retry(ctx context.Context, s parked.Selection) (int64, error) {
+	n, err := p.act(ctx, s, func(c choice) (int64, error) { return p.retry(ctx, c) })
+	return n, tables.Describe("retry parked events", err)
+}
+
+// Discard implements [parked.Operator].
+func (p *Table) Discard(ctx context.Context, s parked.Selection) (int64, error) {
+	n, err := p.act(ctx, s, func(c choice) (int64, error) {
+		return c.inBatches(func(batch choice) (n int64, err error) {
+			err = p.transact(ctx, p.events, durable, func(conn tables.Conn) error {
+				n, err = p.discard(ctx, conn, batch)
+				return err
+			})
+			return n, err
+		})
+	})
+	return n, tables.Describe("discard parked events", err)
+}
+
+// act calls do for each name in the selection, and adds up the results.
+func (p *Table) act(ctx context.Context, s parked.Selection, do func(c choice) (int64, error)) (total int64, err error) {
+	if err := p.exists(ctx); err != nil {
+		return 0, err
+	}
+	if s.Token != "" {
+		c, err := p.chooseGroup(ctx, s.Token)
+		if err != nil {
+			return 0, err
+		}
+		return do(c)
+	}
+	byName := make(map[string][]int64)
+	scan := func(rows *sql.Rows, r *row) error { return rows.Scan(&r.id, &r.name) }
+	// The newest events go first. Otherwise a batch would let events run that the next one is to discard.
+	ids := slices.Compact(slices.Sorted(slices.Values(s.IDs)))
+	slices.Reverse(ids)
+	for batch := range slices.Chunk(ids, batchSize) {
+		list, args := listOf(batch, func(id int64) any { return id })
+		rows, err := gather(ctx, p, scan, p.expand("select id, name from {schema}idempotency_parked {byID} where id in "+list+" order by id desc {bounded}"), args...)
+		if err != nil {
+			return 0, err
+		}
+		for _, r := range rows {
+			byName[r.name] = append(byName[r.name], r.id)
+		}
+	}
+	for name, ids := range byName {
+		n, err := do(choice{name, ids, func(row) bool { return true }})
+		if total += n; err != nil {
+			return total, err
+		}
+	}
+	return total, nil
+}
+
+func (p *Table) chooseGroup(ctx context.Context, token string) (c choice, err error) {
+	var revision int64
+	var group string
+	if _, err := fmt.Sscanf(token, seenFormat, &c.name, &revision, &group); err != nil || len(group) != len(parked.GroupOf("")) {
+		return c, errors.New("this is not the token of a group; list the groups again")
+	}
+	c.applies = func(r row) bool { return r.joined <= revision }
+	c.ids, err = gather(ctx, p, scanValue[int64],
+		p.expand("select id from {schema}idempotency_parked {by group} where name = ? and "+isFirst+" and error_group = ? {bounded}"), c.name, group)
+	slices.Sort(c.ids)
+	return c, err
+}
+
+func (c choice) inBatches(do func(batch choice) (int64, error)) (total int64, err error) {
+	for ids := range slices.Chunk(c.ids, batchSize) {
+		n, err := do(choice{c.name, ids, c.applies})
+		if err != nil {
+			return total, err
+		}
+		total += n
+	}
+	return total, nil
+}
+
+// chosen returns the rows to which a choice applies now, oldest first.
+func (p *Table) chosen(ctx context.Context, conn tables.Conn, c choice) ([]row, error) {
+	list, args := listOf(c.ids, func(id int64) any { return id })
+	rows, err := collect(ctx, conn, scanRow, p.expand(selectRows+"{byID} where id in "+list+" order by id {bounded}"), args...)
+	return slices.DeleteFunc(rows, func(r row) bool { return !c.applies(r) }), err
+}
+
+func (p *Table) retry(ctx context.Context, c choice) (int64, error) {
+	return c.inBatches(func(batch choice) (n int64, err error) {
+		err = p.inTurn(ctx, c.name, durable, func(t turn) error {
+			rows, err := p.chosen(ctx, t.conn, batch)
+			rows = slices.DeleteFunc(rows, func(r row) bool { return r.state == parked.Behind })
+			if n = int64(len(rows)); err != nil || n == 0 {
+				return err
+			}
+			return t.execOn(ctx, rows, "update {schema}idempotency_parked {byID} set state = 'retrying', due_at = {now}")
+		})
+		return n, err
+	})
+}
+
+func (t turn) execOn(ctx context.Context, rows []row, text string) error {
+	list, args := listOf(rows, func(r row) any { return r.id })
+	return t.exec(ctx, t.expand(text+" where id in "+list+" {bounded}"), args...)
+}
+
+func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) (int64, error) {
+	before, err := p.chosen(ctx, conn, c)
+	if err != nil || len(before) == 0 {
+		return 0, err
+	}
+	if err := p.claimDiscarded(ctx, conn, before); err != nil {
+		return 0, err
+	}
+	t, err := p.awaitTurn(ctx, conn, c.name)
+	if err != nil {
+		return 0, err
+	}
+	rows, err := p.chosen(ctx, conn, c)
+	if err != nil || len(rows) != len(before) {
+		return 0, cmp.Or(err, errChanged)
+	}
+	processed, err := t.countProcessed(ctx, rows)
+	if err != nil {
+		return 0, err
+	}
+	return int64(len(rows)) - processed, t.removeAll(ctx, rows)
+}
+
+// claimDiscarded waits for running attempts. It leaves the claim to a correction with the same event ID that stays parked.
+func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row) error {
+	rows = slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.claim.EventID == "" })
+	if len(rows) == 0 {
+		return nil
+	}
+	list, hashes := listOf(rows, func(r row) any { return r.eventHash })
+	// The last condition is always true. If the index had all columns, old statistics would make MySQL read all of it.
+	found, err := collect(ctx, conn, scanValue[string],
+		p.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in "+list+" and bytes >= 0 {bounded}"), hashes...)
+	if err != nil {
+		return err
+	}
+	staying := make(map[string]int)
+	for _, hash := range found {
+		staying[hash]++
+	}
+	// Two discards that took their claims in different orders would deadlock.
+	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(a.claim.EventID, b.claim.EventID) })
+	var values []string
+	var args []any
+	for _, r := range rows {
+		if staying[r.eventHash]--; staying[r.eventHash] == 0 {
+			values = append(values, "(?, ?, ?, ?, {claimTime})")
+			args = append(args, r.claim.SubscriberID, r.claim.EventID, parked.DiscardedPrefix+r.claim.Topic, tables.Nullable(r.claim.Fingerprint))
+		}
+	}
+	if len(values) > 0 {
+		_, err = conn.ExecContext(ctx, p.expand(insertClaims+strings.Join(values, ", ")+" {orNothing}"), args...)
+	}
+	return err
+}
+
+// countProcessed counts the events whose handler was faster than their discard.
+func (t turn) countProcessed(ctx context.Context, rows []row) (n int64, err error) {
+	list, args := listOf(rows, func(r row) any { return r.id })
+	err = t.conn.Scan(ctx, t.expand(`select count(*) from {schema}idempotency_parked p {byID} where id in `+list+` and not despite_claim and (
+			select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+		) not like ? limit 1`), append(args, parked.DiscardedPrefix+"%"), &n)
+	return n, err
+}
+
+func (t turn) removeAll(ctx context.Context, rows []row) error {
+	if err := t.execOn(ctx, rows, "delete from {schema}idempotency_parked"); err != nil {
+		return err
+	}
+	var bytes int64
+	lines := make(map[string][]row)
+	for _, r := range rows {
+		bytes += r.bytes
+		lines[r.line] = append(lines[r.line], r)
+	}
+	for _, gone := range lines {
+		if _, err := t.closeUp(ctx, gone...); err != nil {
+			return err
+		}
+	}
+	return t.exec(ctx, t.addUsage, -len(rows), -bytes, t.name)
+}

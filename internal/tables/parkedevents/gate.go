@@ -1,0 +1,100 @@
+package parkedevents
+
+import (
+	"context"
+	"crypto/sha256"
+	"database/sql"
+	"encoding/hex"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// GateFrom returns the gate of a claim, or nil if it has none for these tables.
+func (p *Table) GateFrom(ctx context.Context) *parked.Gate {
+	gate := parked.GateFrom(ctx)
+	if gate == nil {
+		return nil
+	}
+	if other, ok := gate.Table.(*Table); !ok || other.tables.Identity != p.tables.Identity || other.tables.Schema != p.tables.Schema {
+		return nil
+	}
+	return gate
+}
+
+// GateArgs returns the arguments of [Statements.Gate].
+func GateArgs(gate *parked.Gate, eventID string) []any {
+	return []any{lineOf(gate.Name, gate.Key, eventID), hashOf(gate.Name, eventID)}
+}
+
+// AnswerGate answers the gate of a claim that conn has just inserted, if it has one.
+func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string) error {
+	gate := p.GateFrom(ctx)
+	if gate == nil {
+		return nil
+	}
+	gate.IsAnswered = true
+	text, args := p.Gate, GateArgs(gate, eventID)
+	// In a transaction of MySQL, a plain read would start the handler's snapshot. A locking read lets parking wait for the handler,
+	// so it is the last resort.
+	if _, isMySQL := p.tables.Dialect.(tables.MySQL); isMySQL || conn.IsVitess() {
+		if p.askBeside(ctx, args, &gate.IsClosed) {
+			return nil
+		}
+		text = p.expand("select {gate lock in share mode} limit 1")
+	}
+	return conn.Scan(ctx, text, args, &gate.IsClosed)
+}
+
+const (
+	// spareWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
+	spareWait = time.Second
+	// spareRest is how long the gate does not wait again after it got none, because each event would take spareWait.
+	spareRest = time.Minute
+)
+
+// askBeside asks the gate on a second connection to MySQL. It reports whether it got an answer that is surely current. A proxy may
+// send the query to a replica, and a session without autocommit may have an old snapshot.
+func (p *Table) askBeside(ctx context.Context, args []any, isClosed *bool) bool {
+	var isCurrent bool
+	err := p.tables.Access(func(db *sql.DB) error {
+		pool, missed := db.Stats(), p.spareMissed.Load()
+		if pool.MaxOpenConnections == 1 || pool.InUse == pool.MaxOpenConnections && missed != nil && time.Since(*missed) < spareRest {
+			return nil
+		}
+		soon, cancel := context.WithTimeout(ctx, spareWait)
+		defer cancel()
+		conn, err := db.Conn(soon)
+		if err != nil {
+			now := time.Now()
+			p.spareMissed.Store(&now)
+			return err
+		}
+		defer func() { _ = conn.Close() }()
+		var autocommit, readOnly, engineReadOnly string
+		err = p.tables.On(conn).Scan(ctx, p.Gate+", @@autocommit, @@read_only, @@innodb_read_only limit 1", args, isClosed, &autocommit, &readOnly, &engineReadOnly)
+		if err != nil || !tables.IsOn(autocommit) {
+			p.tables.Discard(conn)
+			return err
+		}
+		isCurrent = !tables.IsOn(readOnly) && !tables.IsOn(engineReadOnly)
+		return nil
+	})
+	return err == nil && isCurrent
+}
+
+// lineOf returns the hash that the events of a key share. Without a key, each event ID has a line of its own.
+func lineOf(name, key, eventID string) string {
+	if key == "" {
+		return hashOf(name, "event", eventID)
+	}
+	return hashOf(name, "key", key)
+}
+
+// hashOf lets an index hold texts of any length. Only the last part may contain a zero byte. The result is stored.
+func hashOf(parts ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(parts, "\x00")))
+	return hex.EncodeToString(sum[:16])
+}

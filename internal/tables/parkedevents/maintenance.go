@@ -1,0 +1,117 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+)
+
+var (
+	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; run parking.Migrate", errors.ErrUnsupported)
+	errShardedParking = fmt.Errorf("%w: parking does not work with WithShardKey; use PoisonQueue", errors.ErrUnsupported)
+)
+
+// Migrate implements [parked.Table].
+func (p *Table) Migrate(ctx context.Context) error {
+	if err := p.exists(ctx); !errors.Is(err, errors.ErrUnsupported) || p.tables.Sharding != nil {
+		return err
+	}
+	return migrations.MigrateParking(ctx, p.tables)
+}
+
+// exists asks the database each time, so that a migration needs no restart.
+func (p *Table) exists(ctx context.Context) error {
+	if p.tables.Sharding != nil {
+		return errShardedParking
+	}
+	return p.tables.Access(func(db *sql.DB) error { return p.dialect.find(ctx, db, p.tables.Schema) })
+}
+
+// Check implements [parked.Table]. The database checks privileges when it plans a statement.
+func (p *Table) Check(ctx context.Context) error {
+	err := p.exists(ctx)
+	if err == nil {
+		err = p.look(ctx, func(conn tables.Conn) error {
+			for _, text := range []string{
+				"insert {ignore} into {schema}idempotency_parked (name) select name from {schema}idempotency_parked_name",
+				"update {schema}idempotency_parked set bytes = 0 where id = 0",
+				"delete from {schema}idempotency_parked where id = 0",
+				"insert into {schema}idempotency_parked_name (name, revision) values ('', 0) {orUpdate} revision = 0",
+				"delete from {schema}idempotency_claim where subscriber_id = '' and event_id = ''",
+			} {
+				if _, err := collect(ctx, conn, func(*sql.Rows, *any) error { return nil }, "explain "+p.expand(text)); err != nil {
+					return err
+				}
+			}
+			return conn.Scan(ctx, p.Gate, []any{"", ""}, new(bool))
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+	}
+	return nil
+}
+
+// Serve implements [parked.Table]. It also mends what would keep a key closed for no reason.
+func (p *Table) Serve(ctx context.Context, name string) error {
+	err := p.inTurn(ctx, name, repeatable, func(t turn) error { return t.exec(ctx, p.noteServed, name) })
+	if err == nil {
+		err = errors.Join(p.releaseProcessed(ctx, name), p.checkTotals(ctx, name))
+	}
+	return tables.Describe("look after parked events", err)
+}
+
+// releaseProcessed retries stuck events that another delivery has processed, so they end as duplicates. That delivery had lost its
+// lease, or its gate read a snapshot from before the event was parked.
+func (p *Table) releaseProcessed(ctx context.Context, name string) error {
+	ids, err := gather(ctx, p, scanValue[int64], p.processed, name)
+	if err == nil {
+		_, err = p.retry(ctx, choice{name, ids, func(r row) bool { return r.state == parked.Stuck }})
+	}
+	return err
+}
+
+// checkTotals notices rows that were deleted with SQL, for example to erase a person's data.
+func (p *Table) checkTotals(ctx context.Context, name string) error {
+	var isWrong bool
+	err := p.look(ctx, func(conn tables.Conn) error { return conn.Scan(ctx, p.miscount, []any{name, name}, &isWrong) })
+	if err != nil || !isWrong {
+		return err
+	}
+	slog.WarnContext(ctx, "idempotency: parked events were deleted with SQL, so their keys go on; prefer discard, which also skips redeliveries", "name", name)
+	return p.inTurn(ctx, name, repeatable, func(t turn) error { return t.recount(ctx) })
+}
+
+func (t turn) recount(ctx context.Context) error {
+	scan := func(rows *sql.Rows, r *row) error {
+		return rows.Scan(&r.line, &r.lineTotal.events, &r.lineTotal.bytes)
+	}
+	lines, err := collect(ctx, t.conn, scan, t.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
+		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`), t.name)
+	if err != nil {
+		return err
+	}
+	for _, l := range lines {
+		first, err := t.findRow(ctx, t.readFirst, l.line, 0)
+		if first != nil {
+			err = t.lead(ctx, first, l.lineTotal)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	var total usage
+	err = t.conn.Scan(ctx, t.expand("select count(*), coalesce(sum(bytes), 0) from {schema}idempotency_parked where name = ? limit 1"), []any{t.name}, &total.events, &total.bytes)
+	if err != nil {
+		return err
+	}
+	change := total.minus(t.total)
+	return t.exec(ctx, t.addUsage, change.events, change.bytes, t.name)
+}

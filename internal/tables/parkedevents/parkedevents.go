@@ -1,0 +1,304 @@
+// Package parkedevents stores the events that wait for a retry or a person, in the order of their keys.
+package parkedevents
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/conns"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+const (
+	// maxMessageBytes bounds one message, which is in memory several times while it is stored or read.
+	maxMessageBytes = 128 << 20
+	// maxText bounds a stored error, and each text in a list.
+	maxText = 4096
+	// comparedBytes is how many last bytes of a fingerprint all repeats of an event share, however they are spelled.
+	comparedBytes = 24
+)
+
+// Table is the table of parked events, which need not exist.
+type Table struct {
+	Statements
+	tables  *tables.Tables
+	dialect dialect
+	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
+	events conns.Limit
+	// spareMissed is when the gate last got no second connection.
+	spareMissed atomic.Pointer[time.Time]
+}
+
+var _ parked.Table = (*Table)(nil)
+
+// New returns the parked events in the tables. events is the limit of their pool.
+func New(t *tables.Tables, events conns.Limit) *Table {
+	p := &Table{tables: t, dialect: tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{}), events: events}
+	p.Statements = statements(p.expand)
+	return p
+}
+
+// Park implements [parked.Table].
+func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limits parked.Limits) error {
+	a := newArrival(e, f)
+	if most := min(cmp.Or(limits.Bytes, maxMessageBytes), maxMessageBytes); a.size.bytes > most {
+		return p.tooLarge(ctx, a, fmt.Sprint("and the limit is ", most))
+	}
+	// An event that is declined is not an error of the transaction, which would cost its connection.
+	var declined error
+	err := p.transact(ctx, p.events, durable, func(conn tables.Conn) error {
+		isClaimed, err := p.awaitClaim(ctx, conn, idempotency.Key{SubscriberID: e.SubscriberID, EventID: e.EventID})
+		if err != nil || isClaimed && !f.DespiteClaim {
+			declined = parked.ErrClaimed
+			return err
+		}
+		t, err := p.awaitTurn(ctx, conn, e.Name)
+		if err != nil {
+			return err
+		}
+		if declined = t.admit(ctx, a, limits); errors.Is(declined, parked.ErrFull) {
+			return t.exec(ctx, p.noteFull, e.Name)
+		}
+		return declined
+	})
+	if errors.Is(err, tables.ErrTooLong) {
+		return p.tooLarge(ctx, a, "which may count twice; raise max_allowed_packet of the server")
+	}
+	return cmp.Or(tables.Describe("park an event", err), declined)
+}
+
+// tooLarge marks the name as full, because the held message shows nowhere else on the page.
+func (p *Table) tooLarge(ctx context.Context, a arrival, limit string) error {
+	err := p.inTurn(ctx, a.Name, repeatable, func(t turn) error { return t.exec(ctx, p.noteFull, a.Name) })
+	return errors.Join(fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, a.size.bytes, limit), tables.Describe("park an event", err))
+}
+
+// arrival is an event with all that can be computed before its turn.
+type arrival struct {
+	parked.Event
+	parked.Failure
+	line, eventHash, contentHash, group string
+	metadata                            []byte
+	size                                usage
+}
+
+func newArrival(e parked.Event, f parked.Failure) arrival {
+	a := arrival{Event: e, Failure: storable(f), eventHash: hashOf(e.Name, e.EventID), metadata: tables.EncodeMetadata(e.Message.Metadata)}
+	if !f.IsAside && (e.Key != "" || e.EventID != "") {
+		a.line = lineOf(e.Name, e.Key, e.EventID)
+	}
+	content := e.Fingerprint[max(0, len(e.Fingerprint)-comparedBytes):]
+	if len(content) == 0 {
+		content = e.Message.Payload
+	}
+	a.contentHash, a.group = hashOf(e.SubscriberID, string(content)), groupOf(a.Failure)
+	a.size = usage{1, int64(len(e.Key) + len(e.Context) + len(e.Message.UUID) + len(a.metadata) + len(e.Message.Payload))}
+	return a
+}
+
+// storable returns the failure as the first row of a line has it.
+func storable(f parked.Failure) parked.Failure {
+	if f.State == parked.Behind {
+		f.State, f.Error, f.Delay = parked.Retrying, "", 0
+	}
+	f.Error = f.Error[:min(len(f.Error), maxText)]
+	return f
+}
+
+// groupOf keeps events that may succeed by themselves apart from stuck ones, which a person may discard as a group. Their errors
+// may differ only in a status code.
+func groupOf(f parked.Failure) string {
+	if f.State == parked.Stuck {
+		return parked.GroupOf(f.Error)
+	}
+	return parked.GroupOf(string(f.State) + ": " + strings.TrimSpace(f.Error))
+}
+
+// awaitClaim waits for other deliveries of the event, and makes later ones wait for this transaction. It reports whether one has
+// committed.
+func (p *Table) awaitClaim(ctx context.Context, conn tables.Conn, key idempotency.Key) (isClaimed bool, err error) {
+	if key.EventID == "" {
+		return false, nil
+	}
+	inserted, err := tables.Affected(conn.ExecContext(ctx, p.holdClaim, key.SubscriberID, key.EventID))
+	if inserted > 0 {
+		_, err = conn.ExecContext(ctx, p.dropClaim, key.SubscriberID, key.EventID)
+	}
+	return inserted == 0, err
+}
+
+// admit inserts the event unless it has a copy. The turn has written a row in any case, so its COMMIT waits for the standbys.
+func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error {
+	if a.EventID != "" {
+		var copies, inLine int
+		err := t.conn.Scan(ctx, t.countCopies, []any{a.eventHash, a.contentHash}, &copies, &inLine)
+		// A refused copy cannot stand in for an accepted one, whose metadata may be corrected and whose key must wait.
+		if err != nil || inLine > 0 || copies > 0 && a.IsAside {
+			return err
+		}
+	}
+	if err := t.total.plus(a.size).check("the name", usage{limits.Events, limits.Bytes}); err != nil {
+		return err
+	}
+	first, err := t.findRow(ctx, t.readFirst, a.line, 0)
+	if err != nil {
+		return err
+	}
+	lineTotal := a.size
+	if first != nil {
+		total := first.lineTotal.plus(a.size)
+		if err := total.check("the key", usage{limits.KeyEvents, limits.KeyBytes}); err != nil {
+			return err
+		}
+		if err := t.lead(ctx, first, total); err != nil {
+			return err
+		}
+		a.State, lineTotal = parked.Behind, usage{}
+	}
+	err = t.exec(ctx, t.insert, a.Name, a.line, t.revision, lineTotal.events, lineTotal.bytes, a.size.bytes, a.eventHash, a.contentHash,
+		string(a.State), a.group, t.revision, a.Attempts, a.Failures, a.DespiteClaim, a.Delay.Microseconds(), a.SubscriberID, a.EventID,
+		blob(a.Error), blob(a.Fingerprint), blob(a.Topic), blob(a.Key), blob(a.Message.UUID), blob(a.Context), a.metadata, blob(a.Message.Payload))
+	if err != nil {
+		return err
+	}
+	return t.exec(ctx, t.addUsage, 1, a.size.bytes, t.name)
+}
+
+func (u usage) check(of string, limit usage) error {
+	switch {
+	case limit.events > 0 && u.events > limit.events:
+		return fmt.Errorf("%w: %s has reached its limit of %d events", parked.ErrFull, of, limit.events)
+	case limit.bytes > 0 && u.bytes > limit.bytes:
+		return fmt.Errorf("%w: %s has reached its limit of %d bytes", parked.ErrFull, of, limit.bytes)
+	}
+	return nil
+}
+
+// Lease implements [parked.Table].
+func (p *Table) Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]parked.Leased, error) {
+	return p.leaseFound(ctx, name, lease, p.due, limit)
+}
+
+// Probe implements [parked.Table].
+func (p *Table) Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*parked.Leased, error) {
+	events, err := p.leaseFound(ctx, name, lease, p.probe, afterGroup)
+	switch {
+	case len(events) > 0:
+		return &events[0], nil
+	case err != nil || afterGroup == "":
+		return nil, err
+	}
+	return p.Probe(ctx, name, "", lease)
+}
+
+// leaseFound takes the events that a query finds. It looks first, so that an idle subscriber writes nothing.
+func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration, query string, arg any) (events []parked.Leased, err error) {
+	ids, err := gather(ctx, p, scanValue[int64], query, name, arg)
+	if len(ids) > 0 {
+		err = p.inTurn(ctx, name, repeatable, func(t turn) error {
+			ids, err := collect(ctx, t.conn, scanValue[int64], query, name, arg)
+			events = make([]parked.Leased, len(ids))
+			for i := 0; i < len(ids) && err == nil; i++ {
+				err = t.lease(ctx, ids[i], lease, &events[i])
+			}
+			return err
+		})
+	}
+	if err != nil {
+		return nil, tables.Describe("take parked events", err)
+	}
+	return events, nil
+}
+
+func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Leased) error {
+	if err := t.exec(ctx, t.take, d.Microseconds(), id); err != nil {
+		return err
+	}
+	var uuid string
+	var metadata, payload []byte
+	var waited int64
+	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures,
+		&e.Abandoned, &e.IsAside, &e.DespiteClaim, &waited,
+		tables.Bytes{To: &e.Fingerprint}, encodedText{&e.Topic}, encodedText{&e.Key}, encodedText{&uuid}, tables.Bytes{To: &e.Context}, tables.Bytes{To: &metadata}, tables.Bytes{To: &payload})
+	if err != nil {
+		return err
+	}
+	e.ID, e.Waited, e.Message = id, time.Duration(waited)*time.Microsecond, message.NewMessage(uuid, payload)
+	return tables.DecodeMetadata(metadata, e.Message.Metadata)
+}
+
+// Hold implements [parked.Table].
+func (p *Table) Hold(ctx context.Context, e parked.Leased, d time.Duration) error {
+	return tables.Describe("change the lease of a parked event", p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) error {
+		_, err := conn.ExecContext(ctx, p.hold, d.Microseconds(), d == 0, e.ID)
+		return err
+	}))
+}
+
+// Reschedule implements [parked.Table].
+func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failure) error {
+	f = storable(f)
+	group := groupOf(f)
+	return tables.Describe("reschedule a parked event", p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
+		r, err := t.rowOf(ctx, e)
+		if r == nil {
+			return err
+		}
+		if r.group != group {
+			r.joined = t.revision
+		}
+		err = t.exec(ctx, p.reschedule, string(f.State), blob(f.Error), group, r.joined, f.Attempts, f.Failures, f.DespiteClaim, f.Delay.Microseconds(), r.id)
+		if err != nil || !f.IsAside {
+			return err
+		}
+		if err = t.exec(ctx, p.setAside, r.id); err == nil {
+			_, err = t.closeUp(ctx, *r)
+		}
+		return err
+	}))
+}
+
+// Finish implements [parked.Table].
+func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (next *parked.Leased, err error) {
+	err = p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
+		next = nil
+		r, err := t.rowOf(ctx, e)
+		if r == nil {
+			return err
+		}
+		if err := t.exec(ctx, p.remove, r.id); err != nil {
+			return err
+		}
+		if err := t.exec(ctx, p.addUsage, -1, -r.bytes, t.name); err != nil {
+			return err
+		}
+		first, err := t.closeUp(ctx, *r)
+		if err != nil || first == nil || lease <= 0 {
+			return err
+		}
+		next = &parked.Leased{}
+		return t.lease(ctx, first.id, lease, next)
+	})
+	if err != nil {
+		return nil, tables.Describe("delete a parked event", err)
+	}
+	return next, nil
+}
+
+// rowOf returns nil if the event is gone. After a failover or a crash, its ID may be another event's, or it may be behind another again.
+func (t turn) rowOf(ctx context.Context, e parked.Leased) (*row, error) {
+	r, err := t.findRow(ctx, t.readRow, e.ID)
+	if r == nil || r.eventHash != hashOf(e.Name, e.EventID) || r.state == parked.Behind {
+		return nil, err
+	}
+	return r, nil
+}

@@ -1,0 +1,72 @@
+package parkedevents
+
+// Statements are the texts that consumers send for parking, the same on all databases but for their macros. Package costtest
+// must execute each of them.
+type Statements struct {
+	// Gate takes what [GateArgs] returns.
+	Gate string
+
+	holdClaim, dropClaim, takeTurn, addUsage, noteFull, noteServed string
+
+	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule, remove string
+
+	due, probe, take, hold, readLeased string
+
+	miscount, processed string
+}
+
+// These parts are shared with statements whose length varies.
+const (
+	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
+	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
+		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
+)
+
+// statements orders a line by place. If it were ordered by ID, a planner might walk the primary key to find a line's first row.
+func statements(expand func(text string) string) Statements {
+	return Statements{
+		Gate: expand("select {gate}"),
+
+		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
+		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),
+		// Revisions begin with the time, so they keep growing if somebody deletes the row.
+		takeTurn: expand(`insert into {schema}idempotency_parked_name (name, revision) values (?, {now})
+			{orUpdate} revision = idempotency_parked_name.revision + 1{ofName revision, events, bytes}`),
+		addUsage:   expand("update {schema}idempotency_parked_name set events = events + ?, bytes = bytes + ? where name = ?"),
+		noteFull:   expand("update {schema}idempotency_parked_name set full_at = {now} where name = ?"),
+		noteServed: expand("update {schema}idempotency_parked_name set served_at = {now} where name = ?"),
+
+		countCopies: expand("select count(*), count(line) from {schema}idempotency_parked {by event} where event_hash = ? and content_hash = ? limit 1"),
+		insert: expand(`insert into {schema}idempotency_parked (name, line, place, line_events, line_bytes, bytes, event_hash, content_hash,
+				state, error_group, joined, attempts, failures, despite_claim, parked_at, failed_at, due_at,
+				subscriber_id, event_id, error, fingerprint, topic, event_key, uuid, context, metadata, payload)
+			values (?, nullif(?, ''), ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, {now}, {now}, {now} + ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`),
+		readRow:   expand(selectRows + "where id = ? limit 1"),
+		readFirst: expand(selectRows + "{by line} where line = ? and place > ? order by place limit 1"),
+		setTotals: expand("update {schema}idempotency_parked set line_events = ?, line_bytes = ? where id = ?"),
+		promote:   expand("update {schema}idempotency_parked set line_events = ?, line_bytes = ?, state = 'retrying', due_at = {now}, joined = ? where id = ?"),
+		setAside:  expand("update {schema}idempotency_parked set line = null, line_events = 1, line_bytes = bytes where id = ?"),
+		reschedule: expand(`update {schema}idempotency_parked set state = ?, error = ?, error_group = ?, joined = ?, attempts = ?, failures = ?,
+			despite_claim = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
+		remove: expand("delete from {schema}idempotency_parked where id = ?"),
+
+		due: expand(`select id from {schema}idempotency_parked {by due}
+			where name = ? and state = 'retrying' and due_at <= {now} and held_until <= {now} order by due_at limit ?`),
+		probe: expand(`select id from {schema}idempotency_parked {by group}
+			where name = ? and state = 'unavailable' and error_group > ? and due_at <= {now} and held_until <= {now} order by error_group, due_at limit 1`),
+		take: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = leases + 1 where id = ?"),
+		hold: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = case when ? then 0 else leases end where id = ? and held_until > 0"),
+		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
+				{bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
+			from {schema}idempotency_parked where id = ? limit 1`),
+
+		miscount: expand(`select events <> (select count(*) from {schema}idempotency_parked {by due} where name = ?)
+			from {schema}idempotency_parked_name where name = ? limit 1`),
+		processed: expand(`select id from (
+				select id, subscriber_id, event_id, despite_claim from {schema}idempotency_parked {by due}
+				where name = ? and state = 'stuck' order by due_at desc limit 1000
+			) p where not despite_claim and (
+				select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+			) > 0 {bounded}`),
+	}
+}

@@ -1,0 +1,74 @@
+package queries
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// Forget implements [idempotency.Operator].
+func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
+	keepsFailures, err := q.failures.Exists(ctx)
+	if err != nil {
+		return false, tables.Describe("forget an event", err)
+	}
+	err = q.tables.Write(ctx, func(conn tables.Conn) error {
+		if keepsFailures {
+			if err := q.failures.ForgetIn(ctx, conn, key); err != nil {
+				return err
+			}
+		}
+		if _, err := conn.ExecContext(ctx, q.forgetProduced, key.SubscriberID, key.EventID); err != nil {
+			return err
+		}
+		deleted, err := tables.Affected(conn.ExecContext(ctx, q.forgetClaim, key.SubscriberID, key.EventID))
+		existed = deleted > 0
+		return err
+	})
+	return existed && err == nil, tables.Describe("forget an event", err)
+}
+
+// Purge implements [idempotency.Operator].
+func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
+	// Failures go first, because only a claim shows that their event was processed after all.
+	if err := q.failures.Purge(ctx, subscriberID, olderThan); err != nil {
+		return 0, err
+	}
+	deleted, err = q.purgeClaims(ctx, subscriberID, olderThan)
+	if _, skipsLocked := q.tables.Dialect.(tables.MySQL); err != nil || !skipsLocked {
+		return deleted, err
+	}
+	// Instances that purge at once can all skip the same claim, so a second pass collects it.
+	skipped, err := q.purgeClaims(ctx, subscriberID, olderThan)
+	return deleted + skipped, err
+}
+
+func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
+	// This date precedes all claims, whether it is compared as a time or as a text.
+	from := "0001-01-01"
+	for {
+		// to stays nil if no old claim is left.
+		var to *string
+		var n int64
+		err := q.tables.Write(ctx, func(conn tables.Conn) error {
+			err := conn.Scan(ctx, q.oldest, []any{subscriberID, olderThan.Seconds(), from}, &to)
+			if err == nil && to != nil {
+				// PostgreSQL returns the time as JSON.
+				*to = strings.Trim(*to, `"`)
+				n, err = tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, *to))
+			}
+			return err
+		})
+		if err != nil {
+			return deleted, tables.Describe("purge claims", err)
+		}
+		if to == nil {
+			return deleted, nil
+		}
+		deleted += n
+		from = *to
+	}
+}

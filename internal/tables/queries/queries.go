@@ -1,0 +1,104 @@
+// Package queries lets operators find, count and delete claims.
+package queries
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
+)
+
+// Queries has the methods of [idempotency.Operator] that concern claims. It is safe for concurrent use.
+type Queries struct {
+	Statements
+	tables   *tables.Tables
+	claims   *claims.Table
+	failures *failurelog.Table
+}
+
+// Statements are the texts of the queries. Package costtest must execute each of them.
+type Statements struct {
+	forgetProduced, forgetClaim string
+	unpublished                 string
+	stats                       string
+	// statsLimit is the number at which stats stops counting the claims of a subscriber. It is 0 if there is no limit.
+	statsLimit int64
+
+	// oldest returns when the last claim of the next batch was made, and purge deletes up to there. The next batch begins there,
+	// so that none reads again what the others have left or deleted.
+	oldest, purge string
+
+	// subscribersOf takes an event ID.
+	subscribersOf string
+	// parts takes a [tables.BoundList]. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
+	parts string
+}
+
+// New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].
+func New(t *tables.Tables, c *claims.Table, f *failurelog.Table) *Queries {
+	in := tables.In(t.Schema)
+	s := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)(in)
+	if _, isVitess := t.Dialect.(tables.Vitess); isVitess {
+		// A tablet adds a limit to each DELETE from one table that has none, even if its syntax forbids that.
+		s.forgetProduced = in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2 limit 1000000`)
+	}
+	if t.Sharding != nil {
+		tables.Route(&s.forgetClaim, &s.forgetProduced)
+	}
+	return &Queries{s, t, c, f}
+}
+
+// Lookup implements [idempotency.Operator].
+func (q *Queries) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
+	return q.claims.Lookup(ctx, key)
+}
+
+// Find implements [idempotency.Operator].
+func (q *Queries) Find(ctx context.Context, eventID string) (records []*idempotency.Record, err error) {
+	if !utf8.ValidString(eventID) || strings.ContainsRune(eventID, 0) {
+		// No event has such an ID, and the database may refuse the text.
+		return nil, nil
+	}
+	var subscriberIDs []string
+	err = q.tables.Read(ctx, q.subscribersOf, []any{eventID}, func(rows *sql.Rows) error {
+		for rows.Next() {
+			var id string
+			if err := rows.Scan(&id); err != nil {
+				return err
+			}
+			subscriberIDs = append(subscriberIDs, id)
+		}
+		return rows.Err()
+	})
+	for _, id := range subscriberIDs {
+		record, lookupErr := q.Lookup(ctx, idempotency.Key{SubscriberID: id, EventID: eventID})
+		if lookupErr != nil {
+			return nil, lookupErr
+		}
+		if record != nil {
+			records = append(records, record)
+		}
+	}
+	return records, tables.Describe("find an event", err)
+}
+
+// Unpublished implements [idempotency.Operator].
+func (q *Queries) Unpublished(ctx context.Context, subscriberID string, olderThan time.Duration, limit int) (events []idempotency.UnpublishedEvent, err error) {
+	err = q.tables.Read(ctx, q.unpublished, []any{subscriberID, olderThan.Seconds(), limit}, func(rows *sql.Rows) error {
+		for rows.Next() {
+			var e idempotency.UnpublishedEvent
+			if err := rows.Scan(&e.SubscriberID, &e.EventID, &e.Topic, tables.Timestamp{To: &e.ClaimedAt}, &e.Messages); err != nil {
+				return err
+			}
+			events = append(events, e)
+		}
+		return rows.Err()
+	})
+	return events, tables.Describe("list unpublished events", err)
+}

@@ -1,0 +1,96 @@
+// Package stores hands out the parts of a store. Packages postgres and sqlstore both get theirs from [Open], so a service can change
+// from one to the other.
+package stores
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"fmt"
+	"log/slog"
+	"regexp"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/conns"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/tables/ledger"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/parkedevents"
+	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
+)
+
+// Parts are the subjects of one store, all on the same tables.
+type Parts struct {
+	Tables   *tables.Tables
+	Levels   *handlertx.Levels
+	Claims   *claims.Table
+	Calls    *ledger.Table
+	Failures *failurelog.Table
+	Queries  *queries.Queries
+	Parked   *parkedevents.Table
+}
+
+// Open finds the tables. Its errors wrap [idempotency.ErrSetup] if claims could not be written or would get lost. limit is that
+// of the pool.
+func Open(ctx context.Context, d tables.Dialect, access tables.Access, config tables.Config, limit conns.Limit) (p Parts, err error) {
+	err = access(func(db *sql.DB) error {
+		t, version, err := migrations.Inspect(ctx, d, db, config)
+		if err != nil {
+			return err
+		}
+		t.Access, t.Identity = access, cmp.Or(t.Identity, fmt.Sprintf("pool %p", limit))
+		if t.IsEmbedded() {
+			t.Writers = limit
+		}
+		p = Parts{Tables: t, Claims: claims.New(t), Calls: ledger.New(t), Failures: failurelog.New(t, version), Parked: parkedevents.New(t, limit)}
+		p.Queries = queries.New(t, p.Claims, p.Failures)
+
+		conn, err := db.Conn(ctx)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close() }()
+		if err := p.Claims.Rehearse(ctx, t.On(conn), config.ForOperators); err != nil || t.IsEmbedded() || t.On(conn).IsVitess() {
+			return err
+		}
+		return warnIfUnfamiliar(ctx, conn)
+	})
+	if err == nil {
+		p.Levels, err = p.Claims.Levels(ctx)
+	}
+	return p, err
+}
+
+// Operator joins the parts that operators use. The result is also an [idempotency.FailureLog], so the operator page lists failed
+// events if it gets only this field of a store.
+func (p Parts) Operator() idempotency.Operator {
+	type others struct {
+		*ledger.Table
+		idempotency.FailureLog
+	}
+	if p.Tables.Sharding != nil {
+		return struct {
+			queries.Sharded
+			others
+		}{queries.Sharded{Queries: p.Queries}, others{p.Calls, p.Failures}}
+	}
+	return struct {
+		*queries.Queries
+		others
+	}{p.Queries, others{p.Calls, p.Failures}}
+}
+
+func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn) error {
+	var version string
+	err := conn.QueryRowContext(ctx, "select version()").Scan(&version)
+	if err == nil && !familiar.MatchString(version) {
+		slog.WarnContext(ctx, "idempotency: database server was never tested with this library; run the tests of docs/versions.md on it", "version", version)
+	}
+	return err
+}
+
+// familiar matches the versions of PostgreSQL, MariaDB and MySQL, but not those of servers that only speak their language.
+var familiar = regexp.MustCompile(`^PostgreSQL (1[3-9]|[2-9]\d)(\.\d+|beta\d+|rc\d+|devel)? |MariaDB|^([89]|\d\d)\.\d+\.\d+(-\d\S*|(-google|-azure|-commercial|(-u\d+)?-cloud)?(-log)?)$`)
