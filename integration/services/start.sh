@@ -220,7 +220,7 @@ start_native() {
 		{
 			"start_$name" "$data/$name" "$(port_of "$name")"
 			await "$name"
-			[ "$name" != kafka ] || await_coordinator "127.0.0.1:$(port_of kafka)" \
+			[[ $name != kafka || -d $data/kafka/logs/__consumer_offsets-0 ]] || await_coordinator "127.0.0.1:$(port_of kafka)" \
 				java -XX:TieredStopAtLevel=1 -cp "$cached/*" org.apache.kafka.tools.consumer.group.ConsumerGroupCommand
 		} &
 		starting+=($!)
@@ -247,8 +247,8 @@ await() {
 	done
 }
 
-# await_coordinator ADDRESS TOOL... waits until Kafka has loaded its consumer groups, because it refuses commits before that. Asking
-# for one group makes a new broker create their topic, and the list of all groups needs each of its partitions.
+# await_coordinator ADDRESS TOOL... waits until a new Kafka can keep consumer groups, because it refuses commits before that. Asking
+# for one group makes it create their topic, and the list of all groups needs each of its partitions.
 await_coordinator() {
 	local output tool=("${@:2}" --bootstrap-server "$1" --timeout 300000)
 	"${tool[@]}" --describe --group none >/dev/null 2>&1 9>&- || true

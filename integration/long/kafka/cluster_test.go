@@ -84,7 +84,7 @@ func newCluster(run *killtest.Run) *cluster {
 	address, db := ordered.NewDatabase(run)
 	run.Exec(db, "create index on effect (event_key, number)")
 	c := ordered.Consumer{Database: address, Brokers: strings.Split(servers.Address(run, servers.Kafka), ","), Topic: killtest.NewName(), HasDefaults: true}
-	require.Len(run, c.Brokers, replicas, "run: make test-long PARTS=kafka")
+	require.Len(run, c.Brokers, replicas, "run: make test-long PARTS=kafka-cluster")
 	subscriber := killtest.Must(kafkamessage.Parallel(kafka.SubscriberConfig{
 		Brokers: c.Brokers, ConsumerGroup: c.Topic, InitializeTopicDetails: &sarama.TopicDetail{NumPartitions: -1, ReplicationFactor: -1},
 	}, 1, nil))
