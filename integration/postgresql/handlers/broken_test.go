@@ -102,13 +102,28 @@ var broken = []struct {
 	{
 		"leaves a goroutine behind",
 		[]string{"stock: n="},
-		onPGX(func(_ *idempotencytest.Service, pool *pgxpool.Pool) handler {
-			return func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
-				time.AfterFunc(5*time.Millisecond, func() { _, _ = pool.Exec(context.Background(), handlertest.TakeStock) })
-				_, err := tx.Exec(ctx, insertLabel, handlertest.OrderID(msg))
-				return err
-			}
-		}),
+		func(s *idempotencytest.Service) *message.Router {
+			pool, store := open(s)
+			var left sync.WaitGroup
+			var txEnded chan struct{}
+			router := s.Handle(store, idempotency.ConsumerHandler(func(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
+				left.Go(func() {
+					<-txEnded
+					_, _ = pool.Exec(context.Background(), handlertest.TakeStock)
+				})
+				return createLabel(ctx, tx, msg)
+			}))
+			// The goroutine writes between the transaction and the ack. After the ack, Run would wait for it only for 50 ms.
+			router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+				return func(msg *message.Message) ([]*message.Message, error) {
+					txEnded = make(chan struct{})
+					defer left.Wait()
+					defer close(txEnded)
+					return next(msg)
+				}
+			})
+			return router
+		},
 	},
 	{
 		"reads, calculates and writes without a lock",
