@@ -110,7 +110,7 @@ func (p Program) Go(t *testing.T, args ...string) string {
 // Run returns what a command prints.
 func Run(t *testing.T, dir string, env []string, name string, args ...string) string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), name, args...) //nolint:gosec // The test names the command.
+	cmd := exec.CommandContext(t.Context(), name, args...)
 	var stdout, stderr strings.Builder
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(os.Environ(), env...), &stdout, &stderr
 	require.NoError(t, cmd.Run(), "%s %s\n%s", name, strings.Join(args, " "), &stderr)

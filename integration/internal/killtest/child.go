@@ -66,7 +66,7 @@ func ServeIfChild[S Service](onError OnError) {
 	if onError == Restart {
 		log.Print("the service restarts after: ", err)
 		<-time.After(time.Second)
-		err = syscall.Exec(os.Args[0], os.Args, os.Environ()) //nolint:gosec // It is this program.
+		err = syscall.Exec(os.Args[0], os.Args, os.Environ())
 	}
 	log.Fatal("the service has ended: ", err)
 }
@@ -78,7 +78,7 @@ func (c child[S]) serve(ctx context.Context) (err error) {
 		case mustError:
 			err = cause
 		default:
-			panic(cause) //nolint:forbidigo // Other panics must end the process.
+			panic(cause)
 		}
 	}()
 	return c.Service.Serve(ctx, c.Seed.random())

@@ -1,7 +1,7 @@
 // Package killtest is the rig of the tests that kill services and their servers while events flow.
 //
-// A service is a child process, which is the test program run again. A test starts a [Fleet] of them, kills some, waits for the
-// effects, and lets [Run.Judge] count those that are lost, doubled or out of order. By default each test is short. Two flags change that:
+// A service is a child process, which is the test program run again. A test starts a [Fleet] of them, kills some, and waits for the
+// effects. [Run.Judge] counts those that are lost, doubled or out of order. By default each test is short. Two flags change that:
 //
 //	go test ./integration/kills/order -kills=300 -seed=0
 //
@@ -58,7 +58,7 @@ func Begin(t *testing.T, kills int) *Run {
 	}
 	r.seed = seed{*seedFlag, uint64(crc32.ChecksumIEEE([]byte(t.Name()))) << 32}
 	if r.seed[0] == 0 {
-		r.seed[0] = rand.Uint64() //nolint:gosec // It is not a secret.
+		r.seed[0] = rand.Uint64()
 	}
 	r.Random = r.seed.random()
 	t.Logf("-kills=%d -seed=%d", r.Kills, r.seed[0])
@@ -127,7 +127,7 @@ func (r *Run) Repeat(step func(ctx context.Context, random Random)) (stop func()
 // Must returns the value, or panics with the error. In [Service.Serve], that is the same as returning the error.
 func Must[T any](value T, err error) T {
 	if err != nil {
-		panic(mustError{err}) //nolint:forbidigo // Only tests use it.
+		panic(mustError{err})
 	}
 	return value
 }

@@ -32,7 +32,7 @@ type seed [2]uint64
 func (s seed) derive(n uint64) seed { return seed{s[0], s[1] + n} }
 
 func (s seed) random() Random {
-	return Random{rand.New(&lockedSource{source: rand.NewPCG(s[0], s[1])})} //nolint:gosec // It must be predictable.
+	return Random{rand.New(&lockedSource{source: rand.NewPCG(s[0], s[1])})}
 }
 
 type lockedSource struct {

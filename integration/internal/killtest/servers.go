@@ -94,7 +94,7 @@ func (b Broker) Start() { b.script("start.sh", b.name) }
 
 // script expects the test in a folder such as integration/kills/order.
 func (b Broker) script(name string, args ...string) {
-	output, err := exec.Command("../../services/"+name, args...).CombinedOutput() //nolint:gosec,noctx // The names are constants.
+	output, err := exec.Command("../../services/"+name, args...).CombinedOutput()
 	if err != nil {
 		b.run.Errorf("%s %v: %v\n%s", name, args, err, output)
 	}

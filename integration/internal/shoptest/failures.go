@@ -74,7 +74,7 @@ func testFailures(t *testing.T, s *Shop) {
 func (s *Shop) handlerTroubles() map[string]func(ctx context.Context) error {
 	return map[string]func(ctx context.Context) error{
 		"handler returns an error": func(context.Context) error { return ErrPaper },
-		"handler panics":           func(context.Context) error { panic(ErrPaper) }, //nolint:forbidigo // This is the trouble.
+		"handler panics":           func(context.Context) error { panic(ErrPaper) },
 		"handler ignores an SQL error": func(ctx context.Context) error {
 			tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
 			if err == nil {

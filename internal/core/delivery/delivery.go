@@ -188,7 +188,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	}
 
 	// The store begins a transaction and claims the event in it.
-	ctx, onClaimed, cancel := d.Deadlines.Attempt()
+	ctx, onClaimed, cancel := d.AttemptContext()
 	defer cancel()
 	var tx transaction.Tx
 	var record *event.Record
@@ -248,6 +248,8 @@ func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
 }
 
 // transact runs the handler in the transaction that holds the claim.
+//
+//nolint:contextcheck // Only the handler gets ctx. Rollback, commit and background work must outlast its timeout.
 func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.Message, fault.Kind, error) {
 	var isWitnessAlive func() bool
 	if d.history.NeedsWitness() {

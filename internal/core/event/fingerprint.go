@@ -58,7 +58,7 @@ func (c *Comparison) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Fingerprint returns the fingerprint of a message, or nil if none is wanted. It returns one with an error too.
+// Fingerprint returns the fingerprint of a message, or nil if none is wanted. Even with an error, it returns a fingerprint.
 func (c *Comparison) Fingerprint(msg *message.Message) ([]byte, error) {
 	if c.Custom != nil {
 		return c.customFingerprint(msg)

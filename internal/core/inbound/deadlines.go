@@ -59,9 +59,9 @@ func (d *Deadlines) IsRecalled() bool {
 	return errors.Is(d.Ctx.Err(), context.Canceled) || d.Ctx.Err() != nil && d.arrival.outer != nil
 }
 
-// Attempt returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
+// AttemptContext returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
 // handler may take longer than that, because the redelivery waits for the claim and is a duplicate.
-func (d *Deadlines) Attempt() (ctx context.Context, onClaimed, cancel func()) {
+func (d *Deadlines) AttemptContext() (ctx context.Context, onClaimed, cancel func()) {
 	ctx, onClaimed, cancel = d.Ctx, func() {}, func() {}
 	if d.arrival.Closing != nil {
 		handling, end := context.WithCancel(d.handlerCtx)
@@ -92,7 +92,7 @@ func (d *Deadlines) outlastBroker(handling context.Context) {
 	for {
 		select {
 		case <-grace:
-			d.slow.SlowHandler(message.HandlerNameFromCtx(d.Ctx))
+			d.slow.SlowHandler(message.HandlerNameFromCtx(handling))
 		case <-handling.Done():
 			return
 		case <-d.arrival.Closing:

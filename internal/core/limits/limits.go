@@ -38,9 +38,10 @@ const (
 	MaxUnclear = time.Minute
 
 	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. PostgreSQL takes a second to notice one, in
-	// which so many quick handlers finish. TurnTimeout is how long an attempt waits for its turn, because another one may hang.
+	// which so many quick handlers finish.
 	TurnsAfterDeadlock = 100
-	TurnTimeout        = 10 * time.Second
+	// TurnTimeout is how long an attempt waits for its turn, because another one may hang.
+	TurnTimeout = 10 * time.Second
 
 	// SelfWaitInterval is how long a handler runs before the middleware looks whether it waits for itself, and the time
 	// between looks. Most handlers take less, so healthy events cost no query.
@@ -125,18 +126,19 @@ const (
 )
 
 const (
-	// PurgeInterval is the time between deletions of old claims. After a downtime, the first waits until the broker has
-	// redelivered what was not acked, which comes first.
+	// PurgeInterval is the time between deletions of old claims.
 	PurgeInterval = time.Hour
-	FirstPurge    = 10 * time.Minute
+	// FirstPurge gives the broker time to redeliver, after a downtime, what was not acked.
+	FirstPurge = 10 * time.Minute
 
 	// BackgroundTimeout bounds work that no message waits for. The next deletion goes on where the last one ended.
 	BackgroundTimeout = 10 * time.Minute
 )
 
 const (
-	// These limits bound the memory. Messages of forgotten events stay stored and may be published again.
-	MaxPublishing  = 100_000
+	// MaxPublishing bounds the memory for publications. Messages of forgotten events stay stored and may be published again.
+	MaxPublishing = 100_000
+	// MaxRedelivered bounds the memory for events that have failed.
 	MaxRedelivered = 10_000
 
 	// ManyRedeliveries is how often an event comes back before its messages count as unpublishable, without

@@ -61,7 +61,7 @@ func (s *streak) blame(kind fault.Kind, err error, now time.Time) fault.Kind {
 // Session says what became of the connection of a failed transaction.
 type Session struct {
 	IsLost bool
-	// IsWitnessed reports whether a second connection was watched, and IsWitnessLost whether that was lost too.
+	// IsWitnessed reports whether a second connection was watched, and IsWitnessLost whether that one was lost.
 	IsWitnessed, IsWitnessLost bool
 	// IsInDoubt reports whether COMMIT got no answer.
 	IsInDoubt bool

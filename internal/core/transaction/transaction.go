@@ -103,7 +103,7 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	}
 
 	var produced, stored []*message.Message
-	watch.Measure(ctx, progress.TheHandler, tx.SelfWaiter(), func() { produced, stored, err = handle(s, work) })
+	watch.Measure(ctx, progress.TheHandler, tx.SelfWaiter(), func() { produced, stored, err = handle(s, work) }) //nolint:contextcheck // The handler has its own context.
 	if err != nil {
 		return End{Err: err}
 	}

@@ -56,7 +56,7 @@ func Receive[T any](tb testing.TB, from <-chan T) (value T) {
 func Unhurried(ctx context.Context) context.Context { return unhurried{ctx} }
 
 type unhurried struct {
-	context.Context //nolint:containedctx // It is a context.
+	context.Context
 }
 
 func (unhurried) Deadline() (time.Time, bool) { return time.Time{}, true }

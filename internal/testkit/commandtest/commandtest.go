@@ -43,7 +43,7 @@ func (c Command) With(variables ...string) Command {
 // Process returns a process that has not started.
 func (c Command) Process(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), c.Program, args...) //nolint:gosec // The test names the program.
+	cmd := exec.CommandContext(t.Context(), c.Program, args...)
 	cmd.Env = append(os.Environ(), c.Env...)
 	return cmd
 }

@@ -14,7 +14,7 @@ func untilDeadline(t *testing.T, isUnderWay func() bool, do func(ctx context.Con
 	ctx, expire := context.WithCancel(t.Context())
 	defer expire()
 	result := make(chan error, 1)
-	go func() { result <- do(deadline{ctx}) }()
+	go func() { result <- do(deadline{ctx}) }() //nolint:contextcheck // It wraps the context of the test.
 	await.True(t, isUnderWay)
 	expire()
 	return await.Receive(t, result)
@@ -22,7 +22,7 @@ func untilDeadline(t *testing.T, isUnderWay func() bool, do func(ctx context.Con
 
 // deadline reports its cancellation as a deadline that has passed.
 type deadline struct {
-	context.Context //nolint:containedctx // It is a context.
+	context.Context
 }
 
 func (d deadline) Err() error {

@@ -68,7 +68,8 @@ func (OnLockTimeout) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.Tra
 
 // TraceQueryEnd implements [pgx.QueryTracer].
 func (f OnLockTimeout) TraceQueryEnd(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryEndData) {
-	if err, ok := errors.AsType[*pgconn.PgError](data.Err); ok && err.Code == "55P03" {
+	var err *pgconn.PgError
+	if errors.As(data.Err, &err) && err.Code == "55P03" {
 		f(ctx)
 	}
 }

@@ -14,7 +14,7 @@ const HaltOnRace = "GORACE=halt_on_error=1 atexit_sleep_ms=0"
 
 // Command returns the test program with more variables, which its TestMain reads.
 func Command(variables ...string) *exec.Cmd {
-	cmd := exec.Command(os.Args[0]) //nolint:gosec,noctx // It is this program, and Kill ends it.
+	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(append(os.Environ(), HaltOnRace), variables...)
 	cmd.Stderr = os.Stderr
 	return cmd

@@ -63,7 +63,7 @@ func (b Backend) Write(ctx context.Context, tx any, name string) error {
 
 // Effects counts the effects that are committed.
 func (b Backend) Effects(ctx context.Context) (map[string]int, error) {
-	rows, err := b.Pool.QueryContext(ctx, "select name, count(*) from "+b.Schema+".effect group by name") //nolint:gosec // a test's own schema
+	rows, err := b.Pool.QueryContext(ctx, "select name, count(*) from "+b.Schema+".effect group by name")
 	if err != nil {
 		return nil, err
 	}

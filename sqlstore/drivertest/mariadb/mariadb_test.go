@@ -1,4 +1,4 @@
-// Package mariadb has the tests that must not run again on MySQL, because they start a MariaDB of their own or build with an old
+// Package mariadb has the tests that must not run again on MySQL. They start a MariaDB of their own, or build with an old
 // driver. They need IDEMPOTENCY_MYSQL_URL as well: make test-all PARTS=mysql.
 package mariadb
 

@@ -33,7 +33,7 @@ func TestMySQLUserWithoutParkingIsToldAndNotRefused(t *testing.T) {
 	require.Contains(t, out.String(), "cannot see parked events")
 }
 
-func TestMySQLParksWithOneConnection(t *testing.T) { //nolint:tparallel // the subtests share the connection
+func TestMySQLParksWithOneConnection(t *testing.T) {
 	t.Parallel()
 	config := dbtest.MySQLConfig(t, "charset=latin1&clientFoundRows=true&sql_safe_updates=1&sql_mode=%27ANSI_QUOTES,NO_BACKSLASH_ESCAPES,ONLY_FULL_GROUP_BY%27")
 	b := sqltest.Open(t, dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), sqlstore.MySQL(), config.DBName)

@@ -16,7 +16,10 @@ import (
 )
 
 // The vindex hash puts these customers on the shards -80 and 80-.
-const LowCustomer, HighCustomer = "1", "4"
+const (
+	LowCustomer  = "1"
+	HighCustomer = "4"
+)
 
 // ByCustomer takes the shard key from the metadata.
 var ByCustomer = sqlstore.WithShardKey(func(msg *message.Message) string { return msg.Metadata.Get("customer_id") })
