@@ -176,6 +176,12 @@ func TestVitessSessionKeepsItsSettings(t *testing.T) {
 	require.Equal(t, want, settings())
 	require.NoError(t, dbtest.ErrorOf(s.Stats(ctx)))
 	require.Equal(t, want, settings())
+
+	// After a handler has ended its transaction, the store saves the produced messages in one of its own.
+	tx := dbtest.Claim(t, s.Backend, "2")
+	require.NoError(t, sqltest.Execute("rollback")(ctx, tx.Raw()))
+	require.ErrorIs(t, tx.Commit(ctx, nil), idempotency.ErrTxEnded)
+	require.Equal(t, want, settings())
 }
 
 func TestVitessHandlerIgnoresALevelLeftInThePool(t *testing.T) {
