@@ -91,7 +91,7 @@ func released(t *testing.T) (packages, commands []string) {
 			if strings.Contains(string(text), "\nreplace ") {
 				continue
 			}
-			for line := range strings.Lines(installtest.Run(t, filepath.Dir(file), nil, "go", "list", "-f", "{{.Name}} {{.ImportPath}}", "./...")) {
+			for line := range strings.Lines(installtest.Run(t, filepath.Dir(file), nil, "go", "list", "-f", "{{if .GoFiles}}{{.Name}} {{.ImportPath}}{{end}}", "./...")) {
 				name, importPath, _ := strings.Cut(strings.TrimSpace(line), " ")
 				switch {
 				case name == "main":
