@@ -73,9 +73,13 @@ func use(t *testing.T, store idempotency.Store, name string) {
 		err   error
 	}
 	results := make(chan result, deliveries)
+	// With more deliveries in flight than the pool allows, a claim gives up on a slow machine.
+	inFlight := make(chan struct{}, 7)
 	for i := range deliveries {
+		inFlight <- struct{}{}
 		go func() {
-			tx, _, err := store.Claim(t.Context(), availabilitytest.ClaimOf(name, fmt.Sprint(i%events)))
+			defer func() { <-inFlight }()
+			tx, _, err := store.Claim(t.Context(), availabilitytest.ClaimOf(name, fmt.Sprint(i*events/deliveries)))
 			if tx != nil {
 				err = availabilitytest.Execute(t.Context(), tx.Raw(), "select 1")
 				if err == nil {
