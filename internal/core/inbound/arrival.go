@@ -76,8 +76,6 @@ func (c endingContext) Value(key any) any { return c.values.Value(key) }
 
 // ArrivalOf returns the arrival that [Receive] has recorded, or else a new one. It undoes [Arrival.PrepareDeadLetter], so call it
 // before you read the message's context.
-//
-//nolint:contextcheck // The message has its own context.
 func ArrivalOf(msg *message.Message) *Arrival {
 	if failed, ok := msg.Context().(deadLetterContext); ok {
 		msg.SetContext(failed.timed)

@@ -65,6 +65,8 @@ func New(c Config) *Installer {
 }
 
 // Middleware is documented in the root package.
+//
+//nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		arrival := inbound.ArrivalOf(msg)
@@ -86,6 +88,8 @@ func (d direct) SubscriberID(handler string) (string, error) { return d.m.roster
 func (direct) Delivered(context.Context, string) {}
 
 // Install is documented in the root package.
+//
+//nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
 		m.Logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)

@@ -62,7 +62,7 @@ func (c Consumer) Serve(ctx context.Context, random killtest.Random) error {
 		Brokers: c.Brokers, Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: c.Topic, OverwriteSaramaConfig: config,
 	}, 8, logger))
 	router := killtest.NewRouter(store, idempotency.WithRetries(0))
-	router.AddConsumerHandler("note", c.Topic, subscriber, func(msg *message.Message) error { //nolint:contextcheck // Each message has a context.
+	router.AddConsumerHandler("note", c.Topic, subscriber, func(msg *message.Message) error {
 		key, number, _ := strings.Cut(msg.UUID, "/")
 		_, err := store.DB().Exec(msg.Context(), Insert, key, number)
 		if chance := random.IntN(100); chance < 5 || strings.HasSuffix(number, "7") && chance < 70 { // Some fail again and again.
