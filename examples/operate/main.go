@@ -96,7 +96,7 @@ func run(ctx context.Context, listener net.Listener, file string) error {
 	}
 	// GoChannel keeps the order of messages only if it waits for each ack.
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
-	router, err := newRouter(idem, lot, broker) //nolint:contextcheck // handlers get the context of their message
+	router, err := newRouter(idem, lot, broker)
 	if err != nil {
 		return err
 	}
