@@ -120,6 +120,9 @@ func TestKafkaAbortedTransactions(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, test.end())
 	}
+	// Kafka appends the marker that ends each transaction later. Behind the last event, a marker would count as unacked forever.
+	const recordsAndMarkers = 6
+	await.Value(t, recordsAndMarkers, func() int { return k.Unacked(t, s.Orders) })
 	s.Order(t, "last")
 
 	s.RequireProcessedOnce(t, s.Start(t, shoptest.Plan{}), "10", "last")
