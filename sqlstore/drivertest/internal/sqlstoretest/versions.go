@@ -123,18 +123,20 @@ func testMigrateWithoutTheIndexPrivilege(t *testing.T, d dbtest.Driver) {
 
 // testMigrateLeavesTimeForTheStart holds the table of calls as a dump does.
 func testMigrateLeavesTimeForTheStart(t *testing.T, d dbtest.Driver) {
-	o, log := olderMySQL(t, d), logtest.Default()
-	dump, err := o.service.BeginTx(t.Context(), nil)
-	require.NoError(t, err)
-	defer func() { _ = dump.Rollback() }()
-	_, err = dump.ExecContext(t.Context(), "select * from idempotency_call")
-	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	d.Simulate(t, func(t *testing.T) {
+		o, log := olderMySQL(t, d), logtest.Default()
+		dump, err := o.service.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { _ = dump.Rollback() }()
+		_, err = dump.ExecContext(t.Context(), "select * from idempotency_call")
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
+		defer cancel()
 
-	require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect))
+		require.NoError(t, sqlstore.Migrate(ctx, o.owner, o.dialect))
 
-	_, err = sqlstore.New(t.Context(), o.owner, o.dialect)
-	require.NoError(t, err)
-	require.Len(t, log.With(o.schema, "the index of open calls"), 1)
+		_, err = sqlstore.New(ctx, o.owner, o.dialect)
+		require.NoError(t, err)
+		require.Len(t, log.With(o.schema, "the index of open calls"), 1)
+	})
 }
