@@ -1,6 +1,8 @@
 package amqpmessage_test
 
 import (
+	"fmt"
+	"os"
 	"testing"
 	"time"
 
@@ -8,7 +10,22 @@ import (
 	"go.uber.org/goleak"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// TestMain gives goroutines ten seconds to end, because goleak alone waits less than half a second.
+func TestMain(m *testing.M) {
+	if m.Run() != 0 {
+		return
+	}
+	for began := time.Now(); ; {
+		err := goleak.Find()
+		if err == nil {
+			return
+		}
+		if time.Since(began) > 10*time.Second {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+	}
+}
 
 // patience is how long a test waits for something that must happen. Only a test that fails waits that long.
 const patience = 2 * time.Minute

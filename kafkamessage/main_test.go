@@ -18,8 +18,21 @@ import (
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 )
 
+// TestMain gives goroutines ten seconds to end, because goleak alone waits less than half a second.
 func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
+	if m.Run() != 0 {
+		return
+	}
+	for began := time.Now(); ; {
+		err := goleak.Find(goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
+		if err == nil {
+			return
+		}
+		if time.Since(began) > 10*time.Second {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+	}
 }
 
 // patience is how long a test waits for something that must happen. Only a test that fails waits that long.

@@ -13,10 +13,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	if schema := os.Getenv(forwarderSchema); schema != "" {
 		forwardUntilKilled(schema)
 	}
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 // service has an outbox and a store in a schema of its own.

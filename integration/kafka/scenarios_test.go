@@ -11,10 +11,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/paritytest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
 func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, append(paritytest.Leaks,
+	leaktest.Main(m, append(paritytest.Leaks,
 		// Sarama counts with go-metrics, whose one ticker never ends.
 		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"),
 	)...)

@@ -10,10 +10,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/paritytest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
 func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, append(paritytest.Leaks,
+	leaktest.Main(m, append(paritytest.Leaks,
 		// watermill-amqp leaves this goroutine behind if it is closed while it reconnects.
 		goleak.IgnoreTopFunction("github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp.(*ConnectionWrapper).handleConnectionClose"),
 	)...)

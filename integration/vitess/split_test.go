@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -22,7 +22,7 @@ const fullFlow, slowFlow = 12, 3
 
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[consumer](killtest.Fail)
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 // A third of the kills come before the split, a third while the new shards follow the old one, and a third afterwards.

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	_ "github.com/jackc/pgx/v5/stdlib"
-	"go.uber.org/goleak"
 	_ "modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
@@ -19,7 +19,7 @@ import (
 
 var drivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 func TestStore(t *testing.T) {
 	t.Parallel()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
 // TakeStock works on all databases.
@@ -33,7 +34,7 @@ type SQLHandler = func(ctx context.Context, tx *sql.Tx, msg *message.Message) er
 
 // Main runs the tests of a package, and fails if they leave goroutines behind.
 func Main(m *testing.M) {
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("database/sql.(*DB).connectionOpener"))
+	leaktest.Main(m, goleak.IgnoreAnyFunction("database/sql.(*DB).connectionOpener"))
 }
 
 // Order is the payload of the events.

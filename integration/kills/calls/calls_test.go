@@ -16,18 +16,18 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[consumer](killtest.Fail)
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 // world is a provider, a broker, a database and the settings of the consumers.

@@ -4,15 +4,14 @@ package mysql_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest/competing"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[competing.Consumer](killtest.Fail)
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 func TestMySQLKilledConsumers(t *testing.T) {

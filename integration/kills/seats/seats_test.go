@@ -11,10 +11,10 @@ import (
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[service](killtest.Fail)
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 // Only kills that interrupt a sale count, so the test sells shows until it has enough of those.

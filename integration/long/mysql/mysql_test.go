@@ -5,16 +5,15 @@ package mysql_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest/competing"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/mysqltest"
 )
 
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[competing.Consumer](killtest.Restart)
-	goleak.VerifyTestMain(m)
+	leaktest.Main(m)
 }
 
 func TestKills(t *testing.T) {

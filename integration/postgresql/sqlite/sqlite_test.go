@@ -17,16 +17,16 @@ import (
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jmoiron/sqlx"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // newFile returns the address of a database that does not exist yet.
 func newFile(t *testing.T) string {

@@ -4,13 +4,12 @@ package norace_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // watermill-amqp has a data race when it reconnects.
 func TestRestart(t *testing.T) {

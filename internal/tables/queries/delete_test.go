@@ -5,13 +5,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 const day = 24 * time.Hour
 

@@ -11,12 +11,12 @@ import (
 	_ "github.com/mattn/go-sqlite3"
 	"github.com/uptrace/bun/dialect/pgdialect"
 	"github.com/uptrace/bun/dialect/sqlitedialect"
-	"go.uber.org/goleak"
 	"gorm.io/driver/postgres"
 	"gorm.io/driver/sqlite"
 	"gorm.io/gorm"
 	_ "modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
@@ -31,7 +31,7 @@ var (
 	further = dbtest.Drivers{dbtest.PQ, dbtest.Mattn}
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m, ormtest.IgnoreGORM) }
+func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 
 func TestStore(t *testing.T) {
 	t.Parallel()

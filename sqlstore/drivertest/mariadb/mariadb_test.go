@@ -11,9 +11,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -22,7 +22,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // TestMySQLThatMayLoseCommits changes settings of a whole server, so it has its own.
 func TestMySQLThatMayLoseCommits(t *testing.T) {

@@ -7,10 +7,10 @@ import (
 
 	"entgo.io/ent/dialect"
 	"github.com/uptrace/bun/dialect/mysqldialect"
-	"go.uber.org/goleak"
 	"gorm.io/driver/mysql"
 	"gorm.io/gorm"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
@@ -21,7 +21,7 @@ import (
 
 var drivers = dbtest.Drivers{dbtest.MySQL, dbtest.MySQLMulti}
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m, ormtest.IgnoreGORM) }
+func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 
 func TestStore(t *testing.T) {
 	t.Parallel()

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -30,7 +30,7 @@ import (
 // vtgate is an address without a keyspace.
 const vtgate servers.Server = "IDEMPOTENCY_VITESS_URL"
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 // plainKeyspace lets tests take turns, because vtgate cannot create a database for each.
 var plainKeyspace sync.Mutex

@@ -13,10 +13,10 @@ import (
 	"github.com/lib/pq"
 	_ "github.com/mattn/go-sqlite3"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	"modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -25,7 +25,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 func TestCost(t *testing.T) {
 	t.Parallel()

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	_ "github.com/ncruces/go-sqlite3/driver"
-	"go.uber.org/goleak"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
@@ -14,7 +14,7 @@ import (
 
 var drivers = dbtest.Drivers{dbtest.Ncruces}
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { leaktest.Main(m) }
 
 func TestStore(t *testing.T) {
 	t.Parallel()

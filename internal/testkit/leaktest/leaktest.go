@@ -1,0 +1,35 @@
+// Package leaktest fails a package's tests if they leave goroutines behind.
+package leaktest
+
+import (
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+)
+
+// grace is how long goroutines may take to end. goleak alone waits less than half a second, and closed clients of pgx and Redis sleep
+// for longer. It is shorter than the patience of other waits, so that a goroutine that only a timeout ends still counts as a leak.
+const grace = 10 * time.Second
+
+// Main runs the tests, and then waits for their goroutines to end. Call it from TestMain.
+func Main(m *testing.M, ignored ...goleak.Option) {
+	if m.Run() != 0 {
+		return
+	}
+	if err := find(ignored...); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func find(ignored ...goleak.Option) error {
+	// The loop needs no pause, because Find waits between its own looks.
+	for began := time.Now(); ; {
+		if err := goleak.Find(ignored...); err == nil || time.Since(began) > grace {
+			return err
+		}
+	}
+}
