@@ -7,9 +7,10 @@ checkout=$PWD old=$(mktemp -d) failed=0
 trap 'rm -rf "$old"' EXIT
 export GOWORK=off
 
+# apidiff prints only changes and errors, because any output fails the check.
 apidiff() {
 	{ go run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f -m "$@" 2>&1 || echo "apidiff failed"; } |
-		sed '/^Ignoring internal package/d'
+		sed '/^Ignoring internal package/d; /^go: downloading /d'
 }
 
 for commit; do
