@@ -116,7 +116,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		return nil, fmt.Errorf("amqpmessage: subscribe to %q: %w", topic, err)
 	}
 	sub.checkBinding()
-	announceParallel(ctx, s.n)
+	announceCapacity(ctx, s, s.n)
 	leave := sub.register()
 	ctx, cancel := context.WithCancel(ctx)
 	s.subscriptions.Go(func() {

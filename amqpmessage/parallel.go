@@ -40,7 +40,8 @@ func (p parallel) SubscribeInitialize(topic string) error {
 
 // Subscribe implements [message.Subscriber]. It subscribes n times or not at all.
 func (p parallel) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	announceParallel(ctx, p.n)
+	// Each subscription has n messages of its own, so the owner is this call's copy of p.
+	announceCapacity(ctx, &p, p.n)
 	ctx, cancel := context.WithCancel(ctx)
 	out := make(chan *message.Message)
 	var subscriptions sync.WaitGroup

@@ -1,18 +1,22 @@
 package amqpmessage
 
-import "context"
+import (
+	"context"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
 
 // Package parking uses these context keys. Their types are unnamed, because neither module imports the other.
 type (
 	// orderKey finds the key of a message, so that it is parked with the same one.
 	orderKey = struct{ IdempotencyOrder bool }
-	// parallelKey finds a func() in the context of Subscribe.
-	parallelKey = struct{ IdempotencyParallel bool }
+	// capacityKey finds a function in the context of Subscribe.
+	capacityKey = struct{ IdempotencyCapacity bool }
 )
 
-// announceParallel lets retries run beside other messages if the handler gets several at once anyway.
-func announceParallel(ctx context.Context, n int) {
-	if announce, ok := ctx.Value(parallelKey{}).(func()); ok && n > 1 {
-		announce()
+// announceCapacity lets retries share the n messages that the handlers of all subscriptions with this owner get at once.
+func announceCapacity(ctx context.Context, owner message.Subscriber, n int) {
+	if announce, ok := ctx.Value(capacityKey{}).(func(message.Subscriber, int)); ok && n > 1 {
+		announce(owner, n)
 	}
 }

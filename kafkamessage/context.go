@@ -26,8 +26,8 @@ const positionKey = "idempotency.position"
 type (
 	// sampleKey finds a context key of watermill-kafka, from which package parking derives the others.
 	sampleKey = struct{ IdempotencyKafka bool }
-	// parallelKey finds a func() in the context of Subscribe, which lets retries run beside other events.
-	parallelKey = struct{ IdempotencyParallel bool }
+	// capacityKey finds a function in the context of Subscribe, which lets retries share the number of events at once.
+	capacityKey = struct{ IdempotencyCapacity bool }
 )
 
 // Value implements [context.Context].

@@ -16,8 +16,9 @@ type (
 	orderKey = struct{ IdempotencyOrder bool }
 	// kafkaKey finds one of the context keys of watermill-kafka.
 	kafkaKey = struct{ IdempotencyKafka bool }
-	// parallelKey finds a func() in the context of Subscribe. A subscriber calls it if it delivers several messages at once.
-	parallelKey = struct{ IdempotencyParallel bool }
+	// capacityKey finds a func(owner message.Subscriber, n int) in the context of Subscribe. A subscriber calls it there if it delivers n
+	// messages at once. Subscriptions with equal owners share those.
+	capacityKey = struct{ IdempotencyCapacity bool }
 )
 
 // These are the values of the context keys of watermill-kafka, whose type is not exported.

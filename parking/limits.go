@@ -7,10 +7,10 @@ import "time"
 const (
 	// pollInterval bounds how late a retry is.
 	pollInterval = time.Second
-	// workers is how many parked events a subscription delivers at once. Each needs a connection.
-	workers = 4
+	// maxLeased bounds the events that one transaction takes, because parking waits for it.
+	maxLeased = 16
 	// maxInARow is how many events of one key a worker delivers before other keys get their turn.
-	maxInARow = 1000
+	maxInARow = 100
 	// lease is how long the events of a dead instance wait. If it ends too early, the claim keeps an event from running twice.
 	lease = 10 * time.Second
 	// maxAbandoned ends a loop of crashes. A healthy event is seldom under way in so many crashes in a row.
@@ -23,6 +23,10 @@ const (
 	earlyAckWait = 5 * time.Second
 	// logInterval keeps lasting trouble in recent logs without filling them.
 	logInterval = 10 * time.Minute
+	// errorsAMinute bounds the errors that a subscription logs for the events in one state. Further ones have the level Info.
+	errorsAMinute = 10
+	// manySameKeys is how many messages in a row have one ordering key before that looks like a mistake.
+	manySameKeys = 20
 )
 
 const (

@@ -44,28 +44,34 @@ type shop struct {
 	outer      []message.HandlerMiddleware
 	// claims is the middleware's store. If it is nil, there is no middleware.
 	claims idempotency.Store
+	// usesLot makes [shop.start] use the long form.
+	usesLot bool
+	// atOnce is the capacity that the subscribers of [shop.start] announce, or 0.
+	atOnce int
 }
 
 func newShop(t *testing.T, opts ...parking.Option) *shop {
 	t.Helper()
+	return newShopOn(t, pgtest.Config(t, 3), opts...)
+}
+
+func newShopOn(t *testing.T, config *pgxpool.Config, opts ...parking.Option) *shop {
+	t.Helper()
 	s := &shop{T: t, schema: pgtest.ClockSchema(t)}
-	// The pool is smaller than the number of retries at once.
-	s.pool = pgtest.Open(t, pgtest.ShareClock(pgtest.Config(t, 3), s.schema))
+	s.pool = pgtest.Open(t, pgtest.ShareClock(config, s.schema))
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%.4000s", strings.Join(s.log.All(), ""))
 		}
 	})
 	s.options = append([]parking.Option{
-		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6), parking.WithLogger(s.log.Logger()),
+		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6),
 		parking.WithKey(func(msg *message.Message) string { return strings.TrimRight(msg.UUID, "0123456789") }),
 	}, opts...)
-	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
 	var err error
-	s.store, err = postgres.New(t.Context(), s.pool, postgres.WithSchema(s.schema))
+	s.store, err = postgres.Open(t.Context(), s.pool, postgres.WithSchema(s.schema))
 	require.NoError(t, err)
 	s.claims = s.store
-	require.NoError(t, parking.Migrate(t.Context(), s.store))
 	s.table, err = parking.TableOf(s.store)
 	require.NoError(t, err)
 	s.exec("create table %s.effect (n serial, name text, id text)")
@@ -98,9 +104,16 @@ type instance struct {
 func (s *shop) start(handle message.NoPublishHandlerFunc) instance {
 	s.Helper()
 	in := instance{ship: newFeed(s.T), bill: newFeed(s.T)}
-	in.stop = s.run(func(router *message.Router, lot *parking.Lot) {
+	in.stop = s.run(func(router *message.Router) {
+		subscriber := func(name string, sub message.Subscriber) message.Subscriber {
+			return parking.Subscriber(name, sub, s.options...)
+		}
+		if s.usesLot {
+			subscriber = s.lot().Subscriber
+		}
 		for name, sub := range map[string]*feed{"ship": in.ship, "bill": in.bill} {
-			router.AddConsumerHandler(name, "to-"+name, lot.Subscriber(name, sub), func(msg *message.Message) error {
+			sub.atOnce, sub.owner = s.atOnce, in.ship
+			router.AddConsumerHandler(name, "to-"+name, subscriber(name, sub), func(msg *message.Message) error {
 				if err := s.write(name, msg); err != nil {
 					return err
 				}
@@ -111,15 +124,28 @@ func (s *shop) start(handle message.NoPublishHandlerFunc) instance {
 	return in
 }
 
+func (s *shop) lot() *parking.Lot {
+	s.Helper()
+	lot, err := parking.New(s.Context(), s.store, append(s.options, parking.WithLogger(s.log.Logger()))...)
+	require.NoError(s, err)
+	return lot
+}
+
 func (s *shop) write(name string, msg *message.Message) error {
 	_, err := s.store.DB().Exec(msg.Context(), "insert into "+s.schema+".effect (name, id) values ($1, $2)", name, msg.UUID)
 	return err
 }
 
-func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()) {
+func (s *shop) run(addHandlers func(*message.Router)) (stop func()) {
 	s.Helper()
-	lot, err := parking.New(s.Context(), s.store, s.options...)
+	stop, err := s.try(addHandlers)
 	require.NoError(s, err)
+	return stop
+}
+
+// try returns the error of a router that does not start.
+func (s *shop) try(addHandlers func(*message.Router)) (stop func(), err error) {
+	s.Helper()
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
 	require.NoError(s, err)
 	router.AddMiddleware(s.outer...)
@@ -128,11 +154,21 @@ func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()
 		require.NoError(s, err)
 		idem.Install(router)
 	}
-	addHandlers(router, lot)
+	addHandlers(router)
+	refused := make(chan error, 1)
+	router.AddPlugin(func(router *message.Router) error {
+		router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) { return catching{sub, refused}, nil })
+		return nil
+	})
 	ctx, cancel := context.WithCancel(context.WithoutCancel(s.Context()))
 	ended := make(chan error, 1)
 	go func() { ended <- router.Run(ctx) }()
-	await.Receive(s, router.Running())
+	select {
+	case <-router.Running():
+	case err := <-ended:
+		cancel()
+		return nil, err
+	}
 	// Close would hold a mutex while the handlers end, which stops the simulated clock.
 	stop = sync.OnceFunc(func() {
 		synctest.Wait()
@@ -140,7 +176,26 @@ func (s *shop) run(addHandlers func(*message.Router, *parking.Lot)) (stop func()
 		require.NoError(s, <-ended)
 	})
 	s.Cleanup(stop)
-	return stop
+	if len(refused) > 0 {
+		stop()
+		return nil, <-refused
+	}
+	return stop, nil
+}
+
+// catching keeps the error of Subscribe from the router, which would leave a goroutine behind.
+type catching struct {
+	message.Subscriber
+	refused chan<- error
+}
+
+func (c catching) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	messages, err := c.Subscriber.Subscribe(ctx, topic)
+	if err != nil {
+		c.refused <- err
+		return (&feed{messages: make(chan *message.Message)}).Subscribe(ctx, topic)
+	}
+	return messages, nil
 }
 
 // awaitEffects waits until a handler has committed exactly these events, in this order.
@@ -180,14 +235,20 @@ func (s *shop) retry(e parking.Event) {
 type feed struct {
 	t        *testing.T
 	messages chan *message.Message
+	// atOnce is the capacity that the feeds of one owner share.
+	atOnce int
+	owner  *feed
 }
 
 func newFeed(t *testing.T) *feed {
 	t.Helper()
-	return &feed{t, make(chan *message.Message)}
+	return &feed{t: t, messages: make(chan *message.Message)}
 }
 
 func (f *feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	if announce, ok := ctx.Value(struct{ IdempotencyCapacity bool }{}).(func(message.Subscriber, int)); ok && f.atOnce > 0 {
+		announce(f.owner, f.atOnce)
+	}
 	context.AfterFunc(ctx, func() { close(f.messages) })
 	return f.messages, nil
 }

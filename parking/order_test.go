@@ -38,7 +38,7 @@ func TestOnlyTheKeyOfAFailedEventWaits(t *testing.T) {
 		s.awaitParked()
 		s.awaitEffects("ship", "a0 b1 b2 a1 a2 a3 a4")
 		s.awaitEffects("bill", "a2")
-		require.Empty(t, s.log.With("level=ERROR", "parked"), "a failure that heals needs nobody")
+		require.Len(t, s.log.With("level=ERROR"), 1, "only the first failure is an error")
 	})
 }
 
@@ -46,8 +46,8 @@ func TestEventsWithoutAKeyStayInOrder(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		for line, key := range map[string]func(*message.Message) string{
-			"the subscriber has no keys": nil,
-			"WithKey panicked":           func(msg *message.Message) string { return msg.UUID[:9] },
+			"ordering key is empty": nil,
+			"WithKey panicked":      func(msg *message.Message) string { return msg.UUID[:9] },
 		} {
 			s := newShop(t, parking.WithKey(key))
 
@@ -56,6 +56,23 @@ func TestEventsWithoutAKeyStayInOrder(t *testing.T) {
 			s.awaitParked(parking.Retrying, parking.Behind)
 			require.Len(t, s.log.With(line), 1)
 		}
+	})
+}
+
+func TestEventsWithoutOrderWaitForNoOther(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithoutOrder())
+		in := s.start(s.failing("a1", errBroken))
+
+		in.ship.send("a1", "a2", "a1", "a3")
+
+		s.awaitEffects("ship", "a2 a3")
+		s.awaitParked(parking.Retrying)
+
+		s.isFixed.Store(true)
+
+		s.awaitEffects("ship", "a2 a3 a1")
 	})
 }
 

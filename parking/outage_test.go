@@ -50,12 +50,39 @@ func TestServiceThatIsBackGetsItsEventsWhileAnotherIsDown(t *testing.T) {
 	})
 }
 
+// The texts of these errors differ only in numbers, so only the names keep the two services apart.
+func TestNamedServicesAreProbedApart(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+		handle := func(msg *message.Message) error {
+			service, number, _ := strings.Cut(msg.UUID, "-")
+			if service == "s3" || !s.isFixed.Load() {
+				// The letters would give each event a group of its own.
+				letters := strings.Map(func(digit rune) rune { return digit - '0' + 'q' }, number)
+				return fmt.Errorf("order %s: %w", letters, idempotency.UnavailableService(service, errBroken))
+			}
+			return nil
+		}
+		s.start(handle).ship.send(slices.Concat(ownKeys("s3", 60), ownKeys("ec2", 20))...)
+		groups, err := s.table.Groups(t.Context(), 0)
+		require.NoError(t, err)
+		require.Len(t, groups, 2)
+
+		s.isFixed.Store(true)
+
+		began := time.Now()
+		s.awaitParked(slices.Repeat([]parking.State{parking.Unavailable}, 60)...)
+		require.Less(t, time.Since(began), 5*time.Second)
+	})
+}
+
 func TestProbesHonourRetryAfter(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t)
 
-		s.start(s.failing("a1", idempotency.UnavailableFor(errBroken, time.Hour))).ship.send("a1")
+		s.start(s.failing("a1", idempotency.UnavailableService("bank", idempotency.UnavailableFor(errBroken, time.Hour)))).ship.send("a1")
 
 		e := s.awaitParked(parking.Unavailable)[0]
 		require.Equal(t, time.Hour, e.DueAt.Sub(e.ParkedAt))

@@ -1,6 +1,7 @@
 package parking
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,17 +28,17 @@ var (
 // drain retries an event and those behind it, until one fails.
 func (s *subscription) drain(ctx context.Context, e *parked.Leased) {
 	for n := 1; e != nil; n++ {
-		e = s.deliver(ctx, s.retryTicket(e), n < maxInARow)
+		e = s.deliver(ctx, s.retryTicket(e), n < maxInARow && !e.MayCrash())
 	}
 }
 
-// probe retries an event, and reports whether its service has answered.
-func (s *subscription) probe(ctx context.Context, e *parked.Leased) bool {
+// probe retries an event, and returns its new state. That is empty unless the event has failed again.
+func (s *subscription) probe(ctx context.Context, e *parked.Leased) parked.State {
 	t := s.retryTicket(e)
 	t.isProbe = true
 	s.deliver(ctx, t, false)
 	state, _ := t.outcome()
-	return state != parked.Unavailable
+	return state
 }
 
 func (s *subscription) retryTicket(e *parked.Leased) *ticket {
@@ -56,7 +57,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 
-	s.use(closing, func(timed context.Context) (err error) {
+	s.log.use(closing, func(timed context.Context) (err error) {
 		switch state, isProcessed := t.outcome(); {
 		case state != "":
 			// The middleware has parked the event again.
@@ -126,8 +127,12 @@ func (s *subscription) renew(ctx context.Context, e parked.Leased) {
 
 // parkAgain keeps an event whose retry ended outside of the middleware.
 func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) error {
-	_, isProcessed := t.outcome()
-	v := parked.Verdict{State: parked.Retrying, Err: errReturned, DespiteClaim: isProcessed}
+	t.mu.Lock()
+	v := parked.Verdict{
+		State: parked.Retrying, Err: cmp.Or(t.notPublished, errReturned), DespiteClaim: t.isProcessed,
+		Logger: s.log.logger.With(watermill.LogFields{"event_id": t.event.EventID}),
+	}
+	t.mu.Unlock()
 	// The handler may have run without a claim, so only a person may repeat that.
 	if isAcked && !wait.IsClosed(t.begun) {
 		v.State, v.Err = parked.Stuck, errBypassed
@@ -135,10 +140,7 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 	if t.retry.Abandoned >= maxAbandoned {
 		v.State, v.Err = parked.Stuck, errAbandoned
 	}
-	state, err := t.Park(ctx, v)
-	if state == parked.Stuck {
-		s.log.logger.Error("parking: event waits for a person; retry or discard it", v.Err, watermill.LogFields{"event_id": t.event.EventID})
-	}
+	_, err := t.Park(ctx, v)
 	return err
 }
 

@@ -120,7 +120,7 @@ func TestHandlerWithoutTheMiddlewareIsLoggedAndNotRepeated(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
 		s.leaveParked()
-		s.claims = nil
+		s.claims, s.usesLot = nil, true
 
 		s.start(s.failing("", nil)).bill.send("b1")
 
@@ -134,7 +134,7 @@ func TestMiddlewareOnAnotherStoreHoldsMessages(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t)
-		s.claims = newShop(t).store
+		s.claims, s.usesLot = newShop(t).store, true
 		in := s.start(s.failing("", nil))
 
 		held := in.ship.offer("a1")
@@ -178,8 +178,8 @@ func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 		s.leaveParked()
 		s.middleware = append(s.middleware, idempotency.WithMaxHold(50*time.Millisecond), idempotency.WithSubscriberID("ship"))
 
-		s.run(func(router *message.Router, lot *parking.Lot) {
-			router.AddHandler("renamed", "moved", lot.Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
+		s.run(func(router *message.Router) {
+			router.AddHandler("renamed", "moved", s.lot().Subscriber("ship", newFeed(t)), "labels", publisherFunc(s.failing("label-a1", errBroken)),
 				func(msg *message.Message) ([]*message.Message, error) {
 					return []*message.Message{message.NewMessage("label-"+msg.UUID, nil)}, s.write("ship", msg)
 				})
@@ -254,8 +254,8 @@ func TestEventsOfAnOldNameAreLogged(t *testing.T) {
 		s.leaveParked()
 		s.exec("update %s.idempotency_parked_name set served_at = served_at - 3600e6")
 
-		s.run(func(router *message.Router, lot *parking.Lot) {
-			router.AddConsumerHandler("ship", "to-ship", lot.Subscriber("renamed", newFeed(t)), s.failing("", nil))
+		s.run(func(router *message.Router) {
+			router.AddConsumerHandler("ship", "to-ship", s.lot().Subscriber("renamed", newFeed(t)), s.failing("", nil))
 		})
 
 		s.log.Await(t, `no subscriber serves \"ship\"`)

@@ -4,107 +4,157 @@ import (
 	"context"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// scheduler decides which parked events of a subscription run next. One goroutine owns its fields.
-//
-// Events that wait for a service run as probes. Each poll allows one, and each success allows a few more in the same group of errors.
-// So a service that is back gets its events at full speed, and one that is still down gets few.
+// scheduler decides which parked events of a subscription run next. It takes as many as the subscription's [capacity] allows. One
+// goroutine owns its fields, and the [poller] writes to its channels.
 type scheduler struct {
-	sub      *subscription
-	finished chan job
-	// running includes probing.
-	running, probing int
-	allowedProbes    int
-	lastProbe        time.Time
+	sub       *subscription
+	polled    chan parked.Backlog
+	mustServe chan struct{}
+	// finished gets a function from each worker, which notes its result.
+	finished chan func()
+
+	running int
+	// isSuspectRunning pauses new retries for an event that may crash the process.
+	isSuspectRunning bool
+	// outage probes the events that wait for a service. release probes those that failed before the start, which may have
+	// fixed their bug.
+	outage, release prober
+}
+
+// prober tries events that will probably fail. Each poll allows one, and each success allows a few more in the same group of errors.
+// So events that can succeed follow at full speed, and a service that is still down gets few calls.
+type prober struct {
+	// waitingAs is the state in which the events stay if they fail as before.
+	waitingAs parked.State
+	take      func(ctx context.Context, afterGroup string) (*parked.Leased, error)
+
+	running, allowed int
 	// restUntil is when polls allow probes again.
-	restUntil time.Time
+	last, restUntil time.Time
 	// afterGroup precedes the group whose turn it is.
 	afterGroup string
+	// isDrained reports whether the last search found no event.
+	isDrained bool
 }
 
-// job is what a worker reports at its end.
-type job struct {
-	isProbe, isAvailable bool
-	// afterGroup is for the next probe.
-	afterGroup string
-}
-
-func newScheduler(s *subscription) *scheduler {
-	return &scheduler{sub: s, finished: make(chan job, workers)}
+func newScheduler(sub *subscription) *scheduler {
+	started := time.Now()
+	return &scheduler{
+		sub: sub, polled: make(chan parked.Backlog, 1), mustServe: make(chan struct{}, 1), finished: make(chan func()),
+		outage: prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
+			return sub.table.Probe(ctx, sub.name, afterGroup, lease)
+		}},
+		release: prober{waitingAs: parked.Retrying, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
+			return sub.table.ProbeRetrying(ctx, sub.name, afterGroup, time.Since(started), lease)
+		}},
+	}
 }
 
 // run returns when ctx has ended and all workers have.
 func (s *scheduler) run(ctx context.Context) {
-	ticker := time.NewTicker(s.sub.interval())
-	defer ticker.Stop()
+	defer s.watch()()
 	for ctx.Err() == nil {
-		s.startProbes(ctx)
-		s.startRetries(ctx)
+		mayBeDue := false
 		select {
 		case <-ctx.Done():
-		case j := <-s.finished:
-			s.note(j)
-		case <-ticker.C:
-			if s.probing == 0 && time.Now().After(s.restUntil) || time.Since(s.lastProbe) > probeWait {
-				s.allowedProbes = max(s.allowedProbes, 1)
+		case <-s.mustServe:
+			s.sub.log.use(ctx, func(ctx context.Context) error { return s.sub.table.Serve(ctx, s.sub.name) })
+		case note := <-s.finished:
+			note()
+			mayBeDue = true
+		case backlog := <-s.polled:
+			if mayBeDue = backlog.IsDue; mayBeDue {
+				s.outage.allowOne()
+			}
+			// No further event can have failed before the start, so the release ends for good.
+			if s.release.isDrained = s.release.isDrained || !backlog.HasRetrying; !s.release.isDrained {
+				s.release.allowOne()
 			}
 		}
+		s.startProbes(ctx, &s.outage)
+		s.startProbes(ctx, &s.release)
+		if mayBeDue {
+			s.startRetries(ctx)
+		}
 	}
-	for range s.running {
-		<-s.finished
+	for s.running > 0 {
+		(<-s.finished)()
 	}
 }
 
-func (s *scheduler) startProbes(ctx context.Context) {
-	s.sub.use(ctx, func(timed context.Context) error {
-		for ; s.allowedProbes > 0 && s.running < workers; s.allowedProbes-- {
-			e, err := s.sub.table.Probe(timed, s.sub.name, s.afterGroup, lease)
-			if err != nil || e == nil {
-				s.allowedProbes = 0
+// room returns how many more events may be taken.
+func (s *scheduler) room() int {
+	if s.isSuspectRunning {
+		return 0
+	}
+	return min(int(s.sub.capacity.size.Load())-s.running, maxLeased)
+}
+
+func (s *scheduler) startProbes(ctx context.Context, p *prober) {
+	s.sub.log.use(ctx, func(timed context.Context) error {
+		for ; p.allowed > 0 && s.room() > 0; p.allowed-- {
+			e, err := p.take(timed, p.afterGroup)
+			if e == nil {
+				p.allowed, p.isDrained = 0, err == nil
 				return err
 			}
-			s.running, s.probing, s.lastProbe = s.running+1, s.probing+1, time.Now()
-			j := job{isProbe: true, afterGroup: s.afterGroup}
-			go func() {
-				if j.isAvailable = s.sub.probe(ctx, e); !j.isAvailable {
-					j.afterGroup = e.Group
+			p.running, p.last = p.running+1, time.Now()
+			afterGroup := p.afterGroup
+			var state parked.State
+			s.start(e, func() { state = s.sub.probe(ctx, e) }, func() {
+				p.running--
+				if state == p.waitingAs || state == parked.Unavailable {
+					p.fail(e.Group, s.sub.capacity.size.Load() == 1)
+				} else {
+					p.afterGroup, p.allowed = afterGroup, min(p.allowed+probesPerSuccess, maxProbes)
 				}
-				s.finished <- j
-			}()
+			})
 		}
 		return nil
 	})
 }
 
 func (s *scheduler) startRetries(ctx context.Context) {
-	if s.running == workers {
-		return
-	}
-	s.sub.use(ctx, func(timed context.Context) error {
-		due, err := s.sub.table.Lease(timed, s.sub.name, workers-s.running, lease)
-		for _, e := range due {
-			s.running++
-			go func() {
-				s.sub.drain(ctx, &e)
-				s.finished <- job{}
-			}()
+	s.sub.log.use(ctx, func(timed context.Context) error {
+		for room := s.room(); room > 0; room = s.room() {
+			due, err := s.sub.table.Lease(timed, s.sub.name, room, lease)
+			for _, e := range due {
+				s.start(&e, func() { s.sub.drain(ctx, &e) }, func() {})
+			}
+			if len(due) < room {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
 }
 
-func (s *scheduler) note(j job) {
-	s.running--
-	if j.isProbe {
-		s.probing, s.afterGroup = s.probing-1, j.afterGroup
+// start runs work on a goroutine of its own, and then note on that of the scheduler.
+func (s *scheduler) start(e *parked.Leased, work, note func()) {
+	s.running, s.isSuspectRunning = s.running+1, e.MayCrash()
+	go func() {
+		work()
+		s.finished <- func() {
+			s.running, s.isSuspectRunning = s.running-1, s.isSuspectRunning && !e.MayCrash()
+			note()
+		}
+	}()
+}
+
+func (p *prober) allowOne() {
+	if p.running == 0 && time.Now().After(p.restUntil) || time.Since(p.last) > probeWait {
+		p.allowed = max(p.allowed, 1)
 	}
+}
+
+// fail gives the next turn to another group.
+func (p *prober) fail(group string, isOneAtATime bool) {
+	p.afterGroup = group
 	// A handler that gets one message at a time must not spend all its time on probes that time out.
-	if j.isProbe && !j.isAvailable && !wait.IsClosed(s.sub.turns.parallel) {
-		s.restUntil = time.Now().Add(time.Since(s.lastProbe))
-	}
-	if j.isAvailable {
-		s.allowedProbes = min(s.allowedProbes+probesPerSuccess, maxProbes)
+	if isOneAtATime {
+		p.restUntil = time.Now().Add(time.Since(p.last))
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"sync"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -23,28 +22,62 @@ const noKey = "(no key)"
 type subscription struct {
 	*Lot
 	name, topic string
-	out         chan *message.Message
-	turns       *turns
-	log         *sparseLog
-	explainKey  sync.Once
+	// isNameID reports whether the name must be the subscriber ID.
+	isNameID bool
+	out      chan *message.Message
+	log      *sparseLog
+
+	capacity      *capacity
+	leaveCapacity func() bool
+
+	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
+	lastKey  string
+	sameKeys int
 }
 
-func newSubscription(l *Lot, name, topic string) *subscription {
+func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 	return &subscription{
-		Lot: l, name: name, topic: topic, out: make(chan *message.Message), turns: newTurns(),
-		log: newSparseLog(l.logger.With(watermill.LogFields{"name": name, "topic": topic})),
+		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message),
+		log:      newSparseLog(l.logger.With(watermill.LogFields{"name": s.name, "topic": topic})),
+		capacity: newCapacity(1), leaveCapacity: func() bool { return true },
 	}
+}
+
+// subscribe returns the broker's messages.
+func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
+	// Only the outermost subscriber counts, because it may subscribe several times to another.
+	var once sync.Once
+	announce := func(owner message.Subscriber, n int) {
+		once.Do(func() {
+			s.capacity, s.leaveCapacity = capacities.join(owner, func() *capacity { return newCapacity(n) })
+		})
+	}
+	received, err := inner.Subscribe(context.WithValue(ctx, capacityKey{}, announce), s.topic)
+	once.Do(func() {})
+	if err != nil {
+		s.leaveCapacity()
+		return nil, err
+	}
+	s.log.logger.Info("parking: subscribed; keys stay in order only if all instances of the handler park under this name", nil)
+	// The subscriptions of a router start one after the other, so they need only one connection for this. If the table is busy, the
+	// poller makes up for it.
+	soon, cancel := context.WithTimeout(ctx, pollInterval)
+	defer cancel()
+	if err := s.table.Serve(soon, s.name); err != nil {
+		s.log.logger.Debug("parking: cannot leave the first sign of life", watermill.LogFields{"err": err.Error()})
+	}
+	return received, nil
 }
 
 // run gives each message a ticket, until the broker's subscription ends.
 //
 //nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
+	defer s.leaveCapacity()
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	jobs.Go(func() { s.serve(ctx) })
 	jobs.Go(func() { newScheduler(s).run(ctx) })
 
 	for msg := range received {
@@ -60,8 +93,16 @@ func (s *subscription) ticketFor(msg *message.Message) *ticket {
 	t := newTicket(s)
 	t.notes.Kafka = kafkaRecordOf(msg.Context())
 	t.event = parked.Event{
-		Name: s.name, Topic: s.topic, Key: cmp.Or(s.keyOf(msg, t.notes.Kafka), noKey),
+		Name: s.name, Topic: s.topic,
 		Message: &message.Message{UUID: msg.UUID, Metadata: maps.Clone(msg.Metadata), Payload: bytes.Clone(msg.Payload)},
+	}
+	if s.needsOrder {
+		t.event.Key = cmp.Or(s.keyOf(msg, t.notes.Kafka), noKey)
+		if t.event.Key != s.lastKey {
+			s.lastKey, s.sameKeys = t.event.Key, 0
+		}
+		s.sameKeys++
+		t.sameKeys = s.sameKeys
 	}
 	return t
 }
@@ -78,12 +119,10 @@ func (s *subscription) keyOf(msg *message.Message, record *kafkaRecord) string {
 	if key, ok := msg.Context().Value(orderKey{}).(string); ok {
 		return key
 	}
-	key, text := "", "parking: the subscriber has no keys, so all events wait behind a parked one; set WithKey"
 	if record != nil {
-		key, text = record.order(), "parking: records with other keys overtake a parked one; if a whole partition must wait, set WithKey"
+		return record.order()
 	}
-	s.explainKey.Do(func() { s.log.logger.Info(text, nil) })
-	return key
+	return ""
 }
 
 // logBypass logs a message that is settled before it reaches the middleware.
@@ -96,31 +135,5 @@ func (s *subscription) logBypass(ctx context.Context, msg *message.Message, t *t
 	}
 	if !wait.IsClosed(t.begun) && ctx.Err() == nil {
 		s.log.error("parking: a message cannot be parked, so its key may go on without it", errBypassed)
-	}
-}
-
-// serve leaves signs of life, and logs the events of names that have none.
-func (s *subscription) serve(ctx context.Context) {
-	s.log.logger.Info("parking: subscribed; keys stay in order only if all instances of the handler park under this name", nil)
-	ticker := time.NewTicker(parked.ServeInterval)
-	defer ticker.Stop()
-	for {
-		s.use(ctx, func(ctx context.Context) error { return s.table.Serve(ctx, s.name) })
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			// By the first tick, the service's other handlers have started.
-			s.use(ctx, func(ctx context.Context) error { return s.lookout.look(ctx, s.table) })
-		}
-	}
-}
-
-// use runs statements that a later poll makes up for if they fail.
-func (s *subscription) use(ctx context.Context, statements func(ctx context.Context) error) {
-	timed, cancel := context.WithTimeout(ctx, statementTimeout)
-	defer cancel()
-	if err := statements(timed); err != nil && ctx.Err() == nil {
-		s.log.error("parking: cannot use the table, so retries may be late; trying again", err)
 	}
 }

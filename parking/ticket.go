@@ -3,12 +3,14 @@ package parking
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -21,6 +23,8 @@ type ticket struct {
 	// retry is nil if the message comes from the broker.
 	retry   *parked.Leased
 	isProbe bool
+	// sameKeys counts the broker's messages in a row with this ordering key.
+	sameKeys int
 	// begun and ended are closed when the middleware first gets the message, and when it first returns.
 	begun, ended chan struct{}
 
@@ -29,6 +33,8 @@ type ticket struct {
 	isProcessed bool
 	// state is empty unless this delivery has parked the event.
 	state parked.State
+	// notPublished is the error of a retry's publisher.
+	notPublished error
 }
 
 // notes are stored with an event, as JSON.
@@ -55,8 +61,16 @@ func (t *ticket) Begin(msg *message.Message) bool {
 func (t *ticket) Retry() *parked.Leased { return t.retry }
 
 // Turn implements [parked.Ticket].
-func (t *ticket) Turn(ctx context.Context) (done func(), err error) {
-	return t.sub.turns.take(ctx, t.retry != nil)
+func (t *ticket) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
+	switch {
+	case t.sub.isNameID && subscriberID != t.sub.name:
+		return func() {}, fmt.Errorf("%w: an outer idempotency middleware uses subscriber ID %q in place of %q; remove it, and use only Install",
+			fault.ErrSetup, subscriberID, t.sub.name)
+	// The subscriber that parked the event would never get it, or may have processed it already.
+	case t.retry != nil && t.retry.SubscriberID != subscriberID:
+		return func() {}, fmt.Errorf("subscriber %q: %w", t.retry.SubscriberID, fault.ErrSharedName)
+	}
+	return t.sub.capacity.take(ctx, t.retry != nil)
 }
 
 // Gate implements [parked.Ticket].
@@ -70,12 +84,7 @@ func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, erro
 	if err := t.save(ctx, v, f); err != nil {
 		return "", err
 	}
-	if f.State == parked.Unavailable {
-		t.sub.log.error("parking: events wait for an unavailable service; they go on when a probe succeeds", v.Err)
-	}
-	if f.State == parked.Behind && t.event.Key == noKey && t.sub.key == nil {
-		t.sub.log.error("parking: all events without a key wait behind a failed one; set parking.WithKey, so that others go on", nil)
-	}
+	t.report(v, f)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state = f.State
@@ -92,6 +101,13 @@ func (t *ticket) End(isProcessed bool) {
 	}
 }
 
+// NotPublished implements [parked.Ticket].
+func (t *ticket) NotPublished(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.notPublished = fmt.Errorf("%w: %w", fault.ErrUnpublishable, err)
+}
+
 // outcome returns what the middleware has done so far.
 func (t *ticket) outcome() (state parked.State, isProcessed bool) {
 	t.mu.Lock()
@@ -104,21 +120,26 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 	if v.State == parked.Behind {
 		return parked.Failure{State: parked.Behind}
 	}
-	f := parked.Failure{State: v.State, Error: v.Err.Error(), IsAside: v.IsAside, DespiteClaim: v.DespiteClaim}
+	f := parked.Failure{State: v.State, Error: fault.Shorten(v.Err).Error(), IsAside: v.IsAside, DespiteClaim: v.DespiteClaim}
 	if t.retry != nil {
 		f.Attempts, f.Failures = t.retry.Attempts, t.retry.Failures
 		// The row must remember a claim, which may be purged before the next retry.
 		f.DespiteClaim = f.DespiteClaim || t.retry.DespiteClaim
 	}
 	f.Attempts++
-	if v.State == parked.Unavailable {
-		f.Delay = max(v.RetryAfter, t.sub.interval())
-		return f
+	switch {
+	case v.State == parked.Unavailable:
+		f.Service, f.Delay = fault.Services(v.Err), t.sub.interval()
+	// The try after a start comes on top of the event's retries, and leaves their times as they are.
+	case t.retry != nil && t.retry.DueIn > 0:
+		f.Delay = t.retry.DueIn
+	default:
+		if f.Failures++; f.Failures > t.sub.retries {
+			f.State = parked.Stuck
+		}
+		f.Delay = t.sub.backoff(f.Failures)
 	}
-	if f.Failures++; f.Failures > t.sub.retries {
-		f.State = parked.Stuck
-	}
-	f.Delay = max(v.RetryAfter, t.sub.backoff(f.Failures))
+	f.Delay = max(f.Delay, fault.RetryAfter(v.Err))
 	return f
 }
 

@@ -3,6 +3,7 @@ package parking_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -63,6 +64,8 @@ type downStore struct {
 	shop *shop
 }
 
+func (d downStore) Unwrap() idempotency.Store { return d.Store }
+
 func (d downStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	if !d.shop.isFixed.Load() {
 		return nil, nil, errors.New("too many connections")
@@ -101,8 +104,8 @@ func TestHandlersThatShareANameLoseNothing(t *testing.T) {
 		s := newShop(t)
 		start := func(name string, handle message.NoPublishHandlerFunc) *feed {
 			sub := newFeed(t)
-			s.run(func(router *message.Router, lot *parking.Lot) {
-				router.AddConsumerHandler(name, "orders", lot.Subscriber("shared", sub), func(msg *message.Message) error {
+			s.run(func(router *message.Router) {
+				router.AddConsumerHandler(name, "orders", s.lot().Subscriber("shared", sub), func(msg *message.Message) error {
 					return errors.Join(s.write(name, msg), handle(msg))
 				})
 			})
@@ -127,8 +130,8 @@ func TestAnotherServiceWithTheSameNameLeavesEventsAlone(t *testing.T) {
 		s := newShop(t)
 		s.leaveParked()
 
-		stop := s.run(func(router *message.Router, lot *parking.Lot) {
-			router.AddConsumerHandler("other", "orders", lot.Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
+		stop := s.run(func(router *message.Router) {
+			router.AddConsumerHandler("other", "orders", s.lot().Subscriber("ship", newFeed(t)), func(msg *message.Message) error { return s.write("other", msg) })
 		})
 
 		s.log.Await(t, "level=ERROR", "its own name")
@@ -227,13 +230,29 @@ func TestRepeatThatDiffersInAnIgnoredFieldIsParkedOnce(t *testing.T) {
 	})
 }
 
-func TestHandlerThatStandsForLackOfKeysIsLogged(t *testing.T) {
+// The first event kills its process in each retry. The others were under way in the first two crashes, and must not share the next.
+func TestEventThatMayCrashRunsAlone(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
-		s := newShop(t, parking.WithKey(nil))
+		s := newShop(t, parking.WithRetries(0))
+		in := s.start(func(*message.Message) error { return errBroken })
+		in.ship.send("a1", "b1", "c1")
+		in.stop()
+		for _, e := range s.awaitParked(parking.Stuck, parking.Stuck, parking.Stuck) {
+			s.retry(e)
+		}
+		s.exec("update %s.idempotency_parked set leases = 2")
+		s.atOnce = 3
 
-		s.start(s.failing("a1", errBroken)).ship.send("a1", "b1", "c1")
+		s.start(func(msg *message.Message) error {
+			<-time.After(time.Second)
+			events, err := s.table.List(msg.Context(), parking.Query{})
+			if running := slices.DeleteFunc(events, func(e parking.Event) bool { return !e.IsRunning }); len(running) != 1 {
+				t.Errorf("%d events are taken", len(running))
+			}
+			return err
+		})
 
-		require.Len(t, s.log.With("level=ERROR", "WithKey"), 1)
+		s.awaitParked()
 	})
 }

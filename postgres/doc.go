@@ -1,8 +1,7 @@
 // Package postgres stores claims in PostgreSQL, through pgx.
 //
 //	pool, err := pgxpool.New(ctx, url)
-//	err = postgres.Migrate(ctx, pool)
-//	store, err := postgres.New(ctx, pool)
+//	store, err := postgres.Open(ctx, pool)
 //	idem, err := idempotency.New(store)
 //
 // # Handlers

@@ -16,10 +16,11 @@ import (
 // retryTicket marks a message as the retry of a parked event. Package parking would need a database.
 type retryTicket struct{ parked.Ticket }
 
-func (retryTicket) Begin(*message.Message) bool          { return true }
-func (retryTicket) Turn(context.Context) (func(), error) { return func() {}, nil }
-func (retryTicket) Gate() *parked.Gate                   { return &parked.Gate{IsAnswered: true} }
-func (retryTicket) End(bool)                             {}
+func (retryTicket) Begin(*message.Message) bool                  { return true }
+func (retryTicket) Turn(context.Context, string) (func(), error) { return func() {}, nil }
+func (retryTicket) Gate() *parked.Gate                           { return &parked.Gate{IsAnswered: true} }
+func (retryTicket) NotPublished(error)                           {}
+func (retryTicket) End(bool)                                     {}
 
 func (retryTicket) Retry() *parked.Leased {
 	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}
@@ -30,8 +31,10 @@ type (
 	emptyTable   struct{ parked.Table }
 )
 
-func (parkingStore) ParkingTable() parked.Table                  { return emptyTable{} }
-func (emptyTable) Stats(context.Context) ([]parked.Stats, error) { return nil, nil }
+func (parkingStore) ParkingTable() parked.Table { return emptyTable{} }
+func (emptyTable) Names(context.Context) ([]parked.Name, error) {
+	return []parked.Name{{Name: "shipping", HasClaims: true}}, nil
+}
 
 func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
 	t.Parallel()

@@ -102,7 +102,8 @@ func (f feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message,
 
 func (feed) Close() error { return nil }
 
-// fill parks events of 1 KiB that are due in an hour. It uses one statement, because a handler would need minutes.
+// fill parks events of 1 KiB that are due in an hour. They count as failing then, so that the start does not release them. It uses one statement,
+// because a handler would need minutes.
 func (db *database) fill(tb testing.TB, events, keys int) {
 	tb.Helper()
 	_, err := db.pool.Exec(tb.Context(), fmt.Sprintf(`with totals as (
@@ -111,7 +112,7 @@ func (db *database) fill(tb testing.TB, events, keys int) {
 		insert into %[1]s.idempotency_parked (name, subscriber_id, event_id, event_hash, line, place, line_events, line_bytes,
 			state, due_at, payload, bytes, content_hash, error_group, joined, attempts, failures, despite_claim, parked_at, failed_at)
 		select 'shipping', 'shipping', i, md5('event' || i), md5('key' || mod(i, $2)), i, n, n * 1024,
-			case n when 0 then 'behind' else 'retrying' end, $3, $4, 1024, '', '', i, 1, 1, false, 0, 0
+			case n when 0 then 'behind' else 'retrying' end, $3, $4, 1024, '', '', i, 1, 1, false, 0, $3
 		from generate_series(1, $1) i, lateral (select case when i <= $2 then $1 / $2 else 0 end as n) line`, db.schema),
 		events, keys, time.Now().Add(time.Hour).UnixMicro(), make([]byte, 1<<10))
 	require.NoError(tb, err)

@@ -13,6 +13,13 @@ var variable = regexp.MustCompile(`[\w.+-]+@[\w.-]+|[\w-]*\d[\wµ-]*(?:[.:]\d[\w
 // GroupOf returns the same ID for errors that differ only in IDs and numbers. It reads only the first line, because a stack may follow.
 func GroupOf(errorText string) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(errorText), "\n")
-	sum := sha256.Sum256([]byte(variable.ReplaceAllString(line, "0")))
+	return shortHash(variable.ReplaceAllString(line, "0"))
+}
+
+// GroupOfService returns the ID that all errors of a named service share. The line break keeps it apart from those of [GroupOf].
+func GroupOfService(name string) string { return shortHash("\n" + name) }
+
+func shortHash(text string) string {
+	sum := sha256.Sum256([]byte(text))
 	return hex.EncodeToString(sum[:8])
 }

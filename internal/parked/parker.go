@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
@@ -59,6 +60,14 @@ func (p *Parker) Waited() time.Duration {
 	return p.ticket.Retry().Waited
 }
 
+// NotPublished returns the function that gets the error of a retry's publisher. It returns nil if the message comes from the broker.
+func (p *Parker) NotPublished() func(err error) {
+	if !p.IsRetry() {
+		return nil
+	}
+	return p.ticket.NotPublished
+}
+
 // NewAttempt forgets how far the last attempt got.
 func (p *Parker) NewAttempt() { p.isAdmitted = false }
 
@@ -67,11 +76,7 @@ func (p *Parker) Turn(ctx context.Context, subscriberID string) (done func(), er
 	if !p.CanPark() {
 		return func() {}, nil
 	}
-	// The subscriber that parked the event would never get it, or may have processed it already.
-	if retry := p.ticket.Retry(); retry != nil && retry.SubscriberID != subscriberID {
-		return func() {}, fmt.Errorf("subscriber %q: %w", retry.SubscriberID, fault.ErrSharedName)
-	}
-	return p.ticket.Turn(ctx)
+	return p.ticket.Turn(ctx, subscriberID)
 }
 
 // WithGate lets the claim ask whether the key has parked events.
@@ -106,10 +111,11 @@ func (p *Parker) Admit(retention *time.Duration) error {
 }
 
 // Park stores an event that has failed with cause, and returns what it waits for.
-func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error) (State, error) {
+func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error, logger watermill.LoggerAdapter) (State, error) {
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
 	verdict := decide(c, kind, cause, p.isAdmitted)
+	verdict.Logger = logger
 	state, err := p.ticket.Park(ctx, verdict)
 	// A message that fails before its claim would never be recognised as a duplicate, so it is kept like a conflict.
 	if errors.Is(err, ErrClaimed) && p.gate == nil {
@@ -126,7 +132,11 @@ func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, E
 func decide(c event.Claim, kind fault.Kind, err error, isAdmitted bool) Verdict {
 	v := Verdict{
 		SubscriberID: c.SubscriberID, EventID: c.EventID, Fingerprint: c.Fingerprint,
-		State: Retrying, Err: fault.Shorten(err), RetryAfter: fault.RetryAfter(err),
+		State: Retrying, Err: err,
+	}
+	// The database may be unable to store the ID, for example because of its encoding.
+	if errors.Is(err, fault.ErrInvalidKey) && !isAdmitted {
+		v.EventID = ""
 	}
 	switch {
 	case errors.Is(err, ErrBehind):

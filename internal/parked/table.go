@@ -37,17 +37,30 @@ type Table interface {
 	Migrate(ctx context.Context) error
 	// Check fails if consumers cannot use the table.
 	Check(ctx context.Context) error
-	// Serve leaves a sign of life. Each running subscriber calls it at its start, and then at each [ServeInterval].
+	// Names describes all names under which a subscriber has ever run.
+	Names(ctx context.Context) ([]Name, error)
+	// LastTopic returns the topic of a subscriber's newest claim, and reports whether it has one.
+	LastTopic(ctx context.Context, subscriberID string) (topic string, hasClaims bool, err error)
+
+	// Serve leaves a sign of life, and mends what would keep a key closed for no reason.
 	Serve(ctx context.Context, name string) error
+	// ServeAll only leaves signs of life, with the same statements for any number of names. It waits for no lock, and returns the
+	// names that need Serve instead. Running subscribers get a sign of life at each [ServeInterval].
+	ServeAll(ctx context.Context, names []string) (skipped []string, err error)
+	// Poll describes the events of all names, with one query.
+	Poll(ctx context.Context) ([]Backlog, error)
 
 	// Park returns nil if the event or a copy of it is stored durably. It waits for a transaction that holds the event's claim, so
 	// roll back first. If the key has rows, the event is [Behind] them, whatever its failure says.
 	Park(ctx context.Context, e Event, f Failure, limits Limits) error
-	// Lease takes up to limit events that are [Retrying] and due, the longest due first. Each is the first of its key.
+	// Lease takes up to limit events that are [Retrying] and due, the longest due first. Each is the first of its key. An event
+	// that [Leased.MayCrash] is only taken alone.
 	Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]Leased, error)
 	// Probe takes one event that is [Unavailable] and due, or returns nil. Groups take turns if afterGroup is the group of the last
 	// probe. Within a group, it takes the event that has been due the longest.
 	Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*Leased, error)
+	// ProbeRetrying is Probe for events that are [Retrying], are not due yet, and have not failed within d.
+	ProbeRetrying(ctx context.Context, name, afterGroup string, d, lease time.Duration) (*Leased, error)
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 	// Reschedule saves another failure and ends the lease.
@@ -62,6 +75,23 @@ const (
 	// ServeTimeout is how long a sign of life counts.
 	ServeTimeout = time.Minute
 )
+
+// Name describes a name under which events are parked, or may be.
+type Name struct {
+	Name string
+	// SubscriberID is that of one of its events, or "" if it has none.
+	SubscriberID string
+	// HasClaims reports whether a subscriber with the name as its ID has claims.
+	HasClaims bool
+}
+
+// Backlog says what there is to do for a name.
+type Backlog struct {
+	Name   string
+	Events int64
+	// IsDue is also true while the due events are running.
+	IsDue, HasRetrying, IsServed bool
+}
 
 // State says what an event waits for. The values are stored.
 type State string
@@ -97,6 +127,8 @@ type Failure struct {
 	// State is [Behind] if the gate was closed. If the key has drained since, the event is due at once.
 	State State
 	Error string
+	// Service is the name of an unavailable service, or "". If it is set, it decides the group in place of Error.
+	Service string
 	// Delay is the time until the event is due.
 	Delay time.Duration
 	// Attempts counts all failed attempts so far, and Failures those that used up a retry.
@@ -116,9 +148,12 @@ type Leased struct {
 	IsAside, DespiteClaim bool
 	// Abandoned counts the leases in a row that have run out before this one.
 	Abandoned int
-	// Waited is the time since the event was parked.
-	Waited time.Duration
+	// Waited is the time since the event was parked. DueIn is positive if the event was taken before it was due.
+	Waited, DueIn time.Duration
 }
+
+// MayCrash reports whether the event was under way in two crashes in a row. If others ran beside it again, they would share its blame.
+func (e Leased) MayCrash() bool { return e.Abandoned >= 2 }
 
 // Limits bound the events of one name, and of each of its keys. Zero sets no bound.
 type Limits struct {

@@ -2,8 +2,8 @@ package parked
 
 import (
 	"context"
-	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
@@ -17,13 +17,15 @@ type Ticket interface {
 	// Retry returns the stored event, or nil if the message comes from the broker.
 	Retry() *Leased
 	// Turn waits until an attempt may run. The caller must call done, even after an error.
-	Turn(ctx context.Context) (done func(), err error)
+	Turn(ctx context.Context, subscriberID string) (done func(), err error)
 	// Gate returns a new gate for a claim.
 	Gate() *Gate
 	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.
 	Park(ctx context.Context, v Verdict) (State, error)
 	// End says that the middleware returns. isProcessed is true if the event has a committed claim and needs no further attempt.
 	End(isProcessed bool)
+	// NotPublished says why the router will nack a retry.
+	NotPublished(err error)
 }
 
 // Verdict is what the middleware has found out about an event that it parks.
@@ -32,9 +34,10 @@ type Verdict struct {
 	Fingerprint           []byte
 
 	// State becomes [Stuck] if it is [Retrying] and no retry is left.
-	State      State
-	Err        error
-	RetryAfter time.Duration
+	State State
+	Err   error
 	// IsAside and DespiteClaim are those of [Failure].
 	IsAside, DespiteClaim bool
+	// Logger gets Err once the event is parked.
+	Logger watermill.LoggerAdapter
 }

@@ -22,6 +22,7 @@ import (
 var (
 	// ErrMakeCall ends a run of the handler that has asked for a new call.
 	ErrMakeCall     = errors.New("return this error; the middleware makes the call and runs the handler again")
+	errUnderWay     = errors.New("an earlier attempt or another delivery may still be making it")
 	errOtherRequest = fault.Refusal("the key was used before with another request, which LookupCall returns")
 	errUnused       = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
 	errNewKey       = fault.Refusal("the handler asked for the same call with a new key each time it ran; take the key from the message")
@@ -85,9 +86,13 @@ type Pending struct {
 type Calls struct {
 	*Client
 	Waiter Waiter
+	// IsParkedRetry makes the event wait in the table while its call is under way elsewhere.
+	IsParkedRetry bool
 
-	next   *Pending
-	holder string
+	next *Pending
+	// hasLedgerFailed reports whether the last call ended with an error of the ledger.
+	hasLedgerFailed bool
+	holder          string
 	// answers has the calls that were made, or may have been.
 	answers map[ID]*savedAnswer
 
@@ -111,6 +116,9 @@ func (c *Calls) BeginRun() { c.run++ }
 
 // HasPending reports whether a call must be made, or its answer saved, before the handler runs again.
 func (c *Calls) HasPending() bool { return c.next != nil }
+
+// HasUnsavedResult reports whether the ledger may lack what this delivery knows of a call.
+func (c *Calls) HasUnsavedResult() bool { return c.hasLedgerFailed }
 
 // MustAskAgain reports once whether the last run only asked for a call, so that it does not count as an attempt.
 func (c *Calls) MustAskAgain() (must bool) {
@@ -179,6 +187,7 @@ func (c *Calls) Check() error {
 func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.next
 	defer func() {
+		c.hasLedgerFailed = kind == fault.Database
 		if c.mustAskAgain = err == nil; err != nil {
 			err = fmt.Errorf("call %q: %w", call.ID, err)
 		}
@@ -218,6 +227,8 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 	switch {
 	case err != nil:
 		return fault.Database, err
+	case record != nil && record.IsUnderWay:
+		return fault.Handler, fault.UnavailableService(call.Name, errUnderWay)
 	case record == nil:
 		// A pause may have begun while the call waited for the database.
 		if paused := c.breakers.admit(call); paused != nil {
@@ -237,7 +248,7 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 	return fault.Handler, fault.ErrUncertain
 }
 
-// begin asks for permission to call. It waits while somebody else is calling, or has died while calling.
+// begin asks for permission to call. It waits while somebody else is calling, or has died while calling. A parked event does not.
 func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err error) {
 	for n := 1; ; n++ {
 		// The deadline is set first, so that it passes before others may call.
@@ -249,7 +260,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 				continue
 			}
 		}
-		if err != nil || record == nil || !record.IsUnderWay {
+		if err != nil || record == nil || !record.IsUnderWay || c.IsParkedRetry {
 			return record, err
 		}
 		if n == 3 {

@@ -116,11 +116,11 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Tracer)
 	defer cancel()
 	d.watch.Outages, d.watch.Subject = r.Outages, d
-	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch}
 	// A nested handler sees the ticket of its caller.
 	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
 		d.parker = parked.NewParker(d.Ctx, arrival.Msg)
 	}
+	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry()}
 	defer func() {
 		d.parker.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
 		// Recovery starts afterwards, because this may be the redelivery of the event whose messages are left.
@@ -315,5 +315,5 @@ func (d *delivery) Info() event.Info {
 func (d *delivery) Stalled(err error) { d.report(event.Retried, err) }
 
 func (d *delivery) source() produced.Source {
-	return produced.Source{Info: d.Info(), Arrival: d.arrival, Watch: &d.watch}
+	return produced.Source{Info: d.Info(), Arrival: d.arrival, Watch: &d.watch, NotPublished: d.parker.NotPublished()}
 }

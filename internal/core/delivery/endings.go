@@ -47,7 +47,11 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ error) {
 	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
 	d.result.IsDeadlock = d.result.IsDeadlock || isSlowDeadlock
-	failure := retry.Failure{Fault: kind, Err: err, Attempt: d.result.Attempt, IsDeadlock: d.result.IsDeadlock, IsSlowDeadlock: isSlowDeadlock}
+	took := d.watch.Took
+	failure := retry.Failure{
+		Fault: kind, Err: err, Attempt: d.result.Attempt, Took: took.Claim + took.Handler + took.Commit,
+		IsDeadlock: d.result.IsDeadlock, IsSlowDeadlock: isSlowDeadlock,
+	}
 	step := d.Policy.Next(&d.history, failure, d.situation(), time.Now())
 	if d.pause(step, err) {
 		return true, nil
@@ -70,7 +74,7 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
 		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()), IsNested: d.caller.IsRunning(),
-		CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(),
+		CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(), HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(),
 	}
 }
 
@@ -103,7 +107,7 @@ func (d *delivery) pause(step retry.Step, err error) bool {
 // follows. The key or the handler may have recovered by then.
 func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error) {
 	for n := d.result.Attempt; ; n++ {
-		state, err := d.parker.Park(d.Ctx, d.claim, kind, cause)
+		state, err := d.parker.Park(d.Ctx, d.claim, kind, cause, d.Logger.With(d.Info().Fields()))
 		if err == nil {
 			d.reportParked(state, kind, cause)
 			return false, nil
@@ -124,19 +128,14 @@ func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error)
 	}
 }
 
-// reportParked logs an error only if the event needs a person. Package parking logs an outage once for all its events.
+// reportParked logs nothing, because package parking does that with a bound on the rate.
 func (d *delivery) reportParked(state parked.State, kind fault.Kind, err error) {
 	d.watch.StopWaiting()
 	d.Redeliveries.Forget(d.claim.Key)
 	d.result.IsParked = true
-	switch state {
-	case parked.Behind, parked.Unavailable:
+	if state == parked.Behind || state == parked.Unavailable {
 		d.report(event.Returned, err)
 		return
-	case parked.Retrying:
-		d.Logger.Info("idempotency: event failed and is parked for a retry", d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
-	case parked.Stuck:
-		d.Logger.Error("idempotency: event failed and is parked for a person; retry or discard it", err, d.Info().Fields())
 	}
 	d.report(outcomeOf(kind, err), err)
 }

@@ -2,6 +2,9 @@ package fault
 
 import (
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -13,6 +16,14 @@ func Unavailable(err error, wait time.Duration) error {
 		return nil
 	}
 	return &markedError{error: err, mark: ErrUnavailable, wait: min(max(wait, 0), limits.MaxRetryAfter)}
+}
+
+// UnavailableService marks err as an outage of the named service, and begins its text with the name.
+func UnavailableService(name string, err error) error {
+	if err == nil || name == "" {
+		return Unavailable(err, 0)
+	}
+	return &markedError{error: fmt.Errorf("%s: %w", name, err), mark: ErrUnavailable, service: name}
 }
 
 // Permanent marks err as one that no retry can help.
@@ -42,8 +53,9 @@ func IsRefusal(err error) bool {
 
 type markedError struct {
 	error
-	mark error
-	wait time.Duration
+	mark    error
+	wait    time.Duration
+	service string
 }
 
 // Is lets errors.Is find the mark.
@@ -58,18 +70,36 @@ func IsUnavailable(err error) bool {
 }
 
 // RetryAfter returns the longest wait that err asks for, because the event needs all of its services.
-//
-//nolint:errorlint // errors.As would stop at the first mark.
 func RetryAfter(err error) (wait time.Duration) {
-	switch err := err.(type) {
-	case *markedError:
-		return max(err.wait, RetryAfter(err.error))
-	case interface{ Unwrap() error }:
-		return RetryAfter(err.Unwrap())
-	case interface{ Unwrap() []error }:
-		for _, part := range err.Unwrap() {
-			wait = max(wait, RetryAfter(part))
-		}
+	for _, mark := range marksOf(err) {
+		wait = max(wait, mark.wait)
 	}
 	return wait
+}
+
+// Services returns the names of all services that err waits for, or "" if it names none.
+func Services(err error) string {
+	var names []string
+	for _, mark := range marksOf(err) {
+		if mark.service != "" {
+			names = append(names, mark.service)
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), ", ")
+}
+
+//nolint:errorlint // errors.As would stop at the first mark.
+func marksOf(err error) (marks []*markedError) {
+	switch err := err.(type) {
+	case *markedError:
+		return append(marksOf(err.error), err)
+	case interface{ Unwrap() error }:
+		return marksOf(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, part := range err.Unwrap() {
+			marks = append(marks, marksOf(part)...)
+		}
+	}
+	return marks
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // decorate wraps the publisher and the subscriber of each handler. Decorators do not learn their handler. But the router decorates
@@ -32,7 +33,7 @@ func (in *installation) decorate(router *message.Router) {
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
 		in.m.logUncovered(router, handlers)
-		s := &subscription{Subscriber: sub, installation: in, publisher: last}
+		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}
 		last = nil
 		return s, nil
 	})
@@ -42,6 +43,7 @@ func (in *installation) decorate(router *message.Router) {
 type subscription struct {
 	message.Subscriber
 	installation *installation
+	router       *message.Router
 	// publisher is nil if the handler's is.
 	publisher  *publisher
 	firstEvent sync.Once
@@ -53,7 +55,9 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
-	received, err := s.Subscriber.Subscribe(ctx, topic)
+	hosting, stopHosting := parked.WithHost(ctx, s.host)
+	received, err := s.Subscriber.Subscribe(hosting, topic)
+	stopHosting()
 	if err != nil {
 		end()
 		return nil, err

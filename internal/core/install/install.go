@@ -22,6 +22,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // Installer puts the deliveries of one middleware on routers.
@@ -38,11 +39,12 @@ type Config struct {
 	Produced *produced.Tracker
 	Jobs     []Job
 
-	// Identity returns the identity of the store.
-	Identity func() string
+	Store parked.Identified
 	// SubscriberIDOf returns the ID that the options give to a handler. HasOneID reports whether all get the same.
 	SubscriberIDOf func(handler string) (string, error)
 	HasOneID       bool
+	// CheckParkingID returns an error if the options contradict the ID that a handler has in parking.Subscriber.
+	CheckParkingID func(handler, id string) error
 
 	MaxHold time.Duration
 	Outages *progress.Outages
@@ -116,6 +118,7 @@ func (m *Installer) install(router *message.Router, names []string) error {
 			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q", fault.ErrSetup, name, known))
 		}
 	}
+	tags := tagsOf(router)
 	for _, handler := range known {
 		if !isCovered(handler) {
 			continue
@@ -124,7 +127,7 @@ func (m *Installer) install(router *message.Router, names []string) error {
 		if m.HasOneID && len(names) > 0 {
 			owner = strings.Join(slices.Sorted(slices.Values(names)), ", ")
 		}
-		_, err := own.roster.register(m, handler, owner)
+		_, err := own.roster.register(m, handler, owner, tags[handler])
 		errs = append(errs, err)
 		if slices.ContainsFunc(all, func(other *installation) bool { return other != own && other.covers(handler) }) {
 			errs = append(errs, fmt.Errorf("%w: handler %q has two middlewares, and the options of one would be ignored; name the handlers of each in Install", fault.ErrSetup, handler))
@@ -160,6 +163,8 @@ type installation struct {
 	// selections has a function for each call of Install, which reports whether that call covers a handler.
 	selections []func(handler string) bool
 	idle       produced.Idle
+	// parking holds the IDs of the running subscribers of parking.Subscriber.
+	parking sync.Map
 
 	mu            sync.Mutex
 	subscriptions int

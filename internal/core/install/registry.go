@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // registry is global because handlers that collide by mistake often have a middleware and a store each.
@@ -48,30 +49,37 @@ func newRoster[T any](holder *T) *roster {
 }
 
 // register gives a handler its subscriber ID. It refuses a second owner, because the two would silently skip each other's events.
-func (r *roster) register(m *Installer, handler, owner string) (*registration, error) {
+func (r *roster) register(m *Installer, handler, owner string, tag parked.Tag) (*registration, error) {
 	id, err := m.SubscriberIDOf(handler)
+	if tag != (parked.Tag{}) {
+		id, err = tag.SubscriberID, m.CheckParkingID(handler, tag.SubscriberID)
+	}
 	if err != nil {
 		return nil, err
 	}
-	entry := &registration{subscriberKey: subscriberKey{m.Identity(), id}, owner: owner}
+	entry := &registration{subscriberKey: subscriberKey{m.Store.Identity(), id}, owner: owner}
 	registry.Lock()
 	defer registry.Unlock()
 	for _, first := range registry.subscribers[entry.subscriberKey] {
 		if owner != "" && first != owner {
 			return nil, fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
-				"give each its own with WithSubscriberID, or name both in one Install if they are one subscriber", fault.ErrSetup, first, owner, id)
+				"give each its own with WithSubscriberID or parking.Subscriber, or name both in one Install if they are one subscriber", fault.ErrSetup, first, owner, id)
 		}
 	}
-	r.handlers.LoadOrStore(handler, entry)
+	// A handler that has stopped can be added again with another ID.
+	if old := r.find(handler); old != nil {
+		r.free(old)
+	}
+	r.handlers.Store(handler, entry)
 	r.reserve(entry)
-	return r.find(handler), nil
+	return entry, nil
 }
 
 // idOf registers a handler that Install has not seen.
 func (r *roster) idOf(m *Installer, handler string) (id string, err error) {
 	entry := r.find(handler)
 	if entry == nil {
-		if entry, err = r.register(m, handler, handler); err != nil {
+		if entry, err = r.register(m, handler, handler, parked.Tag{}); err != nil {
 			return "", err
 		}
 	}
@@ -112,10 +120,15 @@ func (r *roster) release() {
 	defer registry.Unlock()
 	r.isReleased = true
 	for entry := range r.all {
-		delete(registry.subscribers[entry.subscriberKey], r)
-		if len(registry.subscribers[entry.subscriberKey]) == 0 {
-			delete(registry.subscribers, entry.subscriberKey)
-		}
+		r.free(entry)
+	}
+}
+
+// free undoes [roster.reserve], and needs the registry's lock.
+func (r *roster) free(entry *registration) {
+	delete(registry.subscribers[entry.subscriberKey], r)
+	if len(registry.subscribers[entry.subscriberKey]) == 0 {
+		delete(registry.subscribers, entry.subscriberKey)
 	}
 }
 
@@ -131,7 +144,7 @@ func (r *roster) resume() {
 
 // IsRunning reports whether a handler of this process has the subscriber ID.
 func (m *Installer) IsRunning(subscriberID string) bool {
-	k := subscriberKey{m.Identity(), subscriberID}
+	k := subscriberKey{m.Store.Identity(), subscriberID}
 	registry.Lock()
 	defer registry.Unlock()
 	return len(registry.subscribers[k]) > 0

@@ -25,9 +25,9 @@ type Purger interface {
 type Retention struct {
 	Store  Purger
 	Period time.Duration
-	// HasParking reports whether the database may have parked events.
-	HasParking func(ctx context.Context) bool
-	Logger     watermill.LoggerAdapter
+	// MayPark reports whether the subscriber may have had parked events.
+	MayPark func(ctx context.Context, subscriberID string) bool
+	Logger  watermill.LoggerAdapter
 
 	// purges maps subscriber IDs to *purgeSchedule.
 	purges sync.Map
@@ -118,7 +118,7 @@ func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue b
 // events were already redelivered, and even a process that lives for minutes may purge.
 func (r *Retention) hasRunBetween(ctx context.Context, subscriberID string) bool {
 	// Retries of parked events leave claims while the broker is down.
-	if r.HasParking(ctx) {
+	if r.MayPark(ctx, subscriberID) {
 		return false
 	}
 	var events []int64

@@ -37,6 +37,10 @@ const (
 	// MaxUnclear is how long errors count as the database's that may as well be the handler's. A failover takes less.
 	MaxUnclear = time.Minute
 
+	// MaxParkedHold is how long the retry of a parked event may take before trouble of the database sends it back to the table. A
+	// serialization failure or a stale connection passes sooner, and the table would be polled no sooner.
+	MaxParkedHold = time.Second
+
 	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. PostgreSQL takes a second to notice one, in
 	// which so many quick handlers finish.
 	TurnsAfterDeadlock = 100

@@ -45,6 +45,8 @@ type Source struct {
 	event.Info
 	Arrival *inbound.Arrival
 	Watch   *progress.Watch
+	// NotPublished is nil unless the event is parked. Such an event gets one try, and then waits in the table with this error.
+	NotPublished func(err error)
 }
 
 // Expect counts a message that is in the middleware, or takes it back with -1. A shutdown waits for what these may produce.
@@ -115,6 +117,9 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 			return nil, ctx.Err()
 		}
 	}
+	if from.NotPublished != nil {
+		return withoutTopic(record.Produced), nil
+	}
 	if reason, ok := t.unpublishable.LoadAndDelete(from.Key); ok {
 		return nil, fmt.Errorf("%w: %v; they stay stored, and the handler tries again each minute", fault.ErrUnpublishable, reason)
 	}
@@ -177,6 +182,9 @@ func (t *Tracker) publish(from Source, send func() error) (err error) {
 		switch held := time.Since(began); {
 		case err == nil:
 			return nil
+		case from.NotPublished != nil:
+			from.NotPublished(err)
+			return err
 		case held >= t.MaxHold:
 			t.unpublishable.Store(from.Key, err)
 			return err

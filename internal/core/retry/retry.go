@@ -30,6 +30,7 @@ type Failure struct {
 	Fault      fault.Kind
 	Err        error
 	Attempt    int
+	Took       time.Duration
 	IsDeadlock bool
 	// IsSlowDeadlock reports whether the database took long to notice the deadlock, as PostgreSQL does.
 	IsSlowDeadlock bool
@@ -43,6 +44,8 @@ type Situation struct {
 	// IsNested reports whether a running handler has called this one.
 	IsNested               bool
 	CanPark, IsParkedRetry bool
+	// HasUnsavedResult reports whether only this delivery knows the result of a call, or can learn that of its COMMIT.
+	HasUnsavedResult bool
 }
 
 // Action is what happens to a message after a failure.
@@ -91,13 +94,22 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 		h.failedSince = now
 	}
 	kind, held := h.streak.blame(f.Fault, f.Err, now), now.Sub(h.failedSince)
+	// Parking needs no proof that the event is at fault, because a healthy one succeeds in its next retry.
+	isSuspect := s.CanPark && !s.HasUnsavedResult && kind == fault.Database && (f.Fault != fault.Database || h.NeedsWitness())
+	if isSuspect {
+		kind = fault.Handler
+	}
+	// The next attempt of a parked event only follows in place if that is quicker than the way through the table.
+	if s.IsParkedRetry && !s.HasUnsavedResult && !f.IsDeadlock {
+		p.MaxHold = min(p.MaxHold, limits.MaxParkedHold-f.Took)
+	}
 	step := Step{Action: GiveUp(kind, f.Err, s), Fault: kind}
 	asked := fault.RetryAfter(f.Err)
 	switch {
 	case kind == fault.Service && step.Action == Park:
 	case kind == fault.Service && s.IsNested:
 		step.Action = PassUp
-	case s.IsOver, s.IsNacked, kind == fault.Message:
+	case s.IsOver, s.IsNacked, kind == fault.Message, isSuspect:
 	case kind == fault.Service, kind == fault.Database && asked > 0:
 		if held < p.MaxHold {
 			step.Action, step.Wait = Again, p.longWait(asked, held, f.Attempt)

@@ -23,6 +23,8 @@ type dialect interface {
 	//   - by and byID name the index to use, and bounded is a limit that only overrides settings of the session.
 	//   - bytes is a result for [tables.Bytes], and raw is a text as bytes. inBytes and inText search a column for an argument.
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
+	//   - inIndexOrder sorts by the next column of the index in a subquery. MySQL reads in that order anyway, but would sort all rows.
+	//   - skipLocked locks the rows that nobody else has locked.
 	//   - gate reports whether a line or an event ID is closed.
 	macros() map[string]string
 	// find returns an error that wraps [errors.ErrUnsupported] unless the tables exist and the role may read them.
@@ -56,20 +58,22 @@ func (p *Table) expand(text string) string {
 
 func (postgreSQL) macros() map[string]string {
 	return map[string]string{
-		"now":       "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
-		"claimTime": "now()",
-		"by":        "",
-		"byID":      "",
-		"bytes":     "encode(@, 'base64')",
-		"raw":       "convert_to(@, 'UTF8')",
-		"inBytes":   "position(?::bytea in @) > 0",
-		"inText":    "position(?::bytea in convert_to(@, 'UTF8')) > 0",
-		"orUpdate":  "on conflict (name) do update set",
-		"orNothing": "on conflict do nothing",
-		"ignore":    "",
-		"ofName":    " returning @",
-		"bounded":   "",
-		"gate":      "{schema}idempotency_parked_gate(?, ?)",
+		"now":          "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
+		"claimTime":    "now()",
+		"by":           "",
+		"byID":         "",
+		"bytes":        "encode(@, 'base64')",
+		"raw":          "convert_to(@, 'UTF8')",
+		"inBytes":      "position(?::bytea in @) > 0",
+		"inText":       "position(?::bytea in convert_to(@, 'UTF8')) > 0",
+		"orUpdate":     "on conflict (name) do update set",
+		"orNothing":    "on conflict do nothing",
+		"ignore":       "",
+		"ofName":       " returning @",
+		"bounded":      "",
+		"inIndexOrder": "order by @",
+		"skipLocked":   "for update skip locked",
+		"gate":         "{schema}idempotency_parked_gate(?, ?)",
 	}
 }
 
@@ -106,19 +110,21 @@ func (d byIndex) Begin(ctx context.Context, conn *sql.Conn) error {
 // macros implements [dialect]. With sql_safe_updates, the server refuses some plans of a statement without a limit.
 func (mySQL) macros() map[string]string {
 	return map[string]string{
-		"now":       "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
-		"claimTime": "utc_timestamp(6)",
-		"byID":      "force index (primary)",
-		"by":        "force index (idempotency_parked_@)",
-		"bytes":     "@",
-		"raw":       "@",
-		"inBytes":   "instr(@, ?) > 0",
-		"inText":    "instr(@, ?) > 0",
-		"orUpdate":  "on duplicate key update",
-		"orNothing": "",
-		"ignore":    "ignore",
-		"ofName":    ";\nselect @ from {schema}idempotency_parked_name where name = $1 limit 1",
-		"bounded":   "limit 1000000000",
+		"now":          "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
+		"claimTime":    "utc_timestamp(6)",
+		"byID":         "force index (primary)",
+		"by":           "force index (idempotency_parked_@)",
+		"bytes":        "@",
+		"raw":          "@",
+		"inBytes":      "instr(@, ?) > 0",
+		"inText":       "instr(@, ?) > 0",
+		"orUpdate":     "on duplicate key update",
+		"orNothing":    "",
+		"ignore":       "ignore",
+		"ofName":       ";\nselect @ from {schema}idempotency_parked_name where name = $1 limit 1",
+		"bounded":      "limit 1000000000",
+		"inIndexOrder": "",
+		"skipLocked":   "for update skip locked",
 		"gate": `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ? limit 1 @),
 			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ? and line is not null limit 1 @), 0)`,
 	}
@@ -139,19 +145,21 @@ func (mySQL) find(ctx context.Context, db *sql.DB, schema string) error {
 
 func (sqlite) macros() map[string]string {
 	return map[string]string{
-		"now":       "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
-		"claimTime": "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
-		"byID":      "",
-		"by":        "indexed by idempotency_parked_@",
-		"bytes":     "cast(@ as blob)",
-		"raw":       "cast(@ as blob)",
-		"inBytes":   "instr(@, ?) > 0",
-		"inText":    "instr(cast(@ as blob), ?) > 0",
-		"orUpdate":  "on conflict (name) do update set",
-		"orNothing": "on conflict do nothing",
-		"ignore":    "",
-		"ofName":    " returning @",
-		"bounded":   "",
+		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
+		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"byID":         "",
+		"by":           "indexed by idempotency_parked_@",
+		"bytes":        "cast(@ as blob)",
+		"raw":          "cast(@ as blob)",
+		"inBytes":      "instr(@, ?) > 0",
+		"inText":       "instr(cast(@ as blob), ?) > 0",
+		"orUpdate":     "on conflict (name) do update set",
+		"orNothing":    "on conflict do nothing",
+		"ignore":       "",
+		"ofName":       " returning @",
+		"bounded":      "",
+		"inIndexOrder": "order by @",
+		"skipLocked":   "",
 		"gate": `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ?)
 			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ? and line is not null)`,
 	}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -14,7 +16,7 @@ import (
 )
 
 var (
-	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; run parking.Migrate", errors.ErrUnsupported)
+	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, or run parking.Migrate", errors.ErrUnsupported)
 	errShardedParking = fmt.Errorf("%w: parking does not work with WithShardKey; use PoisonQueue", errors.ErrUnsupported)
 )
 
@@ -24,6 +26,20 @@ func (p *Table) Migrate(ctx context.Context) error {
 		return err
 	}
 	return migrations.MigrateParking(ctx, p.tables)
+}
+
+// MigrateIfAllowed is [Table.Migrate] for a service that may not park at all. Such a service must start without the tables, so this
+// only logs its error, unless the config requires the latest tables.
+func (p *Table) MigrateIfAllowed(ctx context.Context, config tables.Config) error {
+	if p.tables.Sharding != nil {
+		return nil
+	}
+	err := p.Migrate(ctx)
+	if err == nil || config.RequireLatest {
+		return tables.Describe("create the tables of parking", err)
+	}
+	slog.WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run Open as the owner of the other tables", "err", err)
+	return nil
 }
 
 // exists asks the database each time, so that a migration needs no restart.
@@ -59,7 +75,49 @@ func (p *Table) Check(ctx context.Context) error {
 	return nil
 }
 
-// Serve implements [parked.Table]. It also mends what would keep a key closed for no reason.
+// Names implements [parked.Table].
+func (p *Table) Names(ctx context.Context) (names []parked.Name, err error) {
+	scan := func(rows *sql.Rows, n *parked.Name) error { return rows.Scan(&n.Name, &n.SubscriberID, &n.HasClaims) }
+	if err = p.exists(ctx); err == nil {
+		names, err = gather(ctx, p, scan, p.names)
+	}
+	return names, tables.Describe("read the names of parked events", err)
+}
+
+// LastTopic implements [parked.Table].
+func (p *Table) LastTopic(ctx context.Context, subscriberID string) (topic string, hasClaims bool, err error) {
+	topics, err := gather(ctx, p, scanValue[string], p.lastTopic, subscriberID)
+	if len(topics) == 0 {
+		return "", false, tables.Describe("read a subscriber's last claim", err)
+	}
+	return strings.TrimPrefix(topics[0], parked.DiscardedPrefix), true, nil
+}
+
+// ServeAll implements [parked.Table]. If it waited for one name while it has locked others, a frozen instance would stop them all.
+func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string, err error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	asArg := func(name string) any { return name }
+	var free []string
+	err = p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) (err error) {
+		list, args := listOf(names, asArg)
+		free, err = collect(ctx, conn, scanValue[string],
+			p.expand("select name from {schema}idempotency_parked_name where name in "+list+" {bounded} {skipLocked}"), args...)
+		if err != nil || len(free) == 0 {
+			return err
+		}
+		list, args = listOf(free, asArg)
+		_, err = conn.ExecContext(ctx, p.expand("update {schema}idempotency_parked_name {byID} set served_at = {now} where name in "+list+" {bounded}"), args...)
+		return err
+	})
+	if err != nil {
+		return nil, tables.Describe("leave signs of life", err)
+	}
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(free, name) }), nil
+}
+
+// Serve implements [parked.Table].
 func (p *Table) Serve(ctx context.Context, name string) error {
 	err := p.inTurn(ctx, name, repeatable, func(t turn) error { return t.exec(ctx, p.noteServed, name) })
 	if err == nil {

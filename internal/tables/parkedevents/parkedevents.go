@@ -10,8 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -117,8 +115,11 @@ func storable(f parked.Failure) parked.Failure {
 // groupOf keeps events that may succeed by themselves apart from stuck ones, which a person may discard as a group. Their errors
 // may differ only in a status code.
 func groupOf(f parked.Failure) string {
-	if f.State == parked.Stuck {
+	switch {
+	case f.State == parked.Stuck:
 		return parked.GroupOf(f.Error)
+	case f.State == parked.Unavailable && f.Service != "":
+		return parked.GroupOfService(f.Service)
 	}
 	return parked.GroupOf(string(f.State) + ": " + strings.TrimSpace(f.Error))
 }
@@ -181,67 +182,6 @@ func (u usage) check(of string, limit usage) error {
 		return fmt.Errorf("%w: %s has reached its limit of %d bytes", parked.ErrFull, of, limit.bytes)
 	}
 	return nil
-}
-
-// Lease implements [parked.Table].
-func (p *Table) Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]parked.Leased, error) {
-	return p.leaseFound(ctx, name, lease, p.due, limit)
-}
-
-// Probe implements [parked.Table].
-func (p *Table) Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*parked.Leased, error) {
-	events, err := p.leaseFound(ctx, name, lease, p.probe, afterGroup)
-	switch {
-	case len(events) > 0:
-		return &events[0], nil
-	case err != nil || afterGroup == "":
-		return nil, err
-	}
-	return p.Probe(ctx, name, "", lease)
-}
-
-// leaseFound takes the events that a query finds. It looks first, so that an idle subscriber writes nothing.
-func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration, query string, arg any) (events []parked.Leased, err error) {
-	ids, err := gather(ctx, p, scanValue[int64], query, name, arg)
-	if len(ids) > 0 {
-		err = p.inTurn(ctx, name, repeatable, func(t turn) error {
-			ids, err := collect(ctx, t.conn, scanValue[int64], query, name, arg)
-			events = make([]parked.Leased, len(ids))
-			for i := 0; i < len(ids) && err == nil; i++ {
-				err = t.lease(ctx, ids[i], lease, &events[i])
-			}
-			return err
-		})
-	}
-	if err != nil {
-		return nil, tables.Describe("take parked events", err)
-	}
-	return events, nil
-}
-
-func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Leased) error {
-	if err := t.exec(ctx, t.take, d.Microseconds(), id); err != nil {
-		return err
-	}
-	var uuid string
-	var metadata, payload []byte
-	var waited int64
-	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures,
-		&e.Abandoned, &e.IsAside, &e.DespiteClaim, &waited,
-		tables.Bytes{To: &e.Fingerprint}, encodedText{&e.Topic}, encodedText{&e.Key}, encodedText{&uuid}, tables.Bytes{To: &e.Context}, tables.Bytes{To: &metadata}, tables.Bytes{To: &payload})
-	if err != nil {
-		return err
-	}
-	e.ID, e.Waited, e.Message = id, time.Duration(waited)*time.Microsecond, message.NewMessage(uuid, payload)
-	return tables.DecodeMetadata(metadata, e.Message.Metadata)
-}
-
-// Hold implements [parked.Table].
-func (p *Table) Hold(ctx context.Context, e parked.Leased, d time.Duration) error {
-	return tables.Describe("change the lease of a parked event", p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, p.hold, d.Microseconds(), d == 0, e.ID)
-		return err
-	}))
 }
 
 // Reschedule implements [parked.Table].

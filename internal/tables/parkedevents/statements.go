@@ -10,9 +10,9 @@ type Statements struct {
 
 	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule, remove string
 
-	due, probe, take, hold, readLeased string
+	poll, due, probe, probeRetrying, take, hold, readLeased string
 
-	miscount, processed string
+	names, lastTopic, miscount, processed string
 }
 
 // These parts are shared with statements whose length varies.
@@ -50,16 +50,23 @@ func statements(expand func(text string) string) Statements {
 			despite_claim = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
 		remove: expand("delete from {schema}idempotency_parked where id = ?"),
 
-		due: expand(`select id from {schema}idempotency_parked {by due}
+		poll: expand(`select name, events, served_at > {now} - ?, ` + isFirstDue("retrying") + `, ` + isFirstDue("unavailable") + `
+			from {schema}idempotency_parked_name n {bounded}`),
+		due: expand(`select id, leases from {schema}idempotency_parked {by due}
 			where name = ? and state = 'retrying' and due_at <= {now} and held_until <= {now} order by due_at limit ?`),
-		probe: expand(`select id from {schema}idempotency_parked {by group}
-			where name = ? and state = 'unavailable' and error_group > ? and due_at <= {now} and held_until <= {now} order by error_group, due_at limit 1`),
-		take: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = leases + 1 where id = ?"),
-		hold: expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = case when ? then 0 else leases end where id = ? and held_until > 0"),
+		probe:         expand(firstOfNextGroup("state = 'unavailable' and due_at <= {now}")),
+		probeRetrying: expand(firstOfNextGroup("state = 'retrying' and due_at > {now} and failed_at <= {now} - ?")),
+		take:          expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = leases + 1 where id = ?"),
+		hold:          expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = case when ? then 0 else leases end where id = ? and held_until > 0"),
 		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
-				{bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
+				due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
 			from {schema}idempotency_parked where id = ? limit 1`),
 
+		names: expand(`select name,
+				coalesce((select subscriber_id from {schema}idempotency_parked p {by due} where p.name = n.name limit 1), ''),
+				(select 1 from {schema}idempotency_claim c where c.subscriber_id = n.name limit 1) is not null
+			from {schema}idempotency_parked_name n order by name {bounded}`),
+		lastTopic: expand("select topic from {schema}idempotency_claim where subscriber_id = ? order by claimed_at desc limit 1"),
 		miscount: expand(`select events <> (select count(*) from {schema}idempotency_parked {by due} where name = ?)
 			from {schema}idempotency_parked_name where name = ? limit 1`),
 		processed: expand(`select id from (
@@ -69,4 +76,16 @@ func statements(expand func(text string) string) Statements {
 				select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 			) > 0 {bounded}`),
 	}
+}
+
+// isFirstDue is null if the name n has no event in the state.
+func isFirstDue(state string) string {
+	return `(select due_at <= {now} from {schema}idempotency_parked p {by due}
+		where p.name = n.name and state = '` + state + `' {inIndexOrder due_at} limit 1)`
+}
+
+// firstOfNextGroup takes a name, a group and the arguments of the condition.
+func firstOfNextGroup(condition string) string {
+	return `select id, leases from {schema}idempotency_parked {by group}
+		where name = ? and error_group > ? and ` + condition + ` and held_until <= {now} order by error_group, due_at limit 1`
 }

@@ -31,8 +31,8 @@ func Cost(t *testing.T, m *costtest.Meter) {
 		"i, 1, case i % 3 when 0 then 'stuck' when 1 then 'retrying' else 'unavailable' end",
 	} {
 		m.Insert(t, `idempotency_parked (line, line_events, state, name, place, bytes, event_hash, content_hash, error_group, joined,
-						attempts, failures, despite_claim, parked_at, failed_at, due_at, subscriber_id, event_id)`,
-			rows+", 'shipping', 9000000000000000 + i, 0, i, '', 'ffffffffffffffff', 0, 0, 0, false, 1, 1, 9000000000000000, 'shipping', i", i*manyParked, (i+1)*manyParked)
+						attempts, failures, despite_claim, parked_at, failed_at, due_at, subscriber_id, event_id, metadata)`,
+			rows+", 'shipping', 9000000000000000 + i, 0, i, '', 'ffffffffffffffff', 0, 0, 0, false, 1, 1, 9000000000000000, 'shipping', i, '{}'", i*manyParked, (i+1)*manyParked)
 		y.NoError(y.Serve(y.ctx, y.name))
 		y.measure(m, fmt.Sprint(i, " old"))
 		m.Load(t, m.Analyze+"{schema}.idempotency_parked")
@@ -66,6 +66,11 @@ func (y yard) measure(m *costtest.Meter, round string) {
 		{Name: "Lease", Limit: few, Run: func() error { e = &y.take(a1)[0]; return y.Hold(y.ctx, *e, time.Hour) }},
 		{Name: "Reschedule", Limit: few, Run: func() error { return y.Reschedule(y.ctx, *e, parked.Failure{State: parked.Unavailable, IsAside: true}) }},
 		{Name: "Probe", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Probe(y.ctx, y.name, "", time.Hour)) }},
+		{Name: "ProbeRetrying", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ProbeRetrying(y.ctx, y.name, "", time.Hour, -time.Hour)) }},
+		{Name: "Poll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Poll(y.ctx)) }},
+		{Name: "ServeAll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ServeAll(y.ctx, []string{y.name, "billing"})) }},
+		{Name: "Names", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Names(y.ctx)) }},
+		{Name: "LastTopic", Limit: few, Run: func() error { _, _, err := y.LastTopic(y.ctx, y.name); return err }},
 		{Name: "Finish", Limit: few, Run: func() (err error) { next, err = y.Finish(y.ctx, y.take(a2)[0], time.Hour); return err }},
 		{Name: "Content", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.Content(y.ctx, e.ID, 10)) }},
 		{Name: "Retry", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.Retry(y.ctx, e.ID, next.ID)) }},

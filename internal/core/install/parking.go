@@ -1,0 +1,39 @@
+package install
+
+import (
+	"reflect"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// tagsOf returns the tag of each handler whose subscriber comes from parking.Subscriber.
+func tagsOf(router *message.Router) map[string]parked.Tag {
+	tags := make(map[string]parked.Tag)
+	for handler, field := range compat.SubscriberFields(router, reflect.TypeFor[parked.Tag]()) {
+		tags[handler] = parked.Tag{SubscriberID: field.FieldByName("SubscriberID").String(), Serial: field.FieldByName("Serial").Uint()}
+	}
+	return tags
+}
+
+// host returns what the middleware lends to the subscriber with the tag, or nil if it does not cover that handler.
+func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
+	in, m := s.installation, s.installation.m
+	for handler, found := range tagsOf(s.router) {
+		if found != tag || !in.covers(handler) {
+			continue
+		}
+		// The handler may have been added after router.Run.
+		if entry := in.roster.find(handler); entry == nil || entry.id != tag.SubscriberID {
+			if _, err := in.roster.register(m, handler, handler, tag); err != nil {
+				return nil, err
+			}
+		}
+		// The options need not give the handler any ID.
+		defaultID, _ := m.SubscriberIDOf(handler)
+		return &parked.Host{Store: m.Store, Logger: m.Logger, DefaultID: defaultID, IsRunning: m.IsRunning, Subscribed: &in.parking}, nil
+	}
+	return nil, nil
+}

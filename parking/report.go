@@ -1,0 +1,52 @@
+package parking
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// This file logs parked events. The broker shows no lag for them, so the log may be all that a person sees.
+
+var parkedTexts = map[parked.State]string{
+	parked.Retrying:    "idempotency: event failed and is parked for a retry",
+	parked.Unavailable: "idempotency: event is parked until another service is back",
+	parked.Stuck:       "idempotency: event failed and is parked for a person; retry or discard it",
+}
+
+// report logs an event that has just been parked. Its first failure is an error, and so is its last.
+func (t *ticket) report(v parked.Verdict, f parked.Failure) {
+	log, text := t.sub.log, parkedTexts[f.State]
+	isFirst := t.retry == nil || t.retry.Attempts == 0 || f.State == parked.Retrying && t.retry.Failures == 0
+	switch {
+	case f.State == parked.Behind:
+		t.reportKey()
+	case (isFirst || f.State == parked.Stuck) && log.admit(text, errorsAMinute, time.Minute):
+		v.Logger.Error(text, v.Err, nil)
+	case !isFirst && f.State == parked.Unavailable:
+		log.error("parking: events wait for an unavailable service; they go on when a probe succeeds", v.Err)
+	default:
+		v.Logger.Info(text, watermill.LogFields{"err": v.Err.Error()})
+	}
+}
+
+// reportKey logs an ordering key that holds up events which probably have nothing to do with each other.
+func (t *ticket) reportKey() {
+	var reason string
+	switch key := t.event.Key; {
+	case key == noKey:
+		reason = "their ordering key is empty"
+	case t.sub.key == nil && t.notes.Kafka != nil && len(t.notes.Kafka.Key) == 0:
+		reason = "their Kafka records have no key, so all of " + key + " waits"
+	case t.sameKeys >= manySameKeys:
+		reason = fmt.Sprintf("the last %d messages all had the ordering key %.100q", t.sameKeys, key)
+	default:
+		return
+	}
+	t.sub.log.error("parking: unrelated events may wait behind a failed one; give them their own keys with parking.WithKey, or set parking.WithoutOrder",
+		errors.New(reason))
+}
