@@ -3,6 +3,8 @@ package amqpmessage_test
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -39,6 +41,24 @@ func TestParallelMergesSubscriptions(t *testing.T) {
 	}
 	_, isOpen := <-messages
 	require.False(t, isOpen)
+}
+
+func TestParallelAnnouncesACapacityForEachSubscription(t *testing.T) {
+	t.Parallel()
+	s, capacities := &subscriptions{}, make(map[message.Subscriber]int)
+	parallel, err := amqpmessage.Parallel(s, 3)
+	require.NoError(t, err)
+	ctx := context.WithValue(t.Context(), struct{ IdempotencyCapacity bool }{}, func(owner message.Subscriber, n int) { capacities[owner] = n })
+
+	for _, topic := range []string{"orders", "refunds"} {
+		_, err := parallel.Subscribe(ctx, topic)
+		require.NoError(t, err)
+	}
+
+	require.Equal(t, []int{3, 3}, slices.Collect(maps.Values(capacities)))
+	for _, channel := range s.channels {
+		close(channel)
+	}
 }
 
 func TestParallelSubscribesCompletelyOrNotAtAll(t *testing.T) {

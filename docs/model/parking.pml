@@ -4,9 +4,11 @@
  *
  * Three events have one key. Each of two instances has a consumer, which reads from the broker, and a worker, which reads from the table.
  * Both consumers may have the partition at once, as after a rebalance. Both workers may have a row at once, as after its lease has expired.
+ * The consumer and the worker of an instance share a capacity of one attempt. A worker may take a row before it is due, as after a start.
  */
 
 #define EVENTS 3
+#define ROOM 2		/* rows in the table */
 
 #ifndef FAULTS
 #define FAULTS 3	/* failed attempts, crashes and discards in one run */
@@ -26,6 +28,11 @@ byte row[EVENTS];	/* the ID of the event's row, or 0 */
 byte last_id;
 bit behind[EVENTS];	/* the row waits until the one before it is deleted */
 bit is_writing;		/* writers of the table take turns */
+bit unpublished[EVENTS];	/* a retry has committed, and its messages are only stored */
+
+/* The consumer of each instance has its turn. */
+bit has_turn[2];
+#define turn	has_turn[_pid % 2]
 
 /* Only the assertions use these. */
 bit given_up[EVENTS];	/* a person has discarded the event */
@@ -33,7 +40,8 @@ byte next_effect;	/* no earlier event may take effect */
 
 #define is_closed	(row[0] || row[1] || row[2])
 #define is_before(a, b)	(row[a] && row[a] < row[b])
-#define is_settled(e)	(claim[e] == processed || given_up[e])
+#define is_settled(e)	(claim[e] == processed && !unpublished[e] || given_up[e])
+#define has_room(e)	(row[e] || (row[0] > 0) + (row[1] > 0) + (row[2] > 0) < ROOM)
 #define has_earlier(e)	(is_before(0, e) || is_before(1, e) || is_before(2, e))
 #ifdef ANY_ROW_IS_NEXT
 #define is_first(e)	row[e]
@@ -85,10 +93,11 @@ deliver:
 #ifdef GATE_BEFORE_CLAIM
 	is_behind = is_closed;
 #endif
+	turn = 1;
 	atomic {
 		!locked[e] ->
 		if
-		:: claim[e] != none -> goto ack
+		:: claim[e] != none -> turn = 0; goto ack
 		:: else -> locked[e] = 1
 		fi
 	};
@@ -99,10 +108,13 @@ deliver:
 	/* The handler commits, or the transaction is rolled back. */
 	atomic {
 		if
-		:: !is_behind -> commit(e); assert(!row[e]); goto ack	/* no key is closed behind a processed event */
+		:: !is_behind -> commit(e); assert(!row[e]); turn = 0; goto ack	/* no key is closed behind a processed event */
 		:: !is_behind && FAULT; locked[e] = 0
 		:: is_behind -> locked[e] = 0; is_behind = 0
-		fi
+		fi;
+#ifndef TURN_KEPT_WHILE_FULL
+		turn = 0
+#endif
 	};
 #ifdef ACK_BEFORE_PARKING
 	offset = e + 1;
@@ -115,7 +127,7 @@ deliver:
 #ifdef PARKED_WITHOUT_WAITING
 		:: !is_writing && claim[e] == none
 #else
-		:: !is_writing && !locked[e] && claim[e] == none -> locked[e] = 1
+		:: !is_writing && !locked[e] && claim[e] == none && has_room(e) -> locked[e] = 1
 #endif
 #ifdef PARKED_DESPITE_CLAIM
 		:: !is_writing && claim[e] != none
@@ -128,7 +140,7 @@ deliver:
 #endif
 		is_behind = is_closed
 	};
-	atomic { assert(claim[e] == none); insert(e); is_behind = 0; is_writing = 0; locked[e] = 0 };
+	atomic { assert(claim[e] == none); insert(e); is_behind = 0; is_writing = 0; locked[e] = 0; turn = 0 };
 ack:
 	atomic {
 		if
@@ -142,7 +154,7 @@ ack:
 		fi
 	};
 crash:
-	atomic { e = 0; goto end_idle }
+	atomic { e = 0; turn = 0; goto end_idle }
 }
 
 active [2] proctype Worker()
@@ -163,14 +175,27 @@ end_idle:
 
 	/* Others cannot tell a failure or a crash from a worker that has not begun, so the transaction is one step. */
 	atomic {
+		!turn ->
 		if
 #ifdef LEASE_AS_CLAIM
 		:: commit(e)
 #else
-		:: !locked[e] && claim[e] == none -> commit(e)
+		:: !locked[e] && claim[e] == none -> commit(e); unpublished[e] = 1
 #endif
 		:: claim[e] != none
 		:: FAULT; goto done
+		fi
+	};
+
+	/* The router publishes the stored messages once. If that fails, the row waits for another retry. */
+	atomic {
+		if
+		:: unpublished[e] = 0
+#ifdef DELETED_BEFORE_PUBLISH
+		:: FAULT
+#else
+		:: FAULT; goto done
+#endif
 		fi
 	};
 	atomic {

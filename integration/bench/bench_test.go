@@ -95,9 +95,8 @@ func setup(b *testing.B, conns int, latency time.Duration) *database {
 func openDatabase(tb testing.TB, config *pgxpool.Config) *database {
 	tb.Helper()
 	db := &database{pool: pgtest.Open(tb, config), schema: pgtest.Schema(tb)}
-	require.NoError(tb, postgres.Migrate(tb.Context(), db.pool, postgres.WithSchema(db.schema)))
 	var err error
-	db.store, err = postgres.New(tb.Context(), db.pool, postgres.WithSchema(db.schema))
+	db.store, err = postgres.Open(tb.Context(), db.pool, postgres.WithSchema(db.schema))
 	require.NoError(tb, err)
 	_, err = db.pool.Exec(tb.Context(), "create table "+db.schema+".label (order_id text primary key)")
 	require.NoError(tb, err)

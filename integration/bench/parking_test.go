@@ -28,33 +28,23 @@ func BenchmarkParked(b *testing.B) {
 		for _, conns := range []int{1, 8} {
 			b.Run(fmt.Sprintf("parked=%d/keys=%d/conns=%d", size.events, size.keys, conns), func(b *testing.B) {
 				one, two := setup(b, conns, 0), setup(b, conns, 0)
-				with := process(b, "parking", conns, one.routed(b, one.newLot(b)))
+				with := process(b, "parking", conns, one.routed(b, true))
 				// The server plans the statements while the table is empty, as it is before a bad day.
 				with.take(10 * conns)
 				one.fill(b, size.events, size.keys)
-				compare(b, 20*conns, with, process(b, "without", conns, two.routed(b, nil)))
+				compare(b, 20*conns, with, process(b, "without", conns, two.routed(b, false)))
 			})
 		}
 	}
 }
 
-// newLot returns a lot in which each event has a key of its own.
-func (db *database) newLot(tb testing.TB) *parking.Lot {
-	tb.Helper()
-	require.NoError(tb, parking.Migrate(tb.Context(), db.store))
-	lot, err := parking.New(tb.Context(), db.store,
-		parking.WithKey(func(msg *message.Message) string { return msg.UUID }), parking.WithLogger(watermill.NopLogger{}))
-	require.NoError(tb, err)
-	return lot
-}
-
-// routed returns a function that gives an event to a router and waits for the ack. The lot may be nil.
-func (db *database) routed(tb testing.TB, lot *parking.Lot) func(ctx context.Context, eventID string) error {
+// routed returns a function that gives an event to a router and waits for the ack.
+func (db *database) routed(tb testing.TB, parks bool) func(ctx context.Context, eventID string) error {
 	tb.Helper()
 	messages := make(feed)
 	var subscriber message.Subscriber = messages
-	if lot != nil {
-		subscriber = lot.Subscriber("shipping", messages)
+	if parks {
+		subscriber = parking.Subscriber("shipping", messages, parking.WithKey(func(msg *message.Message) string { return msg.UUID }))
 	}
 	db.route(tb, subscriber, func(msg *message.Message) error {
 		_, err := db.store.DB().Exec(msg.Context(), db.write, msg.UUID)

@@ -51,6 +51,11 @@ func TestParkingTakesKeysAndContextFromTheSubscriber(t *testing.T) {
 	}
 }
 
+func TestRetriesShareTheCapacityOfParallel(t *testing.T) {
+	t.Parallel()
+	shoptest.ParkingCapacity(t, shoptest.Setup(t, parallel), 4)
+}
+
 func describeRecord(ctx context.Context) string {
 	return fmt.Sprint(kafka.MessageKeyFromCtx(ctx)) + fmt.Sprint(kafka.MessagePartitionFromCtx(ctx)) +
 		fmt.Sprint(kafka.MessagePartitionOffsetFromCtx(ctx)) + fmt.Sprint(kafka.MessageTimestampFromCtx(ctx))

@@ -55,3 +55,8 @@ func TestParkingTakesKeysAndContextFromTheSubscriber(t *testing.T) {
 		})
 	}
 }
+
+func TestRetriesShareTheCapacityOfParallelByKey(t *testing.T) {
+	t.Parallel()
+	shoptest.ParkingCapacity(t, shoptest.Setup(t, rabbitmqtest.Quorum), 4)
+}

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -30,13 +29,27 @@ const (
 var releases = []string{
 	installtest.FirstRelease,
 	"e45498e965776d6b2c2d0225cb4354e8d29d35fa",
-	"b687aab43705aafe7c7dc9a5f0d61f375745b345",
+	parkingRelease,
 }
 
-// program is testdata/shop, with a binary for each commit.
+// parkingRelease is the first one with package parking.
+const parkingRelease = "b687aab43705aafe7c7dc9a5f0d61f375745b345"
+
+type database struct {
+	driver, dialect string
+	create          func(t *testing.T) (address string)
+}
+
+var databases = map[string]database{
+	"postgresql": {"github.com/jackc/pgx/v5/stdlib", `"pgx", sqlstore.PostgreSQL()`, createPostgreSQL},
+	"mysql":      {"github.com/go-sql-driver/mysql", `"mysql", sqlstore.MySQL()`, createMySQL},
+	"sqlite":     {"modernc.org/sqlite", `"sqlite", sqlstore.SQLite()`, createSQLite},
+}
+
+// program is a folder of testdata, with a binary for each commit.
 type program struct{ installtest.Program }
 
-// dialectFile completes the program in testdata/shop.
+// dialectFile completes a program.
 const dialectFile = `package main
 
 import (
@@ -53,21 +66,12 @@ func TestReleases(t *testing.T) {
 	user := installtest.NewUser(t, root)
 	last := strings.TrimSpace(installtest.Run(t, root, nil, "git", "rev-parse", "HEAD^"))
 
-	for name, database := range map[string]struct {
-		driver, dialect string
-		create          func(t *testing.T) (address string)
-	}{
-		"postgresql": {"github.com/jackc/pgx/v5/stdlib", `"pgx", sqlstore.PostgreSQL()`, createPostgreSQL},
-		"mysql":      {"github.com/go-sql-driver/mysql", `"mysql", sqlstore.MySQL()`, createMySQL},
-		"sqlite":     {"modernc.org/sqlite", `"sqlite", sqlstore.SQLite()`, createSQLite},
-	} {
+	for name, database := range databases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := program{user.NewProgram(t)}
 			p.AllowFirstRelease(t)
-			require.NoError(t, os.CopyFS(p.Dir, os.DirFS("testdata/shop")))
-			code := strings.Replace(dialectFile, "DRIVER", database.driver, 1) + database.dialect
-			require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "dialect.go"), []byte(code), 0o600))
+			p.write(t, "testdata/shop", database)
 			build := func(commit string) {
 				p.Get(t, commit, library, library+"/metrics")
 				p.Go(t, "get", ".")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -116,14 +118,14 @@ func (s *Shop) history(t *testing.T, key string) (events string) {
 func ParkingKeys(t *testing.T, s *Shop, want string, describeRecord func(context.Context) string) {
 	t.Helper()
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
-	lot, err := parking.New(t.Context(), s.Store, parking.WithBackoff(200*time.Millisecond, time.Second))
-	require.NoError(t, err)
 	table, err := parking.TableOf(s.Store)
 	require.NoError(t, err)
 	var isFixed atomic.Bool
 	var records sync.Map
 	i := s.NewInstance(t, s.Store, idempotency.WithRetries(0))
-	i.AddConsumerHandler("ship", s.Orders, lot.Subscriber("ship", s.Subscriber(t, s.Orders)), func(msg *message.Message) error {
+	var log logtest.Log
+	subscriber := parking.Subscriber("shop.ship", s.Subscriber(t, s.Orders), parking.WithBackoff(200*time.Millisecond, time.Second), parking.WithLogger(log.Logger()))
+	i.AddConsumerHandler("ship", s.Orders, subscriber, func(msg *message.Message) error {
 		record := describeRecord(msg.Context())
 		if first, _ := records.LoadOrStore(OrderOf(msg), record); first != record {
 			t.Errorf("the record was %s, and is %s in a retry", first, record)
@@ -151,6 +153,55 @@ func ParkingKeys(t *testing.T, s *Shop, want string, describeRecord func(context
 		slices.Sort(keys)
 		return strings.Join(keys, ", ")
 	})
+
+	// On Kafka, another record without a key waits for the first one, as its whole partition would.
+	keyless = NewOrder("second")
+	keyless.UUID = ""
+	keyless.Metadata.Set(idempotency.EventIDMetadata, "second")
+	s.Publish(t, s.Orders, keyless)
+	if strings.Contains(want, "partition") {
+		log.Await(t, "level=ERROR", "parking.WithKey", "all of partition 0 waits")
+	}
+
 	isFixed.Store(true)
-	await.Value(t, map[string]int{"ship keyed": 1, "ship keyless": 1}, func() map[string]int { return s.Effects(t) })
+	await.Value(t, map[string]int{"ship keyed": 1, "ship keyless": 1, "ship second": 1}, func() map[string]int { return s.Effects(t) })
+}
+
+// ParkingCapacity parks events one by one, so that only the subscriber can say how many it delivers at once. The retries of so many
+// must then meet in the handler.
+func ParkingCapacity(t *testing.T, s *Shop, atOnce int) {
+	t.Helper()
+	require.NoError(t, parking.Migrate(t.Context(), s.Store))
+	table, err := parking.TableOf(s.Store)
+	require.NoError(t, err)
+	var isFixed atomic.Bool
+	var waiting atomic.Int64
+	i := s.NewInstance(t, s.Store)
+	i.AddConsumerHandler("ship", s.Orders, parking.Subscriber("ship", s.Subscriber(t, s.Orders), parking.WithoutOrder()), func(msg *message.Message) error {
+		if !isFixed.Load() {
+			return idempotency.Permanent(ErrPaper)
+		}
+		waiting.Add(1)
+		<-msg.Context().Done()
+		return msg.Context().Err()
+	})
+	i.Start(t)
+	var ids []int64
+	for n := range atOnce {
+		s.Publish(t, s.Orders, NewOrder(strconv.Itoa(n)))
+		await.Value(t, n+1, func() int {
+			events, err := table.List(t.Context(), parking.Query{})
+			require.NoError(t, err)
+			if len(events) > len(ids) {
+				ids = append(ids, events[n].ID)
+			}
+			return len(ids)
+		})
+	}
+
+	isFixed.Store(true)
+	_, err = table.Retry(t.Context(), ids...)
+
+	require.NoError(t, err)
+	await.Value(t, int64(atOnce), waiting.Load)
 }

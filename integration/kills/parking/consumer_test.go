@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -32,12 +31,9 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
 		return err
 	}
-	if err := parking.Migrate(ctx, store); err != nil {
-		return err
-	}
-	lot := killtest.Must(parking.New(ctx, store, parking.WithBackoff(200*time.Millisecond, time.Second), parking.WithLogger(watermill.NopLogger{})))
 	router := killtest.NewRouter(store, idempotency.WithRetries(0))
-	router.AddConsumerHandler("note", c.Topic, lot.Subscriber("note", c.subscriber()), func(msg *message.Message) error {
+	subscriber := parking.Subscriber("shop.note", c.subscriber(), parking.WithBackoff(200*time.Millisecond, time.Second))
+	router.AddConsumerHandler("note", c.Topic, subscriber, func(msg *message.Message) error {
 		key, number, _ := strings.Cut(msg.UUID, "/")
 		if err := note(msg.Context(), key, number); err != nil {
 			return err
@@ -63,20 +59,14 @@ func (c consumer) open(ctx context.Context) (idempotency.Store, func(ctx context
 		db := killtest.Must(sql.Open(c.Driver, c.Address))
 		db.SetMaxOpenConns(atOnce + 1)
 		db.SetMaxIdleConns(atOnce + 1)
-		if err := sqlstore.Migrate(ctx, db, sqlstore.MySQL()); err != nil {
-			return nil, nil, err
-		}
-		store, err := sqlstore.New(ctx, db, sqlstore.MySQL())
+		store, err := sqlstore.Open(ctx, db, sqlstore.MySQL())
 		return store, func(ctx context.Context, key, number string) error {
 			_, err := store.DB().ExecContext(ctx, "insert into effect (event_key, number) values (?, ?)", key, number)
 			return err
 		}, err
 	}
 	pool := killtest.Must(pgxpool.New(ctx, c.Address+"&pool_max_conns=9"))
-	if err := postgres.Migrate(ctx, pool); err != nil {
-		return nil, nil, err
-	}
-	store, err := postgres.New(ctx, pool)
+	store, err := postgres.Open(ctx, pool)
 	return store, func(ctx context.Context, key, number string) error {
 		_, err := store.DB().Exec(ctx, "insert into effect (event_key, number) values ($1, $2)", key, number)
 		return err

@@ -30,6 +30,8 @@ func TestNext(t *testing.T) {
 		"Conflict":           {fault.Database, fault.ErrConflict, retry.Situation{}, retry.Fail, retry.Fail},
 		"Database":           {fault.Database, broken, retry.Situation{CanPark: true}, retry.Again, retry.Return},
 		"DatabaseInARetry":   {fault.Database, broken, retry.Situation{CanPark: true, IsParkedRetry: true}, retry.Again, retry.Park},
+		"Unclear":            {fault.Unclear, broken, retry.Situation{}, retry.Again, retry.Again},
+		"UnclearWithParking": {fault.Unclear, broken, retry.Situation{CanPark: true}, retry.Park, retry.Park},
 		"Setup":              {fault.Handler, fault.ErrSetup, retry.Situation{}, retry.Again, retry.Return},
 		"Service":            {fault.Handler, down, retry.Situation{}, retry.Again, retry.Return},
 		"ServiceWithParking": {fault.Handler, down, retry.Situation{CanPark: true}, retry.Park, retry.Park},
@@ -41,6 +43,29 @@ func TestNext(t *testing.T) {
 			policy, failure, now := retry.Policy{Retries: 1, MaxHold: 15 * time.Minute}, retry.Failure{Fault: c.kind, Err: c.err}, time.Now()
 			require.Equal(t, c.first, policy.Next(&history, failure, c.s, now).Action)
 			require.Equal(t, c.later, policy.Next(&history, failure, c.s, now.Add(16*time.Minute)).Action)
+		})
+	}
+}
+
+// Each row has the action after a first failure of the database in the retry of a parked event.
+func TestParkedEventStaysInPlaceOnlyIfItMust(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		f         retry.Failure
+		isUnsaved bool
+		want      retry.Action
+	}{
+		"Quick":    {retry.Failure{Took: time.Millisecond}, false, retry.Again},
+		"Slow":     {retry.Failure{Took: time.Second}, false, retry.Park},
+		"Deadlock": {retry.Failure{Took: time.Second, IsDeadlock: true}, false, retry.Again},
+		"Unsaved":  {retry.Failure{Took: time.Second}, true, retry.Again},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c.f.Fault, c.f.Err = fault.Database, errors.New("broken")
+			s := retry.Situation{CanPark: true, IsParkedRetry: true, HasUnsavedResult: c.isUnsaved}
+
+			require.Equal(t, c.want, retry.Policy{MaxHold: time.Hour}.Next(&retry.History{}, c.f, s, time.Now()).Action)
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,7 +16,9 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 )
 
@@ -64,12 +67,35 @@ func testEventsStayInOrderOnASmallPool(t *testing.T, d dbtest.Driver) {
 	})
 }
 
+func testIDThatTheDatabaseCannotStoreIsSetAside(t *testing.T, d dbtest.Driver) {
+	address, err := url.Parse(pgtest.URL(t))
+	require.NoError(t, err)
+	address.Path = pgtest.Database(t, "encoding latin1 locale 'C' template template0")
+	store, err := sqlstore.Open(t.Context(), dbtest.OpenDB(t, d.SQLName, address.String(), 3), d.Dialect)
+	require.NoError(t, err)
+	type Signup struct{}
+	var handled atomic.Int64
+	publisher := startWithParking(t, store, cqrs.NewEventHandler("shipping", func(context.Context, *Signup) error { handled.Add(1); return nil }))
+
+	go func() {
+		for _, id := range []string{"Łódź", "Bergen"} {
+			msg, _ := cqrs.JSONMarshaler{NewUUID: func() string { return id }}.Marshal(Signup{})
+			_ = publisher.Publish("shipping", msg)
+		}
+	}()
+
+	await.Value(t, 1, handled.Load)
+	events := newYard(t, store, "shipping").list(parking.Query{})
+	require.Len(t, events, 1)
+	require.Equal(t, []any{parking.Stuck, true, ""}, []any{events[0].State, events[0].IsAside, events[0].EventID})
+}
+
 // startWithParking returns a publisher that waits for each ack. Each handler has the topic of its name.
 func startWithParking(t *testing.T, store idempotency.Store, handlers ...cqrs.EventHandler) message.Publisher {
 	t.Helper()
-	lot, err := parking.New(t.Context(), store, parking.WithBackoff(300*time.Millisecond, time.Second),
-		parking.WithKey(func(msg *message.Message) string { return msg.Metadata["key"] }))
-	require.NoError(t, err)
+	options := []parking.Option{
+		parking.WithBackoff(300*time.Millisecond, time.Second), parking.WithKey(func(msg *message.Message) string { return msg.Metadata["key"] }),
+	}
 	idem, err := idempotency.New(store, idempotency.WithRetries(0))
 	require.NoError(t, err)
 	router := message.NewDefaultRouter(nil)
@@ -81,7 +107,7 @@ func startWithParking(t *testing.T, store idempotency.Store, handlers ...cqrs.Ev
 			return p.EventHandler.HandlerName(), nil
 		},
 		SubscriberConstructor: func(p cqrs.EventProcessorSubscriberConstructorParams) (message.Subscriber, error) {
-			return lot.Subscriber(p.HandlerName, broker), nil
+			return parking.Subscriber(p.HandlerName, broker, options...), nil
 		},
 	})
 	require.NoError(t, err)

@@ -11,10 +11,17 @@ import (
 func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{"Table": testTable})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{"MigrationFiles": testMigrationFiles})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"GateBesideHandlers": testGateBesideHandlers})
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"GateBesideHandlers":         testGateBesideHandlers,
+		"SignsOfLifeSkipALockedName": testSignsOfLifeSkipALockedName,
+	})
 	drivers.Only("SQLite MySQL-default").Run(t, dbtest.Scenarios{"EventsStayInOrderOnASmallPool": testEventsStayInOrderOnASmallPool})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"TableBelongsToItsStore": testTableBelongsToItsStore})
-	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{"TableFollowsGrants": testTableFollowsGrants})
+	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
+		"TableFollowsGrants":         testTableFollowsGrants,
+		"OpenNeedsNoTablesOfParking": testOpenNeedsNoTablesOfParking,
+	})
+	drivers.Only("pq").Run(t, dbtest.Scenarios{"IDThatTheDatabaseCannotStoreIsSetAside": testIDThatTheDatabaseCannotStoreIsSetAside})
 	drivers.Only("pgx").Run(t, dbtest.Scenarios{
 		"TableOfPgxpool":       testTableOfPgxpool,
 		"GateTakesNoRoundTrip": testGateTakesNoRoundTrip,

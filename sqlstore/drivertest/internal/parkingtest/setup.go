@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -70,15 +71,34 @@ func testTableBelongsToItsStore(t *testing.T, d dbtest.Driver) {
 	y.False(gate.IsAnswered)
 }
 
+// openAs returns a pool of a new role on PostgreSQL.
+func openAs(t *testing.T, d dbtest.Driver, owner sqltest.Backend, privileges string) *sql.DB {
+	t.Helper()
+	role := "role_" + strings.ToLower(rand.Text())
+	owner.Exec(t, fmt.Sprintf("create role %s; grant usage on schema {schema} to %[1]s; grant %s to %[1]s", role, privileges))
+	t.Cleanup(func() {
+		require.NoError(t, dbtest.ErrorOf(owner.Pool.ExecContext(context.Background(), "drop owned by "+role+"; drop role "+role)))
+	})
+	return dbtest.OpenDB(t, d.SQLName, dbtest.PostgreSQLAddress(t, "role="+role), 1)
+}
+
+// Another role has created the tables of the store, but not those of parking.
+func testOpenNeedsNoTablesOfParking(t *testing.T, d dbtest.Driver) {
+	log := logtest.Default()
+	owner := sqltest.Open(t, dbtest.OpenDB(t, d.SQLName, pgtest.URL(t), 2), sqlstore.PostgreSQL(), pgtest.Schema(t))
+	db, schema := openAs(t, d, owner, "select, insert, update, delete on all tables in schema {schema}"), sqlstore.WithSchema(owner.Schema)
+
+	_, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema)
+
+	require.NoError(t, err)
+	require.Len(t, log.With("tables of parking were not created", owner.Schema), 1)
+	require.ErrorContains(t, dbtest.ErrorOf(sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema, sqlstore.RequireLatest())), "tables of parking")
+}
+
 func testTableFollowsGrants(t *testing.T, d dbtest.Driver) {
 	owner := sqltest.Open(t, dbtest.OpenDB(t, d.SQLName, pgtest.URL(t), 2), sqlstore.PostgreSQL(), pgtest.Schema(t))
 	as := func(privileges string) yard {
-		role := "role_" + strings.ToLower(rand.Text())
-		owner.Exec(t, fmt.Sprintf("create role %s; grant usage on schema {schema} to %[1]s; grant %s to %[1]s", role, privileges))
-		t.Cleanup(func() {
-			require.NoError(t, dbtest.ErrorOf(owner.Pool.ExecContext(context.Background(), "drop owned by "+role+"; drop role "+role)))
-		})
-		store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, d.SQLName, dbtest.PostgreSQLAddress(t, "role="+role), 1), sqlstore.PostgreSQL(), sqlstore.WithSchema(owner.Schema), sqlstore.ForOperators())
+		store, err := sqlstore.New(t.Context(), openAs(t, d, owner, privileges), sqlstore.PostgreSQL(), sqlstore.WithSchema(owner.Schema), sqlstore.ForOperators())
 		require.NoError(t, err)
 		return newYard(t, store, "shipping")
 	}
