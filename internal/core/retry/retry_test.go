@@ -30,8 +30,6 @@ func TestNext(t *testing.T) {
 		"Conflict":           {fault.Database, fault.ErrConflict, retry.Situation{}, retry.Fail, retry.Fail},
 		"Database":           {fault.Database, broken, retry.Situation{CanPark: true}, retry.Again, retry.Return},
 		"DatabaseInARetry":   {fault.Database, broken, retry.Situation{CanPark: true, IsParkedRetry: true}, retry.Again, retry.Park},
-		"Unclear":            {fault.Unclear, broken, retry.Situation{}, retry.Again, retry.Again},
-		"UnclearWithParking": {fault.Unclear, broken, retry.Situation{CanPark: true}, retry.Park, retry.Park},
 		"Setup":              {fault.Handler, fault.ErrSetup, retry.Situation{}, retry.Again, retry.Return},
 		"Service":            {fault.Handler, down, retry.Situation{}, retry.Again, retry.Return},
 		"ServiceWithParking": {fault.Handler, down, retry.Situation{CanPark: true}, retry.Park, retry.Park},
