@@ -65,6 +65,12 @@ func (t *Table) RetryGroup(ctx context.Context, token string) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{Token: token})
 }
 
+// RetryAll is [Table.Retry] for all events of a name, whatever their errors. It leaves out events whose handler has committed a
+// part of its work, because their retry would be skipped as a duplicate before anybody has repaired them.
+func (t *Table) RetryAll(ctx context.Context, name string) (int64, error) {
+	return t.table.Retry(ctx, parked.Selection{Name: name})
+}
+
 // Discard deletes events and returns their number, even with an error. The events behind them go on. It waits for running attempts,
 // and does not count events that were processed after all.
 //
@@ -133,7 +139,8 @@ type Query struct {
 	ID int64
 	// Group is a [Group.ID].
 	Name, Group, EventID string
-	// Search is a part of the event ID, key, error, name or subscriber ID. Case matters.
+	SubscriberID         string
+	// Search is a part of the event ID, key, error, name or subscriber ID, or a whole [Group.ID]. Case matters.
 	Search string
 	// SameKeyAs selects the event with this ID and those that wait in line with it.
 	SameKeyAs int64

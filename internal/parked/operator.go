@@ -10,7 +10,10 @@ import (
 // DiscardedPrefix begins the topic in the claim of a discarded event. Older releases show it as it is.
 const DiscardedPrefix = "(discarded) "
 
-// Operator is the part of a [Table] for people. Package parking documents its methods and types.
+// HalfDone is in the error of an event whose handler failed after it had committed. A retry would skip it as a duplicate.
+const HalfDone = "the handler committed part of its work"
+
+// Operator is the part of a [Table] for people. Package parking documents the methods and types that it exports.
 type Operator interface {
 	Stats(ctx context.Context) ([]Stats, error)
 	Groups(ctx context.Context, limit int) ([]Group, error)
@@ -18,12 +21,39 @@ type Operator interface {
 	Content(ctx context.Context, id int64, maxBytes int) (*Content, error)
 	Retry(ctx context.Context, s Selection) (int64, error)
 	Discard(ctx context.Context, s Selection) (int64, error)
+
+	// Errors returns up to limit different errors of the events that the token of a group stands for.
+	Errors(ctx context.Context, token string, limit int) (Errors, error)
+	// Progress counts the events of a name that were parked before since, which is an earlier [Progress.Now].
+	Progress(ctx context.Context, name string, since int64) (Progress, error)
 }
 
-// Selection holds either IDs or the token of a group.
+// Selection holds either IDs, the token of a group, or a name.
 type Selection struct {
-	IDs   []int64
-	Token string
+	IDs         []int64
+	Token, Name string
+}
+
+// Errors are the different errors of a group.
+type Errors struct {
+	// Commonest begins with the error that most events have.
+	Commonest []ErrorCount
+	// More counts the errors that are left out, and MoreEvents their events.
+	More, MoreEvents int64
+}
+
+// ErrorCount says how many events have an error.
+type ErrorCount struct {
+	Error  string
+	Events int64
+}
+
+// Progress says how far the retries since a moment have got.
+type Progress struct {
+	// Now is the database's time in microseconds.
+	Now int64
+	// Due counts the events whose attempt is due or running, and Failed those that have failed since the moment.
+	Due, Failed int64
 }
 
 // Stats converts to parking.Stats.
@@ -49,6 +79,7 @@ type Group struct {
 type Query struct {
 	ID                   int64
 	Name, Group, EventID string
+	SubscriberID         string
 	Search               string
 	SameKeyAs            int64
 	After                int64

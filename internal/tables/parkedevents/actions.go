@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -53,8 +54,8 @@ func (p *Table) act(ctx context.Context, s parked.Selection, do func(c choice) (
 	if err := p.exists(ctx); err != nil {
 		return 0, err
 	}
-	if s.Token != "" {
-		c, err := p.chooseGroup(ctx, s.Token)
+	if s.Token != "" || s.Name != "" {
+		c, err := p.choose(ctx, s)
 		if err != nil {
 			return 0, err
 		}
@@ -84,17 +85,26 @@ func (p *Table) act(ctx context.Context, s parked.Selection, do func(c choice) (
 	return total, nil
 }
 
-func (p *Table) chooseGroup(ctx context.Context, token string) (c choice, err error) {
-	var revision int64
-	var group string
-	if _, err := fmt.Sscanf(token, seenFormat, &c.name, &revision, &group); err != nil || len(group) != len(parked.GroupOf("")) {
-		return c, errors.New("this is not the token of a group; list the groups again")
+// choose returns the events of a token or a name.
+func (p *Table) choose(ctx context.Context, s parked.Selection) (c choice, err error) {
+	name, revision := s.Name, int64(math.MaxInt64)
+	condition, arg := "not (despite_claim and {inBytes error})", any([]byte(parked.HalfDone))
+	if s.Token != "" {
+		condition = "error_group = ?"
+		if name, revision, arg, err = parseToken(s.Token); err != nil {
+			return c, err
+		}
 	}
-	c.applies = func(r row) bool { return r.joined <= revision }
-	c.ids, err = gather(ctx, p, scanValue[int64],
-		p.expand("select id from {schema}idempotency_parked {by group} where name = ? and "+isFirst+" and error_group = ? {bounded}"), c.name, group)
-	slices.Sort(c.ids)
-	return c, err
+	ids, err := gather(ctx, p, scanValue[int64], p.expand("select id "+fromFirst+" and "+condition+" {bounded}"), name, arg)
+	slices.Sort(ids)
+	return choice{name, ids, func(r row) bool { return r.joined <= revision }}, err
+}
+
+func parseToken(token string) (name string, revision int64, group string, err error) {
+	if _, err := fmt.Sscanf(token, seenFormat, &name, &revision, &group); err != nil || len(group) != len(parked.GroupOf("")) {
+		return "", 0, "", errors.New("this is not the token of a group; list the groups again")
+	}
+	return name, revision, group, nil
 }
 
 func (c choice) inBatches(do func(batch choice) (int64, error)) (total int64, err error) {

@@ -13,8 +13,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// isFirst lets an index skip the rows that are behind others.
-const isFirst = "state in ('retrying', 'unavailable', 'stuck')"
+const (
+	// isFirst lets an index skip the rows that are behind others.
+	isFirst   = "state in ('retrying', 'unavailable', 'stuck')"
+	fromFirst = "from {schema}idempotency_parked {by group} where name = ? and " + isFirst
+)
 
 // Stats implements [parked.Operator].
 func (p *Table) Stats(ctx context.Context) ([]parked.Stats, error) {
@@ -49,6 +52,37 @@ func (p *Table) Groups(ctx context.Context, limit int) ([]parked.Group, error) {
 		) g order by stuck = 0, events desc, first_id {bounded}`, pageSize(limit))
 }
 
+// Errors implements [parked.Operator].
+func (p *Table) Errors(ctx context.Context, token string, limit int) (e parked.Errors, err error) {
+	name, revision, group, err := parseToken(token)
+	if err != nil {
+		return e, err
+	}
+	// MySQL may compare only the first max_sort_length bytes of a long text.
+	counts := "select min(id) as first_id, count(*) as events " + fromFirst + " and error_group = ? and joined <= ? group by " +
+		tables.Choose(p.tables.Dialect, "error", "sha2(error, 256)", "error")
+	scan := func(rows *sql.Rows, c *parked.ErrorCount) error {
+		return rows.Scan(&e.More, &e.MoreEvents, &c.Events, encodedText{&c.Error})
+	}
+	e.Commonest, err = show(ctx, p, scan, `select total.*, g.events, (select {bytes error} from {schema}idempotency_parked where id = first_id)
+		from (select count(*) as texts, sum(events) as events from (`+counts+`) c) total, (`+counts+` order by events desc, first_id limit ?) g
+		order by g.events desc, first_id {bounded}`, name, group, revision, name, group, revision, pageSize(limit))
+	for _, c := range e.Commonest {
+		e.More, e.MoreEvents = e.More-1, e.MoreEvents-c.Events
+	}
+	return e, err
+}
+
+// Progress implements [parked.Operator].
+func (p *Table) Progress(ctx context.Context, name string, since int64) (progress parked.Progress, err error) {
+	scan := func(rows *sql.Rows, _ *struct{}) error {
+		return rows.Scan(&progress.Now, &progress.Due, &progress.Failed)
+	}
+	_, err = show(ctx, p, scan, `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
+		count(case when failed_at > ? then 1 end) `+fromFirst+" and parked_at <= ? limit 1", since, since, name, since)
+	return progress, err
+}
+
 // List implements [parked.Operator].
 func (p *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, error) {
 	where, args := "id > ?", []any{q.After}
@@ -61,9 +95,11 @@ func (p *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, err
 	search := []byte(q.Search)
 	add(q.ID != 0, "id = ?", q.ID)
 	add(q.Name != "", "{raw name} = ?", []byte(q.Name))
+	add(q.SubscriberID != "", "{raw subscriber_id} = ?", []byte(q.SubscriberID))
 	add(q.Group != "", "{raw error_group} = ? and "+isFirst, []byte(q.Group))
 	add(q.EventID != "", "{raw event_id} = ?", []byte(q.EventID))
-	add(q.Search != "", "{inText event_id} or {inText name} or {inText subscriber_id} or {inBytes event_key} or {inBytes error}", search, search, search, search, search)
+	add(q.Search != "", "{inText event_id} or {inText name} or {inText subscriber_id} or {inBytes event_key} or {inBytes error} or "+
+		"{raw error_group} = ? and "+isFirst, search, search, search, search, search, search)
 	add(q.SameKeyAs != 0, "id = ? or line = (select line from {schema}idempotency_parked where id = ?)", q.SameKeyAs, q.SameKeyAs)
 	scan := func(rows *sql.Rows, s *parked.Summary) error {
 		return rows.Scan(&s.ID, &s.Name, &s.SubscriberID, &s.EventID, encodedText{&s.Topic}, encodedText{&s.Key}, &s.State, &s.IsRunning, &s.IsAside,

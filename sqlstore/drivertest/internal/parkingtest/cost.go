@@ -54,6 +54,7 @@ func (y yard) measure(m *costtest.Meter, round string) {
 	const few, all = 400, 25 * manyParked
 	a1, a2, a3 := "a1 "+round, "a2 "+round, "a3 "+round
 	var e, next *parked.Leased
+	token := y.groups()[0].Token
 	for _, op := range []costtest.Operation{
 		{Name: "open gate", Limit: few, Run: func() error { y.False(y.isClosed("a", a1)); return nil }},
 		{Name: "closed gate", Limit: few, Run: func() error { y.True(y.isClosed("x", a1)); return nil }},
@@ -73,6 +74,9 @@ func (y yard) measure(m *costtest.Meter, round string) {
 		{Name: "Serve", Limit: all, Run: func() error { return y.Serve(y.ctx, y.name) }},
 		{Name: "Stats", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Stats(y.ctx)) }},
 		{Name: "Groups", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Groups(y.ctx, 10)) }},
+		{Name: "Errors", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Errors(y.ctx, token, 10)) }},
+		{Name: "Progress", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Progress(y.ctx, y.name, 1)) }},
+		{Name: "RetryAll of another name", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.RetryAll(y.ctx, "billing")) }},
 		{Name: "List", Limit: all, Run: func() error { return dbtest.ErrorOf(y.operator.List(y.ctx, parking.Query{Search: "nothing"})) }},
 	} {
 		before := m.Reads()
