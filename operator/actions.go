@@ -3,7 +3,7 @@ package operator
 import (
 	"context"
 	"fmt"
-	"strconv"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -16,8 +16,14 @@ type action struct {
 	Button      string
 	done        string
 	NeedsAnswer bool
+	// IsDiscard says that the action deletes messages, which nobody can undo.
+	IsDiscard bool
 	// isForGroup says that the action takes the events of a token, however the group has grown since.
 	isForGroup bool
+	// isForAll says that the action takes a subscriber and no ID, and takesNumber that its ID is the number of a parked event.
+	isForAll, takesNumber bool
+	// takes says what to enter in the command. forGroup is the action that the command uses if the ID is that of a group.
+	takes, forGroup string
 
 	// read sets what c would change. It leaves c as it is if there is nothing to change.
 	read  func(ctx context.Context, s Store, c *change) error
@@ -27,12 +33,19 @@ type action struct {
 // applyFunc reports whether there was something to change.
 type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 
+const (
+	takesParked = "a subscriber and the ID, number or group of a parked event"
+	takesGroup  = "a subscriber and a group of parked events"
+	takesCall   = "the name and the key of a call"
+)
+
 var actions = map[string]action{
 	"forget": {
 		Question:    "Process this event again?",
 		Consequence: "The next delivery runs the handler once more. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
 		done:        "The event was made new. To get it delivered, publish it again, or move it from the dead-letter queue back to its topic.",
+		takes:       "a subscriber ID and the whole ID of an event that it has processed",
 		read:        readRecord,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.Forget(ctx, c.Record.Key)
@@ -43,6 +56,8 @@ var actions = map[string]action{
 		Consequence: "The messages that the handler returned are deleted and never published. The event stays processed.",
 		Button:      "Discard the messages",
 		done:        "The messages were deleted.",
+		IsDiscard:   true,
+		takes:       "a subscriber ID and an event with unpublished messages; for a parked event, use discard-parked",
 		read: func(ctx context.Context, s Store, c *change) error {
 			err := readRecord(ctx, s, c)
 			if c.Record != nil && len(c.Record.Produced) == 0 {
@@ -59,6 +74,8 @@ var actions = map[string]action{
 		Consequence: "Only its error is deleted. If the event has to be processed, replay it first, and it leaves the list by itself.",
 		Button:      "Take it off the list",
 		done:        "The event was taken off the list.",
+		takes:       "a subscriber ID and the ID or group of a failed event; for a parked event, use discard-parked",
+		forGroup:    "dismiss-group",
 		read: func(ctx context.Context, s Store, c *change) error {
 			failed, _, err := readFailed(ctx, s, c.ID, maxItems)
 			for _, f := range failed {
@@ -77,6 +94,7 @@ var actions = map[string]action{
 		Consequence: "Only their errors are deleted. Events that fail from now on stay on the list.",
 		Button:      "Take them off the list",
 		done:        "Taken off the list:",
+		takes:       "a subscriber ID and a group of failed events",
 		isForGroup:  true,
 		read: func(ctx context.Context, s Store, c *change) error {
 			failed, _, err := readFailed(ctx, s, "", maxItems)
@@ -90,6 +108,9 @@ var actions = map[string]action{
 		Consequence: "A running instance passes it to the handler. If it succeeds, the events behind it follow.",
 		Button:      "Retry it",
 		done:        "The retry was requested.",
+		takesNumber: true,
+		takes:       takesParked,
+		forGroup:    "retry-group",
 		read: func(ctx context.Context, s Store, c *change) error {
 			err := readParkedEvent(ctx, s, c)
 			if err == nil && c.Parked != nil && !c.Parked.MayRetry() {
@@ -105,23 +126,40 @@ var actions = map[string]action{
 		Button:      "Retry them",
 		done:        "A retry was requested for",
 		isForGroup:  true,
+		takes:       takesGroup,
 		read:        readParkedGroup,
-		apply:       applyToGroup((*parking.Table).RetryGroup),
+		apply:       followed(applyToGroup((*parking.Table).RetryGroup)),
+	},
+	"retry-all": {
+		Question:    "Retry all parked events of this subscriber now?",
+		Consequence: "A running instance passes them to the handler, in the order of their keys. Half-committed events are left out, because you must repair them first.",
+		Button:      "Retry all",
+		done:        "A retry was requested for",
+		isForAll:    true,
+		takes:       "a subscriber with parked events",
+		read:        readParkedName,
+		apply:       followed(retryAll),
 	},
 	"discard-parked": {
 		Question:    "Discard this event?",
 		Consequence: "Its message is deleted and never processed. The events behind it go on without it. You cannot undo this.",
 		Button:      "Discard it",
 		done:        "The event was discarded.",
+		IsDiscard:   true,
+		takesNumber: true,
+		takes:       takesParked,
+		forGroup:    "discard-group",
 		read:        readParkedEvent,
 		apply:       applyToParked((*parking.Table).Discard),
 	},
 	"discard-group": {
 		Question:    "Discard these events?",
-		Consequence: "Their messages are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this.",
+		Consequence: "The messages of all these events are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this.",
 		Button:      "Discard them",
 		done:        "Discarded:",
+		IsDiscard:   true,
 		isForGroup:  true,
+		takes:       takesGroup,
 		read:        readParkedGroup,
 		apply:       applyToGroup((*parking.Table).DiscardGroup),
 	},
@@ -131,6 +169,7 @@ var actions = map[string]action{
 		Button:      "It was executed",
 		done:        "The answer was saved. Now retry the events that wait for it, or replay them from the dead-letter queue.",
 		NeedsAnswer: true,
+		takes:       takesCall,
 		read:        readCall,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.AnswerCall(ctx, c.Call.CallID, []byte(c.Answer))
@@ -141,6 +180,7 @@ var actions = map[string]action{
 		Consequence: "The next delivery makes the call again. If it was executed after all, it happens twice, so look it up at the other service first.",
 		Button:      "It was not executed",
 		done:        "The next delivery makes the call again. Now retry the events that wait for it, or replay them from the dead-letter queue.",
+		takes:       takesCall,
 		read:        readCall,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.ForgetCall(ctx, c.Call.CallID)
@@ -148,9 +188,11 @@ var actions = map[string]action{
 	},
 }
 
+func (a action) isForMany() bool { return a.isForGroup || a.isForAll }
+
 // notice says what the action did to a number of events.
 func (a action) notice(events int64) string {
-	if a.isForGroup {
+	if a.isForMany() {
 		return a.done + " " + plural(events, "event") + "."
 	}
 	return a.done
@@ -175,11 +217,9 @@ func readCall(ctx context.Context, s Store, c *change) error {
 }
 
 func readParkedEvent(ctx context.Context, s Store, c *change) error {
-	// A text that is not a number finds no event.
-	id, _ := strconv.ParseInt(c.ID, 10, 64)
 	return onParking(s, func(table *parking.Table) error {
-		e, err := findParked(ctx, table, id)
-		if e == nil || e.Name != c.Of {
+		e, err := findParked(ctx, table, parseNumber(c.ID))
+		if e == nil || !e.isOf(c.Of) {
 			return err
 		}
 		c.Parked = e
@@ -189,7 +229,22 @@ func readParkedEvent(ctx context.Context, s Store, c *change) error {
 
 func readParkedGroup(ctx context.Context, s Store, c *change) error {
 	return onParking(s, func(table *parking.Table) (err error) {
-		c.ParkedGroup, err = findParkedGroup(ctx, table, c.Of, c.ID)
+		if c.ParkedGroup, err = findParkedGroup(ctx, s, table, c.Of, c.ID); c.ParkedGroup != nil {
+			c.Of = c.ParkedGroup.Name
+		}
+		return err
+	})
+}
+
+func readParkedName(ctx context.Context, s Store, c *change) error {
+	return onParking(s, func(table *parking.Table) (err error) {
+		if c.Of, err = nameOf(ctx, table, c.Of); err != nil {
+			return err
+		}
+		stats, err := table.Stats(ctx)
+		if i := slices.IndexFunc(stats, func(p parking.Stats) bool { return p.Name == c.Of && p.Events > 0 }); i >= 0 {
+			c.Parking = &stats[i]
+		}
 		return err
 	})
 }
@@ -211,6 +266,29 @@ func applyToGroup(do func(*parking.Table, context.Context, string) (int64, error
 			c.events, err = do(table, ctx, c.token)
 		}
 		return c.events > 0, err
+	}
+}
+
+func retryAll(ctx context.Context, s Store, c *change) (bool, error) {
+	table, err := parking.TableOf(s)
+	if err == nil {
+		c.events, err = table.RetryAll(ctx, c.Of)
+	}
+	if err == nil && c.events == 0 {
+		err = fmt.Errorf("%w: no event is left, except half-committed ones; repair and retry those one by one", errRefused)
+	}
+	return c.events > 0, err
+}
+
+// followed notes when a retry begins, so that the page can say how it ends.
+func followed(retry applyFunc) applyFunc {
+	return func(ctx context.Context, s Store, c *change) (bool, error) {
+		progress, err := innerTable(s).Progress(ctx, c.Of, 0)
+		if err != nil {
+			return false, err
+		}
+		c.since = progress.Now
+		return retry(ctx, s, c)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
@@ -29,6 +30,7 @@ const (
 var (
 	errRefused  = errors.New("nothing was changed")
 	errChanged  = fmt.Errorf("%w: it has changed since you looked; check it again", errRefused)
+	errNothing  = fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
 	errAnswer   = fmt.Errorf("%w, because the answer", errRefused)
 	errAnswered = fmt.Errorf("%w: the call already has", errRefused)
 	errNotJSON  = fmt.Errorf("%w is not JSON; enter the result of the call, for example {\"id\": \"ch_1\"}", errAnswer)
@@ -53,10 +55,13 @@ type change struct {
 	Parked      *parkedEvent
 	ParkedGroup *parkedGroup
 	FailedGroup failureGroup
+	Parking     *parking.Stats
 
 	// token stands for the events of the group that the person saw, and events counts those that were changed.
 	token  string
 	events int64
+	// since is the database's time before a retry of many events.
+	since int64
 }
 
 // newChange reads what a person has to see before they decide.
@@ -68,8 +73,8 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 		}
 	}
 	switch {
-	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0:
-		return nil, fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
+	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0 && c.Parking == nil:
+		return nil, errNothing
 	case c.Failure != nil && c.Failure.IsOverflow():
 		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
 	case c.Call == nil:
@@ -88,8 +93,17 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 // result returns the query of the page that shows what the change did.
 func (c *change) result() url.Values {
 	query := url.Values{"done": {c.Name}}
+	if c.Name == "retry" {
+		query.Set("of", c.Parked.Name)
+		query.Set("subscriber", c.Parked.SubscriberID)
+		query.Set("parked", c.ID)
+		query.Set("attempts", strconv.Itoa(c.Parked.Attempts))
+	} else if c.since != 0 {
+		query.Set("of", c.Of)
+		query.Set("since", strconv.FormatInt(c.since, 10))
+	}
 	switch {
-	case c.isForGroup:
+	case c.isForMany():
 		query.Set("events", strconv.FormatInt(c.events, 10))
 	case c.Failure != nil && c.Failure.IsOverflow():
 		return nil
@@ -160,6 +174,8 @@ func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) err
 		return fmt.Errorf("%w: the token is not from this group; look at the group again", errRefused)
 	case c.isForGroup:
 		c.token, timeout = seen, groupTimeout
+	case c.isForAll:
+		timeout = groupTimeout
 	case !c.IsJSON():
 		return errNotJSON
 	case seen == "" && c.Call != nil && c.Call.Answer != nil:
@@ -196,7 +212,7 @@ func log(ctx context.Context, user, action, of, id string, c *change, err error)
 	if c != nil && c.Parked != nil {
 		args = append(args, "event_id", c.Parked.EventID)
 	}
-	if c != nil && c.isForGroup {
+	if c != nil && c.isForMany() {
 		args = append(args, "events", c.events, "token", c.token)
 	}
 	slog.Log(ctx, level, "idempotency: operator made a change", args...)

@@ -70,7 +70,7 @@ func TestAnswersAreNotOverwrittenUnseen(t *testing.T) {
 
 	code, body := s.post(t, executed, yes)
 	require.Equal(t, http.StatusConflict, code)
-	require.Contains(t, body, "{&#34;charge&#34;:&#34;ch_1&#34;}")
+	require.Contains(t, body, "&#34;charge&#34;: &#34;ch_1&#34;")
 	code, _ = s.post(t, executed, url.Values{"answer": {`{"charge":"ch_2"}`}})
 	require.Equal(t, http.StatusConflict, code)
 	code, body = s.post(t, notExecuted, no)
@@ -94,7 +94,7 @@ func TestAnswersHaveTheFieldsOfOthers(t *testing.T) {
 		('payment.capture', 'O-2', '{}', '{"id":"old"}', now() - interval '1 year', '', now()),
 		('payment.refund', 'O-1', '{}', '{"id":"other"}', now(), '', now())`)
 	_, body := request(t, http.MethodGet, s.URL+executed, nil)
-	require.Contains(t, body, `<pre>{&#34;charge&#34;:{&#34;id&#34;:&#34;ch_0&#34;},&#34;fee&#34;:1}</pre>`)
+	require.Contains(t, body, "&#34;id&#34;: &#34;ch_0&#34;\n  },\n  &#34;fee&#34;: 1\n}</pre>")
 	form := s.look(t, executed)
 
 	form.Set("answer", `{"charge":{"ID":"ch_1"},"fee":2}`)

@@ -9,8 +9,11 @@ import (
 	"io"
 	"os"
 	"os/user"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // Usage lists most commands of [Run], which prints all for --help.
@@ -30,10 +33,10 @@ const help = Usage + `
   event NAME/KEY                  the request and the answer of a call
   dismiss SUBSCRIBER ID           take a failed event off the list
   event TEXT                      failed and parked events whose ID, subscriber or error contains the text
-  parked NUMBER                   a parked event, its message and what waits behind it
-  retry SUBSCRIBER NUMBER         retry a parked event now
-  discard-parked SUBSCRIBER NUMBER
-                                  delete a parked event, so that it is never processed
+  parked ID                       the message of a parked event with this ID or number, and what waits behind it
+  retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
+  retry-all SUBSCRIBER            retry all its parked events now
+  discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
   group SUBSCRIBER GROUP          the events of a group that status names
   retry-group SUBSCRIBER GROUP    retry its parked events now
   discard-group SUBSCRIBER GROUP  delete its parked events
@@ -41,6 +44,7 @@ const help = Usage + `
 
   --token TOKEN                   with --yes, change only the events that the group had when it printed the token
   --no-payloads                   leave out the payloads and metadata of parked events
+  --                              end the flags, if an ID begins with a dash
 `
 
 var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" + strings.TrimSuffix(help, "\n"))
@@ -68,12 +72,14 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 	case name == "event" && len(words) == 2:
 		return c.event(ctx, words[1])
 	case name == "parked" && len(words) == 2:
-		return c.show(c.finder().parked(ctx, words[1]))
+		return c.parked(ctx, words[1])
 	case name == "group" && len(words) == 3:
 		return c.show(c.finder().group(ctx, words[1], words[2]))
 	case c.token != "" && (!c.isSure || !a.isForGroup):
 		return fmt.Errorf("%w; use --token only for a group, and with --yes", errRefused)
-	case isAction && !a.NeedsAnswer && len(words) == 3:
+	case a.isForAll && len(words) == 2:
+		return c.change(ctx, name, words[1], "", "")
+	case isAction && !a.isForAll && !a.NeedsAnswer && len(words) == 3:
 		return c.change(ctx, name, words[1], words[2], "")
 	case isAction && a.NeedsAnswer && len(words) == 4:
 		return c.change(ctx, name, words[1], words[2], words[3])
@@ -151,8 +157,18 @@ func (c *command) event(ctx context.Context, id string) error {
 	return c.show(f)
 }
 
+func (c *command) parked(ctx context.Context, id string) error {
+	f := c.finder().parked(ctx, id)
+	for _, id := range slices.Compact([]string{id, unescape(id)}) {
+		if len(f.Parked) == 0 && id != "" {
+			f.readParked(ctx, parking.Query{EventID: id})
+		}
+	}
+	return c.show(f)
+}
+
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {
-	change, err := newChange(ctx, c.store, name, of, id, answer)
+	change, err := findChange(ctx, c.store, name, of, id, answer)
 	if err != nil {
 		return err
 	}
@@ -168,7 +184,13 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		if change.Parked != nil {
 			c.describeParked(*change.Parked)
 		}
+		if change.Parking != nil {
+			c.field("parked", plural(change.Parking.Events, "event"))
+		}
 		c.describeGroup(change.ParkedGroup, change.FailedGroup)
+		if change.Parked != nil && change.Parked.IsConflict() || change.ParkedGroup != nil && change.ParkedGroup.IsConflict() {
+			fmt.Fprintln(c.out, parkedConflict)
+		}
 		fmt.Fprintln(c.out, change.Consequence)
 		if change.NeedsAnswer {
 			c.advise(change)
@@ -179,14 +201,14 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		}
 		seen = change.Seen()
 		// The event or the call may have changed while the person was deciding.
-		if change, err = newChange(ctx, c.store, name, of, id, answer); err != nil {
+		if change, err = newChange(ctx, c.store, change.Name, change.Of, change.ID, answer); err != nil {
 			return err
 		}
 	}
 	err = change.run(ctx, c.store, seen, seen != "")
 	// An error may come after a part of a group was changed.
 	if err == nil || change.events > 0 {
-		log(ctx, userName(), name, of, id, change, nil)
+		log(ctx, userName(), change.Name, change.Of, change.ID, change, nil)
 		fmt.Fprintln(c.out, change.notice(change.events))
 	}
 	return err

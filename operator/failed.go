@@ -1,9 +1,11 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -79,8 +81,7 @@ func (f failure) Advice() string {
 	case f.Call != "":
 		return "Settle the call " + visible(f.Call) + " first. " + next
 	case f.Outcome == idempotency.Conflict:
-		return "This subscriber processed another event with the same ID before. Compare the two. If both are valid, publish this one under an ID of its own. " +
-			"Otherwise, take it off the list."
+		return conflict + " Then take it off the list."
 	}
 	return "Fix the cause of the error. " + next
 }
@@ -114,6 +115,23 @@ func (g failureGroup) State() string {
 		return "keeps coming back"
 	}
 	return "probably a dead letter"
+}
+
+// Errors counts the different errors, as the table of parked events does.
+func (g failureGroup) Errors() (e parked.Errors) {
+	counts := make(map[string]int64)
+	for _, f := range g {
+		counts[f.Error]++
+	}
+	texts := slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) })
+	for i, text := range texts {
+		if i < perPage {
+			e.Commonest = append(e.Commonest, parked.ErrorCount{Error: text, Events: counts[text]})
+		} else {
+			e.More, e.MoreEvents = e.More+1, e.MoreEvents+counts[text]
+		}
+	}
+	return e
 }
 
 // token stands for the events of the group, without those that fail later.

@@ -100,7 +100,7 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	require.Contains(t, body, "Nothing here needs you")
 }
 
-func TestConflictShowsBothEvents(t *testing.T) {
+func TestFailedConflictSaysWhatHelps(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	succeed := func(context.Context) error { return nil }

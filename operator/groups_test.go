@@ -62,7 +62,7 @@ func TestGroupOfFailures(t *testing.T) {
 	for _, text := range []string{"timeout", "billing", "paid/"} {
 		body := s.get(t, "?event="+text)
 		require.Contains(t, body, "paid/2")
-		require.NotContains(t, body, "has not arrived")
+		require.NotContains(t, body, "Nothing matches")
 	}
 
 	dismiss := link(t, s.get(t, link(t, overview, "?group=")), "?do=dismiss-group")
@@ -115,7 +115,7 @@ func TestDroppedFailuresAreReported(t *testing.T) {
 	body := serve(t, page, http.MethodGet, "")
 	require.Contains(t, body, "At least 1 thing needs you")
 	require.Contains(t, body, "dropped 11 older events")
-	require.Contains(t, serve(t, page, http.MethodGet, "?event=3"), "It may have failed")
+	require.Contains(t, serve(t, page, http.MethodGet, "?event=3"), "may also have failed")
 
 	serve(t, page, http.MethodPost, link(t, body, "?do=dismiss"))
 	require.Contains(t, serve(t, page, http.MethodGet, ""), "Nothing here needs you")

@@ -2,6 +2,7 @@ package operator
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	_ "embed"
@@ -28,7 +29,7 @@ var (
 	//go:embed parts.html
 	partsHTML string
 
-	page                = parsePage(func(limit int, text []byte) string { return lines(limit, string(text)) })
+	page                = parsePage(indented)
 	pageWithoutPayloads = parsePage(func(int, []byte) string { return "(hidden)" })
 
 	contentPolicy = func() string {
@@ -77,21 +78,25 @@ type view struct {
 	Message string
 	Detail  string
 
-	query         url.Values
-	hidesPayloads bool
+	query          url.Values
+	hidesPayloads  bool
+	isRetryPending bool
 }
 
 // Page returns the address of another page of the same lists.
 func (v view) Page(number int) string {
 	query := maps.Clone(v.query)
-	query.Del("done")
+	for _, name := range []string{"done", "attempts", "since"} {
+		query.Del(name)
+	}
 	query.Set("page", strconv.Itoa(number))
 	return "?" + query.Encode()
 }
 
 // AwaitsRetry reports whether the page should reload, because the result of the person's retry is about to appear.
 func (v view) AwaitsRetry() bool {
-	return v.query.Get("done") == "retry" && v.Found != nil && len(v.Status.Warnings()) == 0 && slices.ContainsFunc(v.Found.Parked, parkedEvent.isDue)
+	isAbandoned := func(p parking.Stats) bool { return p.Name == v.query.Get("of") && !p.IsServed }
+	return v.isRetryPending && !slices.ContainsFunc(v.Status.Parking, isAbandoned)
 }
 
 // ServeHTTP implements [http.Handler].
@@ -154,8 +159,9 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // look fills in a page that changes nothing.
 func (h *handler) look(ctx context.Context, v *view) {
-	events, _ := strconv.ParseInt(v.query.Get("events"), 10, 64)
-	v.Notice = actions[v.query.Get("done")].notice(events)
+	// The retry is read first, so that the rest of the page is not older than its result.
+	v.Notice, v.isRetryPending = followRetry(ctx, h.store, v.query)
+	v.Notice = cmp.Or(v.Notice, actions[v.query.Get("done")].notice(parseNumber(v.query.Get("events"))))
 	number, _ := strconv.Atoi(v.query.Get("page"))
 	find := finder{store: h.store, page: min(max(number, 1), maxItems)}
 	if v.MayChange && !v.hidesPayloads {
@@ -214,13 +220,14 @@ func write(w http.ResponseWriter, code int, v view) {
 func parsePage(show func(limit int, text []byte) string) *template.Template {
 	return template.Must(template.New("page").Funcs(template.FuncMap{
 		"ago": ago, "amount": amount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
-		"visible": visible, "name": eventName, "summary": summary, "headers": headers,
-		"payload": func(text []byte) string { return show(maxPayload, text) },
-		"excerpt": func(text []byte) string { return show(maxLine, text) },
-		"lines":   func(text string) string { return lines(maxPayload, text) },
-		"plural":  func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
-		"first":   func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
-		"beyond":  func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
-		"css":     func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
+		"visible": visible, "name": eventName, "summary": summary, "headers": headers, "moreErrors": moreErrors,
+		"conflict": func() string { return parkedConflict },
+		"payload":  func(text []byte) string { return show(maxPayload, text) },
+		"excerpt":  func(text []byte) string { return show(maxLine, text) },
+		"lines":    func(text string) string { return lines(maxPayload, text) },
+		"plural":   func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
+		"first":    func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
+		"beyond":   func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
+		"css":      func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
 	}).Parse(strings.TrimSpace(partsHTML) + pageHTML))
 }

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -17,8 +20,6 @@ const (
 	maxParked = 1000
 	// maxDetailed bounds the parked messages that one page shows in full.
 	maxDetailed = 5
-	// halfDone is how the middleware words that error.
-	halfDone = "the handler committed part of its work"
 )
 
 // onParking runs do if the store has a table of parked events.
@@ -31,6 +32,12 @@ func onParking(s Store, do func(table *parking.Table) error) error {
 		return nil
 	}
 	return err
+}
+
+// innerTable has the methods that package parking does not export. The store must have a table of parked events.
+func innerTable(s Store) parked.Operator {
+	store, _ := stores.Find[parked.Store](s)
+	return store.ParkingTable()
 }
 
 // readParked reads one part from the table of parked events.
@@ -105,6 +112,14 @@ func (s *status) Warnings() (warnings []string) {
 	return warnings
 }
 
+// InManyGroups returns the subscribers whose parked events cannot be retried as one group.
+func (s *status) InManyGroups() []parking.Stats {
+	return slices.DeleteFunc(slices.Clone(s.Parking), func(p parking.Stats) bool {
+		first := p.Events - p.Behind
+		return first < 2 || len(s.ParkedGroups) == 0 || slices.ContainsFunc(s.ParkedGroups, func(g parkedGroup) bool { return g.Name == p.Name && g.Events >= first })
+	})
+}
+
 // countParked returns the number of parked events, and how many things about them need a person.
 func (s *status) countParked() (all, open int) {
 	for _, p := range s.Parking {
@@ -125,6 +140,8 @@ type parkedGroup struct {
 	parking.Group
 	// Only is set in the overview if the group has one event.
 	Only *parkedEvent `json:"-"`
+	// Errors is empty in the overview.
+	Errors parked.Errors `json:"-"`
 }
 
 func newParkedGroup(g parking.Group) parkedGroup {
@@ -132,15 +149,29 @@ func newParkedGroup(g parking.Group) parkedGroup {
 	return parkedGroup{Group: g}
 }
 
-func findParkedGroup(ctx context.Context, table *parking.Table, name, id string) (*parkedGroup, error) {
+func findParkedGroup(ctx context.Context, s Store, table *parking.Table, subscriber, id string) (*parkedGroup, error) {
+	name, err := nameOf(ctx, table, subscriber)
+	if err != nil {
+		return nil, err
+	}
 	groups, err := table.Groups(ctx, maxParked)
 	i := slices.IndexFunc(groups, func(g parking.Group) bool { return g.Name == name && g.ID == id })
 	if i < 0 {
 		return nil, err
 	}
 	g := newParkedGroup(groups[i])
+	g.Errors, err = innerTable(s).Errors(ctx, g.Token, perPage)
+	for i, e := range g.Errors.Commonest {
+		g.Errors.Commonest[i].Error = cmp.Or(forOperators(e.Error), "No error yet")
+	}
 	return &g, err
 }
+
+// IsConflict reports whether the events were refused because others have their IDs.
+func (g parkedGroup) IsConflict() bool { return isConflict(g.Error) }
+
+// isConflict is false for the error of a handler that adds its own words to the conflict of another event.
+func isConflict(text string) bool { return strings.HasPrefix(text, idempotency.ErrConflict.Error()) }
 
 var waitsFor = map[parking.State]string{
 	parking.Stuck:       "waiting for you",
@@ -225,6 +256,13 @@ func (e parkedEvent) IsStuck() bool { return e.State == parking.Stuck }
 // MayRetry reports whether a retry would keep the order of the key.
 func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
 
+// IsConflict reports whether the event was refused because another one has its ID.
+func (e parkedEvent) IsConflict() bool { return e.IsAside && isConflict(e.Error) }
+
+func (e parkedEvent) isOf(subscriber string) bool {
+	return e.Name == subscriber || e.SubscriberID == subscriber
+}
+
 func (e parkedEvent) isDue() bool {
 	return e.IsRunning || e.State == parking.Retrying && time.Until(e.DueAt) < time.Second
 }
@@ -240,10 +278,12 @@ func (e parkedEvent) Advice() string {
 		return "This event is parked until another service is back, and then goes on by itself."
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
-	case strings.Contains(e.Error, halfDone):
+	case strings.Contains(e.Error, parked.HalfDone):
 		return "This event is half committed, so a retry would skip it. Complete its writes and discard it, or undo them, choose Process again and retry it."
 	case e.Call != "":
 		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
+	case e.IsConflict():
+		return parkedConflict
 	case e.IsAside:
 		return "This event was refused and is parked, while its key goes on. If it is valid and has had no effect, publish it under a new ID. Then discard this one."
 	}

@@ -86,7 +86,7 @@ func TestParkedEventInCommand(t *testing.T) {
 	for args, problem := range map[string]string{
 		"retry ship " + second:            "waits behind an earlier one",
 		"discard-parked billing " + first: "nothing to change",
-		"discard-parked ship placed/1":    "nothing to change",
+		"discard-parked ship placed/2":    "nothing to change",
 		"discard-group ship other":        "nothing to change",
 	} {
 		require.ErrorContains(t, operator.Run(await.Unhurried(t.Context()), s.Store, strings.Fields("--yes "+args), nil, new(strings.Builder)), problem)

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -52,6 +53,9 @@ func (c *command) list(s *status) error {
 		unpublished.row(visible(e.EventID), visible(e.SubscriberID), ago(e.ClaimedAt), fmt.Sprint(e.Messages))
 	}
 	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush())
+	for _, p := range onPage(s.InManyGroups(), 1) {
+		fmt.Fprintf(c.out, "\nTo retry all groups of %s, run: retry-all %q\n", visible(p.Name), p.Name)
+	}
 	if s.Next() > 0 {
 		fmt.Fprintf(c.out, "\nThese are the first %d of each. To get all, use --json.\n", perPage)
 	}
@@ -144,7 +148,7 @@ func (c *command) describeParked(e parkedEvent) {
 	if m := e.Content; m != nil {
 		c.field("uuid", visible(m.UUID))
 		c.field("metadata", string(headers(m.Metadata)))
-		c.field("payload", string(m.Payload))
+		c.escapedField("payload", indented(maxPayload, m.Payload))
 		if m.IsCut {
 			c.field("", "A part of the message is left out. To get more, use --json.")
 		}
@@ -155,20 +159,29 @@ func (c *command) describeGroup(parked *parkedGroup, failed failureGroup) {
 	if parked != nil {
 		c.field("parked", plural(parked.Events, "event")+", "+parked.Label())
 		c.field("behind", plural(parked.Behind, "event"))
-		c.field("error", parked.Error)
+		c.describeErrors(parked.Errors)
 		c.field("token", parked.Token)
 	}
 	if len(failed) > 0 {
 		c.field("failed", plural(len(failed), "event"))
-		c.field("error", failed.Oldest().Error)
+		c.describeErrors(failed.Errors())
 		c.field("token", failed.token())
 	}
 }
 
-// field prints a text unless it is empty. All its lines are indented, so none can pass for the command's own.
-func (c *command) field(name, text string) {
+func (c *command) describeErrors(list parked.Errors) {
+	for _, e := range list.Commonest {
+		c.field("error", plural(e.Events, "event")+": "+e.Error)
+	}
+	c.field("", moreErrors(list))
+}
+
+func (c *command) field(name, text string) { c.escapedField(name, lines(maxPayload, text)) }
+
+// escapedField prints a text unless it is empty. All its lines are indented, so none can pass for the command's own.
+func (c *command) escapedField(name, text string) {
 	if text != "" {
-		fmt.Fprintf(c.out, "  %-8s %s\n", name, strings.ReplaceAll(lines(maxPayload, text), "\n", "\n           "))
+		fmt.Fprintf(c.out, "  %-8s %s\n", name, strings.ReplaceAll(text, "\n", "\n           "))
 	}
 }
 

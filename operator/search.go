@@ -3,7 +3,6 @@ package operator
 import (
 	"context"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -44,9 +43,9 @@ func (by finder) search(ctx context.Context, text string) *found {
 	open := readOpen(ctx, by.store, by.page)
 	f := &found{finder: by, Text: text, Open: open, ifEmpty: notFound}
 	f.readExact(ctx)
-	// An ID may end with a space, but most spaces come from pasting.
-	if trimmed := strings.TrimSpace(text); trimmed != text && !f.hasExact() {
-		f.Text = trimmed
+	// An ID may end with a space or look like an escape, but most of those come from pasting.
+	if pasted := unescape(strings.TrimSpace(text)); pasted != text && !f.hasExact() {
+		f.Text = pasted
 		f.readExact(ctx)
 	}
 	attach(f.Calls, open.allFailed)
@@ -55,7 +54,7 @@ func (by finder) search(ctx context.Context, text string) *found {
 		return f.Text != "" && id != f.Text && slices.ContainsFunc(append(more, id), func(s string) bool { return strings.Contains(s, f.Text) })
 	}
 	open.UncertainCalls = slices.DeleteFunc(open.UncertainCalls, func(c call) bool { return !isOther(c.String()) })
-	open.listSingly(slices.DeleteFunc(open.allFailed, func(e failure) bool { return !isOther(e.EventID, e.SubscriberID, e.Error) }))
+	open.listSingly(slices.DeleteFunc(open.allFailed, func(e failure) bool { return e.Group != f.Text && !isOther(e.EventID, e.SubscriberID, e.Error) }))
 	open.Unpublished = slices.DeleteFunc(open.Unpublished, func(e idempotency.UnpublishedEvent) bool { return !isOther(e.EventID, e.SubscriberID) })
 	// This reads the whole table, which the page of one event does not need.
 	if isEvent := len(f.Records)+len(f.Parked) > 0; f.Text != "" && (!isEvent || len(f.Parked) == maxDetailed) {
@@ -68,15 +67,15 @@ func (by finder) search(ctx context.Context, text string) *found {
 	if f.hasExact() {
 		open.Dropped = nil
 	} else if len(open.Dropped) > 0 {
-		f.ifEmpty = maybeDropped
+		f.ifEmpty += maybeDropped
 	}
 	return f
 }
 
 // parked finds a parked event by its number, because its event ID may be missing or shared.
 func (by finder) parked(ctx context.Context, number string) *found {
-	f := &found{finder: by, Text: "Parked event " + number, Open: &status{page: 1}, ifEmpty: "This event is not parked. It may have been processed or discarded."}
-	if id, _ := strconv.ParseInt(number, 10, 64); id > 0 {
+	f := &found{finder: by, Text: "Parked event " + number, Open: &status{page: 1}, ifEmpty: "No parked event matches. It may have been processed or discarded."}
+	if id := parseNumber(number); id > 0 {
 		f.readParked(ctx, parking.Query{ID: id})
 	}
 	if len(f.Parked) > 0 {
@@ -87,7 +86,7 @@ func (by finder) parked(ctx context.Context, number string) *found {
 
 // group finds the parked and the failed events of a subscriber that have one kind of error.
 func (by finder) group(ctx context.Context, name, id string) *found {
-	f := &found{finder: by, Text: name, Open: &status{page: by.page}, ifEmpty: "No event is left in this group."}
+	f := &found{finder: by, Text: name, Open: &status{page: by.page}, ifEmpty: "This subscriber has no such group, or no event is left in it."}
 	f.Open.read(ctx, "failed events", func(ctx context.Context) error {
 		failed, _, err := readFailed(ctx, f.store, "", maxItems)
 		f.FailedGroup = inGroup(failed, name, id)
@@ -95,11 +94,11 @@ func (by finder) group(ctx context.Context, name, id string) *found {
 		return err
 	})
 	f.Open.readParked(ctx, f.store, "the group", func(ctx context.Context, table *parking.Table) (err error) {
-		f.ParkedGroup, err = findParkedGroup(ctx, table, name, id)
+		f.ParkedGroup, err = findParkedGroup(ctx, f.store, table, name, id)
 		return err
 	})
 	if f.ParkedGroup != nil {
-		f.Open.readParkedEvents(ctx, f.store, parking.Query{Name: name, Group: id})
+		f.Open.readParkedEvents(ctx, f.store, parking.Query{Name: f.ParkedGroup.Name, Group: id})
 	}
 	return f
 }

@@ -92,9 +92,9 @@ func TestSearch(t *testing.T) {
 		"+order/1%0d%0a":        {"shipping", "billing"},
 		"payment.capture/O-1":   {"may have been executed", "amount"},
 		"O-1":                   {"payment.capture/O-1"},
-		"order/%00":             {"No subscriber has processed this event"},
-		"payment.capture/%ff":   {"No subscriber has processed this event"},
-		"payment.capture/O-104": {"No subscriber has processed this event"},
+		"order/%00":             {"Nothing matches this text"},
+		"payment.capture/%ff":   {"Nothing matches this text"},
+		"payment.capture/O-104": {"Nothing matches this text"},
 	} {
 		code, body := request(t, http.MethodGet, s.URL+"?event="+text, nil)
 		require.Equal(t, http.StatusOK, code)

@@ -3,9 +3,12 @@ package operator
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf16"
@@ -24,6 +27,9 @@ const (
 	// The command is the way to get a payload that is too long for the page.
 	maxPrintedPayload = 16 << 20
 )
+
+// maxIndent is the deepest level of JSON that is indented further.
+const maxIndent = 10
 
 func eventName(id string) string { return cmp.Or(visible(id), "Without an event ID") }
 
@@ -45,6 +51,27 @@ func lines(limit int, text string) string {
 	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(cut(text, limit)), "\n")
 	for i, part := range parts {
 		parts[i] = escape(part)
+	}
+	return strings.Join(parts, "\n")
+}
+
+// indented is [lines] for a payload. It indents JSON, and changes nothing but its white space. A payload that is cut stays as it is.
+func indented(limit int, payload []byte) string {
+	// The lines are indented below, because Indent would need over 100 MB for 16 KiB of brackets.
+	var flat bytes.Buffer
+	if len(payload) > limit || json.Indent(&flat, bytes.TrimRight(payload, " \t\r\n"), "", "") != nil {
+		return lines(limit, string(payload))
+	}
+	var parts []string
+	depth := 0
+	for line := range strings.SplitSeq(flat.String(), "\n") {
+		if line[0] == '}' || line[0] == ']' {
+			depth--
+		}
+		parts = append(parts, strings.Repeat("  ", min(depth, maxIndent))+escape(line))
+		if last := line[len(line)-1]; last == '{' || last == '[' {
+			depth++
+		}
 	}
 	return strings.Join(parts, "\n")
 }
@@ -89,6 +116,18 @@ func escape(id string) string {
 		}
 	}
 	return b.String()
+}
+
+var escaped = regexp.MustCompile(`\\u[0-9a-f]{4}`)
+
+// unescape returns the ID that [escape] has printed as text.
+func unescape(text string) string {
+	return escaped.ReplaceAllStringFunc(text, func(code string) string {
+		if r, _, _, _ := strconv.UnquoteChar(code, 0); escape(string(r)) == code {
+			return string(r)
+		}
+		return code
+	})
 }
 
 // escapeJSON escapes the control characters that JSON allows in strings, because terminals obey them. The value stays the same.

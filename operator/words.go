@@ -8,14 +8,21 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
-	notFound = "No subscriber has processed this event, so its next delivery runs the handler. If you expected it here, it has not arrived yet, " +
-		"it waits for something, or its claim was deleted after the retention. To find a call, enter its name and key, such as payment.capture/O-104."
+	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only by its whole ID, such as " +
+		"order-placed/O-104, and only within the retention. The whole ID of a CloudEvent is its source, a space and its id. " +
+		"To find a call, enter its name and key, such as payment.capture/O-104."
 
-	maybeDropped = "No subscriber has processed this event. It may have failed and been dropped from a full list."
+	maybeDropped = " The event may also have failed and been dropped from a full list."
+
+	conflict = "Another event with this ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
+		"If so, name the fields that change in WithIgnoredFields. If not, publish this one under an ID of its own."
+
+	parkedConflict = conflict + " Then discard it here."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."
 
@@ -44,6 +51,14 @@ func recordState(r *idempotency.Record, subscriber string) string {
 		return "somebody discarded the event " + ago(r.ClaimedAt)
 	}
 	return subscriber + " processed the event " + ago(r.ClaimedAt)
+}
+
+// moreErrors says what a list of errors leaves out, or nothing.
+func moreErrors(e parked.Errors) string {
+	if e.More == 0 {
+		return ""
+	}
+	return "Not shown: " + plural(e.More, "other error") + " of " + plural(e.MoreEvents, "event") + "."
 }
 
 func needYou(n int) string {

@@ -66,7 +66,7 @@ func (t *Table) RetryGroup(ctx context.Context, token string) (int64, error) {
 }
 
 // RetryAll is [Table.Retry] for all events of a name, whatever their errors. It leaves out events whose handler has committed a
-// part of its work, because their retry would be skipped as a duplicate before anybody has repaired them.
+// part of its work. Their retry would be skipped as a duplicate before anybody has repaired them.
 func (t *Table) RetryAll(ctx context.Context, name string) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{Name: name})
 }

@@ -47,12 +47,12 @@ func TestPageInBrowser(t *testing.T) {
 
 	b.open(s.URL)
 	b.click("Executed")
-	require.Contains(t, b.text(), `{"amount":12}`)
+	require.Contains(t, b.text(), `"amount": 12`)
 	b.eval(`void (document.querySelector('textarea').value = '{"charge":"ch_1"}')`)
 	b.click("It was executed")
 	require.Contains(t, b.text(), "The answer was saved.")
 	b.click("Replace the answer")
-	require.Contains(t, b.text(), `{"charge":"ch_1"}`)
+	require.Contains(t, b.text(), `"charge": "ch_1"`)
 	b.eval(`void (document.querySelector('textarea').value = '{"id":"ch_1"}')`)
 	b.click("Replace the answer")
 	call, err := s.Store.LookupCall(t.Context(), operatortest.Payment)
@@ -86,7 +86,7 @@ func TestPageInBrowser(t *testing.T) {
 	}
 	b.open(s.URL + "?event=%00%ff%E2%80%AE")
 	require.Contains(t, b.text(), `\u0000\xff\u202e`)
-	require.Contains(t, b.text(), "No subscriber has processed this event")
+	require.Contains(t, b.text(), "Nothing matches this text")
 }
 
 func TestRetryInBrowser(t *testing.T) {
@@ -110,5 +110,15 @@ func TestRetryInBrowser(t *testing.T) {
 	b.eval("void document.querySelector('main button').click()")
 
 	s.AwaitParked(t, "placed/2")
-	b.wait("document.body.innerText.includes('this subscriber processed the event')")
+	b.wait("document.body.innerText.includes('The retry succeeded')")
+
+	s.IsFixed.Store(false)
+	s.Send(t, "placed/3", "Norway", "")
+	b.open(site.URL)
+	b.click("Discard")
+	require.Equal(t, "rgb(179, 38, 30)", b.eval("getComputedStyle(document.querySelector('main button')).backgroundColor"))
+	b.click("Cancel")
+	s.IsFixed.Store(true)
+	b.eval("void [...document.querySelectorAll('button')].find(e => e.textContent == 'Retry all').click()")
+	b.wait("document.body.innerText.includes('The retry of 2 events has ended, and none failed')")
 }

@@ -41,7 +41,7 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 	require.Equal(t, "order/1", status.Unpublished[0].EventID)
 	require.Equal(t, "shipping/order/4", status.Failed[0].SubscriberID+"/"+status.Failed[0].EventID)
 	require.Contains(t, c.Succeeds(t, "", "event", "order/1"), "shipping skips redeliveries, because it processed the event 1 hour ago")
-	require.Contains(t, c.Succeeds(t, "", "event", "order/3"), "No subscriber has processed this event")
+	require.Contains(t, c.Succeeds(t, "", "event", "order/3"), "Nothing matches this text")
 	require.JSONEq(t, "[]", c.Succeeds(t, "", "event", "order/3", "--json"))
 
 	c.Fails(t, "confirm with yes", "forget", "shipping", "order/1")
@@ -80,5 +80,7 @@ func (c Command) checkParked(t *testing.T, db *sql.DB, dialect sqlstore.Dialect)
 
 	require.Contains(t, c.Succeeds(t, "", "event", "placed/1"), "Bergen")
 	require.Contains(t, c.Succeeds(t, "", "retry", "--yes", "ship", "1"), "action=retry")
+	require.Contains(t, c.Succeeds(t, "", "retry", "--yes", "ship", "placed/1"), "action=retry of=ship id=1")
+	require.Contains(t, c.Succeeds(t, "", "retry-all", "--yes", "ship"), "requested for 1 event")
 	require.Contains(t, c.Succeeds(t, "yes\n", "discard-group", "ship", parked.GroupOf("no rate")), "Discarded: 1 event.")
 }

@@ -1,0 +1,284 @@
+package operator_test
+
+import (
+	"fmt"
+	"html"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const reload = `http-equiv="refresh"`
+
+// stick parks an event for a person. Its name is billing, and its subscriber ID is another one.
+func (s *site) stick(t *testing.T, id, text, payload string) {
+	t.Helper()
+	e := parked.Event{Name: "billing", SubscriberID: "billing.capture", EventID: id, Message: message.NewMessage(id, []byte(payload))}
+	require.NoError(t, s.Store.ParkingTable().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: text, Attempts: 1}, parked.Limits{}))
+}
+
+// take leases the events that are due, as a running instance would.
+func (s *site) take(t *testing.T) map[string]parked.Leased {
+	t.Helper()
+	events, err := s.Store.ParkingTable().Lease(t.Context(), "billing", 100, parked.ServeTimeout)
+	require.NoError(t, err)
+	byID := make(map[string]parked.Leased)
+	for _, e := range events {
+		byID[e.EventID] = e
+	}
+	return byID
+}
+
+func (s *site) refuses(t *testing.T, want string, args ...string) {
+	t.Helper()
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, append(args, "--yes"), nil, new(strings.Builder))
+	require.ErrorContains(t, err, want, args)
+	require.NotContains(t, err.Error(), "settled")
+}
+
+// submit presses the button whose form has that address, and returns the query of the next page.
+func (s *site) submit(t *testing.T, query, seen string) string {
+	t.Helper()
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.URL+query, strings.NewReader("seen="+seen))
+	require.NoError(t, err)
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	response, err := http.DefaultTransport.RoundTrip(r)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	require.Equal(t, http.StatusSeeOther, response.StatusCode)
+	return response.Header.Get("Location")
+}
+
+func TestRetryAll(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.Send(t, "placed/1", "Norway", "")
+	s.Send(t, "paid/1", "Norway", "")
+	require.NotContains(t, s.get(t, ""), "Retry all", "one group has its own button")
+	s.Send(t, "placed/2", "Sweden", "")
+	s.stick(t, "other", "no card", "")
+	_, body := request(t, http.MethodGet, s.URL, http.Header{"X-Guest": {"1"}})
+	require.NotContains(t, body, "Retry all")
+	require.Contains(t, s.run(t, "status"), `retry-all "ship"`)
+	s.IsFixed.Store(true)
+
+	result := s.submit(t, link(t, s.get(t, ""), "?do=retry-all"), "")
+
+	s.AwaitParked(t, "other")
+	require.Contains(t, s.get(t, result), "The retry of 2 events has ended, and none failed.")
+	s.refuses(t, "enter a subscriber with parked events", "retry-all", "ship")
+	s.refuses(t, "enter a subscriber with parked events", "retry-all", "")
+	s.refuses(t, "wrong number of arguments", "retry-all", "billing", "other")
+}
+
+func TestRetryAllLeavesOutHalfCommittedEvents(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	require.NoError(t, s.park(t.Context(), "half", parked.Failure{State: parked.Stuck, Error: parked.HalfDone, DespiteClaim: true}))
+
+	s.refuses(t, "half-committed", "retry-all", "billing")
+}
+
+func TestCommandsTakePrintedIDs(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.stick(t, "paid\n1", "no card", "Bergen")
+	s.stick(t, "", "no ID", "")
+	const id = `paid\u000a1`
+	group := parked.GroupOf("no card")
+	require.Regexp(t, `paid\\u000a1 +billing +`+group, s.run(t, "status"))
+
+	for _, subscriber := range []string{"billing", "billing.capture"} {
+		for _, args := range [][]string{{"retry", "1"}, {"retry", id}, {"retry", "paid\n1"}, {"retry", group}, {"retry-group", group}} {
+			s.Exec(t, `update idempotency_parked set state = 'stuck', held_until = 0`)
+			s.run(t, args[0], subscriber, args[1])
+			taken := s.take(t)
+			require.Len(t, taken, 1, args)
+			require.Contains(t, taken, "paid\n1", args)
+		}
+		require.Contains(t, s.run(t, "group", subscriber, group), id)
+		require.Contains(t, s.run(t, "retry-all", subscriber), "requested for 2 events")
+	}
+	for _, args := range [][]string{{"parked", "1"}, {"parked", id}, {"event", id}} {
+		require.Contains(t, s.run(t, args...), "Bergen")
+	}
+	require.Contains(t, s.run(t, "event", group), id)
+
+	s.refuses(t, "use discard-parked", "discard", "billing", id)
+	s.refuses(t, "use discard-parked", "dismiss", "billing", id)
+	s.refuses(t, "a group of parked events", "discard-group", "billing", id)
+	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "shipping", id)
+	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "billing", "")
+	require.Contains(t, s.run(t, "discard-parked", "billing.capture", id), "The event was discarded.")
+	require.Contains(t, s.run(t, "discard-parked", "billing", parked.GroupOf("no ID")), "Discarded: 1 event.")
+
+	s.fail(t, "failed", "timeout")
+	require.Contains(t, s.run(t, "event", parked.GroupOf("timeout")), "timeout")
+	require.Contains(t, s.run(t, "dismiss", "billing", parked.GroupOf("timeout")), "Taken off the list: 1 event.")
+}
+
+func TestAmbiguousIDChangesNothing(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.stick(t, "2", "no card", "")
+	s.stick(t, "twice", "no card", "first")
+	s.stick(t, "twice", "no card", "second")
+
+	s.refuses(t, "+2  twice, waiting for you: no card\n  +1  2, ", "discard-parked", "billing", "2")
+	s.refuses(t, "2 parked events have this ID", "discard-parked", "billing", "twice")
+	require.Contains(t, s.run(t, "discard-parked", "billing", "+2"), "twice")
+
+	code, _ := s.post(t, "?do=discard-parked&of=billing&id=2", nil)
+	require.Equal(t, http.StatusConflict, code, "an old link leads to no other event")
+}
+
+func TestQuestionListsErrors(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	codes := []int{404, 404, 401, 401, 401}
+	for i := range 22 {
+		codes = append(codes, 500+i/2, 600+i)
+	}
+	for i, code := range codes {
+		s.stick(t, fmt.Sprint("parked/", i), fmt.Sprint("status ", code), "")
+		s.fail(t, fmt.Sprint("failed/", i), fmt.Sprint("status ", code))
+	}
+	group := parked.GroupOf("status 1")
+
+	for _, action := range []string{"discard-group", "dismiss-group"} {
+		body, out := s.get(t, "?of=billing&id="+group+"&do="+action), s.run(t, action, "billing", group)
+		require.Contains(t, body, "<dt>3 events</dt><dd>status 401</dd><dt>2 events</dt><dd>status 404</dd>")
+		require.Regexp(t, `3 events: status 401\n +error +2 events: status 404`, out)
+		for _, text := range []string{body, out} {
+			require.Equal(t, 20, strings.Count(text, "status "))
+			require.Contains(t, text, "Not shown: 15 other errors of 15 events.")
+		}
+	}
+}
+
+func TestOnlyDiscardsLookDangerous(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	require.NoError(t, parking.Migrate(t.Context(), s.Store))
+	s.stick(t, "paid/1", "no card", "")
+
+	for query, class := range map[string]string{
+		"?do=discard&of=shipping&id=order/1":                           "danger",
+		"?do=discard-parked&of=billing&id=1":                           "danger",
+		"?do=discard-group&of=billing&id=" + parked.GroupOf("no card"): "danger",
+		"?do=retry-all&of=billing":                                     "primary",
+	} {
+		require.Contains(t, s.get(t, query), `<button class="`+class, query)
+	}
+}
+
+func TestPageShowsHowARetryEnded(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.Send(t, "placed/1", "O-1", "")
+	const retry = "?do=retry&of=ship&id=1"
+	ended := func(query string) (body string) {
+		await.True(t, func() bool { body = s.get(t, query); return !strings.Contains(body, reload) })
+		return body
+	}
+
+	failed := s.submit(t, retry, "")
+	require.Contains(t, ended(failed), "The retry failed: no rate for O-1")
+
+	s.IsFixed.Store(true)
+	require.Contains(t, ended(s.submit(t, retry, "")), "The retry succeeded.")
+
+	s.stick(t, "paid/1", "no card", "")
+	unserved := s.submit(t, "?do=retry&of=billing&id=2", "")
+	require.Contains(t, ended(unserved), "has not ended yet")
+	s.run(t, "discard-parked", "billing", "paid/1")
+	require.Contains(t, s.get(t, unserved), "The event is no longer parked.")
+}
+
+func TestPageFollowsTheRetryOfAGroup(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.Exec(t, `update idempotency_parked_name set served_at = served_at * 2`)
+	table := s.Store.ParkingTable()
+	s.stick(t, "a", "no card", "")
+	s.stick(t, "b", "no card", "")
+	retry := link(t, s.get(t, ""), "?do=retry-group")
+
+	result := s.submit(t, retry, s.look(t, retry).Get("seen"))
+	taken := s.take(t)
+	require.NoError(t, table.Reschedule(t.Context(), taken["a"], parked.Failure{State: parked.Stuck, Error: "another error"}))
+	body := s.get(t, result)
+	require.Contains(t, body, "1 to go, 1 failed")
+	require.Contains(t, body, reload)
+
+	_, err := table.Finish(t.Context(), taken["b"], 0)
+	require.NoError(t, err)
+	body = s.get(t, result)
+	require.Contains(t, body, "The retry of 2 events has ended. Since it began, 1 parked event of this subscriber failed.")
+	require.NotContains(t, body, reload)
+}
+
+func TestJSONIsIndented(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	deep := strings.Repeat("[", 8000) + strings.Repeat("]", 8000)
+	for id, test := range map[string]struct{ payload, want string }{
+		"exact": {
+			` {"z":12345678901234567890,"a":[1.10,1e2,{}],"a":"}\u00e9[` + "\u202e\"}\n",
+			"{\n  \"z\": 12345678901234567890,\n  \"a\": [\n    1.10,\n    1e2,\n    {}\n  ],\n  \"a\": \"}\\u00e9[\\u202e\"\n}",
+		},
+		"invalid": {`{"a":1,}`, `{"a":1,}`},
+		"fits":    {"[" + strings.Repeat("1,", 8000) + "2]", "  1,\n  2\n]"},
+		"cut":     {"[" + strings.Repeat("1,", 9000) + "2]", "A part of the message is left out."},
+		"deep":    {deep, "[\n  [\n"},
+	} {
+		s.stick(t, id, "no card", test.payload)
+
+		body := s.get(t, "?event="+id)
+		require.Contains(t, html.UnescapeString(body), test.want, id)
+		require.Less(t, len(body), 400<<10, id)
+		require.Contains(t, strings.ReplaceAll(s.run(t, "event", id), "\n           ", "\n"), test.want, id)
+	}
+}
+
+func TestParkedConflictOffersWhatHelps(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.IsFixed.Store(true)
+	check := func(queries ...string) {
+		for _, query := range queries {
+			body := s.get(t, query)
+			require.NotContains(t, body, "?do=retry", query)
+			require.Contains(t, body, "publish this one under an ID of its own", query)
+			require.Contains(t, body, "?do=discard-", query)
+		}
+	}
+	s.Send(t, "placed/1", "O-1", "12 EUR")
+
+	s.Send(t, "placed/1", "O-1", "13 EUR")
+	check("", "?event=placed/1")
+	s.Send(t, "placed/1", "O-1", "14 EUR")
+	check("", link(t, s.get(t, ""), "?group="))
+
+	require.Contains(t, s.run(t, "retry", "ship", "1"), "a retry fails again")
+}
+
+func TestSearchDoesNotDenyAProcessedEvent(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.Exec(t, `insert into idempotency_claim values ('billing', '/shop E-7', now(), 'orders')`)
+
+	for _, out := range []string{s.get(t, "?event=E-7"), s.run(t, "event", "E-7")} {
+		require.Contains(t, out, "the event may have been processed")
+		require.Contains(t, out, "its source, a space and its id")
+	}
+	require.Contains(t, s.run(t, "event", "/shop E-7"), "billing skips redeliveries")
+}
