@@ -69,7 +69,7 @@ groups:
 
         Affected: All parked events of this name. If the handler still runs, later events overtake them.
 
-        1. Start the service with this name in `lot.Subscriber`.
+        1. Start the service with this name in `parking.Subscriber`.
         2. If nobody needs the events, discard them on the operator page.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedunserved
   - alert: IdempotencyParkingFull
@@ -104,7 +104,7 @@ groups:
 
         Affected: The second event, which has had no effect and is parked or in the dead-letter queue. The first one is processed.
 
-        1. Open the operator page, which shows both events.
+        1. Open the operator page, which shows when the first event was processed. If the second one is parked, it shows its message.
         2. If the events are different, fix the producer, and publish the second one with an ID of its own.
         3. If they are the same, nothing is missing. Name the fields that change in `WithIgnoredFields`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyconflict

@@ -168,7 +168,7 @@ func (c *command) parked(ctx context.Context, id string) error {
 }
 
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {
-	change, err := findChange(ctx, c.store, name, of, id, answer)
+	change, err := findChange(ctx, c.store, name, of, id, answer, c.isSure)
 	if err != nil {
 		return err
 	}

@@ -15,11 +15,18 @@ import (
 
 // findChange is [newChange] for an ID that a person has typed. The page does not use it, because an old link must never lead to
 // another event.
-func findChange(ctx context.Context, s Store, name, of, id, answer string) (*change, error) {
+//
+// Scripts pass numbers with --yes. A retry then takes the number even if it is another event's ID, because no data can be lost.
+func findChange(ctx context.Context, s Store, name, of, id, answer string, isSure bool) (*change, error) {
 	a := actions[name]
 	tries := slices.Compact([][2]string{{name, id}, {name, unescape(id)}})
 	if a.forGroup != "" {
 		tries = append(tries, [2]string{a.forGroup, id})
+	}
+	if name == "retry" && isSure {
+		if c, err := newChange(ctx, s, name, of, id, answer); !errors.Is(err, errNothing) {
+			return c, err
+		}
 	}
 	for _, try := range tries {
 		name, id := try[0], try[1]

@@ -134,6 +134,7 @@ func TestAmbiguousIDChangesNothing(t *testing.T) {
 
 	s.refuses(t, "+2  twice, waiting for you: no card\n  +1  2, ", "discard-parked", "billing", "2")
 	s.refuses(t, "2 parked events have this ID", "discard-parked", "billing", "twice")
+	require.Contains(t, s.run(t, "retry", "billing", "2", "--yes"), "The retry was requested", "a script's number keeps its meaning")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "+2"), "twice")
 
 	code, _ := s.post(t, "?do=discard-parked&of=billing&id=2", nil)

@@ -1,10 +1,8 @@
 package parking_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -14,24 +12,18 @@ import (
 )
 
 // A failed order waits with the later events of its customer.
-func ExampleLot_Subscriber() { //nolint:testableexamples // It needs a database.
+func ExampleSubscriber() { //nolint:testableexamples // It needs a database.
 	// The service has these already.
 	var (
-		store      idempotency.Store
+		idem       *idempotency.Middleware
 		router     *message.Router
 		subscriber message.Subscriber
 		ship       message.NoPublishHandlerFunc
 	)
-	ctx := context.Background()
+	idem.Install(router)
 
-	if err := parking.Migrate(ctx, store); err != nil {
-		log.Fatal(err)
-	}
-	lot, err := parking.New(ctx, store, parking.WithKey(func(msg *message.Message) string { return msg.Metadata["customer"] }))
-	if err != nil {
-		log.Fatal(err)
-	}
-	router.AddConsumerHandler("ship", "orders", lot.Subscriber("ship", subscriber), ship)
+	byCustomer := parking.WithKey(func(msg *message.Message) string { return msg.Metadata["customer"] })
+	router.AddConsumerHandler("ship", "orders", parking.Subscriber("shipping.ship", subscriber, byCustomer), ship)
 }
 
 // After a few failed calls, the handler returns without one, and its events are parked.

@@ -14,8 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// Migrate creates the tables of parking beside those of the store. Call it at every start, in any number of instances. If the
-// tables exist, it only reads. Consumers go on meanwhile.
+// Migrate creates the tables of parking beside those of the store. You need it only if the store does not come from Open. Call
+// it at every start, in any number of instances. If the tables exist, it only reads. Consumers go on meanwhile.
 func Migrate(ctx context.Context, store idempotency.Store) error {
 	table, err := findTable(store)
 	if err == nil {

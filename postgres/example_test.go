@@ -17,7 +17,7 @@ func (l labels) Create(ctx context.Context, orderID string) error {
 }
 
 func ExampleStore_DB() {
-	var store *postgres.Store // from postgres.New
+	var store *postgres.Store // from postgres.Open
 	repository := labels{store.DB()}
 
 	createLabel := func(msg *message.Message) error { // for router.AddConsumerHandler

@@ -129,12 +129,14 @@ func openPostgreSQL(ctx context.Context, address, schema string, migrate bool) (
 		// The outer error may contain the password.
 		return nil, nil, errors.Join(errAddress, errors.Unwrap(err))
 	}
+	open := postgres.New
 	if migrate {
-		err = postgres.Migrate(ctx, pool, postgres.WithSchema(schema), postgres.RequireLatest())
+		// Open adds the tables of parking if the role may create them.
+		open, err = postgres.Open, postgres.Migrate(ctx, pool, postgres.WithSchema(schema), postgres.RequireLatest())
 	}
 	var store *postgres.Store
 	if err == nil {
-		store, err = postgres.New(ctx, pool, postgres.WithSchema(schema), postgres.ForOperators())
+		store, err = open(ctx, pool, postgres.WithSchema(schema), postgres.ForOperators())
 	}
 	if err != nil {
 		pool.Close()
@@ -167,12 +169,13 @@ func openSQLite(ctx context.Context, file string, migrate bool) (operator.Store,
 }
 
 func openSQL(ctx context.Context, db *sql.DB, d sqlstore.Dialect, schema string, migrate bool) (_ operator.Store, closeStore func(), err error) {
+	open := sqlstore.New
 	if migrate {
-		err = sqlstore.Migrate(ctx, db, d, sqlstore.WithSchema(schema), sqlstore.RequireLatest())
+		open, err = sqlstore.Open, sqlstore.Migrate(ctx, db, d, sqlstore.WithSchema(schema), sqlstore.RequireLatest())
 	}
 	var store *sqlstore.Store
 	if err == nil {
-		store, err = sqlstore.New(ctx, db, d, sqlstore.WithSchema(schema), sqlstore.ForOperators())
+		store, err = open(ctx, db, d, sqlstore.WithSchema(schema), sqlstore.ForOperators())
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, db.Close())

@@ -51,6 +51,10 @@ func TestCommandOnPostgreSQL(t *testing.T) {
 	require.Contains(t, guest.Succeeds(t, "", "event", "O-1"), "shipping")
 	guest.Fails(t, "permission denied for table", "forget", "--yes", "shipping", "O-1")
 
+	_, err = db.ExecContext(t.Context(), "drop table idempotency_parked, idempotency_parked_name")
+	require.NoError(t, err, "migrate has created the tables of parking")
+	require.Contains(t, guest.Succeeds(t, "", "migrate"), "up to date", "a role without the privilege needs none of them")
+
 	_, err = db.ExecContext(t.Context(), "drop table idempotency_failure; comment on table idempotency_claim is 'schema version 3'")
 	require.NoError(t, err)
 	require.Contains(t, guest.Succeeds(t, "", "status"), "features are off")

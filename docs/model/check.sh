@@ -16,6 +16,7 @@ sound=(
 	'call-mail      calls    -DMAIL                   -DSAFETY'
 	'standby        standby  -DFAULTS=4               -DSAFETY'
 	'parking        parking  -DFAULTS=3               -DSAFETY'
+	'parking-full   parking  -DFAULTS=3,-DROOM=2      -DSAFETY'
 )
 changes=(
 	PUBLISH_BEFORE_COMMIT ACK_BEFORE_COMMIT ACK_ON_ERROR COMMIT_ON_ERROR

@@ -8,7 +8,14 @@
  */
 
 #define EVENTS 3
-#define ROOM 2		/* rows in the table */
+
+#ifdef TURN_KEPT_WHILE_FULL
+#define ROOM 2
+#endif
+
+#ifndef ROOM
+#define ROOM 3		/* rows in the table */
+#endif
 
 #ifndef FAULTS
 #define FAULTS 3	/* failed attempts, crashes and discards in one run */

@@ -71,7 +71,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.New, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -94,7 +94,6 @@ var (
 	}
 	processorConfig cqrs.EventProcessorConfig
 	box             *outbox.Outbox
-	lot             *parking.Lot
 	sqlDB           *sql.DB
 	busConfig       cqrs.EventBusConfig
 	viewPool        *pgxpool.Pool

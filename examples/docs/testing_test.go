@@ -28,21 +28,11 @@ func newService(ctx context.Context, pool *pgxpool.Pool, publisher message.Publi
 	if _, err := pool.Exec(ctx, "create table if not exists label (order_id text)"); err != nil {
 		return nil, err
 	}
-	if err := postgres.Migrate(ctx, pool); err != nil {
-		return nil, err
-	}
-	store, err := postgres.New(ctx, pool)
+	store, err := postgres.Open(ctx, pool)
 	if err != nil {
 		return nil, err
 	}
 	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
-	if err != nil {
-		return nil, err
-	}
-	if err := parking.Migrate(ctx, store); err != nil {
-		return nil, err
-	}
-	lot, err := parking.New(ctx, store)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +41,7 @@ func newService(ctx context.Context, pool *pgxpool.Pool, publisher message.Publi
 		return nil, err
 	}
 	idem.Install(router)
-	router.AddHandler("create-label", "orders", lot.Subscriber("create-label", subscriber), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
+	router.AddHandler("create-label", "orders", parking.Subscriber("shipping.create-label", subscriber), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
 		_, err := store.DB().Exec(msg.Context(), "insert into label values ($1)", string(msg.Payload))
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), msg.Payload)}, err
 	})

@@ -86,17 +86,9 @@ func run(ctx context.Context, listener net.Listener, file string) error {
 	if err != nil {
 		return err
 	}
-	if err := parking.Migrate(ctx, store); err != nil {
-		return err
-	}
-	lot, err := parking.New(ctx, store, parking.WithLogger(watermill.NopLogger{}),
-		parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get(orderMetadata) }))
-	if err != nil {
-		return err
-	}
 	// GoChannel keeps the order of messages only if it waits for each ack.
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
-	router, err := newRouter(idem, lot, broker)
+	router, err := newRouter(idem, broker)
 	if err != nil {
 		return err
 	}
@@ -110,14 +102,11 @@ func open(ctx context.Context, file string) (*sqlstore.Store, func(), error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	var store *sqlstore.Store
-	if err = sqlstore.Migrate(ctx, db, sqlstore.SQLite()); err == nil {
-		store, err = sqlstore.New(ctx, db, sqlstore.SQLite())
-	}
+	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite())
 	return store, func() { _ = db.Close() }, err
 }
 
-func newRouter(idem *idempotency.Middleware, lot *parking.Lot, broker *gochannel.GoChannel) (*message.Router, error) {
+func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*message.Router, error) {
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	if err != nil {
 		return nil, err
@@ -136,7 +125,8 @@ func newRouter(idem *idempotency.Middleware, lot *parking.Lot, broker *gochannel
 			return nil
 		})
 	}
-	router.AddConsumerHandler("shipping.create-label", "orders", lot.Subscriber("shipping.create-label", broker), new(shipping).createLabel)
+	byOrder := parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get(orderMetadata) })
+	router.AddConsumerHandler("create-label", "orders", parking.Subscriber("shipping.create-label", broker, byOrder), new(shipping).createLabel)
 	return router, nil
 }
 

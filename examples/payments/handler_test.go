@@ -22,8 +22,7 @@ func TestOrderIsChargedOnce(t *testing.T) {
 		s.Cleanup(func() { require.NoError(s, db.Close()) })
 		_, err = db.ExecContext(s.Context(), "create table if not exists receipt (call text, order_id text, id text, primary key (call, order_id))")
 		require.NoError(s, err)
-		require.NoError(s, sqlstore.Migrate(s.Context(), db, sqlstore.SQLite()))
-		store, err := sqlstore.New(s.Context(), db, sqlstore.SQLite())
+		store, err := sqlstore.Open(s.Context(), db, sqlstore.SQLite())
 		require.NoError(s, err)
 
 		return s.Handle(store, (&shop{once: true}).handler(store.DB(), idempotency.Call[string, receipt]{

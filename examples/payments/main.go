@@ -159,10 +159,7 @@ func (s *shop) run(start starter) (err error) {
 	if _, err := db.ExecContext(ctx, "create table receipt (kind text, order_id text, id text, primary key (kind, order_id))"); err != nil {
 		return err
 	}
-	if err := sqlstore.Migrate(ctx, db, sqlstore.SQLite()); err != nil {
-		return err
-	}
-	store, err := sqlstore.New(ctx, db, sqlstore.SQLite())
+	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite())
 	if err != nil {
 		return err
 	}

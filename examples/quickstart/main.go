@@ -62,10 +62,7 @@ func ship(isIdempotent bool) (c *counts, err error) {
 	if _, err := db.ExecContext(ctx, "create table label (order_id text not null)"); err != nil {
 		return nil, err
 	}
-	if err := sqlstore.Migrate(ctx, db, sqlstore.SQLite()); err != nil {
-		return nil, err
-	}
-	store, err := sqlstore.New(ctx, db, sqlstore.SQLite())
+	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite())
 	if err != nil {
 		return nil, err
 	}

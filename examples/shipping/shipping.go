@@ -51,10 +51,7 @@ func NewRouter(pool *pgxpool.Pool, topic string, publisher message.Publisher, su
 	if _, err := pool.Exec(ctx, "create table if not exists label (order_id text not null)"); err != nil {
 		return nil, err
 	}
-	if err := postgres.Migrate(ctx, pool); err != nil {
-		return nil, err
-	}
-	store, err := postgres.New(ctx, pool)
+	store, err := postgres.Open(ctx, pool)
 	if err != nil {
 		return nil, err
 	}

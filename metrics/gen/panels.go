@@ -136,7 +136,7 @@ var panels = []panel{
 		happened: "For 15 minutes, no subscriber with this name has run. It was stopped or renamed, or runs without parking.",
 		affected: "All parked events of this name. If the handler still runs, later events overtake them.",
 		steps: []string{
-			"Start the service with this name in `lot.Subscriber`.",
+			"Start the service with this name in `parking.Subscriber`.",
 			"If nobody needs the events, discard them on the operator page.",
 		},
 	}, {
@@ -160,7 +160,7 @@ var panels = []panel{
 		happened: "A producer gave one ID to two events, or sent one event again in another form.",
 		affected: "The second event, which has had no effect and is parked or in the dead-letter queue. The first one is processed.",
 		steps: []string{
-			"Open the operator page, which shows both events.",
+			"Open the operator page, which shows when the first event was processed. If the second one is parked, it shows its message.",
 			"If the events are different, fix the producer, and publish the second one with an ID of its own.",
 			"If they are the same, nothing is missing. Name the fields that change in `WithIgnoredFields`.",
 		},

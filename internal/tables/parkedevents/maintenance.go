@@ -38,7 +38,7 @@ func (p *Table) MigrateIfAllowed(ctx context.Context, config tables.Config) erro
 	if err == nil || config.RequireLatest {
 		return tables.Describe("create the tables of parking", err)
 	}
-	slog.WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run Open as the owner of the other tables",
+	slog.WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run idempotency migrate as the owner of the other tables",
 		"schema", strings.TrimSuffix(p.tables.Schema, "."), "err", err)
 	return nil
 }
