@@ -1,55 +1,123 @@
 package parking
 
 import (
+	"cmp"
 	"context"
-	"math"
-	"sync/atomic"
+	"slices"
+	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // capacities has the capacity of each subscriber that announces one, because it may count for several handlers.
 var capacities shared[message.Subscriber, *capacity]
 
-// capacity bounds the attempts that run at once, for the broker's messages and retries together. Its size is the number of messages
-// that the subscriber announces, or has been seen to deliver at once. So retries need no further connections, and a handler that gets
-// one message at a time never runs beside a retry.
+// capacity bounds the attempts that run at once, for the broker's messages and retries together. So retries need no further
+// connections, and a handler that gets one message at a time never runs beside a retry.
 //
 // A turn lasts for one attempt. Messages that are held for a full table would otherwise stop the retries that make room.
 type capacity struct {
-	size atomic.Int64
-	// free has an element for each turn that nobody has. Those who wait get them in their order.
-	free chan struct{}
-	// fromBroker counts the broker's messages that have a turn or wait for one.
-	fromBroker atomic.Int64
+	// announced is the number of messages that the subscriber delivers at once, or 0 if it does not say.
+	announced int
+
+	mu sync.Mutex
+	// size is never less than the most messages that the subscriber has had open at once, so those only wait for retries.
+	size int
+	open []openMessage
+	// shares counts the subscriptions, and running their turns.
+	shares, running int
+	waiting         []*turn
 }
 
-func newCapacity(size int) *capacity {
-	// Empty elements take no memory.
-	c := &capacity{free: make(chan struct{}, math.MaxInt32)}
-	c.growTo(int64(size))
-	return c
+type openMessage struct{ acked, nacked, ended <-chan struct{} }
+
+// share is the part of a capacity that one subscription uses.
+type share struct {
+	*capacity
+	// turns includes retries.
+	turns, retries int
+	leave          func()
+}
+
+type turn struct {
+	share   *share
+	isRetry bool
+	granted chan struct{}
+}
+
+// newShare joins the capacity that owner has announced. If owner is nil, the share has a capacity of its own.
+func newShare(owner message.Subscriber, announced int) *share {
+	c := &capacity{announced: announced, size: max(announced, 1)}
+	leave := func() bool { return true }
+	if owner != nil {
+		c, leave = capacities.join(owner, func() *capacity { return c })
+	}
+	c.change(func() { c.shares++ })
+	return &share{capacity: c, leave: func() { c.change(func() { c.shares-- }); leave() }}
+}
+
+// noteOpen counts a message of the broker until it is settled.
+func (c *capacity) noteOpen(msg *message.Message) {
+	c.change(func() {
+		c.open = slices.DeleteFunc(c.open, func(m openMessage) bool {
+			// A message that was not made by message.NewMessage has no channels.
+			return m.acked == nil || wait.IsClosed(m.acked) || wait.IsClosed(m.nacked) || wait.IsClosed(m.ended)
+		})
+		c.open = append(c.open, openMessage{msg.Acked(), msg.Nacked(), msg.Context().Done()})
+		c.size = max(c.size, len(c.open))
+	})
+}
+
+// atOnce returns how many messages the subscriber usually delivers at once.
+func (c *capacity) atOnce() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return cmp.Or(c.announced, c.size)
 }
 
 // take waits for a turn. The caller must call done, even after an error.
-func (c *capacity) take(ctx context.Context, isRetry bool) (done func(), err error) {
-	leave := func() {}
-	if !isRetry {
-		leave = func() { c.fromBroker.Add(-1) }
-		c.growTo(c.fromBroker.Add(1))
-	}
+func (s *share) take(ctx context.Context, isRetry bool) (done func(), err error) {
+	t := &turn{s, isRetry, make(chan struct{})}
+	s.change(func() { s.waiting = append(s.waiting, t) })
 	select {
-	case <-c.free:
-		return func() { leave(); c.free <- struct{}{} }, nil
+	case <-t.granted:
 	case <-ctx.Done():
-		return leave, ctx.Err()
+		err = ctx.Err()
 	}
+	return func() {
+		s.change(func() {
+			if i := slices.Index(s.waiting, t); i >= 0 {
+				s.waiting = slices.Delete(s.waiting, i, i+1)
+			} else {
+				t.count(-1)
+			}
+		})
+	}, err
 }
 
-func (c *capacity) growTo(want int64) {
-	for size := c.size.Load(); size < want; size = c.size.Load() {
-		if c.size.CompareAndSwap(size, size+1) {
-			c.free <- struct{}{}
+// change runs do under the lock, and then grants the turns that fit, the oldest first.
+func (c *capacity) change(do func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	do()
+	// A handler with retries leaves one turn to each other handler, up to a quarter in all, as the subscribers do with slow topics.
+	reserved := min(c.shares-1, max(1, c.size/4))
+	c.waiting = slices.DeleteFunc(c.waiting, func(t *turn) bool {
+		fits := c.running < c.size && (t.share.retries == 0 || t.share.turns < c.size-reserved)
+		if fits {
+			t.count(1)
+			close(t.granted)
 		}
+		return fits
+	})
+}
+
+func (t *turn) count(change int) {
+	t.share.running += change
+	t.share.turns += change
+	if t.isRetry {
+		t.share.retries += change
 	}
 }

@@ -29,8 +29,8 @@
 // # Retries
 //
 // A retry passes all middleware with the message as it first arrived, and makes one attempt. Of the subscriber's context, it has the
-// values of kafka.MessageKeyFromCtx and the like. Retries share the subscriber's capacity with the broker's messages, so the handler
-// never has more events at once than without parking.
+// values of kafka.MessageKeyFromCtx and the like. Retries share the subscriber's capacity with the broker's messages, so they
+// need no further connections. If the subscriber delivers one message at a time, the handler still gets one at a time.
 //
 // # Operation
 //

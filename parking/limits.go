@@ -7,6 +7,12 @@ import "time"
 const (
 	// pollInterval bounds how late a retry is.
 	pollInterval = time.Second
+	// minWorkers keeps one event whose call or publisher hangs from stopping all other retries.
+	minWorkers = 2
+	// minUnclearRetries lets an event outlast about eight minutes of an outage that looks like its own fault, whatever [WithRetries] says.
+	minUnclearRetries = 8
+	// rollout is how long instances of an old release may go on failing events after a start.
+	rollout = 5 * time.Minute
 	// maxLeased bounds the events that one transaction takes, because parking waits for it.
 	maxLeased = 16
 	// maxInARow is how many events of one key a worker delivers before other keys get their turn.

@@ -37,11 +37,16 @@ func (l *Lot) checkMove(ctx context.Context, host *parked.Host, id, topic string
 		return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; pass that ID to "+
 			"parking.Subscriber, or rename the handler if the claims are another handler's", host.DefaultID)
 	}
-	return l.logPredecessors(ctx, host, id, topic)
+	// Other IDs of the topic are only logged, because they may belong to other services.
+	if err := l.findPredecessors(ctx, host, topic); err != nil {
+		l.logger.Error("parking: the subscriber ID is new, so old events count as new; if this handler had another ID, pass that to parking.Subscriber",
+			err, watermill.LogFields{"subscriber": id, "topic": topic})
+	}
+	return nil
 }
 
-// logPredecessors logs the IDs that a handler with a new ID may have had. It refuses nothing, because they may be other services'.
-func (l *Lot) logPredecessors(ctx context.Context, host *parked.Host, id, topic string) error {
+// findPredecessors returns an error that names the IDs which the handler may have had, if there are any.
+func (l *Lot) findPredecessors(ctx context.Context, host *parked.Host, topic string) error {
 	operator, ok := stores.Find[idempotency.Operator](host.Store)
 	if !ok {
 		return nil
@@ -61,8 +66,7 @@ func (l *Lot) logPredecessors(ctx context.Context, host *parked.Host, id, topic 
 		}
 	}
 	if len(others) > 0 {
-		l.logger.Error("parking: the subscriber ID is new, so old events count as new; if this handler had one of the other IDs, pass that to parking.Subscriber",
-			fmt.Errorf("other subscriber IDs with claims of the topic: %q", others), watermill.LogFields{"subscriber": id, "topic": topic})
+		return fmt.Errorf("other subscriber IDs with claims of the topic: %q", others)
 	}
 	return nil
 }

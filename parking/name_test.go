@@ -315,12 +315,21 @@ func TestLotNameThatIsNoSubscriberIDDelaysEveryFirstPurge(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, sub := newShop(t), newFeed(t)
 		s.leaveClaims("create")
-		s.run(s.handler("create", s.lot().Subscriber("label", sub), succeed))
+		stop := s.run(s.handler("create", s.lot().Subscriber("label", sub), succeed))
 
 		sub.send("a1")
 		<-time.After(time.Second)
 
 		require.True(t, s.hasOldClaim("create"))
+
+		stop()
+		s.exec("update %s.idempotency_parked_name set served_at = served_at - 4 * 3600e6")
+		sub = newFeed(t)
+		s.run(s.handler("create", sub, succeed))
+		sub.send("a2")
+		<-time.After(time.Second)
+
+		require.False(t, s.hasOldClaim("create"), "the name has not run within the retention")
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -70,7 +71,7 @@ func TestSubscriberThatAnnouncesNothingGetsAsManyRetriesAsItDelivers(t *testing.
 			}
 			return nil
 		})
-		for ids := range slices.Chunk(ownKeys("order", 4*atOnce), atOnce) {
+		for ids := range slices.Chunk(ownKeys("order", 8*atOnce), atOnce) {
 			var offered []*message.Message
 			for _, id := range ids {
 				offered = append(offered, in.ship.offer(id))
@@ -85,69 +86,150 @@ func TestSubscriberThatAnnouncesNothingGetsAsManyRetriesAsItDelivers(t *testing.
 
 		began := time.Now()
 		s.awaitParked()
-		require.Less(t, time.Since(began), 6*time.Second)
+		require.Less(t, time.Since(began), 11*time.Second)
 	})
 }
 
-// The handler gets one message at a time, so a retry that waits in place would keep the healthy event from its own.
-func TestRetryMakesOneAttempt(t *testing.T) {
+func TestSlowFailuresLeaveMostOfTheCapacityToTheBroker(t *testing.T) {
 	t.Parallel()
-	slowly := func(err error) func(*shop, context.Context) error {
-		return func(*shop, context.Context) error { <-time.After(2 * time.Second); return err }
-	}
-	for name, c := range map[string]struct {
-		fail  func(s *shop, ctx context.Context) error
-		state parking.State
-		text  string
-	}{
-		"statement timeout": {slowly(&pgconn.PgError{Code: "57014", Message: "cancelled"}), parking.Retrying, "cancelled"},
-		"lock timeout":      {slowly(&pgconn.PgError{Code: "55P03", Message: "locked"}), parking.Unavailable, "locked"},
-		"setup":             {slowly(idempotency.ErrSetup), parking.Unavailable, "wrong setup"},
-		"publisher":         {slowly(nil), parking.Retrying, "cannot be published: too large"},
-		"call": {func(_ *shop, ctx context.Context) error {
-			pay := idempotency.Call[string, string]{Name: "pay", Repeat: time.Hour, Do: func(context.Context, string, string) (string, error) {
-				return "", errors.New("status 400")
-			}}
-			_, err := pay.Once(ctx, "P-1", "")
+	pgtest.Simulate(t, func(t *testing.T) {
+		const atOnce = 8
+		s := newShopOn(t, pgtest.Config(t, 2*atOnce), parking.WithBackoff(time.Second, time.Second))
+		s.leaveDue(ownKeys("bad", 3*atOnce)...)
+		s.atOnce = atOnce
+		in := s.start(func(msg *message.Message) error {
+			if strings.HasPrefix(msg.UUID, "bad") {
+				wait.Sleep(msg.Context(), 10*time.Second)
+				return errBroken
+			}
+			return nil
+		})
+		<-time.After(time.Minute)
+
+		began := time.Now()
+		in.ship.send(ownKeys("healthy", 20)...)
+
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+func TestSlowRetriesLeaveATurnToAnotherHandler(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		const atOnce = 4
+		s := newShopOn(t, pgtest.Config(t, 2*atOnce), parking.WithBackoff(time.Second, time.Second))
+		s.leaveDue(ownKeys("order", 10*atOnce)...)
+		s.atOnce = atOnce
+		in := s.start(func(msg *message.Message) error {
+			if message.HandlerNameFromCtx(msg.Context()) == "ship" {
+				wait.Sleep(msg.Context(), 10*time.Second)
+			}
+			return nil
+		})
+		<-time.After(time.Minute)
+		in.ship.offer("later")
+
+		began := time.Now()
+		in.bill.send("a1", "a2", "a3")
+
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+func TestCallThatHangsStopsNoOtherRetry(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
+		s.leaveDue("a1", "b1")
+		answer := make(chan string)
+		defer close(answer)
+		pay := idempotency.Call[string, string]{Name: "pay", Timeout: time.Hour, Do: func(context.Context, string, string) (string, error) { return <-answer, nil }}
+
+		s.start(func(msg *message.Message) (err error) {
+			if msg.UUID == "a1" {
+				_, err = pay.Once(msg.Context(), "P-1", "")
+			}
 			return err
-		}, parking.Retrying, "status 400"},
-	} {
-		t.Run(name, func(t *testing.T) {
+		})
+
+		s.awaitEffects("ship", "b1")
+	})
+}
+
+// No retry is allowed, but the event's statements time out for half a minute, and then its publisher fails as long.
+func TestShortOutageThatLooksLikeAFaultNeedsNobody(t *testing.T) {
+	t.Parallel()
+	for state, published := range map[parking.State]error{parking.Retrying: errBroken, parking.Unavailable: idempotency.Unavailable(errBroken)} {
+		t.Run(string(state), func(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
-				s := newShop(t, parking.WithBackoff(time.Minute, time.Minute))
-				s.leaveDue("a1", "b1")
-				var runs, publishes atomic.Int64
-				publisher := publisherFunc(func(*message.Message) error { publishes.Add(1); return errors.New("too large") })
-				healthy := make(chan []parking.Event, 1)
-
+				s, sub, began := newShop(t, parking.WithRetries(0), parking.WithBackoff(2*time.Second, time.Hour)), newFeed(t), time.Now()
 				s.run(func(router *message.Router) {
-					router.AddHandler("ship", "to-ship", s.subscriber("ship", newFeed(t)), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
-						if msg.UUID == "a1" {
-							runs.Add(1)
-							return []*message.Message{message.NewMessage("label", nil)}, c.fail(s, msg.Context())
-						}
-						assertAtMostOnce(t, &runs, &publishes)
-						events, err := s.table.List(msg.Context(), parking.Query{})
-						healthy <- events
-						return nil, err
-					})
+					router.AddHandler("ship", "orders", s.subscriber("ship", sub), "labels", publisherFunc(s.failing("label", published)),
+						func(msg *message.Message) ([]*message.Message, error) {
+							if time.Since(began) < 30*time.Second {
+								return nil, &pgconn.PgError{Code: "57014"}
+							}
+							return []*message.Message{message.NewMessage("label", nil)}, s.write("ship", msg)
+						})
 				})
 
-				bad := await.Receive(t, healthy)[0]
-				require.Equal(t, c.state, bad.State)
-				require.Contains(t, bad.Error, c.text)
+				sub.send("a1")
+				s.awaitEffects("ship", "a1")
+				<-time.After(30 * time.Second)
+				s.awaitParked(state)
+				s.isFixed.Store(true)
+
+				s.awaitParked()
 			})
 		})
 	}
 }
 
-func assertAtMostOnce(t *testing.T, counts ...*atomic.Int64) {
-	t.Helper()
-	for _, count := range counts {
-		if n := count.Load(); n > 1 {
-			t.Errorf("the retry tried %d times", n)
-		}
+func TestRetryMakesOneAttempt(t *testing.T) {
+	t.Parallel()
+	slowly := func(err error) func(context.Context) error {
+		return func(context.Context) error { <-time.After(2 * time.Second); return err }
+	}
+	pay := idempotency.Call[string, string]{Name: "pay", Repeat: time.Hour, Do: func(context.Context, string, string) (string, error) {
+		return "", errors.New("status 400")
+	}}
+	for name, c := range map[string]struct {
+		fail  func(ctx context.Context) error
+		state parking.State
+		text  string
+		runs  int
+	}{
+		"statement timeout": {slowly(&pgconn.PgError{Code: "57014", Message: "cancelled"}), parking.Retrying, "cancelled", 1},
+		"lock timeout":      {slowly(&pgconn.PgError{Code: "55P03", Message: "locked"}), parking.Unavailable, "locked", 1},
+		"deadlocks":         {slowly(&pgconn.PgError{Code: "40P01", Message: "deadlock"}), parking.Unavailable, "deadlock", 2},
+		"setup":             {slowly(idempotency.ErrSetup), parking.Unavailable, "wrong setup", 1},
+		"publisher":         {slowly(nil), parking.Retrying, "cannot be published: too large", 1},
+		"call":              {func(ctx context.Context) error { _, err := pay.Once(ctx, "P-1", ""); return err }, parking.Retrying, "status 400", 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t, parking.WithBackoff(time.Minute, time.Minute))
+				s.leaveDue("a1")
+				var runs, publishes atomic.Int64
+				publisher := publisherFunc(func(*message.Message) error { publishes.Add(1); return errors.New("too large") })
+
+				s.run(func(router *message.Router) {
+					router.AddHandler("ship", "to-ship", s.subscriber("ship", newFeed(t)), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
+						runs.Add(1)
+						return []*message.Message{message.NewMessage("label", nil)}, c.fail(msg.Context())
+					})
+				})
+
+				s.log.Await(t, c.text)
+				e := s.awaitParked(c.state)[0]
+				require.Equal(t, 2, e.Attempts)
+				require.Contains(t, e.Error, c.text)
+				require.EqualValues(t, c.runs, runs.Load())
+				require.LessOrEqual(t, publishes.Load(), int64(1))
+			})
+		})
 	}
 }
 
@@ -301,6 +383,22 @@ func TestStartUsesUpNoRetryAndSparesAServiceThatIsDown(t *testing.T) {
 		for i, e := range s.awaitParked(waiting...) {
 			require.Equal(t, before[i].DueAt, e.DueAt)
 		}
+	})
+}
+
+func TestEventThatAnOldInstanceFailsDuringTheRolloutIsReleased(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithBackoff(time.Hour, time.Hour))
+		old := s.start(s.failing("a1", errBroken))
+		s.start(succeed)
+		<-time.After(10 * time.Second)
+		old.ship.send("a1")
+		old.stop()
+
+		<-time.After(5 * time.Minute)
+
+		s.awaitEffects("ship", "a1")
 	})
 }
 

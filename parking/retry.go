@@ -1,10 +1,10 @@
 package parking
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"sync"
 	"time"
@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -56,9 +57,15 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 	closing, cancel := outlast(ctx, closeTimeout)
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
+	state, isProcessed := t.outcome()
+	if isProcessed && isAcked {
+		s.surplus.Add(1)
+	} else {
+		s.surplus.Add(-1)
+	}
 
 	s.log.use(closing, func(timed context.Context) (err error) {
-		switch state, isProcessed := t.outcome(); {
+		switch {
 		case state != "":
 			// The middleware has parked the event again.
 		// The ack shows that the handler's messages are published. It is not enough, because outer middleware may ack as well.
@@ -129,8 +136,14 @@ func (s *subscription) renew(ctx context.Context, e parked.Leased) {
 func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) error {
 	t.mu.Lock()
 	v := parked.Verdict{
-		State: parked.Retrying, Err: cmp.Or(t.notPublished, errReturned), DespiteClaim: t.isProcessed,
+		State: parked.Retrying, Err: errReturned, DespiteClaim: t.isProcessed,
 		Logger: s.log.logger.With(watermill.LogFields{"event_id": t.event.EventID}),
+	}
+	if t.notPublished != nil {
+		v.Err, v.IsUnclear = fmt.Errorf("%w: %w", fault.ErrUnpublishable, t.notPublished), true
+	}
+	if fault.IsUnavailable(t.notPublished) {
+		v.State = parked.Unavailable
 	}
 	t.mu.Unlock()
 	// The handler may have run without a claim, so only a person may repeat that.

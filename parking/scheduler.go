@@ -7,8 +7,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// scheduler decides which parked events of a subscription run next. It takes as many as the subscription's [capacity] allows. One
-// goroutine owns its fields, and the [poller] writes to its channels.
+// scheduler decides which parked events of a subscription run next. One goroutine owns its fields, and the [poller] writes to
+// its channels.
 type scheduler struct {
 	sub       *subscription
 	polled    chan parked.Backlog
@@ -41,25 +41,34 @@ type prober struct {
 }
 
 func newScheduler(sub *subscription) *scheduler {
-	started := time.Now()
-	return &scheduler{
-		sub: sub, polled: make(chan parked.Backlog, 1), mustServe: make(chan struct{}, 1), finished: make(chan func()),
-		outage: prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
-			return sub.table.Probe(ctx, sub.name, afterGroup, lease)
-		}},
-		release: prober{waitingAs: parked.Retrying, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
-			return sub.table.ProbeRetrying(ctx, sub.name, afterGroup, time.Since(started), lease)
-		}},
+	s := &scheduler{sub: sub, polled: make(chan parked.Backlog, 1), mustServe: make(chan struct{}, 1), finished: make(chan func())}
+	s.outage = prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
+		return sub.table.Probe(ctx, sub.name, afterGroup, lease)
+	}}
+	s.release.waitingAs = parked.Retrying
+	s.beginRelease()
+	return s
+}
+
+// beginRelease gives one more try to each event that has failed until now.
+func (s *scheduler) beginRelease() {
+	began := time.Now()
+	s.release.isDrained = false
+	s.release.take = func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
+		return s.sub.table.ProbeRetrying(ctx, s.sub.name, afterGroup, time.Since(began), lease)
 	}
 }
 
 // run returns when ctx has ended and all workers have.
 func (s *scheduler) run(ctx context.Context) {
 	defer s.watch()()
+	rolledOut := time.After(rollout)
 	for ctx.Err() == nil {
 		mayBeDue := false
 		select {
 		case <-ctx.Done():
+		case <-rolledOut:
+			s.beginRelease()
 		case <-s.mustServe:
 			s.sub.log.use(ctx, func(ctx context.Context) error { return s.sub.table.Serve(ctx, s.sub.name) })
 		case note := <-s.finished:
@@ -68,8 +77,10 @@ func (s *scheduler) run(ctx context.Context) {
 		case backlog := <-s.polled:
 			if mayBeDue = backlog.IsDue; mayBeDue {
 				s.outage.allowOne()
+			} else if s.running == 0 {
+				s.sub.surplus.Store(0)
 			}
-			// No further event can have failed before the start, so the release ends for good.
+			// No further event can have failed before the release began, so it stays drained.
 			if s.release.isDrained = s.release.isDrained || !backlog.HasRetrying; !s.release.isDrained {
 				s.release.allowOne()
 			}
@@ -85,12 +96,17 @@ func (s *scheduler) run(ctx context.Context) {
 	}
 }
 
-// room returns how many more events may be taken.
+// room returns how many more events may be taken. Retries begin with a quarter of the capacity, and each success adds one while each
+// failure takes one away. So a backlog gets the whole capacity, but events that keep failing slowly leave most of it to the broker.
 func (s *scheduler) room() int {
 	if s.isSuspectRunning {
 		return 0
 	}
-	return min(int(s.sub.capacity.size.Load())-s.running, maxLeased)
+	most := max(s.sub.share.atOnce(), minWorkers)
+	least, surplus := max(most/4, minWorkers), s.sub.surplus.Load()
+	workers := min(max(least+int(surplus), least), most)
+	s.sub.surplus.Add(int64(workers-least) - surplus)
+	return min(workers-s.running, maxLeased)
 }
 
 func (s *scheduler) startProbes(ctx context.Context, p *prober) {
@@ -107,7 +123,7 @@ func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 			s.start(e, func() { state = s.sub.probe(ctx, e) }, func() {
 				p.running--
 				if state == p.waitingAs || state == parked.Unavailable {
-					p.fail(e.Group, s.sub.capacity.size.Load() == 1)
+					p.fail(e.Group, s.sub.share.atOnce() == 1)
 				} else {
 					p.afterGroup, p.allowed = afterGroup, min(p.allowed+probesPerSuccess, maxProbes)
 				}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -27,8 +28,9 @@ type subscription struct {
 	out      chan *message.Message
 	log      *sparseLog
 
-	capacity      *capacity
-	leaveCapacity func() bool
+	share *share
+	// surplus counts the retries that have succeeded lately, minus those that have failed.
+	surplus atomic.Int64
 
 	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
 	lastKey  string
@@ -38,8 +40,7 @@ type subscription struct {
 func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 	return &subscription{
 		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message),
-		log:      newSparseLog(l.logger.With(watermill.LogFields{"name": s.name, "topic": topic})),
-		capacity: newCapacity(1), leaveCapacity: func() bool { return true },
+		log: newSparseLog(l.logger.With(watermill.LogFields{"name": s.name, "topic": topic})),
 	}
 }
 
@@ -47,15 +48,11 @@ func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
 	// Only the outermost subscriber counts, because it may subscribe several times to another.
 	var once sync.Once
-	announce := func(owner message.Subscriber, n int) {
-		once.Do(func() {
-			s.capacity, s.leaveCapacity = capacities.join(owner, func() *capacity { return newCapacity(n) })
-		})
-	}
+	announce := func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) }
 	received, err := inner.Subscribe(context.WithValue(ctx, capacityKey{}, announce), s.topic)
-	once.Do(func() {})
+	announce(nil, 0)
 	if err != nil {
-		s.leaveCapacity()
+		s.share.leave()
 		return nil, err
 	}
 	s.log.logger.Info("parking: subscribed; keys stay in order only if all instances of the handler park under this name", nil)
@@ -73,7 +70,7 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 //
 //nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
-	defer s.leaveCapacity()
+	defer s.share.leave()
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -81,6 +78,7 @@ func (s *subscription) run(ctx context.Context, received <-chan *message.Message
 	jobs.Go(func() { newScheduler(s).run(ctx) })
 
 	for msg := range received {
+		s.share.noteOpen(msg)
 		t := s.ticketFor(msg)
 		msg.SetContext(context.WithValue(msg.Context(), parked.TicketKey{}, t))
 		s.out <- msg

@@ -70,7 +70,7 @@ func (t *ticket) Turn(ctx context.Context, subscriberID string) (done func(), er
 	case t.retry != nil && t.retry.SubscriberID != subscriberID:
 		return func() {}, fmt.Errorf("subscriber %q: %w", t.retry.SubscriberID, fault.ErrSharedName)
 	}
-	return t.sub.capacity.take(ctx, t.retry != nil)
+	return t.sub.share.take(ctx, t.retry != nil)
 }
 
 // Gate implements [parked.Ticket].
@@ -105,7 +105,7 @@ func (t *ticket) End(isProcessed bool) {
 func (t *ticket) NotPublished(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.notPublished = fmt.Errorf("%w: %w", fault.ErrUnpublishable, err)
+	t.notPublished = err
 }
 
 // outcome returns what the middleware has done so far.
@@ -134,7 +134,7 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 	case t.retry != nil && t.retry.DueIn > 0:
 		f.Delay = t.retry.DueIn
 	default:
-		if f.Failures++; f.Failures > t.sub.retries {
+		if f.Failures++; f.Failures > t.sub.retries && (!v.IsUnclear || f.Failures > minUnclearRetries) {
 			f.State = parked.Stuck
 		}
 		f.Delay = t.sub.backoff(f.Failures)

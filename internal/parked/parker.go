@@ -132,7 +132,7 @@ func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, E
 func decide(c event.Claim, kind fault.Kind, err error, isAdmitted bool) Verdict {
 	v := Verdict{
 		SubscriberID: c.SubscriberID, EventID: c.EventID, Fingerprint: c.Fingerprint,
-		State: Retrying, Err: err,
+		State: Retrying, Err: err, IsUnclear: kind == fault.Unclear,
 	}
 	// The database may be unable to store the ID, for example because of its encoding.
 	if errors.Is(err, fault.ErrInvalidKey) && !isAdmitted {

@@ -83,6 +83,8 @@ type Name struct {
 	SubscriberID string
 	// HasClaims reports whether a subscriber with the name as its ID has claims.
 	HasClaims bool
+	// Idle is the time since its last sign of life.
+	Idle time.Duration
 }
 
 // Backlog says what there is to do for a name.

@@ -36,6 +36,8 @@ type Verdict struct {
 	// State becomes [Stuck] if it is [Retrying] and no retry is left.
 	State State
 	Err   error
+	// IsUnclear says that an outage may have caused the error.
+	IsUnclear bool
 	// IsAside and DespiteClaim are those of [Failure].
 	IsAside, DespiteClaim bool
 	// Logger gets Err once the event is parked.

@@ -175,11 +175,15 @@ func ParkingCapacity(t *testing.T, s *Shop, atOnce int) {
 	table, err := parking.TableOf(s.Store)
 	require.NoError(t, err)
 	var isFixed atomic.Bool
-	var waiting atomic.Int64
+	var succeeded, waiting atomic.Int64
 	i := s.NewInstance(t, s.Store)
 	i.AddConsumerHandler("ship", s.Orders, parking.Subscriber("ship", s.Subscriber(t, s.Orders), parking.WithoutOrder()), func(msg *message.Message) error {
 		if !isFixed.Load() {
 			return idempotency.Permanent(ErrPaper)
+		}
+		// Retries get the whole capacity only after some have succeeded.
+		if succeeded.Add(1) <= int64(atOnce) {
+			return nil
 		}
 		waiting.Add(1)
 		<-msg.Context().Done()
@@ -187,7 +191,7 @@ func ParkingCapacity(t *testing.T, s *Shop, atOnce int) {
 	})
 	i.Start(t)
 	var ids []int64
-	for n := range atOnce {
+	for n := range 2 * atOnce {
 		s.Publish(t, s.Orders, NewOrder(strconv.Itoa(n)))
 		await.Value(t, n+1, func() int {
 			events, err := table.List(t.Context(), parking.Query{})

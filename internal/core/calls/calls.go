@@ -187,7 +187,7 @@ func (c *Calls) Check() error {
 func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.next
 	defer func() {
-		c.hasLedgerFailed = kind == fault.Database
+		c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
 		if c.mustAskAgain = err == nil; err != nil {
 			err = fmt.Errorf("call %q: %w", call.ID, err)
 		}

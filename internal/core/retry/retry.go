@@ -67,7 +67,7 @@ const (
 // Step is a decision.
 type Step struct {
 	Action Action
-	// Fault is never [fault.Unclear].
+	// Fault is [fault.Unclear] only if the event is parked in place of a hold.
 	Fault fault.Kind
 	// WaitsFor is empty unless the wait deserves a log line.
 	WaitsFor fault.Reason
@@ -99,8 +99,9 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 	if isSuspect {
 		kind = fault.Handler
 	}
-	// The next attempt of a parked event only follows in place if that is quicker than the way through the table.
-	if s.IsParkedRetry && !s.HasUnsavedResult && !f.IsDeadlock {
+	// The next attempt of a parked event only follows in place if that is quicker than the way through the table. A first deadlock is
+	// an exception, because PostgreSQL takes a second to notice it.
+	if s.IsParkedRetry && !s.HasUnsavedResult && (!f.IsDeadlock || h.deadlocks > 0) {
 		p.MaxHold = min(p.MaxHold, limits.MaxParkedHold-f.Took)
 	}
 	step := Step{Action: GiveUp(kind, f.Err, s), Fault: kind}
@@ -109,7 +110,9 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 	case kind == fault.Service && step.Action == Park:
 	case kind == fault.Service && s.IsNested:
 		step.Action = PassUp
-	case s.IsOver, s.IsNacked, kind == fault.Message, isSuspect:
+	case isSuspect && step.Action == Park:
+		step.Fault = fault.Unclear
+	case s.IsOver, s.IsNacked, kind == fault.Message:
 	case kind == fault.Service, kind == fault.Database && asked > 0:
 		if held < p.MaxHold {
 			step.Action, step.Wait = Again, p.longWait(asked, held, f.Attempt)

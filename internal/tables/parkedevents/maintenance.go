@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -78,7 +79,12 @@ func (p *Table) Check(ctx context.Context) error {
 
 // Names implements [parked.Table].
 func (p *Table) Names(ctx context.Context) (names []parked.Name, err error) {
-	scan := func(rows *sql.Rows, n *parked.Name) error { return rows.Scan(&n.Name, &n.SubscriberID, &n.HasClaims) }
+	scan := func(rows *sql.Rows, n *parked.Name) error {
+		var idle int64
+		err := rows.Scan(&n.Name, &n.SubscriberID, &n.HasClaims, &idle)
+		n.Idle = time.Duration(idle) * time.Microsecond
+		return err
+	}
 	if err = p.exists(ctx); err == nil {
 		names, err = gather(ctx, p, scan, p.names)
 	}

@@ -64,7 +64,8 @@ func statements(expand func(text string) string) Statements {
 
 		names: expand(`select name,
 				coalesce((select subscriber_id from {schema}idempotency_parked p {by due} where p.name = n.name limit 1), ''),
-				(select 1 from {schema}idempotency_claim c where c.subscriber_id = n.name limit 1) is not null
+				(select 1 from {schema}idempotency_claim c where c.subscriber_id = n.name limit 1) is not null,
+				case served_at when 0 then 0 else {now} - served_at end
 			from {schema}idempotency_parked_name n order by name {bounded}`),
 		lastTopic: expand("select topic from {schema}idempotency_claim where subscriber_id = ? order by claimed_at desc limit 1"),
 		miscount: expand(`select events <> (select count(*) from {schema}idempotency_parked {by due} where name = ?)
