@@ -30,9 +30,9 @@ type poller struct {
 }
 
 // watch wakes the scheduler until the result is called.
-func (s *scheduler) watch() (stop func()) {
+func (s *scheduler) watch(ctx context.Context) (stop func()) {
 	key := pollerKey{s.sub.table, s.sub.interval()}
-	p, leave := pollers.join(key, func() *poller { return startPoller(key, newSparseLog(s.sub.logger)) })
+	p, leave := pollers.join(key, func() *poller { return startPoller(ctx, key, newSparseLog(s.sub.logger)) })
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.schedulers[s] = s.sub.name
@@ -46,8 +46,9 @@ func (s *scheduler) watch() (stop func()) {
 	}
 }
 
-func startPoller(key pollerKey, log *sparseLog) *poller {
-	ctx, cancel := context.WithCancel(context.Background())
+// startPoller returns a poller that outlasts ctx, because other subscriptions may join it.
+func startPoller(ctx context.Context, key pollerKey, log *sparseLog) *poller {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
 	p := &poller{pollerKey: key, log: log, stop: func() { cancel(); running.Wait() }, schedulers: make(map[*scheduler]string)}
 	running.Go(func() { p.run(ctx) })

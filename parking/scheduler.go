@@ -61,7 +61,7 @@ func (s *scheduler) beginRelease() {
 
 // run returns when ctx has ended and all workers have.
 func (s *scheduler) run(ctx context.Context) {
-	defer s.watch()()
+	defer s.watch(ctx)()
 	rolledOut := time.After(rollout)
 	for ctx.Err() == nil {
 		mayBeDue := false

@@ -118,7 +118,7 @@ type Stats struct {
 	IsServed, IsFull bool
 }
 
-// Group is the events of one name whose errors left them in the same [State], and either differ only in IDs and numbers or name the
+// Group is the events of one name whose errors left them in the same [State]. The errors differ only in IDs and numbers, or name the
 // same unavailable service. Events that are [Behind] others belong to no group.
 type Group struct {
 	// ID is the same for all such errors. Token stands for the events that are counted here, without those that join the group later.
