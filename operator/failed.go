@@ -1,11 +1,9 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -118,20 +116,12 @@ func (g failureGroup) State() string {
 }
 
 // Errors counts the different errors, as the table of parked events does.
-func (g failureGroup) Errors() (e parked.Errors) {
+func (g failureGroup) Errors() parked.Errors {
 	counts := make(map[string]int64)
 	for _, f := range g {
 		counts[f.Error]++
 	}
-	texts := slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) })
-	for i, text := range texts {
-		if i < perPage {
-			e.Commonest = append(e.Commonest, parked.ErrorCount{Error: text, Events: counts[text]})
-		} else {
-			e.More, e.MoreEvents = e.More+1, e.MoreEvents+counts[text]
-		}
-	}
-	return e
+	return parked.ListErrors(counts, perPage)
 }
 
 // token stands for the events of the group, without those that fail later.

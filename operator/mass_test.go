@@ -144,23 +144,28 @@ func TestAmbiguousIDChangesNothing(t *testing.T) {
 func TestQuestionListsErrors(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	codes := []int{404, 404, 401, 401, 401}
-	for i := range 22 {
-		codes = append(codes, 500+i/2, 600+i)
+	// Each error names its order. The rare status codes come last, and 21 pairs of code and shard are one too many for the list.
+	var texts []string
+	for i := range 30 {
+		texts = append(texts, fmt.Sprintf("order O-%d: shard 0: status 401", i))
 	}
-	for i, code := range codes {
-		s.stick(t, fmt.Sprint("parked/", i), fmt.Sprint("status ", code), "")
-		s.fail(t, fmt.Sprint("failed/", i), fmt.Sprint("status ", code))
+	texts = append(texts, "order O-30: shard 0: status 404", "order O-31: shard 0: status 404")
+	for i := range 19 {
+		texts = append(texts, fmt.Sprintf("order O-%d: shard %d: status %d", 32+i, 1+i%2, 500+i/2))
 	}
-	group := parked.GroupOf("status 1")
+	for i, text := range texts {
+		s.stick(t, fmt.Sprint("parked/", i), text, "")
+		s.fail(t, fmt.Sprint("failed/", i), text)
+	}
+	group := parked.GroupOf(texts[0])
 
 	for _, action := range []string{"discard-group", "dismiss-group"} {
 		body, out := s.get(t, "?of=billing&id="+group+"&do="+action), s.run(t, action, "billing", group)
-		require.Contains(t, body, "<dt>3 events</dt><dd>status 401</dd><dt>2 events</dt><dd>status 404</dd>")
-		require.Regexp(t, `3 events: status 401\n +error +2 events: status 404`, out)
+		require.Contains(t, body, "<dt>30 events</dt><dd>order …: shard 0: status 401</dd><dt>2 events</dt><dd>order …: shard 0: status 404</dd>")
+		require.Regexp(t, `30 events: order …: shard 0: status 401\n +error +2 events: order …: shard 0: status 404`, out)
 		for _, text := range []string{body, out} {
 			require.Equal(t, 20, strings.Count(text, "status "))
-			require.Contains(t, text, "Not shown: 15 other errors of 15 events.")
+			require.Contains(t, text, "Not shown: 1 other error of 1 event.")
 		}
 	}
 }

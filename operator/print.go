@@ -54,7 +54,7 @@ func (c *command) list(s *status) error {
 	}
 	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush())
 	for _, p := range onPage(s.InManyGroups(), 1) {
-		fmt.Fprintf(c.out, "\nTo retry all groups of %s, run: retry-all %q\n", visible(p.Name), p.Name)
+		fmt.Fprintf(c.out, "\nTo retry all groups of %s, use the command retry-all %q\n", visible(p.Name), p.Name)
 	}
 	if s.Next() > 0 {
 		fmt.Fprintf(c.out, "\nThese are the first %d of each. To get all, use --json.\n", perPage)

@@ -38,6 +38,7 @@ func TestOnlyTheKeyOfAFailedEventWaits(t *testing.T) {
 		s.awaitParked()
 		s.awaitEffects("ship", "a0 b1 b2 a1 a2 a3 a4")
 		s.awaitEffects("bill", "a2")
+		s.log.Await(t, "no event is parked any more", "name=ship")
 		require.Len(t, s.log.With("level=ERROR"), 1, "only the first failure is an error")
 	})
 }

@@ -30,7 +30,7 @@ func (t *ticket) report(v parked.Verdict, f parked.Failure) {
 	case !isFirst && f.State == parked.Unavailable:
 		log.error("parking: events wait for an unavailable service; they go on when a probe succeeds", v.Err)
 	default:
-		v.Logger.Info(text, watermill.LogFields{"err": v.Err.Error()})
+		v.Logger.Info(text, watermill.LogFields{"err": v.Err.Error(), "times_parked": f.Attempts})
 	}
 }
 

@@ -62,7 +62,7 @@ func (s *scheduler) beginRelease() {
 // run returns when ctx has ended and all workers have.
 func (s *scheduler) run(ctx context.Context) {
 	defer s.watch(ctx)()
-	rolledOut := time.After(rollout)
+	rolledOut, hadEvents := time.After(rollout), false
 	for ctx.Err() == nil {
 		mayBeDue := false
 		select {
@@ -75,6 +75,10 @@ func (s *scheduler) run(ctx context.Context) {
 			note()
 			mayBeDue = true
 		case backlog := <-s.polled:
+			if hadEvents && backlog.Events == 0 {
+				s.sub.log.logger.Info("parking: no event is parked any more", nil)
+			}
+			hadEvents = backlog.Events > 0
 			if mayBeDue = backlog.IsDue; mayBeDue {
 				s.outage.allowOne()
 			} else if s.running == 0 {

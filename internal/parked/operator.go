@@ -34,20 +34,6 @@ type Selection struct {
 	Token, Name string
 }
 
-// Errors are the different errors of a group.
-type Errors struct {
-	// Commonest begins with the error that most events have.
-	Commonest []ErrorCount
-	// More counts the errors that are left out, and MoreEvents their events.
-	More, MoreEvents int64
-}
-
-// ErrorCount says how many events have an error.
-type ErrorCount struct {
-	Error  string
-	Events int64
-}
-
 // Progress says how far the retries since a moment have got.
 type Progress struct {
 	// Now is the database's time in microseconds.

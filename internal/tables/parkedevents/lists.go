@@ -58,19 +58,15 @@ func (p *Table) Errors(ctx context.Context, token string, limit int) (e parked.E
 	if err != nil {
 		return e, err
 	}
-	// MySQL may compare only the first max_sort_length bytes of a long text.
-	counts := "select min(id) as first_id, count(*) as events " + fromFirst + " and error_group = ? and joined <= ? group by " +
-		tables.Choose(p.tables.Dialect, "error", "sha2(error, 256)", "error")
-	scan := func(rows *sql.Rows, c *parked.ErrorCount) error {
-		return rows.Scan(&e.More, &e.MoreEvents, &c.Events, encodedText{&c.Error})
+	counts := make(map[string]int64)
+	scan := func(rows *sql.Rows, _ *struct{}) error {
+		var text string
+		err := rows.Scan(encodedText{&text})
+		counts[text]++
+		return err
 	}
-	e.Commonest, err = show(ctx, p, scan, `select total.*, g.events, (select {bytes error} from {schema}idempotency_parked where id = first_id)
-		from (select count(*) as texts, sum(events) as events from (`+counts+`) c) total, (`+counts+` order by events desc, first_id limit ?) g
-		order by g.events desc, first_id {bounded}`, name, group, revision, name, group, revision, pageSize(limit))
-	for _, c := range e.Commonest {
-		e.More, e.MoreEvents = e.More-1, e.MoreEvents-c.Events
-	}
-	return e, err
+	_, err = show(ctx, p, scan, "select {bytes error} "+fromFirst+" and error_group = ? and joined <= ? {bounded}", name, group, revision)
+	return parked.ListErrors(counts, limit), err
 }
 
 // Progress implements [parked.Operator].
