@@ -35,6 +35,16 @@ const (
 	manySameKeys = 20
 )
 
+// These limits apply to new events while their keys catch up.
+const (
+	// successesPerPass makes the table shrink at three quarters of the speed of its retries, whatever the traffic.
+	successesPerPass = 4
+	// quickSuccession is the longest time between two successes. With slower handlers, the cost of the table does not matter.
+	quickSuccession = 100 * time.Millisecond
+	// maxYield stays far below the ack deadlines of brokers.
+	maxYield = time.Second
+)
+
 const (
 	// probesPerSuccess lets the events of a service follow at full speed, unless two thirds of them still fail.
 	probesPerSuccess = 3

@@ -90,6 +90,39 @@ func TestSubscriberThatAnnouncesNothingGetsAsManyRetriesAsItDelivers(t *testing.
 	})
 }
 
+// New events of the key come faster than the handler can work, so without a delay all of them would pass through the table.
+func TestNewEventsWaitInTheBrokerWhileTheirKeyCatchesUp(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		const backlog, later = 30, 30
+		s := newShop(t)
+		s.atOnce = 2
+		var ids []string
+		for i := range backlog + later {
+			ids = append(ids, fmt.Sprint("a", i))
+		}
+		working := make(chan struct{}, len(ids))
+		in := s.start(func(*message.Message) error {
+			if !s.isFixed.Load() {
+				return errBroken
+			}
+			<-time.After(20 * time.Millisecond)
+			working <- struct{}{}
+			return nil
+		})
+		in.ship.send(ids[:backlog]...)
+		s.isFixed.Store(true)
+		await.Receive(t, working)
+
+		in.ship.send(ids[backlog:]...)
+
+		s.awaitEffects("ship", strings.Join(ids, " "))
+		var everParked int
+		require.NoError(t, s.pool.QueryRow(t.Context(), "select last_value from idempotency_parked_id_seq").Scan(&everParked))
+		require.Less(t, everParked, backlog+later/2)
+	})
+}
+
 func TestSlowFailuresLeaveMostOfTheCapacityToTheBroker(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

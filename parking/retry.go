@@ -58,11 +58,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 	state, isProcessed := t.outcome()
-	if isProcessed && isAcked {
-		s.surplus.Add(1)
-	} else {
-		s.surplus.Add(-1)
-	}
+	s.pace.note(isProcessed && isAcked)
 
 	s.log.use(closing, func(timed context.Context) (err error) {
 		switch {

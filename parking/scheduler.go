@@ -82,7 +82,7 @@ func (s *scheduler) run(ctx context.Context) {
 			if mayBeDue = backlog.IsDue; mayBeDue {
 				s.outage.allowOne()
 			} else if s.running == 0 {
-				s.sub.surplus.Store(0)
+				s.sub.pace.reset()
 			}
 			// No further event can have failed before the release began, so it stays drained.
 			if s.release.isDrained = s.release.isDrained || !backlog.HasRetrying; !s.release.isDrained {
@@ -100,17 +100,12 @@ func (s *scheduler) run(ctx context.Context) {
 	}
 }
 
-// room returns how many more events may be taken. Retries begin with a quarter of the capacity, and each success adds one while each
-// failure takes one away. So a backlog gets the whole capacity, but events that keep failing slowly leave most of it to the broker.
+// room returns how many more events may be taken.
 func (s *scheduler) room() int {
 	if s.isSuspectRunning {
 		return 0
 	}
-	most := max(s.sub.share.atOnce(), minWorkers)
-	least, surplus := max(most/4, minWorkers), s.sub.surplus.Load()
-	workers := min(max(least+int(surplus), least), most)
-	s.sub.surplus.Add(int64(workers-least) - surplus)
-	return min(workers-s.running, maxLeased)
+	return min(s.sub.pace.workers(s.sub.share.atOnce())-s.running, maxLeased)
 }
 
 func (s *scheduler) startProbes(ctx context.Context, p *prober) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"sync"
-	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -29,8 +28,7 @@ type subscription struct {
 	log      *sparseLog
 
 	share *share
-	// surplus counts the retries that have succeeded lately, minus those that have failed.
-	surplus atomic.Int64
+	pace  *pace
 
 	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
 	lastKey  string
@@ -39,7 +37,7 @@ type subscription struct {
 
 func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 	return &subscription{
-		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message),
+		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message), pace: newPace(),
 		log: newSparseLog(l.logger.With(watermill.LogFields{"name": s.name, "topic": topic})),
 	}
 }

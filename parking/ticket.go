@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -24,7 +25,8 @@ type ticket struct {
 	retry   *parked.Leased
 	isProbe bool
 	// sameKeys counts the broker's messages in a row with this ordering key.
-	sameKeys int
+	sameKeys   int
+	hasYielded atomic.Bool
 	// begun and ended are closed when the middleware first gets the message, and when it first returns.
 	begun, ended chan struct{}
 
@@ -80,6 +82,10 @@ func (t *ticket) Gate() *parked.Gate {
 
 // Park implements [parked.Ticket].
 func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, error) {
+	// The key may have drained while the message waited. Parking the event then would close the key again.
+	if v.State == parked.Behind && !t.hasYielded.Swap(true) && t.sub.pace.yield(ctx) {
+		return "", parked.ErrAskAgain
+	}
 	f := t.schedule(v)
 	if err := t.save(ctx, v, f); err != nil {
 		return "", err

@@ -21,10 +21,10 @@ import (
 // events at once, and gets five eighths of what it can do. The events have 60 keys, and keep coming.
 func BenchmarkRecovery(b *testing.B) {
 	if !isLong() {
-		b.Skip("takes three minutes; set IDEMPOTENCY_TEST_LONG=1")
+		b.Skip("takes four minutes; set IDEMPOTENCY_TEST_LONG=1")
 	}
 	for _, broker := range []string{"kafka", "rabbitmq"} {
-		for _, work := range []time.Duration{500 * time.Millisecond, 100 * time.Millisecond} {
+		for _, work := range []time.Duration{500 * time.Millisecond, 100 * time.Millisecond, 25 * time.Millisecond} {
 			b.Run(fmt.Sprintf("broker=%s/handler=%v", broker, work), func(b *testing.B) { benchmarkRecovery(b, brokers.Keyed[broker], work) })
 		}
 	}

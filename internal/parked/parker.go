@@ -17,6 +17,9 @@ import (
 // ErrBehind ends an attempt before its handler.
 var ErrBehind = errors.New("an earlier event with the same key is parked")
 
+// ErrAskAgain comes from [Parker.Park] if the event should have another attempt at once, because its key may be open by now.
+var ErrAskAgain = errors.New("the key may be open by now")
+
 // Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
 type Parker struct {
 	ticket Ticket

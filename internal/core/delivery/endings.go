@@ -112,6 +112,9 @@ func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error)
 			d.reportParked(state, kind, cause)
 			return false, nil
 		}
+		if errors.Is(err, parked.ErrAskAgain) {
+			return true, nil
+		}
 
 		err = fmt.Errorf("cannot park the event: %w; its own error: %s", err, cause.Error())
 		mayRetry = d.pause(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)

@@ -61,7 +61,7 @@ func (postgreSQL) statements(in func(text string) string) Statements {
 
 		// A duplicate that waits for a claim does not count.
 		rowWaits: in(`select count(*), count(*) filter (where waits), coalesce(mode() within group (order by query) filter (where waits), '') from (
-				select query, wait_event in ('tuple', 'transactionid') and query not like '%idempotency_claim%' as waits
+				select query, wait_event in ('tuple', 'transactionid') and query !~ 'idempotency_(claim|parked)' as waits
 				from pg_stat_activity where datname = current_database() and pid = any(array(
 					select pid from pg_locks where relation = to_regclass('{schema}idempotency_claim') and mode = 'RowExclusiveLock'))
 			) event`),

@@ -20,8 +20,9 @@ func testHotRow(t *testing.T, open Open) {
 		statement string
 		lines     int
 	}{
-		"Row":   {"update {schema}.total set n = n + 1", 1},
-		"Other": {"select pg_advisory_xact_lock(hashtext('{schema}'))", 0},
+		"Row":     {"update {schema}.total set n = n + 1", 1},
+		"Parking": {"update {schema}.total as idempotency_parked_name set n = n + 1", 0},
+		"Other":   {"select pg_advisory_xact_lock(hashtext('{schema}'))", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := setup(t, open, pgtest.Config(t, 11))
