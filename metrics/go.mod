@@ -7,7 +7,7 @@ require (
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/prometheus/client_golang v1.23.0
 	github.com/stretchr/testify v1.12.1
-	github.com/watermill-idempotency/idempotency v0.0.0-20261226103445-4dde285517c2
+	github.com/watermill-idempotency/idempotency v0.0.0-20261226112307-bb046875b380
 )
 
 require (
