@@ -25,20 +25,24 @@ type poller struct {
 	log  *sparseLog
 	stop func()
 
-	mu         sync.Mutex
-	schedulers map[*scheduler]string
+	mu sync.Mutex
+	// schedulers has those of each name. A name has several if the process runs several instances of its handler.
+	schedulers map[string][]*scheduler
 }
 
 // watch wakes the scheduler until the result is called.
 func (s *scheduler) watch(ctx context.Context) (stop func()) {
-	key := pollerKey{s.sub.table, s.sub.interval()}
+	name, key := s.sub.name, pollerKey{s.sub.table, s.sub.interval()}
 	p, leave := pollers.join(key, func() *poller { return startPoller(ctx, key, newSparseLog(s.sub.logger)) })
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.schedulers[s] = s.sub.name
+	p.schedulers[name] = append(p.schedulers[name], s)
 	return func() {
 		p.mu.Lock()
-		delete(p.schedulers, s)
+		p.schedulers[name] = slices.DeleteFunc(p.schedulers[name], func(other *scheduler) bool { return other == s })
+		if len(p.schedulers[name]) == 0 {
+			delete(p.schedulers, name)
+		}
 		p.mu.Unlock()
 		if leave() {
 			p.stop()
@@ -50,7 +54,7 @@ func (s *scheduler) watch(ctx context.Context) (stop func()) {
 func startPoller(ctx context.Context, key pollerKey, log *sparseLog) *poller {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
-	p := &poller{pollerKey: key, log: log, stop: func() { cancel(); running.Wait() }, schedulers: make(map[*scheduler]string)}
+	p := &poller{pollerKey: key, log: log, stop: func() { cancel(); running.Wait() }, schedulers: make(map[string][]*scheduler)}
 	running.Go(func() { p.run(ctx) })
 	return p
 }
@@ -82,7 +86,7 @@ func (p *poller) run(ctx context.Context) {
 // serve leaves signs of life, and logs the events of names that have none. By the first round, all handlers of the service have started.
 func (p *poller) serve(ctx context.Context, backlogs []parked.Backlog, round int) {
 	p.mu.Lock()
-	names := slices.Collect(maps.Values(p.schedulers))
+	names := slices.Collect(maps.Keys(p.schedulers))
 	p.mu.Unlock()
 	var withEvents, wanted []string
 	p.log.use(ctx, func(ctx context.Context) (err error) {
@@ -111,10 +115,8 @@ func (p *poller) serve(ctx context.Context, backlogs []parked.Backlog, round int
 func (p *poller) each(name string, do func(s *scheduler)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for s, its := range p.schedulers {
-		if its == name {
-			do(s)
-		}
+	for _, s := range p.schedulers[name] {
+		do(s)
 	}
 }
 
