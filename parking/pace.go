@@ -52,8 +52,8 @@ func (p *pace) workers(capacity int) int {
 
 // yield delays a message that would be parked behind others, while retries succeed in quick succession. It reports whether it waited.
 //
-// The way through the table costs several times as much as a quick handler. If all new events took it, the table would never
-// empty. So they wait in the broker instead, and only one is parked for every few that leave.
+// Parking and retrying an event costs several times as much as a quick handler. If all new events were parked, the table would never
+// empty. So they wait in the broker, and one of them is parked after each [successesPerPass] successful retries.
 func (p *pace) yield(ctx context.Context) (hasWaited bool) {
 	for began := time.Now(); p.isCatchingUp() && time.Since(began) < maxYield; hasWaited = true {
 		select {

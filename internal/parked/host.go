@@ -42,7 +42,7 @@ type hostFinder = func(tag Tag) (*Host, error)
 
 // WithHost returns a context for Subscribe, in which [FindHost] asks find until stop is called. A router may have several middlewares,
 // so those in ctx are asked next.
-func WithHost(ctx context.Context, find func(tag Tag) (*Host, error)) (_ context.Context, stop func()) {
+func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop func()) {
 	var isStopped atomic.Bool
 	return context.WithValue(ctx, hostKey{}, func(tag Tag) (*Host, error) {
 		if isStopped.Load() {
