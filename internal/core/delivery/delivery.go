@@ -184,7 +184,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	}
 	// A nested handler must not wait for the turn that its caller holds.
 	if handlerctx.From(d.Ctx) == nil {
-		defer d.Turns.Take()()
+		defer d.Turns.Take(d.claim.SubscriberID)()
 	}
 
 	// The store begins a transaction and claims the event in it.

@@ -81,7 +81,7 @@ func (d *delivery) situation() retry.Situation {
 // pause waits as the step says, and reports whether another attempt follows.
 func (d *delivery) pause(step retry.Step, err error) bool {
 	if step.TakeTurns {
-		d.Turns.Begin()
+		d.Turns.Begin(d.claim.SubscriberID)
 	}
 	if step.WaitsFor != "" {
 		d.watch.WaitFor(step.WaitsFor, err)

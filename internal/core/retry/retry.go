@@ -71,7 +71,7 @@ type Step struct {
 	Fault fault.Kind
 	// WaitsFor is empty unless the wait deserves a log line.
 	WaitsFor fault.Reason
-	// TakeTurns makes the next attempts of the process run one at a time.
+	// TakeTurns makes the next attempts of the subscriber run one at a time.
 	TakeTurns bool
 	Wait      Wait
 }

@@ -1,36 +1,57 @@
 package wait
 
 import (
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // Turns keeps events that change the same rows in different orders from colliding again and again. After a deadlock, some attempts
-// of this process run one at a time.
+// of that subscriber run one at a time. Subscribers without deadlocks never wait.
+//
+// The subscribers with recent deadlocks share one queue, because no database error says whose transaction was the other one.
 type Turns struct {
-	left    atomic.Int64
+	mu sync.Mutex
+	// left has the number of turns that each subscriber must still take.
+	left    map[string]int
 	running chan struct{}
 }
 
 // NewTurns returns turns that let all attempts pass.
-func NewTurns() *Turns { return &Turns{running: make(chan struct{}, 1)} }
+func NewTurns() *Turns { return &Turns{left: make(map[string]int), running: make(chan struct{}, 1)} }
 
-// Begin makes the next attempts take turns.
-func (t *Turns) Begin() { t.left.Store(limits.TurnsAfterDeadlock) }
+// Begin makes the next attempts of a subscriber take turns.
+func (t *Turns) Begin(subscriberID string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.left[subscriberID] = limits.TurnsAfterDeadlock
+}
 
-// Take waits until no other attempt runs, if there was a recent deadlock.
-func (t *Turns) Take() (done func()) {
-	if t.left.Load() <= 0 {
+// Take waits until no other attempt has the turn, if the subscriber had a recent deadlock.
+func (t *Turns) Take(subscriberID string) (done func()) {
+	if !t.use(subscriberID, 1) {
 		return func() {}
 	}
 	select {
 	case t.running <- struct{}{}:
-		return func() { t.left.Add(-1); <-t.running }
+		return func() { <-t.running }
 	// An attempt that hangs must not stop all others.
 	case <-time.After(limits.TurnTimeout):
-		t.left.Store(0)
+		t.use(subscriberID, limits.TurnsAfterDeadlock)
 		return func() {}
 	}
+}
+
+// use subtracts n of the subscriber's turns, and reports whether it had any.
+func (t *Turns) use(subscriberID string, n int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	left, hasTurns := t.left[subscriberID]
+	if left > n {
+		t.left[subscriberID] = left - n
+	} else {
+		delete(t.left, subscriberID)
+	}
+	return hasTurns
 }
