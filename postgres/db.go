@@ -17,8 +17,8 @@ import (
 
 // DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.
 //
-// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint. If a savepoint needs
-// another isolation level, the handler runs again. With any other context, DB uses the pool. After the handler has returned, its
+// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the
+// level of [WithIsolation]. With any other context, DB uses the pool. After the handler has returned, its
 // context leads to an error that wraps [idempotency.ErrTxEnded]. The guide docs/guides/repositories.md lists the differences from
 // the pool. The transactions of a message share their locks, so do not run them in parallel. DB is safe for concurrent use.
 //

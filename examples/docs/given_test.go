@@ -31,6 +31,7 @@ import (
 	wsql3 "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
 	wsql "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
+	"github.com/ThreeDotsLabs/watermill/components/requestreply"
 	"github.com/ThreeDotsLabs/watermill/components/requeuer"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
@@ -71,7 +72,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -185,31 +186,6 @@ func TestBusSetsTheEventID(t *testing.T) {
 		msg.Ack()
 	}
 	require.ErrorContains(t, bus.Publish(t.Context(), Order{}), "EventID")
-}
-
-func TestFailedCommandsRollBack(t *testing.T) {
-	t.Parallel()
-	store := idempotencytest.NewMemStore()
-	router, broker := newRouter(t, store)
-	processor, err := cqrs.NewCommandProcessorWithConfig(router, cqrs.CommandProcessorConfig{
-		GenerateSubscribeTopic: func(cqrs.CommandProcessorGenerateSubscribeTopicParams) (string, error) { return "orders", nil },
-		SubscriberConstructor: func(cqrs.CommandProcessorSubscriberConstructorParams) (message.Subscriber, error) {
-			return broker, nil
-		},
-		Marshaler:                cqrs.JSONMarshaler{},
-		AckCommandHandlingErrors: true,
-		OnHandle:                 handleOrRollBack,
-	})
-	require.NoError(t, err)
-	attempts := 0
-	require.NoError(t, processor.AddHandlers(cqrs.NewCommandHandler("create-label", func(ctx context.Context, _ *OrderPlaced) error {
-		attempts++
-		return errors.Join(write(ctx, fmt.Sprint("attempt ", attempts)), failFirst(attempts))
-	})))
-
-	publish(t, router, broker, OrderPlaced{})
-
-	require.Equal(t, []string{"attempt 2"}, store.Effects())
 }
 
 func TestEventGroupHasOneTransaction(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
@@ -69,7 +70,7 @@ func BenchmarkSQLStore(b *testing.B) {
 func BenchmarkMySQL(b *testing.B) {
 	for _, conns := range []int{1, 8} {
 		b.Run(fmt.Sprintf("conns=%d", conns), func(b *testing.B) {
-			db, store := setupMySQL(b, conns, "create table label (order_id varchar(255) primary key); create table plain like label")
+			db, store := setupMySQL(b, conns, "", "create table label (order_id varchar(255) primary key); create table plain like label")
 			handle := deliver(b, store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
 				_, err := store.DB().ExecContext(ctx, "insert into label values (?)", eventID)
 				return nil, err
@@ -91,49 +92,61 @@ func BenchmarkMySQL(b *testing.B) {
 	}
 }
 
-// What does it cost on MySQL that a handler runs as Serializable, because it reads before its transaction?
-func BenchmarkSerializable(b *testing.B) {
-	const conns = 8
-	for _, rows := range []int64{1000, 1} {
-		b.Run(fmt.Sprintf("rows=%d", rows), func(b *testing.B) {
-			pool, store := setupMySQL(b, conns, "create table stock (id integer primary key auto_increment, n integer); insert into stock (n) values (0)"+strings.Repeat(", (0)", 999))
-			var next atomic.Int64
-			// A first read without a table takes the same round trip, but no snapshot.
-			sell := func(ctx context.Context, db *sql.DB, first string) error {
-				id := 1 + next.Add(1)%rows
-				if _, err := db.ExecContext(ctx, first, id); err != nil {
-					return err
-				}
-				tx, err := db.BeginTx(ctx, nil)
-				if err != nil {
-					return err
-				}
-				defer func() { _ = tx.Rollback() }()
-				for _, statement := range []string{"update stock set n = n - 1 where id = ?", "select n from stock where id = ?"} {
-					if _, err := tx.ExecContext(ctx, statement, id); err != nil {
-						return err
-					}
-				}
-				return tx.Commit()
-			}
-			handler := func(store *sqlstore.Store, first string) func(ctx context.Context, eventID string) error {
-				handle := deliver(b, store, func(ctx context.Context, _ string) ([]*message.Message, error) {
-					return nil, sell(ctx, store.DB(), first)
-				})
-				return func(ctx context.Context, eventID string) error { return handle(ctx, first+eventID) }
-			}
-			other, err := sqlstore.New(b.Context(), pool, sqlstore.MySQL())
-			require.NoError(b, err)
-			const read = "select n from stock where id = ?"
-			compare(b, 50*conns,
-				process(b, "serializable", conns, handler(store, read)),
-				process(b, "default", conns, handler(other, "select ?")),
-				process(b, "plain", conns, func(ctx context.Context, _ string) error { return sell(ctx, pool, read) }))
+// What does the isolation level cost on MySQL? The handler reads a row, calls a service for 5 ms, and creates an order unless it exists.
+// The IDs rise, and no two events have the same order.
+func BenchmarkMySQLLevels(b *testing.B) {
+	const conns, events = 16, 480
+	const tables = "create table customer as select 1 as id; create table orders (id integer primary key)"
+	var report []func()
+	placing := func(name, poolLevel string, opts ...sqlstore.Option) contender {
+		_, store := setupMySQL(b, conns, poolLevel, tables, opts...)
+		var next, runs, deadlocks atomic.Int64
+		report = append(report, func() {
+			b.ReportMetric(float64(runs.Load()*events)/float64(next.Load()), name+"-runs")
+			b.ReportMetric(float64(deadlocks.Load()*events)/float64(next.Load()), name+"-deadlocks")
 		})
+		handle := deliver(b, store, func(ctx context.Context, id string) ([]*message.Message, error) {
+			runs.Add(1)
+			err := placeOrder(ctx, store.DB(), id)
+			if drivers.IsDeadlock(err) {
+				deadlocks.Add(1)
+			}
+			return nil, err
+		})
+		return process(b, name, conns, func(ctx context.Context, _ string) error { return handle(ctx, fmt.Sprint(next.Add(1))) })
+	}
+	compare(b, events,
+		placing("named", "", sqlstore.WithIsolation(sql.LevelReadCommitted)),
+		placing("pool", "READ-COMMITTED"),
+		placing("serializable", "", sqlstore.WithIsolation(sql.LevelSerializable)),
+		placing("guessed", ""))
+	for _, add := range report {
+		add()
 	}
 }
 
-func setupMySQL(b *testing.B, conns int, tables string) (*sql.DB, *sqlstore.Store) {
+func placeOrder(ctx context.Context, db *sql.DB, id string) error {
+	var n int
+	if err := db.QueryRowContext(ctx, "select id from customer").Scan(&n); err != nil {
+		return err
+	}
+	<-time.After(5 * time.Millisecond)
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+	if err := tx.QueryRowContext(ctx, "select count(*) from orders where id = "+id).Scan(&n); err != nil || n > 0 {
+		return err
+	}
+	if _, err := tx.ExecContext(ctx, "insert into orders values (?)", id); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+// setupMySQL leaves the pool at the server's level if poolLevel is empty.
+func setupMySQL(b *testing.B, conns int, poolLevel, tables string, opts ...sqlstore.Option) (*sql.DB, *sqlstore.Store) {
 	b.Helper()
 	config, err := mysql.ParseDSN(servers.Address(b, servers.MySQL) + "?multiStatements=true&interpolateParams=true")
 	require.NoError(b, err)
@@ -153,11 +166,17 @@ func setupMySQL(b *testing.B, conns int, tables string) (*sql.DB, *sqlstore.Stor
 		_, err := admin.ExecContext(context.WithoutCancel(b.Context()), "drop database "+config.DBName)
 		require.NoError(b, err)
 	})
+	if poolLevel != "" {
+		var variable string
+		row := admin.QueryRowContext(b.Context(), "show variables where variable_name in ('transaction_isolation', 'tx_isolation')")
+		require.NoError(b, row.Scan(&variable, new(string)))
+		config.Params = map[string]string{variable: "'" + poolLevel + "'"}
+	}
 	db := open()
 	_, err = db.ExecContext(b.Context(), tables)
 	require.NoError(b, err)
 	require.NoError(b, sqlstore.Migrate(b.Context(), db, sqlstore.MySQL()))
-	store, err := sqlstore.New(b.Context(), db, sqlstore.MySQL())
+	store, err := sqlstore.New(b.Context(), db, sqlstore.MySQL(), opts...)
 	require.NoError(b, err)
 	return db, store
 }

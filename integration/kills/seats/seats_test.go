@@ -4,6 +4,7 @@ package seats_test
 
 import (
 	"crypto/rand"
+	"database/sql"
 	"fmt"
 	"strconv"
 	"testing"
@@ -31,14 +32,20 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m)
 }
 
-// Only kills that interrupt a sale count, so the test sells shows until it has enough of those.
 func TestMySQLSellsEachSeatOnce(t *testing.T) {
+	t.Parallel()
+	t.Run("AtReadCommitted", func(t *testing.T) { sellSeats(t, sql.LevelReadCommitted) })
+	t.Run("WithoutANamedLevel", func(t *testing.T) { sellSeats(t, sql.LevelDefault) })
+}
+
+// sellSeats counts only kills that interrupt a sale, so it sells shows until it has enough of those.
+func sellSeats(t *testing.T, level sql.IsolationLevel) { //nolint:thelper // It is the body of a test.
 	t.Parallel()
 	run := killtest.Begin(t, 3)
 	run.Poll = 10 * time.Millisecond // A sale is over soon.
 	database := run.NewMySQLDatabase()
 	database.MultiStatements = true
-	s := service{Database: database.FormatDSN(), Queue: killtest.NewName()}
+	s := service{Database: database.FormatDSN(), Queue: killtest.NewName(), Level: level}
 	pool := run.Open("mysql", s.Database)
 	db := killtest.Must(openGORM(pool))
 	require.NoError(t, db.AutoMigrate(&show{}, &booking{}, &letter{}, &delivery{}))

@@ -59,6 +59,9 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 	if step.Action == retry.Again {
 		step.Action = retry.GiveUp(step.Fault, err, d.situation())
 	}
+	if fault.IsHiddenRefusal(err) {
+		err = fault.Permanent(err)
+	}
 	switch step.Action { //nolint:exhaustive // The default is Return.
 	case retry.Park:
 		return d.park(step.Fault, err)

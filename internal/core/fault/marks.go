@@ -34,6 +34,16 @@ func Permanent(err error) error {
 	return &markedError{error: err, mark: ErrPermanent}
 }
 
+var errHiddenRefusal = errors.New("hidden refusal")
+
+// HiddenRefusal marks the error of a statement whose data the database has refused, although the handler returned nil. The handler may
+// have told its caller that the command is refused, so the event must not take effect days later. It keeps its immediate retries,
+// which cure a lost race, and is then permanent.
+func HiddenRefusal(err error) error { return &markedError{error: err, mark: errHiddenRefusal} }
+
+// IsHiddenRefusal reports whether err has the mark of [HiddenRefusal].
+func IsHiddenRefusal(err error) bool { return errors.Is(err, errHiddenRefusal) }
+
 var errRefused = errors.New("refused")
 
 // Refusal returns a new error for a message that can never succeed.

@@ -45,6 +45,8 @@ type Config struct {
 	HasOneID       bool
 	// CheckParkingID returns an error if the options contradict the ID that a handler has in parking.Subscriber.
 	CheckParkingID func(handler, id string) error
+	// IsolatedIDs are the subscriber IDs for which the store has an isolation level.
+	IsolatedIDs []string
 
 	MaxHold time.Duration
 	Outages *progress.Outages
@@ -202,8 +204,8 @@ func (in *installation) subscribe(topic string) (end func()) {
 	})
 }
 
-// logUncovered names the handlers for which no Install was called, once for a router.
-func (m *Installer) logUncovered(router *message.Router, handlers []string) {
+// logUnmatched names the handlers for which no Install was called, and the isolation levels that reach no handler, once for a router.
+func (m *Installer) logUnmatched(router *message.Router, handlers []string) {
 	all := endStart(weak.Make(router))
 	if len(all) == 0 {
 		return
@@ -213,6 +215,12 @@ func (m *Installer) logUncovered(router *message.Router, handlers []string) {
 	})
 	if len(uncovered) > 0 {
 		m.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
+	}
+	for _, id := range m.IsolatedIDs {
+		if !m.IsRunning(id) {
+			m.Logger.Error("idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless another router has that handler",
+				nil, watermill.LogFields{"subscriber": id})
+		}
 	}
 }
 

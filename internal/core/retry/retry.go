@@ -130,8 +130,8 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 				step.WaitsFor = fault.CorrectSetup
 			}
 		}
-	// The table has the schedule of a parked event, so no retries in place are left.
-	case h.retries == p.Retries, s.IsParkedRetry, errors.Is(f.Err, fault.ErrPermanent):
+	// The table has the schedule of a parked event, so no retries in place are left. Only a hidden refusal gets no others.
+	case h.retries == p.Retries, s.IsParkedRetry && !fault.IsHiddenRefusal(f.Err), errors.Is(f.Err, fault.ErrPermanent):
 	default:
 		h.retries++
 		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerPause, N: h.retries, UsesRetry: true}

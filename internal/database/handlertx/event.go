@@ -4,6 +4,7 @@ package handlertx
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -31,15 +32,17 @@ type Conn interface {
 // Event is the transaction of one attempt. The mutex of its session guards it.
 type Event struct {
 	*Session
-	// IsSerializable says that the store must begin the transaction at that level instead of the pool's.
-	IsSerializable bool
+	// Level is the level at which the store must begin the transaction. The default level stands for the pool's.
+	Level sql.IsolationLevel
 	// HasSetAutocommit says that the connection must not return to the pool.
 	HasSetAutocommit bool
 
-	levels   *Levels
-	key      idempotency.Key
-	conn     Conn
-	snapshot snapshot
+	levels *Levels
+	key    idempotency.Key
+	conn   Conn
+	// isGuessed says that the subscriber has no named level. Only then is the snapshot followed.
+	isGuessed bool
+	snapshot  snapshot
 
 	// mayHaveEnded says that the handler may have committed the claim, and hasEnded that MySQL has confirmed it.
 	mayHaveEnded atomic.Bool
@@ -93,13 +96,13 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 			in.hasRead, in.hasCalled = true, in.hasCalled || effects.MayCall
 		}
 		switch {
-		case err != nil && e.conn.IsGone(ctx):
+		case err != nil && (sqlstate.NeedsNewTransaction(err) || e.conn.IsGone(ctx)):
 			// Only the text is kept, or a handler that retries after a deadlock would never stop.
 			e.broken = fmt.Errorf("%w: %s", errGone, err.Error())
 		case effects.MayEnd && e.hasLostClaim(ctx):
 			e.broken = ErrEnded
 		case e.hasSnapshot() && e.snapshot.hidesRow(effects, text, args, isEmpty, err):
-			return e.restart(true)
+			return e.restartAt(sql.LevelSerializable)
 		}
 		return err
 	})
@@ -132,7 +135,7 @@ func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effect
 	case effects.Commits != "":
 		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)
 	case e.hasSnapshot() && effects.MayRead && !e.snapshot.use(in):
-		return e.restart(true)
+		return e.restartAt(sql.LevelSerializable)
 	case in != nil && in.options.ReadOnly && effects.MayWrite && e.levels.Syntax == sqltext.PostgreSQL:
 		// The setting comes this late because it would also refuse writes beside the savepoint.
 		return e.conn.Control(ctx, "set transaction read only")
@@ -170,9 +173,9 @@ func (e *Event) Settle(ctx context.Context) error {
 			return errForgotten
 		}
 	}
-	if e.IsSerializable && e.begun == 0 && !e.mayHaveEnded.Load() {
+	if e.isRaised() && e.begun == 0 && !e.mayHaveEnded.Load() {
 		// This handler may rely on the pool's level, although an earlier event of the subscriber needed another.
-		if err := e.provide(e.levels.Default); err != nil {
+		if err := e.adapt(e.levels.Default); err != nil {
 			return err
 		}
 	}

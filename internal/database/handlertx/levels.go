@@ -1,111 +1,53 @@
 package handlertx
 
 import (
+	"cmp"
 	"database/sql"
-	"errors"
-	"iter"
-	"log/slog"
-	"strings"
-	"sync"
-	"unicode"
+	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// Levels chooses the isolation level for the events of a store. A savepoint cannot have a level of its own. If it needs one,
-// the attempt runs again as Serializable, and so do the subscriber's later events. Levels is safe for concurrent use.
+// Levels gives each event of a store its isolation level. It is safe for concurrent use.
 type Levels struct {
 	Syntax sqltext.Syntax
 	// Default is the level of the pool's transactions.
 	Default sql.IsolationLevel
-	// RoutinesRead says that any statement may read from the snapshot, through a trigger or a function.
-	RoutinesRead bool
-	// readers has the names that make a statement count as such a read.
-	readers map[string]bool
-
-	// Both maps say whether the next attempt is Serializable. An event has an entry between two attempts, so that the other
-	// events of its subscriber cannot take its level away each time.
-	subscribers, events sync.Map
+	// Named has the levels of WithIsolation by subscriber ID. The empty ID stands for all other subscribers.
+	Named map[string]sql.IsolationLevel
+	// Guesser serves the subscribers that have no named level.
+	Guesser
 }
 
-// AddReader notes a view, or a database with views, triggers or functions that read. A statement that names it may read from the snapshot,
-// even with a locking clause. Call AddReader before the first event.
-func (l *Levels) AddReader(name string) {
-	if l.readers == nil {
-		l.readers = make(map[string]bool)
-	}
-	// A short part, as in order-summary, is more likely to be another word of a statement.
-	var longest string
-	for part := range nameParts(name) {
-		if len(part) > len(longest) {
-			longest = part
-		}
-	}
-	l.readers[longest] = true
+// NamedSubscribers returns the subscriber IDs that have a level of their own.
+func (l *Levels) NamedSubscribers() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(l.Named)), func(id string) bool { return id == "" })
 }
 
-// hidesRead reports whether a text may read from the snapshot, although its own queries lock.
-func (l *Levels) hidesRead(text string) bool {
-	if len(l.readers) > 0 {
-		for part := range nameParts(text) {
-			if l.readers[part] {
-				return true
-			}
-		}
-	}
-	return l.RoutinesRead
-}
-
-// nameParts ignores quotes, because names may have them.
-func nameParts(text string) iter.Seq[string] {
-	return strings.FieldsFuncSeq(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-}
+// NeedsChoice reports whether some subscriber would start at MySQL's Repeatable Read, where ordinary code makes the store guess.
+func (l *Levels) NeedsChoice() bool { return l.hasOldSnapshots() && l.Named[""] == sql.LevelDefault }
 
 // NewEvent returns the state of an attempt whose transaction is about to begin on conn.
 func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn) *Event {
-	choice, isKnown := l.subscribers.Load(key.SubscriberID)
-	if isKnown {
-		if own, ok := l.events.LoadAndDelete(key); ok {
-			choice = own
-		}
+	e := &Event{Session: s, Level: cmp.Or(l.Named[key.SubscriberID], l.Named[""]), levels: l, key: key, conn: conn}
+	if e.isGuessed = e.Level == sql.LevelDefault; e.isGuessed {
+		e.Level = l.guess(key)
 	}
-	isSerializable, _ := choice.(bool)
-	return &Event{Session: s, IsSerializable: isSerializable, levels: l, key: key, conn: conn}
+	return e
 }
 
-var (
-	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
-	errTwoLevels = errors.New("BeginTx: one event cannot have two isolation levels; ask for the same in all its transactions")
-)
-
-// provide returns an error unless a savepoint protects what a transaction of that level would.
-func (e *Event) provide(level sql.IsolationLevel) error {
-	pool, isHigh := e.levels.Default, level > sql.LevelReadCommitted
+// grant returns the level of a repository's transaction, or an error if the event cannot provide what it asks for. A savepoint has
+// no level of its own.
+func (e *Event) grant(asked sql.IsolationLevel) (sql.IsolationLevel, error) {
 	switch {
-	case e.levels.Syntax == sqltext.PostgreSQL && pool <= sql.LevelReadCommitted:
-		// PostgreSQL's Serializable reads from one snapshot, so it cannot stand for Read Committed. A count after a lock would
-		// miss the rows of transactions at other levels.
-		if isHigh == e.IsSerializable {
-			return nil
-		}
-		if e.begun > 0 {
-			return errTwoLevels
-		}
-		return e.restart(isHigh)
-	case e.IsSerializable, e.hasEnded, pool == sql.LevelSerializable:
-		return nil
-	case level > pool, e.levels.Syntax == sqltext.PostgreSQL && !isHigh:
-		return e.restart(true)
+	case e.isGuessed:
+		asked = cmp.Or(asked, e.levels.Default)
+		return asked, e.adapt(asked)
+	case asked > e.Level:
+		return asked, fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; name that level with WithIsolation", asked, e.key.SubscriberID, e.Level)
 	}
-	return nil
-}
-
-func (e *Event) restart(asSerializable bool) error {
-	e.levels.events.Store(e.key, asSerializable)
-	if _, isLogged := e.levels.subscribers.Swap(e.key.SubscriberID, asSerializable); !isLogged {
-		slog.Info("idempotency: events now run as Serializable, because the handler's SQL is not safe at the pool's level; see docs/guides/repositories.md",
-			"subscriber", e.key.SubscriberID)
-	}
-	return e.Restart(errRestart)
+	return cmp.Or(asked, e.Level), nil
 }

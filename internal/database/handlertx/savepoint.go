@@ -46,9 +46,8 @@ var (
 // Begin begins a repository's transaction. It is rolled back when ctx ends.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
 	s := &Savepoint{event: e, ctx: ctx, options: options}
-	return s, e.do(ctx, func() error {
-		s.options.Isolation = cmp.Or(options.Isolation, e.levels.Default)
-		if err := e.provide(s.options.Isolation); err != nil {
+	return s, e.do(ctx, func() (err error) {
+		if s.options.Isolation, err = e.grant(options.Isolation); err != nil {
 			return err
 		}
 		e.begun++

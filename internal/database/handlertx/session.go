@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
@@ -76,9 +77,9 @@ func (s *Session) note(err error) {
 	s.blame(s.Judge(err))
 }
 
-func (s *Session) blame(fault idempotency.Fault) {
-	if fault == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
-		s.fault = fault
+func (s *Session) blame(culprit idempotency.Fault) {
+	if culprit == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
+		s.fault = culprit
 	}
 }
 
@@ -113,7 +114,11 @@ func (s *Session) HasDeadlocked() bool { return s.hasDeadlocked }
 func (s *Session) RolledBack(err error) error {
 	s.note(err)
 	if sqlstate.Of(err) == sqlstate.InFailedTransaction && s.failure != nil {
-		err = fmt.Errorf("a statement failed and the handler ignored its error; return it, or run the statement in a savepoint: %w", s.failure)
+		err = fmt.Errorf("a statement failed and the handler ignored its error; return it, use ON CONFLICT, or run the statement in a savepoint: %w", s.failure)
+		// An outage or a missing table says nothing about the event, so only other errors count as a refusal.
+		if s.fault == idempotency.FaultHandler && !s.IsSuspect() {
+			err = fault.HiddenRefusal(err)
+		}
 	}
 	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, err)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// snapshot follows MySQL's Repeatable Read. There, writes and locking reads see the newest rows, but all other reads see the rows
-// as they were at the first one. At Serializable, each read locks.
+// snapshot follows MySQL's Repeatable Read for the [Guesser]. There, writes and locking reads see the newest rows, but all other reads
+// see the rows as they were at the first one. At Serializable, each read locks.
 type snapshot struct {
 	isTaken bool
 	takenIn *Savepoint
@@ -22,8 +22,12 @@ type snapshot struct {
 	hasMissed, hasCollided bool
 }
 
+func (l *Levels) hasOldSnapshots() bool {
+	return l.Syntax == sqltext.MySQL && l.Default == sql.LevelRepeatableRead
+}
+
 func (e *Event) hasSnapshot() bool {
-	return e.levels.Syntax == sqltext.MySQL && e.levels.Default == sql.LevelRepeatableRead && !e.IsSerializable && !e.hasEnded
+	return e.levels.hasOldSnapshots() && e.Level == sql.LevelDefault && !e.hasEnded
 }
 
 // use notes a read. It reports whether the read's transaction would have this snapshot on a pool.

@@ -66,9 +66,11 @@ func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) 
 }
 
 // Levels returns what chooses the isolation level of handlers' transactions.
-func (t *Table) Levels(ctx context.Context) (levels *handlertx.Levels, err error) {
+func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel) (levels *handlertx.Levels, err error) {
 	err = t.tables.Access(func(db *sql.DB) error {
-		levels, err = t.levels(ctx, db)
+		if levels, err = t.levels(ctx, db); err == nil {
+			levels.Named = named
+		}
 		return err
 	})
 	return levels, tables.Describe("read the isolation level", err)
@@ -86,14 +88,22 @@ type Claimed struct {
 }
 
 // Insert begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
-func (t *Table) Insert(ctx context.Context, conn tables.Conn, c idempotency.Claim, isSerializable bool) (Claimed, error) {
+func (t *Table) Insert(ctx context.Context, conn tables.Conn, c idempotency.Claim, level sql.IsolationLevel) (Claimed, error) {
 	args := Args(c)
-	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, isSerializable)
+	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, level)
 	claimed.proof, claimed.args = t.proof, args
 	if t.tables.IsDuplicate(err) {
 		err = sql.ErrNoRows
 	}
 	return claimed, err
+}
+
+// isolation returns the clause that sets a level, or "" for the pool's.
+func isolation(level sql.IsolationLevel) string {
+	if level == sql.LevelDefault {
+		return ""
+	}
+	return " isolation level " + strings.ToLower(level.String())
 }
 
 func scanClaim(ctx context.Context, conn tables.Conn, text string, args []any) (c Claimed, err error) {

@@ -15,7 +15,7 @@ type dialect interface {
 	// levels returns how the pool isolates transactions.
 	levels(ctx context.Context, db *sql.DB) (*handlertx.Levels, error)
 	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
-	beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, isSerializable bool) (Claimed, error)
+	beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error)
 
 	// Check takes the mark that Claim returned, and Commit ends the transaction. One of them returns [handlertx.ErrEnded] unless the
 	// current transaction holds the claim.

@@ -58,9 +58,9 @@ func (mySQL) statements(in func(text string) string) Statements {
 }
 
 // beginWithClaim implements [dialect].
-func (d mySQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, isSerializable bool) (c Claimed, err error) {
-	if isSerializable {
-		text = d.HideSet("set transaction isolation level serializable;\n" + text)
+func (d mySQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (c Claimed, err error) {
+	if level != sql.LevelDefault {
+		text = d.HideSet("set transaction" + isolation(level) + ";\n" + text)
 	}
 	result, err := conn.ExecContext(ctx, text, args...)
 	if err != nil {

@@ -68,12 +68,8 @@ func (postgreSQL) statements(in func(text string) string) Statements {
 	}
 }
 
-func (postgreSQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, isSerializable bool) (Claimed, error) {
-	begin := "begin"
-	if isSerializable {
-		begin += " isolation level serializable"
-	}
-	if _, err := conn.ExecContext(ctx, begin); err != nil {
+func (postgreSQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error) {
+	if _, err := conn.ExecContext(ctx, "begin"+isolation(level)); err != nil {
 		return Claimed{}, err
 	}
 	return scanClaim(ctx, conn, text, args)

@@ -35,7 +35,7 @@ func (sqlite) statements(func(text string) string) Statements {
 	}
 }
 
-func (d sqlite) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, _ bool) (Claimed, error) {
+func (d sqlite) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, _ sql.IsolationLevel) (Claimed, error) {
 	if err := d.Begin(ctx, conn.Conn); err != nil {
 		return Claimed{}, err
 	}

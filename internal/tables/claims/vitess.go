@@ -29,14 +29,14 @@ func (d vitess) statements(in func(text string) string) Statements {
 // beginWithClaim implements [dialect]. By default, vtgate commits shards and keyspaces one by one, so a claim could commit alone.
 // It also rolls back after many errors that a handler may hide. Without autocommit, later statements then begin another transaction,
 // which [Claimed.Prove] keeps from committing.
-func (d vitess) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, isSerializable bool) (Claimed, error) {
+func (d vitess) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error) {
 	text = "set autocommit = 0, transaction_mode = 'single';\n" + text
-	if isSerializable {
-		text = "set session transaction isolation level serializable;\n" + text
+	if level != sql.LevelDefault {
+		text = "set session transaction" + isolation(level) + ";\n" + text
 	}
-	c, err := d.mySQL.beginWithClaim(ctx, conn, text, args, false)
-	if c.IsNewSession && !isSerializable {
-		c, err = d.mySQL.beginWithClaim(ctx, conn, "rollback;\n"+d.server.Reset+";\n"+d.server.ResetLevel+";\n"+text, args, false)
+	c, err := d.mySQL.beginWithClaim(ctx, conn, text, args, sql.LevelDefault)
+	if c.IsNewSession && level == sql.LevelDefault {
+		c, err = d.mySQL.beginWithClaim(ctx, conn, "rollback;\n"+d.server.Reset+";\n"+d.server.ResetLevel+";\n"+text, args, sql.LevelDefault)
 	}
 	c.IsNewSession = false
 	return c, err

@@ -36,6 +36,10 @@ type Parts struct {
 // Open finds the tables. Its errors wrap [idempotency.ErrSetup] if claims could not be written or would get lost. limit is that
 // of the pool.
 func Open(ctx context.Context, d tables.Dialect, access tables.Access, config tables.Config, limit conns.Limit) (p Parts, err error) {
+	named, err := config.NamedLevels()
+	if err != nil {
+		return p, err
+	}
 	err = access(func(db *sql.DB) error {
 		t, version, err := migrations.Inspect(ctx, d, db, config)
 		if err != nil {
@@ -59,7 +63,7 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 		return warnIfUnfamiliar(ctx, conn)
 	})
 	if err == nil {
-		p.Levels, err = p.Claims.Levels(ctx)
+		p.Levels, err = p.Claims.Levels(ctx, named)
 	}
 	return p, err
 }

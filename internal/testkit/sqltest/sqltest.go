@@ -22,15 +22,14 @@ type Backend struct {
 	*sqlstore.Store
 	Pool *sql.DB
 	// Schema is "main" on SQLite.
-	Schema string
-
-	dialect sqlstore.Dialect
+	Schema  string
+	Dialect sqlstore.Dialect
 }
 
 // Open migrates and opens a store. schema must exist and be empty; on SQLite it is "".
 func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	t.Helper()
-	b := Backend{Pool: db, Schema: schema, dialect: d}
+	b := Backend{Pool: db, Schema: schema, Dialect: d}
 	if d == sqlstore.SQLite() {
 		b.Schema = "main"
 	}
@@ -45,6 +44,19 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	return b
 }
 
+// With returns another store on the same tables, with these options.
+func (b Backend) With(t *testing.T, opts ...sqlstore.Option) Backend {
+	t.Helper()
+	if b.Dialect != sqlstore.SQLite() {
+		opts = append([]sqlstore.Option{sqlstore.WithSchema(b.Schema)}, opts...)
+	}
+	var err error
+	b.Store, err = sqlstore.New(t.Context(), b.Pool, b.Dialect, opts...)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, b.DB().Close()) })
+	return b
+}
+
 // Exec executes a statement on the pool. It puts the schema in the place of {schema}.
 func (b Backend) Exec(t *testing.T, statement string) {
 	t.Helper()
@@ -55,7 +67,7 @@ func (b Backend) Exec(t *testing.T, statement string) {
 // Write inserts an effect.
 func (b Backend) Write(ctx context.Context, tx any, name string) error {
 	argument := "$1"
-	if b.dialect == sqlstore.MySQL() {
+	if b.Dialect == sqlstore.MySQL() {
 		argument = "?"
 	}
 	return Execute("insert into "+b.Schema+".effect values ("+argument+")", name)(ctx, tx)
@@ -101,7 +113,7 @@ func (b Backend) ForStoretest() storetest.Backend {
 			"commit":   Execute("commit"),
 		},
 	}
-	if b.dialect == sqlstore.SQLite() {
+	if b.Dialect == sqlstore.SQLite() {
 		s.OneWriter = true
 		s.EndByHand["rollback and begin"] = Execute("rollback; begin")
 		s.EndByHand["commit and begin"] = Execute("commit; begin")
@@ -110,7 +122,7 @@ func (b Backend) ForStoretest() storetest.Backend {
 	for _, statement := range []string{"rollback and chain", "commit and chain"} {
 		s.EndByHand[statement] = Execute(statement)
 	}
-	if b.dialect == sqlstore.MySQL() {
+	if b.Dialect == sqlstore.MySQL() {
 		s.EndByHand["a procedure that commits"] = Execute("call " + b.Schema + ".implicit_commit()")
 		// The store refuses COMMIT on MySQL.
 		delete(s.EndByHand, "commit")

@@ -53,6 +53,11 @@ func TestPool(t *testing.T) {
 	pooltest.Run(t, drivers)
 }
 
+func TestPoolOfPackagePostgres(t *testing.T) {
+	t.Parallel()
+	pooltest.ComparePGX(t)
+}
+
 func TestORMs(t *testing.T) {
 	t.Parallel()
 	ormtest.Run(t, ormtest.Engine{

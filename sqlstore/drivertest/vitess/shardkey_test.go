@@ -120,12 +120,8 @@ func TestVitessShardsDifferential(t *testing.T) {
 		"item": {"pinned": "00", "column_vindexes": [{"column": "id", "name": "first"}]},
 		"note": {"pinned": "00", "column_vindexes": [{"column": "n", "name": "first"}]},`)
 	s := dbtest.Subject{Backend: shardtest.OpenShop(t, db, "bigint").Backend, Name: "MySQL-Vitess-shards"}
-	var err error
-	s.Store, err = sqlstore.New(t.Context(), db, sqlstore.MySQL(), sqlstore.WithShardKey(func(*message.Message) string { return shardtest.LowCustomer }))
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.DB().Close()) })
 
-	pooltest.Compare(t, s)
+	pooltest.Compare(t, s, sqlstore.WithShardKey(func(*message.Message) string { return shardtest.LowCustomer }))
 }
 
 func TestVitessShardsBlameTooLargeMessages(t *testing.T) {

@@ -184,6 +184,21 @@ func TestVitessSessionKeepsItsSettings(t *testing.T) {
 	require.Equal(t, want, settings())
 }
 
+func TestVitessNamedLevelLastsForOneEvent(t *testing.T) {
+	s := openVitess(t, "")
+	s.Backend = s.With(t, sqlstore.WithIsolation(sql.LevelReadCommitted))
+	s.Pool.SetMaxOpenConns(1)
+	// A table makes the tablet answer in place of vtgate.
+	const query = "select @@transaction_isolation from idempotency_schema limit 1"
+	var inside, after string
+
+	err := dbtest.Deliver(t, s.Backend, func(ctx context.Context, tx *sql.Tx) error { return tx.QueryRowContext(ctx, query).Scan(&inside) })
+
+	require.NoError(t, err)
+	require.NoError(t, s.Pool.QueryRowContext(t.Context(), query).Scan(&after))
+	require.Equal(t, []string{"READ-COMMITTED", "REPEATABLE-READ"}, []string{inside, after})
+}
+
 func TestVitessHandlerIgnoresALevelLeftInThePool(t *testing.T) {
 	s := openVitess(t, "")
 	s.Pool.SetMaxOpenConns(1)

@@ -99,7 +99,9 @@ func killBehindTablet(t *testing.T) func(ctx context.Context, tx any) error {
 	}
 }
 
-func TestVitessDifferential(t *testing.T) { onVitess(t, pooltest.Compare) }
+func TestVitessDifferential(t *testing.T) {
+	onVitess(t, func(t *testing.T, s dbtest.Subject) { pooltest.Compare(t, s) })
+}
 
 func TestVitessInvariants(t *testing.T) {
 	s := openVitess(t, "")

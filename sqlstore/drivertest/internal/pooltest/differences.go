@@ -40,6 +40,14 @@ var differences = map[string]struct {
 	"`Commit`": {"pgx", func(dbtest.Subject) step {
 		return program{transaction{Body: program{call{Text: "set local work_mem = 77"}}}, call{Text: "show work_mem", IsQuery: true}}
 	}},
+	"`ON COMMIT`": {"pgx", func(dbtest.Subject) step {
+		stage := transaction{Body: program{
+			call{Text: "create temporary table if not exists incoming (n integer) on commit delete rows"},
+			call{Text: "insert into incoming values (1)"},
+			call{Text: "insert into note select * from incoming"},
+		}}
+		return program{stage, stage}
+	}},
 	"a write beside a transaction": {"pgx", func(dbtest.Subject) step {
 		return transaction{Body: program{insertNote, beside{insertNote}}, End: "rollback"}
 	}},
@@ -62,7 +70,7 @@ var differences = map[string]struct {
 	"a read without a transaction": {"multi", func(s dbtest.Subject) step {
 		return program{readNotes, code(func(ctx context.Context, r *recording) { insertNote.run(ctx, r, s.Pool) }), readNotes}
 	}},
-	"two isolation levels": {"pgx", func(dbtest.Subject) step {
+	"isolation levels": {"pgx", func(dbtest.Subject) step {
 		return program{transaction{}, transaction{Options: sql.TxOptions{Isolation: sql.LevelSerializable}}}
 	}},
 	"`ReadOnly`": {"pgx", func(dbtest.Subject) step {

@@ -19,6 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 )
 
@@ -36,13 +38,17 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 }
 
 // Compare runs generated programs on the pool and on store.DB(). A failure prints the smallest program and its seed.
-// The flag -rapid.checks sets the number of programs, and -rapid.seed=0 draws new ones.
-func Compare(t *testing.T, s dbtest.Subject) {
+// The flag -rapid.checks sets the number of programs, and -rapid.seed=0 draws new ones. Each store gets opts.
+func Compare(t *testing.T, s dbtest.Subject, opts ...sqlstore.Option) {
 	t.Helper()
 	createTables(t, s)
+	stores := map[sql.IsolationLevel]sqltest.Backend{sql.LevelDefault: s.With(t, opts...)}
+	for _, level := range levels[1:] {
+		stores[level] = s.With(t, append(opts, sqlstore.WithIsolation(level))...)
+	}
 	rapid.Check(t, func(r *rapid.T) {
-		g := generator{Subject: s, isForHandler: rapid.Bool().Draw(r, "for a handler"), savepoints: new(int)}
-		g.level = rapid.SampledFrom(levels).Draw(r, "level")
+		g := generator{Subject: s, isolation: drawIsolation(r), isForHandler: rapid.Bool().Draw(r, "for a handler"), savepoints: new(int)}
+		s.Backend = stores[g.named]
 		p := rapid.SliceOfN(rapid.Custom(g.step), 1, 6).Draw(r, "program")
 
 		want := observe(r, s, p, s.Pool)
@@ -115,11 +121,30 @@ var rpcPrefix = regexp.MustCompile(`rpc error: code = \w+ desc = `)
 
 var levels = []sql.IsolationLevel{sql.LevelDefault, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
 
+// isolation has the level that the store names, if any, and the one that the transactions of a program usually ask for.
+type isolation struct{ named, usual sql.IsolationLevel }
+
+func drawIsolation(t *rapid.T) isolation {
+	return isolation{rapid.SampledFrom(levels).Draw(t, "named level"), rapid.SampledFrom(levels).Draw(t, "usual level")}
+}
+
+// ask draws the level of a transaction. Without a named level, the events of PostgreSQL can have only one.
+func (i isolation) ask(t *rapid.T, isPostgreSQLEvent bool) sql.IsolationLevel {
+	if i.named == sql.LevelDefault && !allows("isolation levels", isPostgreSQLEvent) {
+		return i.usual
+	}
+	asked := rapid.SampledFrom(levels).Draw(t, "level")
+	if !allows("isolation levels", i.named != sql.LevelDefault && asked > i.named) {
+		return i.named
+	}
+	return asked
+}
+
 // generator draws programs. It leaves out only those that meet a [known] difference, or that have no single result on the pool.
 type generator struct {
 	dbtest.Subject
+	isolation
 	isForHandler bool
-	level        sql.IsolationLevel
 	savepoints   *int
 }
 
@@ -159,12 +184,10 @@ func (g generator) step(t *rapid.T) step {
 
 // transaction draws a transaction. A cancelled one ends in the background, so only those that block no other step may be cancelled.
 func (g generator) transaction(t *rapid.T, mayCancel bool) step {
-	tx := transaction{Options: sql.TxOptions{Isolation: g.level}, End: rapid.SampledFrom([]string{"commit", "rollback", "cancel"}).Draw(t, "end")}
+	tx := transaction{Options: sql.TxOptions{Isolation: g.ask(t, g.isForHandler && g.Is("PostgreSQL"))}}
+	tx.End = rapid.SampledFrom([]string{"commit", "rollback", "cancel"}).Draw(t, "end")
 	if tx.End == "cancel" && !mayCancel {
 		tx.End = "rollback"
-	}
-	if allows("two isolation levels", g.isForHandler && g.Is("PostgreSQL")) {
-		tx.Options.Isolation = rapid.SampledFrom(levels).Draw(t, "level")
 	}
 	if g.Is("SQLite") || rapid.Bool().Draw(t, "alone") {
 		tx.Body = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step { return g.call(t, true) }), 0, 4).Draw(t, "body")

@@ -34,7 +34,7 @@ func OpenShop(t *testing.T, db *sql.DB, customerType string) Shop {
 	store, err := sqlstore.New(t.Context(), db, sqlstore.MySQL(), ByCustomer)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
-	s := Shop{sqltest.Backend{Store: store, Pool: db}}
+	s := Shop{sqltest.Backend{Store: store, Pool: db, Dialect: sqlstore.MySQL()}}
 	s.Exec(t, "create table label (customer_id "+customerType+", name blob)")
 	return s
 }

@@ -195,10 +195,7 @@ func testMySQLFunctionThatCounts(t *testing.T, d dbtest.Driver) {
 			for statement := range strings.SplitSeq(names.Replace(c.create), ";") {
 				s.Exec(t, statement)
 			}
-			var err error
-			s.Store, err = sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
-			require.NoError(t, err)
-			defer func() { require.NoError(t, s.DB().Close()) }()
+			s.Backend = s.With(t)
 
 			requireSold(t, s, 2, func(s *script, meet func()) {
 				s.number(readConcert)
@@ -230,13 +227,10 @@ func testMySQLRestartsNoHandlerInVain(t *testing.T, d dbtest.Driver) {
 			s := d.Open(t)
 			createConcert(t, s)
 			s.Exec(t, strings.ReplaceAll(c.create, "{db}", dbtest.MySQLConfig(t, "").DBName))
-			var err error
-			s.Store, err = sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL())
-			require.NoError(t, err)
-			defer func() { require.NoError(t, s.DB().Close()) }()
+			s.Backend = s.With(t)
 			runs := 0
 
-			err = s.Subscribe(t, scripted(func(s *script) { runs++; s.number(readConcert); c.handler(s) }))("1")
+			err := s.Subscribe(t, scripted(func(s *script) { runs++; s.number(readConcert); c.handler(s) }))("1")
 
 			require.NoError(t, err)
 			require.Equal(t, 1, runs)

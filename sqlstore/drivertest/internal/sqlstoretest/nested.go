@@ -71,7 +71,7 @@ func testReadCommittedAfterSerializable(t *testing.T, d dbtest.Driver) {
 	}
 
 	dbtest.RequireEffects(t, s.Backend, map[string]int{"serializable": 2, "read committed": 2})
-	require.Len(t, log.With("events now run as Serializable", key.SubscriberID), 1)
+	require.Len(t, log.With("level=ERROR", "events now run as Serializable", "WithIsolation", key.SubscriberID), 1)
 }
 
 func testHandlerCommitsAndFails(t *testing.T, d dbtest.Driver) {

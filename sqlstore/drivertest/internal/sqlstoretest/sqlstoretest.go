@@ -33,21 +33,32 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"AnotherProcess":                     testAnotherProcess,
 		"HandlerLeavesTheConnectionReadOnly": testHandlerLeavesTheConnectionReadOnly,
 		"DatabaseInMemory":                   testDatabaseInMemory,
+		"SQLiteAcceptsALevel":                testSQLiteAcceptsALevel,
 		"UnversionedTables":                  testUnversionedTables,
 	})
 	drivers.Only("SQLite pq").Run(t, dbtest.Scenarios{"HandlerIsProved": testHandlerIsProved})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"Invariants": testInvariants})
-	drivers.Only("PostgreSQL MySQL-multi").Run(t, dbtest.Scenarios{"RunsOfThreeEvents": testRunsOfThreeEvents})
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"Invariants":                testInvariants,
+		"NamedLevelNeverChanges":    testNamedLevelNeverChanges,
+		"LevelsOfSingleSubscribers": testLevelsOfSingleSubscribers,
+	})
+	drivers.Only("PostgreSQL MySQL-multi").Run(t, dbtest.Scenarios{
+		"RunsOfThreeEvents":           testRunsOfThreeEvents,
+		"InvariantsAtTheirLevels":     testInvariantsAtTheirLevels,
+		"RetryLoopEndsAfterADeadlock": testRetryLoopEndsAfterADeadlock,
+	})
 	drivers.Only("pgx MySQL-default").Run(t, dbtest.Scenarios{"LostConnections": testLostConnections})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
-		"ReadCommittedAfterSerializable": testReadCommittedAfterSerializable,
-		"ConnOfARunningEvent":            testConnOfARunningEvent,
+		"ReadCommittedAfterSerializable":          testReadCommittedAfterSerializable,
+		"RetryLoopEndsAfterASerializationFailure": testRetryLoopEndsAfterASerializationFailure,
+		"ConnOfARunningEvent":                     testConnOfARunningEvent,
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
 		"MySQLTransactionsAfterAProcedureThatCommits": testMySQLTransactionsAfterAProcedureThatCommits,
 		"MySQLAutocommitOfAHandler":                   testMySQLAutocommitOfAHandler,
 	})
 	drivers.Only("MySQL-default").Run(t, dbtest.Scenarios{
+		"MySQLUnrelatedEventsRunOnce":              testMySQLUnrelatedEventsRunOnce,
 		"MySQLFunctionThatCounts":                  testMySQLFunctionThatCounts,
 		"MySQLRestartsNoHandlerInVain":             testMySQLRestartsNoHandlerInVain,
 		"MySQLTriggerWithoutADatabaseInTheAddress": testMySQLTriggerWithoutADatabaseInTheAddress,

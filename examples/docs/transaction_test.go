@@ -1,0 +1,233 @@
+//go:build docs
+
+package docs
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/components/cqrs"
+	"github.com/ThreeDotsLabs/watermill/components/requestreply"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// Both events have done their work before the first one commits, unless one waits for the other's lock.
+func TestLastStepShipsTheOrder(t *testing.T) {
+	t.Parallel()
+	withLock := func(ctx context.Context, db *postgres.DB, orderID, step string) error {
+		return errors.Join(lockOrder(ctx, db, orderID), finishStep(ctx, db, orderID, step))
+	}
+	for name, c := range map[string]struct {
+		level   pgx.TxIsoLevel
+		handle  func(ctx context.Context, db *postgres.DB, orderID, step string) error
+		shipped string
+	}{
+		"NotWithoutACure": {pgx.ReadCommitted, finishStep, "false"},
+		"WithALock":       {pgx.ReadCommitted, withLock, "true"},
+		"AsSerializable":  {pgx.Serializable, finishStep, "true"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pool := newPool(t, `create table orders as select 'O-104' as id, false as shipped;
+				create table step as select 'O-104' as order_id, name, false as done from unnest('{payment,stock}'::text[]) name`)
+			store, err := postgres.New(t.Context(), pool, postgres.WithIsolation(c.level))
+			require.NoError(t, err)
+			worked, commit, ended := make(chan struct{}, 10), make(chan struct{}), make(chan error, 2)
+			handle := newHandler(t, store, func(msg *message.Message) error {
+				defer func() { worked <- struct{}{}; <-commit }()
+				return c.handle(msg.Context(), store.DB(), "O-104", msg.UUID)
+			})
+
+			for _, step := range []string{"payment", "stock"} {
+				go func() { ended <- handle(step) }()
+			}
+			await.True(t, func() bool {
+				return len(worked) == 2 || query(t, pool, "select count(*)::text from pg_locks where relation = 'orders'::regclass and locktype = 'tuple'") != "0"
+			}, "the events have not met")
+			close(commit)
+
+			require.NoError(t, errors.Join(await.Receive(t, ended), await.Receive(t, ended)))
+			require.Equal(t, c.shipped, query(t, pool, "select shipped::text from orders"))
+		})
+	}
+}
+
+func TestOnlyThePoolKeepsTheRecordOfAFailure(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table failure (source text)")
+
+	err := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+		_, joinedErr := db.Exec(ctx, "insert into failure values ('store.DB()')")
+		_, poolErr := pool.Exec(ctx, "insert into failure values ('pool')")
+		require.NoError(t, errors.Join(joinedErr, poolErr))
+		return errors.New("card declined")
+	})("1", "{}")
+
+	require.ErrorContains(t, err, "card declined")
+	require.Equal(t, "pool", query(t, pool, "select string_agg(source, ' ') from failure"))
+}
+
+func TestGORMSetsNoSavepoints(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table orders (id text, event_id text, status text, version int)")
+	store := openSQLStore(t, pool)
+	orm, err := openGORM(store)
+	require.NoError(t, err)
+
+	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
+		return errors.Join(saveOrder(orm, msg), saveOrder(orm, msg), saveOrder(orm, msg))
+	})("1"))
+
+	require.Equal(t, "3 rows, 1 transaction", query(t, pool, "select count(*) || ' rows, ' || count(distinct xmin::text) || ' transaction' from orders"))
+}
+
+type Register struct{ Name string }
+
+// The first command meets a deadlock, the second one a taken name, and the third one fails after it has written.
+func TestEachCommandGetsOneTrueReply(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table account (name text primary key)")
+	store, err := postgres.New(t.Context(), pool)
+	require.NoError(t, err)
+	db := stdlib.OpenDBFromPool(pool)
+	require.NoError(t, outbox.Migrate(t.Context(), db))
+	box, err := outbox.New(t.Context(), db)
+	require.NoError(t, err)
+	router, broker := newRouter(t, store)
+	troubles := []string{"do $$ begin raise deadlock_detected; end $$"}
+	handler, err := replyingHandler(box, requestreply.PubSubBackendConfig{
+		SubscriberConstructor:  func(requestreply.PubSubBackendSubscribeParams) (message.Subscriber, error) { return broker, nil },
+		GenerateSubscribeTopic: func(requestreply.PubSubBackendSubscribeParams) (string, error) { return "replies", nil },
+		GeneratePublishTopic:   func(requestreply.PubSubBackendPublishParams) (string, error) { return "replies", nil },
+	}, func(ctx context.Context, c *Register) (err error) {
+		if len(troubles) > 0 {
+			_, err = store.DB().Exec(ctx, troubles[0])
+			troubles = nil
+			return err
+		}
+		if _, err = store.DB().Exec(ctx, "insert into account values ($1)", c.Name); err == nil && c.Name == "half" {
+			err = errors.New("the second step is refused")
+		}
+		return err
+	})
+	require.NoError(t, err)
+	addCommandHandler(t, router, broker, handler, cqrs.CommandProcessorConfig{})
+
+	publish(t, router, broker, Register{"ann"}, Register{"ann"}, Register{"half"})
+
+	require.Equal(t, "ann", query(t, pool, "select string_agg(name, ' ') from account"))
+	require.Equal(t, "3", query(t, pool, "select count(*)::text from idempotency_claim"), "no command is left for a retry")
+	replies := forwarded(t, box, 3)
+	require.Empty(t, replies[0].Metadata.Get(requestreply.ErrorMetadataKey))
+	require.Contains(t, replies[1].Metadata.Get(requestreply.ErrorMetadataKey), "23505")
+	require.Contains(t, replies[2].Metadata.Get(requestreply.ErrorMetadataKey), "second step")
+}
+
+func TestAckedCommandErrorLeavesNoWrite(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table account (name text primary key)")
+	store, err := postgres.New(t.Context(), pool)
+	require.NoError(t, err)
+	router, broker := newRouter(t, store)
+	addCommandHandler(t, router, broker, cqrs.NewCommandHandler("register", func(ctx context.Context, c *Register) error {
+		_, first := store.DB().Exec(ctx, "insert into account values ($1)", c.Name)
+		_, second := store.DB().Exec(ctx, "insert into account values ('taken')")
+		return errors.Join(first, second)
+	}), cqrs.CommandProcessorConfig{
+		AckCommandHandlingErrors: true,
+		OnHandle: func(p cqrs.CommandProcessorOnHandleParams) error {
+			ctx := p.Message.Context()
+			return allOrNothing(ctx, func() error { return p.Handler.Handle(ctx, p.Command) })
+		},
+	})
+
+	publish(t, router, broker, Register{"ann"}, Register{"bob"})
+
+	require.Equal(t, "ann taken", query(t, pool, "select string_agg(name, ' ' order by name) from account"))
+	require.Equal(t, "2", query(t, pool, "select count(*)::text from idempotency_claim"))
+}
+
+func TestSavepointAsSQLUndoesACommand(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table account (name text primary key)")
+	store := openSQLStore(t, pool)
+
+	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
+		const insert = "insert into account values ('ann')"
+		for i, statement := range []string{"SAVEPOINT command", insert, insert, "ROLLBACK TO SAVEPOINT command"} {
+			_, err := store.DB().ExecContext(msg.Context(), statement)
+			require.Equal(t, i == 2, err != nil, err)
+		}
+		return nil
+	})("1"))
+
+	require.Equal(t, "0", query(t, pool, "select count(*)::text from account"))
+}
+
+func addCommandHandler(t *testing.T, router *message.Router, from message.Subscriber, handler cqrs.CommandHandler, config cqrs.CommandProcessorConfig) {
+	t.Helper()
+	config.Marshaler = cqrs.JSONMarshaler{}
+	config.GenerateSubscribeTopic = func(cqrs.CommandProcessorGenerateSubscribeTopicParams) (string, error) { return "orders", nil }
+	config.SubscriberConstructor = func(cqrs.CommandProcessorSubscriberConstructorParams) (message.Subscriber, error) { return from, nil }
+	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			msg.Metadata.Set(requestreply.OperationIDMetadataKey, msg.UUID)
+			return next(msg)
+		}
+	})
+	processor, err := cqrs.NewCommandProcessorWithConfig(router, config)
+	require.NoError(t, err)
+	require.NoError(t, processor.AddHandlers(handler))
+}
+
+// forwarded returns the first n messages of an outbox.
+func forwarded(t *testing.T, box *outbox.Outbox, n int) (messages []*message.Message) {
+	t.Helper()
+	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+	ctx, stop := context.WithCancel(t.Context())
+	received, err := broker.Subscribe(ctx, "replies")
+	require.NoError(t, err)
+	var forwarder sync.WaitGroup
+	defer forwarder.Wait()
+	defer stop()
+	forwarder.Go(func() { _ = box.Forward(ctx, broker, watermill.NopLogger{}) })
+	for range n {
+		msg := await.Receive(t, received)
+		messages = append(messages, msg)
+		msg.Ack()
+	}
+	return messages
+}
+
+func openSQLStore(t *testing.T, pool *pgxpool.Pool) *sqlstore.Store {
+	t.Helper()
+	store, err := sqlstore.New(t.Context(), stdlib.OpenDBFromPool(pool), sqlstore.PostgreSQL())
+	require.NoError(t, err)
+	return store
+}
+
+// newHandler returns a function that delivers an event with that ID.
+func newHandler(t *testing.T, store idempotency.Store, handle message.NoPublishHandlerFunc) func(eventID string) error {
+	t.Helper()
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID(t.Name()), idempotency.WithRetries(0))
+	require.NoError(t, err)
+	deliver := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handle(msg) })
+	return func(eventID string) error {
+		_, err := deliver(message.NewMessage(eventID, nil))
+		return err
+	}
+}

@@ -1,0 +1,47 @@
+package tables
+
+import (
+	"database/sql"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// Config is what users choose. It has pointers to functions and maps, so that released types stay comparable.
+type Config struct {
+	Schema string
+	// ForOperators says that the store writes no claims.
+	ForOperators  bool
+	RequireLatest bool
+	ShardKey      *func(msg *message.Message) string
+
+	levels *map[string]sql.IsolationLevel
+}
+
+// NameLevel is the option WithIsolation.
+func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
+	if c.levels == nil {
+		c.levels = &map[string]sql.IsolationLevel{}
+	}
+	if len(subscriberIDs) == 0 {
+		subscriberIDs = []string{""}
+	}
+	for _, id := range subscriberIDs {
+		(*c.levels)[id] = level
+	}
+}
+
+// NamedLevels returns the levels of WithIsolation by subscriber ID. The empty ID stands for all other subscribers.
+func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
+	if c.levels == nil {
+		return nil, nil
+	}
+	for _, level := range *c.levels {
+		if level != sql.LevelReadCommitted && level != sql.LevelRepeatableRead && level != sql.LevelSerializable {
+			return nil, fmt.Errorf("%w: WithIsolation: the level is not supported; name Read Committed, Repeatable Read or Serializable", idempotency.ErrSetup)
+		}
+	}
+	return *c.levels, nil
+}
