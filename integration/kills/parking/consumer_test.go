@@ -59,7 +59,7 @@ func (c consumer) open(ctx context.Context) (idempotency.Store, func(ctx context
 		db := killtest.Must(sql.Open(c.Driver, c.Address))
 		db.SetMaxOpenConns(atOnce + 1)
 		db.SetMaxIdleConns(atOnce + 1)
-		store, err := sqlstore.Open(ctx, db, sqlstore.MySQL())
+		store, err := sqlstore.Open(ctx, db, sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted))
 		return store, func(ctx context.Context, key, number string) error {
 			_, err := store.DB().ExecContext(ctx, "insert into effect (event_key, number) values (?, ?)", key, number)
 			return err

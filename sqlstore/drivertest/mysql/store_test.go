@@ -42,6 +42,13 @@ func TestMySQLContract(t *testing.T) {
 			})
 		})
 	}
+	t.Run("ReadCommitted", func(t *testing.T) {
+		t.Parallel()
+		storetest.Run(t, func(t *testing.T) storetest.Backend {
+			t.Helper()
+			return dbtest.OpenMySQL(t, "multiStatements=true").With(t, sqlstore.WithIsolation(sql.LevelReadCommitted)).ForStoretest()
+		})
+	})
 }
 
 // awaitClaims returns when n sessions insert claims in the test's database, which takes long only if they wait.
