@@ -2,6 +2,7 @@ package idempotencytest
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
@@ -48,6 +49,33 @@ func (c content) claims() (n int) {
 	return n
 }
 
+// parked returns the errors of the parked events. An event that only waits behind another has none.
+func (c content) parked() (errs []string) {
+	for name, t := range c {
+		if withoutSchema(name) != "idempotency_parked" {
+			continue
+		}
+		for _, value := range t.values(slices.Index(t.columns, "error")) {
+			if value != "" && value != null {
+				errs = append(errs, unescape(value))
+			}
+		}
+	}
+	return errs
+}
+
+// null is the value of a column that is NULL.
+const null = `\N`
+
+// unescape returns the bytes of a value, which PostgreSQL writes in hexadecimal.
+func unescape(value string) string {
+	if digits, isHex := strings.CutPrefix(value, `\\x`); isHex {
+		bytes, _ := hex.DecodeString(digits)
+		return string(bytes)
+	}
+	return strings.NewReplacer(`\\`, `\`, `\t`, "\t", `\n`, "\n").Replace(value)
+}
+
 // names is a set of tables, and of columns as "table.column".
 type names map[string]bool
 
@@ -88,7 +116,7 @@ func (ignored names) describe(name string, t table) (rows []string) {
 		var row []string
 		for i, value := range strings.Split(strings.TrimSuffix(line, "\n"), "\t") {
 			if column := t.columns[i]; !ignored[name+"."+column] {
-				if value == `\N` {
+				if value == null {
 					value = "null"
 				}
 				row = append(row, column+"="+value)

@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -31,11 +32,16 @@ const memory = "the handler did something else the second time; let it decide by
 func (p *proof) judgeBaseline() *finding {
 	r := p.baseline
 	why := r.lastError()
+	if len(r.sentTo) > 1 {
+		why += fmt.Sprintf("; the event was sent to all of the topics %q, so set s.Topic to its own", r.sentTo)
+	}
 	switch {
 	case r.reply == unsent:
 		return &finding{promise: "the event is never processed", cause: "no handler subscribes to its topic; use Service.Broker, and check Service.Topic"}
 	case r.reply != acked:
 		return &finding{promise: "the event is never processed", cause: why}
+	case r.content.claims() == p.before.claims() && len(r.content.parked()) > 0:
+		return &finding{promise: "the event was parked instead of processed", cause: why}
 	case r.ackedEarly:
 		return &finding{promise: "the event was acked before the commit, so a crash loses it", cause: "a middleware acks it, such as InstantAck; let only the router ack"}
 	case r.isUnprotected:
@@ -114,6 +120,9 @@ func (p *proof) compare(r *run) *finding {
 		}
 	}
 	if r.content.claims() < p.baseline.content.claims() {
+		if len(r.content.parked()) > len(p.baseline.content.parked()) {
+			return &finding{promise: "after one failure, the event was parked instead of processed", cause: r.lastError()}
+		}
 		return &finding{promise: "after one failure, the event was acked without a claim, so it is lost", cause: r.lastError()}
 	}
 	if r.remains != nil {
@@ -147,10 +156,16 @@ func (r *run) lastError() string {
 			return fmt.Sprintf("%q failed with %q; it %s", st.short(), st.err, outside)
 		}
 	}
-	if len(r.errors) == 0 {
-		return "the handler returned no error; see the log of the service"
+	errs := r.allErrors()
+	if len(errs) == 0 {
+		return cmp.Or(r.refusal, "the handler returned no error; see the log of the service")
 	}
-	return r.errors[len(r.errors)-1]
+	return errs[len(errs)-1]
+}
+
+// allErrors returns the errors of parked events and then those of handlers, which say more about a statement that failed.
+func (r *run) allErrors() []string {
+	return slices.Compact(slices.Concat(r.content.parked(), r.errors))
 }
 
 const outside = "ran outside the event's transaction; use the transaction that the handler is given"

@@ -145,8 +145,8 @@ func (p *proof) find() *finding {
 // on purpose.
 func (p *proof) logUnprocessed() {
 	reason := "it was skipped as a duplicate, parked or dead-lettered"
-	if errs := p.baseline.errors; len(errs) > 0 {
-		reason += fmt.Sprintf("; the errors of all events were %q", slices.Compact(slices.Clone(errs)))
+	if errs := p.baseline.allErrors(); len(errs) > 0 {
+		reason += fmt.Sprintf("; the errors of all events were %q", errs)
 	}
 	for i := range p.events {
 		if p.baseline.stages[i+1].claims() == p.baseline.stages[i].claims() {
@@ -217,6 +217,8 @@ type run struct {
 	// reply answers the last delivery.
 	reply      reply
 	ackedEarly bool
+	// sentTo has the topics on which the events arrive.
+	sentTo []string
 
 	mu            sync.Mutex
 	published     []published
@@ -227,6 +229,8 @@ type run struct {
 	// returned counts the handlers that returned and the events that a PoisonQueue took.
 	returned int
 	errors   []string
+	// refusal is the last error that the middleware has returned. The handler may not have run.
+	refusal string
 	// ignored is a statement that failed although its handler returned nil. isAborted is true if it aborted the transaction.
 	ignored   *statement
 	isAborted bool
@@ -308,7 +312,7 @@ func (p *proof) play(d disturbance) *run {
 		for range maxDeliveries {
 			r.reply = s.deliver(event)
 			if r.reply == acked {
-				r.ackedEarly = r.ackedEarly || s.statements.inEvent() || !r.hasReturned()
+				r.ackedEarly = r.ackedEarly || s.statements.inEvent() || !r.hasReturned() && len(p.read().parked()) == 0
 			}
 			if r.reply == crashed {
 				s = p.restart(s, i)
@@ -329,7 +333,7 @@ func (p *proof) play(d disturbance) *run {
 			break
 		}
 	}
-	r.statements = first.list()
+	r.statements, r.sentTo = first.list(), s.topics()
 	var err error
 	r.leftovers, err = p.db.leftovers()
 	p.check(err)

@@ -124,6 +124,8 @@ func (p *proof) startService(r *run) *Service {
 		}
 	}()
 	s.router = p.start(s)
+	// Install adds the middleware in a plugin, so this one is outside of it.
+	s.router.AddMiddleware(s.watchRefusals)
 	// Plugins run after the service has added its middleware, so this one is the innermost.
 	s.router.AddPlugin(func(router *message.Router) error {
 		router.AddMiddleware(s.watch)
@@ -162,6 +164,19 @@ func (s *Service) crash() {
 }
 
 func (s *Service) hasCrashed() bool { return wait.IsClosed(s.crashed) }
+
+// watchRefusals notes errors that no handler shows, such as a missing ID or a failed COMMIT.
+func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		produced, err := next(msg)
+		if err != nil && !s.hasCrashed() {
+			s.run.mu.Lock()
+			defer s.run.mu.Unlock()
+			s.run.refusal = err.Error()
+		}
+		return produced, err
+	}
+}
 
 // watch is the innermost middleware.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
@@ -265,6 +280,21 @@ const (
 )
 
 const patience = 10 * time.Second
+
+// topics returns the topics on which the events arrive.
+func (s *Service) topics() []string {
+	if s.Topic != "" {
+		return []string{s.Topic}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var all []string
+	for _, sub := range s.subscriptions {
+		all = append(all, sub.topic)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
 
 // deliverUntilAcked redelivers the event after a nack, as a broker does.
 func (s *Service) deliverUntilAcked(event *message.Message) reply {

@@ -158,7 +158,7 @@ var escape = strings.NewReplacer("\\", `\\`, "\t", `\t`, "\n", `\n`)
 func text(value any) string {
 	switch v := value.(type) {
 	case nil:
-		return `\N`
+		return null
 	case []byte:
 		return escape.Replace(string(v))
 	case time.Time:
