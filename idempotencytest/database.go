@@ -39,6 +39,15 @@ type table struct {
 	rows    string
 }
 
+// listOf returns a table with one column.
+func listOf(column string, values []string) table {
+	t := table{columns: []string{column}}
+	for _, value := range values {
+		t.rows += line([]any{value})
+	}
+	return t
+}
+
 // claims counts the events that are processed.
 func (c content) claims() (n int) {
 	for name, t := range c {
@@ -126,6 +135,23 @@ func (ignored names) describe(name string, t table) (rows []string) {
 		rows = append(rows, cmp.Or(strings.Join(row, " "), "(a row)"))
 	}
 	return rows
+}
+
+// nulls returns "table.column" for each NULL that is not ignored.
+func (ignored names) nulls(c content) (columns []string) {
+	for name, t := range c {
+		for i, column := range t.columns {
+			if column = name + "." + column; ignored[name] || ignored[column] || libraryTable.MatchString(name) {
+				continue
+			}
+			for _, value := range t.values(i) {
+				if value == null {
+					columns = append(columns, column)
+				}
+			}
+		}
+	}
+	return columns
 }
 
 const maxRows = 5

@@ -33,7 +33,7 @@ func (p *proof) judgeBaseline() *finding {
 	r := p.baseline
 	why := r.lastError()
 	if len(r.sentTo) > 1 {
-		why += fmt.Sprintf("; the event was sent to all of the topics %q, so set s.Topic to its own", r.sentTo)
+		why += "; " + r.askForTopic()
 	}
 	switch {
 	case r.reply == unsent:
@@ -166,6 +166,10 @@ func (r *run) lastError() string {
 // allErrors returns the errors of parked events and then those of handlers, which say more about a statement that failed.
 func (r *run) allErrors() []string {
 	return slices.Compact(slices.Concat(r.content.parked(), r.errors))
+}
+
+func (r *run) askForTopic() string {
+	return fmt.Sprintf("the event was sent to all of the topics %q, so set s.Topic to its own", r.sentTo)
 }
 
 const outside = "ran outside the event's transaction; use the transaction that the handler is given"

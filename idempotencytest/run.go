@@ -23,7 +23,7 @@ import (
 //   - The process dies after a statement. The service starts again, and the broker redelivers the event.
 //   - The database returns an error instead of executing a statement.
 //   - The message's context ends while the handler runs, as when the service shuts down.
-//   - Another event with the same content is processed between two statements.
+//   - Another event with the same content is processed between two statements. [Service.RaceWith] adds events with other content.
 //
 // Each time, it compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
 // recorded. If they differ from those of the undisturbed run, the test fails. The failure names the statement that caused it.
@@ -48,7 +48,10 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	if len(events) == 0 {
 		tb.Fatal("idempotencytest: Run needs an event")
 	}
-	p := &proof{TB: tb, start: start, events: events, ignored: make(names), quiet: 50 * time.Millisecond}
+	p := &proof{
+		TB: tb, start: start, events: events, topicOf: make(map[*message.Message]string),
+		ignored: make(names), mayDiffer: make(names), quiet: 50 * time.Millisecond,
+	}
 	var err error
 	switch ctx := context.WithoutCancel(tb.Context()); {
 	case slices.Contains(sql.Drivers(), server):
@@ -72,10 +75,13 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 // proof is one call of [Run].
 type proof struct {
 	testing.TB
-	db      database
-	start   func(s *Service) *message.Router
-	events  []*message.Message
-	ignored names
+	db     database
+	start  func(s *Service) *message.Router
+	events []*message.Message
+	// topicOf has the topics of the events of [Service.RaceWith].
+	topicOf map[*message.Message]string
+	// ignored has all that is not compared, and mayDiffer the part that the user has named.
+	ignored, mayDiffer names
 	// quiet is the time without statements after which a service counts as finished.
 	quiet time.Duration
 
@@ -105,7 +111,8 @@ func (p *proof) read() content {
 // find returns the first broken promise, or nil.
 func (p *proof) find() *finding {
 	// The first start only migrates the database.
-	p.startService(newRun()).stop()
+	first := p.startService(newRun())
+	first.stop()
 	p.check(p.db.save())
 	p.before = p.read()
 
@@ -113,6 +120,9 @@ func (p *proof) find() *finding {
 	p.baseline = p.play(disturbance{})
 	if f := p.judgeBaseline(); f != nil {
 		return f
+	}
+	if len(first.partners) > 0 && len(p.baseline.sentTo) > 1 {
+		return &finding{promise: "RaceWith proves nothing if every handler gets the first event", cause: p.baseline.askForTopic()}
 	}
 	p.logUnprocessed()
 	if !slices.ContainsFunc(p.baseline.statements, statement.writesOutside) {
@@ -135,6 +145,11 @@ func (p *proof) find() *finding {
 	}
 	for i := range p.events {
 		if f := p.findRace(i); f != nil {
+			return f
+		}
+	}
+	for _, partner := range first.partners {
+		if f := p.findRaceWith(partner); f != nil {
 			return f
 		}
 	}

@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -40,6 +41,8 @@ type Service struct {
 	// stopped receives the result of router.Run.
 	stopped  chan error
 	cleanups []func()
+	// partners are the events of RaceWith.
+	partners []*message.Message
 
 	mu            sync.Mutex
 	subscriptions []subscription
@@ -104,8 +107,16 @@ func (s *Service) Effects() []string {
 // of published messages has a name such as "topic:orders.attempt". Run itself finds times, random values and generated IDs.
 func (s *Service) MayDiffer(names ...string) {
 	for _, name := range names {
-		s.proof.ignored[name] = true
+		s.proof.ignored[name], s.proof.mayDiffer[name] = true, true
 	}
+}
+
+// RaceWith names another event that may arrive at the same moment as the last event of [Run], such as a second step of the
+// same order. topic is where it comes from, or "" for [Service.Topic]. Run processes the two events in both orders,
+// and then each of them between any two statements of the other. The test fails if that leaves what neither order leaves.
+func (s *Service) RaceWith(topic string, event *message.Message) {
+	s.partners = append(s.partners, event.Copy())
+	s.proof.topicOf[s.partners[len(s.partners)-1]] = topic
 }
 
 // startService starts the user's service.
@@ -313,7 +324,7 @@ func (s *Service) deliver(event *message.Message) reply {
 	s.mu.Unlock()
 	result, timeout := unsent, time.After(patience)
 	for _, sub := range subscriptions {
-		if s.Topic != "" && s.Topic != sub.topic {
+		if topic := cmp.Or(s.proof.topicOf[event], s.Topic); topic != "" && topic != sub.topic {
 			continue
 		}
 		msg := event.Copy()

@@ -21,6 +21,8 @@ type Database struct {
 	// Server is for [idempotencytest.Run]. Driver is needed only for PostgreSQL, and Options follow the DSN.
 	Server, Driver, Options string
 	Dialect                 sqlstore.Dialect
+	// retries is how often the middleware repeats a handler that has failed.
+	retries int
 }
 
 // Router executes the statements, and returns a router that has the middleware and no handlers.
@@ -36,7 +38,7 @@ func (d Database) Router(s *idempotencytest.Service, statements ...string) (*mes
 	store, err := sqlstore.New(s.Context(), db, d.Dialect)
 	require.NoError(s, err)
 	require.NoError(s, parking.Migrate(s.Context(), store))
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithRetries(0))
+	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithRetries(d.retries))
 	require.NoError(s, err)
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(s, err)
