@@ -225,8 +225,8 @@ func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacl
 	return r.outcome(s), obstacle
 }
 
-// outcome returns the tables. For a named race, it adds as tables the other signs of a step that neither event took: a message,
-// an effect, or a column such as shipped_at, whose values are ignored.
+// outcome returns the tables. A named race gets three more, because a step that neither event took may show nowhere else.
+// It may only publish a message, have an effect, or fill an ignored column such as shipped_at.
 func (r race) outcome(s *Service) content {
 	c := r.read()
 	s.run.mu.Lock()

@@ -111,9 +111,11 @@ func (s *Service) MayDiffer(names ...string) {
 	}
 }
 
-// RaceWith names another event that may arrive at the same moment as the last event of [Run], such as a second step of the
-// same order. topic is where it comes from, or "" for [Service.Topic]. Run processes the two events in both orders,
-// and then each of them between any two statements of the other. The test fails if that leaves what neither order leaves.
+// RaceWith names another event that may arrive at the same moment as the last event of [Run]. An example is a second step
+// of the same order. topic is where it comes from, or "" for [Service.Topic]. Each call adds one race.
+//
+// Run processes the two events in both orders, and then each of them between any two statements of the other. The test fails
+// if the tables, the published topics or the effects match neither order, or if the named event is never processed.
 func (s *Service) RaceWith(topic string, event *message.Message) {
 	s.partners = append(s.partners, event.Copy())
 	s.proof.topicOf[s.partners[len(s.partners)-1]] = topic
