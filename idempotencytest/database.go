@@ -2,6 +2,7 @@ package idempotencytest
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
@@ -38,6 +39,15 @@ type table struct {
 	rows    string
 }
 
+// listOf returns a table with one column.
+func listOf(column string, values []string) table {
+	t := table{columns: []string{column}}
+	for _, value := range values {
+		t.rows += line([]any{value})
+	}
+	return t
+}
+
 // claims counts the events that are processed.
 func (c content) claims() (n int) {
 	for name, t := range c {
@@ -46,6 +56,33 @@ func (c content) claims() (n int) {
 		}
 	}
 	return n
+}
+
+// parked returns the errors of the parked events. An event that only waits behind another has none.
+func (c content) parked() (errs []string) {
+	for name, t := range c {
+		if withoutSchema(name) != "idempotency_parked" {
+			continue
+		}
+		for _, value := range t.values(slices.Index(t.columns, "error")) {
+			if value != "" && value != null {
+				errs = append(errs, unescape(value))
+			}
+		}
+	}
+	return errs
+}
+
+// null is the value of a column that is NULL.
+const null = `\N`
+
+// unescape returns the bytes of a value, which PostgreSQL writes in hexadecimal.
+func unescape(value string) string {
+	if digits, isHex := strings.CutPrefix(value, `\\x`); isHex {
+		bytes, _ := hex.DecodeString(digits)
+		return string(bytes)
+	}
+	return strings.NewReplacer(`\\`, `\`, `\t`, "\t", `\n`, "\n").Replace(value)
 }
 
 // names is a set of tables, and of columns as "table.column".
@@ -88,7 +125,7 @@ func (ignored names) describe(name string, t table) (rows []string) {
 		var row []string
 		for i, value := range strings.Split(strings.TrimSuffix(line, "\n"), "\t") {
 			if column := t.columns[i]; !ignored[name+"."+column] {
-				if value == `\N` {
+				if value == null {
 					value = "null"
 				}
 				row = append(row, column+"="+value)
@@ -98,6 +135,23 @@ func (ignored names) describe(name string, t table) (rows []string) {
 		rows = append(rows, cmp.Or(strings.Join(row, " "), "(a row)"))
 	}
 	return rows
+}
+
+// nulls returns "table.column" for each NULL that is not ignored.
+func (ignored names) nulls(c content) (columns []string) {
+	for name, t := range c {
+		for i, column := range t.columns {
+			if column = name + "." + column; ignored[name] || ignored[column] || libraryTable.MatchString(name) {
+				continue
+			}
+			for _, value := range t.values(i) {
+				if value == null {
+					columns = append(columns, column)
+				}
+			}
+		}
+	}
+	return columns
 }
 
 const maxRows = 5

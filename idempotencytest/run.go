@@ -23,7 +23,7 @@ import (
 //   - The process dies after a statement. The service starts again, and the broker redelivers the event.
 //   - The database returns an error instead of executing a statement.
 //   - The message's context ends while the handler runs, as when the service shuts down.
-//   - Another event with the same content is processed between two statements.
+//   - Another event with the same content is processed between two statements. [Service.RaceWith] adds events with other content.
 //
 // Each time, it compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
 // recorded. If they differ from those of the undisturbed run, the test fails. The failure names the statement that caused it.
@@ -48,7 +48,10 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	if len(events) == 0 {
 		tb.Fatal("idempotencytest: Run needs an event")
 	}
-	p := &proof{TB: tb, start: start, events: events, ignored: make(names), quiet: 50 * time.Millisecond}
+	p := &proof{
+		TB: tb, start: start, events: events, topicOf: make(map[*message.Message]string),
+		ignored: make(names), mayDiffer: make(names), quiet: 50 * time.Millisecond,
+	}
 	var err error
 	switch ctx := context.WithoutCancel(tb.Context()); {
 	case slices.Contains(sql.Drivers(), server):
@@ -72,10 +75,13 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 // proof is one call of [Run].
 type proof struct {
 	testing.TB
-	db      database
-	start   func(s *Service) *message.Router
-	events  []*message.Message
-	ignored names
+	db     database
+	start  func(s *Service) *message.Router
+	events []*message.Message
+	// topicOf has the topics of the events of [Service.RaceWith].
+	topicOf map[*message.Message]string
+	// ignored has all that is not compared, and mayDiffer the part that the user has named.
+	ignored, mayDiffer names
 	// quiet is the time without statements after which a service counts as finished.
 	quiet time.Duration
 
@@ -105,7 +111,8 @@ func (p *proof) read() content {
 // find returns the first broken promise, or nil.
 func (p *proof) find() *finding {
 	// The first start only migrates the database.
-	p.startService(newRun()).stop()
+	first := p.startService(newRun())
+	first.stop()
 	p.check(p.db.save())
 	p.before = p.read()
 
@@ -113,6 +120,9 @@ func (p *proof) find() *finding {
 	p.baseline = p.play(disturbance{})
 	if f := p.judgeBaseline(); f != nil {
 		return f
+	}
+	if len(first.partners) > 0 && len(p.baseline.sentTo) > 1 {
+		return &finding{promise: "RaceWith proves nothing if every handler gets the first event", cause: p.baseline.askForTopic()}
 	}
 	p.logUnprocessed()
 	if !slices.ContainsFunc(p.baseline.statements, statement.writesOutside) {
@@ -138,6 +148,11 @@ func (p *proof) find() *finding {
 			return f
 		}
 	}
+	for _, partner := range first.partners {
+		if f := p.findRaceWith(partner); f != nil {
+			return f
+		}
+	}
 	return nil
 }
 
@@ -145,8 +160,8 @@ func (p *proof) find() *finding {
 // on purpose.
 func (p *proof) logUnprocessed() {
 	reason := "it was skipped as a duplicate, parked or dead-lettered"
-	if errs := p.baseline.errors; len(errs) > 0 {
-		reason += fmt.Sprintf("; the errors of all events were %q", slices.Compact(slices.Clone(errs)))
+	if errs := p.baseline.allErrors(); len(errs) > 0 {
+		reason += fmt.Sprintf("; the errors of all events were %q", errs)
 	}
 	for i := range p.events {
 		if p.baseline.stages[i+1].claims() == p.baseline.stages[i].claims() {
@@ -217,6 +232,8 @@ type run struct {
 	// reply answers the last delivery.
 	reply      reply
 	ackedEarly bool
+	// sentTo has the topics on which the events arrive.
+	sentTo []string
 
 	mu            sync.Mutex
 	published     []published
@@ -227,6 +244,8 @@ type run struct {
 	// returned counts the handlers that returned and the events that a PoisonQueue took.
 	returned int
 	errors   []string
+	// refusal is the last error that the middleware has returned. The handler may not have run.
+	refusal string
 	// ignored is a statement that failed although its handler returned nil. isAborted is true if it aborted the transaction.
 	ignored   *statement
 	isAborted bool
@@ -308,7 +327,7 @@ func (p *proof) play(d disturbance) *run {
 		for range maxDeliveries {
 			r.reply = s.deliver(event)
 			if r.reply == acked {
-				r.ackedEarly = r.ackedEarly || s.statements.inEvent() || !r.hasReturned()
+				r.ackedEarly = r.ackedEarly || s.statements.inEvent() || !r.hasReturned() && len(p.read().parked()) == 0
 			}
 			if r.reply == crashed {
 				s = p.restart(s, i)
@@ -329,7 +348,7 @@ func (p *proof) play(d disturbance) *run {
 			break
 		}
 	}
-	r.statements = first.list()
+	r.statements, r.sentTo = first.list(), s.topics()
 	var err error
 	r.leftovers, err = p.db.leftovers()
 	p.check(err)

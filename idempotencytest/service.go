@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -40,6 +41,8 @@ type Service struct {
 	// stopped receives the result of router.Run.
 	stopped  chan error
 	cleanups []func()
+	// partners are the events of RaceWith.
+	partners []*message.Message
 
 	mu            sync.Mutex
 	subscriptions []subscription
@@ -104,8 +107,18 @@ func (s *Service) Effects() []string {
 // of published messages has a name such as "topic:orders.attempt". Run itself finds times, random values and generated IDs.
 func (s *Service) MayDiffer(names ...string) {
 	for _, name := range names {
-		s.proof.ignored[name] = true
+		s.proof.ignored[name], s.proof.mayDiffer[name] = true, true
 	}
+}
+
+// RaceWith names another event that may arrive at the same moment as the last event of [Run]. An example is a second step
+// of the same order. topic is where it comes from, or "" for [Service.Topic]. Each call adds one race.
+//
+// Run processes the two events in both orders, and then each of them between any two statements of the other. The test fails
+// if the tables, the published topics or the effects match neither order, or if the named event is never processed.
+func (s *Service) RaceWith(topic string, event *message.Message) {
+	s.partners = append(s.partners, event.Copy())
+	s.proof.topicOf[s.partners[len(s.partners)-1]] = topic
 }
 
 // startService starts the user's service.
@@ -124,6 +137,8 @@ func (p *proof) startService(r *run) *Service {
 		}
 	}()
 	s.router = p.start(s)
+	// Install adds the middleware in a plugin, so this one is outside of it.
+	s.router.AddMiddleware(s.watchRefusals)
 	// Plugins run after the service has added its middleware, so this one is the innermost.
 	s.router.AddPlugin(func(router *message.Router) error {
 		router.AddMiddleware(s.watch)
@@ -162,6 +177,19 @@ func (s *Service) crash() {
 }
 
 func (s *Service) hasCrashed() bool { return wait.IsClosed(s.crashed) }
+
+// watchRefusals notes errors that no handler shows, such as a missing ID or a failed COMMIT.
+func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		produced, err := next(msg)
+		if err != nil && !s.hasCrashed() {
+			s.run.mu.Lock()
+			defer s.run.mu.Unlock()
+			s.run.refusal = err.Error()
+		}
+		return produced, err
+	}
+}
 
 // watch is the innermost middleware.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
@@ -266,6 +294,21 @@ const (
 
 const patience = 10 * time.Second
 
+// topics returns the topics on which the events arrive.
+func (s *Service) topics() []string {
+	if s.Topic != "" {
+		return []string{s.Topic}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var all []string
+	for _, sub := range s.subscriptions {
+		all = append(all, sub.topic)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
 // deliverUntilAcked redelivers the event after a nack, as a broker does.
 func (s *Service) deliverUntilAcked(event *message.Message) reply {
 	for range maxDeliveries {
@@ -283,7 +326,7 @@ func (s *Service) deliver(event *message.Message) reply {
 	s.mu.Unlock()
 	result, timeout := unsent, time.After(patience)
 	for _, sub := range subscriptions {
-		if s.Topic != "" && s.Topic != sub.topic {
+		if topic := cmp.Or(s.proof.topicOf[event], s.Topic); topic != "" && topic != sub.topic {
 			continue
 		}
 		msg := event.Copy()
