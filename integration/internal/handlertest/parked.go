@@ -18,26 +18,26 @@ import (
 
 // Database is where a service on database/sql runs.
 type Database struct {
-	// Server is for [idempotencytest.Run]. Driver is needed only for PostgreSQL, and Options follow the DSN.
-	Server, Driver, Options string
-	Dialect                 sqlstore.Dialect
+	// Server is for [idempotencytest.Run]. Driver is needed only for PostgreSQL.
+	Server, Driver string
+	Dialect        sqlstore.Dialect
+	// level is the isolation level that the store names. The default is Read Committed.
+	level sql.IsolationLevel
 	// retries is how often the middleware repeats a handler that has failed.
 	retries int
 }
 
 // Router executes the statements, and returns a router that has the middleware and no handlers.
 func (d Database) Router(s *idempotencytest.Service, statements ...string) (*message.Router, *sqlstore.Store) {
-	db, err := sql.Open(cmp.Or(s.Driver, d.Driver), s.DSN+d.Options)
+	db, err := sql.Open(cmp.Or(s.Driver, d.Driver), s.DSN)
 	require.NoError(s, err)
 	s.Cleanup(func() { _ = db.Close() })
 	for _, statement := range statements {
 		_, err := db.ExecContext(s.Context(), statement)
 		require.NoError(s, err)
 	}
-	require.NoError(s, sqlstore.Migrate(s.Context(), db, d.Dialect))
-	store, err := sqlstore.New(s.Context(), db, d.Dialect)
+	store, err := sqlstore.Open(s.Context(), db, d.Dialect, sqlstore.WithIsolation(cmp.Or(d.level, sql.LevelReadCommitted)))
 	require.NoError(s, err)
-	require.NoError(s, parking.Migrate(s.Context(), store))
 	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}), idempotency.WithRetries(d.retries))
 	require.NoError(s, err)
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})

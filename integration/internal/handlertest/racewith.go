@@ -73,9 +73,8 @@ func (o Steps) finish(ctx context.Context, db *sql.DB, step string) (isLast bool
 	return isLast, err
 }
 
-// LastOneShips checks that RaceWith finds an order that never ships, and that it passes the cures. readCommitted and serializable
-// are the options of a DSN for these isolation levels.
-func LastOneShips(t *testing.T, d Database, readCommitted, serializable string) {
+// LastOneShips checks that RaceWith finds an order that never ships, and that it passes the cures.
+func LastOneShips(t *testing.T, d Database) {
 	t.Helper()
 	paid := message.NewMessage("paid", nil)
 	lock := []string{"select id from purchase where id = 1 for update"}
@@ -86,16 +85,16 @@ func LastOneShips(t *testing.T, d Database, readCommitted, serializable string) 
 		RequireParts(t, finding, NeitherOrder, "- purchase: id=1 shipped=", `before "COMMIT"`, "one transaction", "for update", "docs/guides/install.md")
 	})
 	for name, c := range map[string]struct {
-		options string
+		level   sql.IsolationLevel
 		service Steps
 	}{
-		"lock": {readCommitted, Steps{Database: d, Ship: ShipWithTime, Before: map[string][]string{"payment": lock, "stock": lock}}},
+		"lock": {sql.LevelReadCommitted, Steps{Database: d, Ship: ShipWithTime, Before: map[string][]string{"payment": lock, "stock": lock}}},
 		// Serializable rolls back one of the events, on MySQL by a deadlock. That can use up a generated ID.
-		"Serializable": {serializable, Steps{Database: d, Ship: Ship, Before: map[string][]string{"stock": {"insert into dispatch (at) values (null)"}}}},
+		"Serializable": {sql.LevelSerializable, Steps{Database: d, Ship: Ship, Before: map[string][]string{"stock": {"insert into dispatch (at) values (null)"}}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c.service.Options = c.options
+			c.service.level = c.level
 			RequireParts(t, Find(t, d.Server, c.service.Start, paid))
 		})
 	}

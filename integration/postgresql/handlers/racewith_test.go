@@ -12,7 +12,7 @@ import (
 
 func TestLastOneShips(t *testing.T) {
 	t.Parallel()
-	handlertest.LastOneShips(t, database(t), "", "&default_transaction_isolation=serializable")
+	handlertest.LastOneShips(t, database(t))
 }
 
 func TestRaceWithSeesEachKindOfShipment(t *testing.T) {

@@ -17,3 +17,8 @@ func TestFailureOfTheFirstDeliveryIsNamed(t *testing.T) {
 	t.Parallel()
 	handlertest.FailureOfTheFirstDeliveryIsNamed(t, database(t))
 }
+
+func TestLastOneShips(t *testing.T) {
+	t.Parallel()
+	handlertest.LastOneShips(t, database(t))
+}
