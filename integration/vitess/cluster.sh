@@ -105,6 +105,7 @@ start_etcd() {
 }
 
 # A copy of an empty server is quicker than a new one. Without auto.cnf, each copy chooses its own UUID.
+# Without --max-write-lock-count, overlapping events starve the read lock that a split needs to copy a table.
 start_mysqld() {
 	local command=("$mysqld" --no-defaults --user="$(id -un)" --tmpdir="$1" --innodb-redo-log-capacity=32M)
 	if [ ! -d "$data/empty" ]; then
@@ -116,7 +117,7 @@ start_mysqld() {
 	[ -d "$1/data" ] || cp -r "$data/empty" "$1/data"
 	background "$1" "${command[@]}" --datadir="$1/data" --bind-address=127.0.0.1 --port="$2" --socket="$1/socket" --mysqlx=OFF \
 		--server-id="$2" --gtid-mode=ON --enforce-gtid-consistency --sync-binlog=1 --innodb-flush-log-at-trx-commit=1 \
-		--secure-file-priv=NULL --max-connections=500 --innodb-log-writer-threads=OFF
+		--secure-file-priv=NULL --max-connections=500 --innodb-log-writer-threads=OFF --max-write-lock-count=10
 }
 
 start_vtctld() { run_vitess "$1" "$2" vtctld --grpc-port "$2" --service-map grpc-vtctld; }

@@ -18,6 +18,9 @@ import (
 
 const instances, customers = 2, 101
 
+// window is how many events flow keeps pending. They overlap, so the tables are never without a writer.
+const window = 12
+
 // A service is the test's view of the consumers and their queues.
 type service struct {
 	*killtest.Run
@@ -28,8 +31,6 @@ type service struct {
 	// pending has the published copies of events that no instance has finished.
 	pending             sync.Map
 	sent, done, retries atomic.Int64
-	// window is how many events flow keeps pending.
-	window atomic.Int64
 }
 
 func isBusy(p *killtest.Process) bool { return p.Reports(ended) < p.Reports(began) }
@@ -63,7 +64,7 @@ func (s *service) record(word, text string) {
 func (s *service) flow() (stop func() int) {
 	events := 0
 	stopProducer := s.Repeat(func(context.Context, killtest.Random) {
-		if s.sent.Load()-s.done.Load() < s.window.Load() {
+		if s.sent.Load()-s.done.Load() < window {
 			s.publish(events)
 			events++
 		}

@@ -17,9 +17,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// New shards apply one transaction at a time. On a busy machine, they only catch up with few events at once.
-const fullFlow, slowFlow = 12, 3
-
 func TestMain(m *testing.M) {
 	killtest.ServeIfChild[consumer](killtest.Fail)
 	leaktest.Main(m)
@@ -37,7 +34,6 @@ func TestVitessKillsAndSplit(t *testing.T) {
 	c := startCluster(run, filepath.Join(dir, "split"))
 	createTables(run, c)
 	s := startService(run, c.address())
-	s.window.Store(fullFlow)
 	stop := s.flow()
 	s.awaitProgress()
 
@@ -45,7 +41,6 @@ func TestVitessKillsAndSplit(t *testing.T) {
 	for n := range kills {
 		switch n {
 		case kills / 3:
-			s.window.Store(slowFlow)
 			c.copyTo("-80", "80-")
 		case kills * 2 / 3:
 			retries := s.retries.Load()
@@ -53,7 +48,6 @@ func TestVitessKillsAndSplit(t *testing.T) {
 			c.switchShards()
 			s.awaitProgress()
 			require.Greater(t, s.retries.Load(), retries, "the split has disturbed no event")
-			s.window.Store(fullFlow)
 		}
 		shard := c.shards[n/4%len(c.shards)]
 		victim := []string{"consumer", "vtgate", ofShard("vttablet", shard), ofShard("mysqld", shard)}[n%4]
