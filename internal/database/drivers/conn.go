@@ -21,7 +21,7 @@ func IsWrapper(conn *sql.Conn) (is bool) {
 	return is
 }
 
-// Watch calls [WatchSocket] for a connection of pgx or go-sql-driver/mysql. It ignores other drivers.
+// Watch calls [WatchSocket] for a connection of pgx, pgdriver or go-sql-driver/mysql. It ignores other drivers.
 func Watch(conn *sql.Conn) {
 	onDriver(conn, func(driverConn any) error {
 		WatchSocket(socketOf(driverConn))
@@ -58,10 +58,10 @@ func onDriver(conn *sql.Conn, do func(driverConn any) error) {
 
 // socketOf returns the network connection below a driver's connection, or nil.
 func socketOf(driverConn any) net.Conn {
-	// MySQL's driver keeps it in unexported fields. With TLS, only rawConn is the socket.
+	// MySQL's driver and pgdriver keep it in unexported fields. Only the first has rawConn, which is the socket below TLS.
 	for _, name := range []string{"rawConn", "netConn"} {
-		if tcp, ok := socketIn(driverConn, name).(*net.TCPConn); ok {
-			return tcp
+		if socket := socketIn(driverConn, name); socket != nil {
+			return socket
 		}
 	}
 	socket, _ := get(driverConn, "Conn", "PgConn", "Conn").(net.Conn)

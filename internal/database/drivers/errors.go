@@ -9,13 +9,16 @@ import (
 // postgresError is what the errors of pgx and lib/pq have in common.
 type postgresError interface{ SQLState() string }
 
-// PostgreSQLState returns the SQLSTATE of an error of pgx or lib/pq, or "".
+// bunError is an error of bun's pgdriver. Its fields have the letters of PostgreSQL's protocol.
+type bunError interface{ Field(letter byte) string }
+
+// PostgreSQLState returns the SQLSTATE of an error of pgx, lib/pq or pgdriver, or "".
 func PostgreSQLState(err error) string {
 	var e postgresError
-	if !errors.As(err, &e) {
-		return ""
+	if errors.As(err, &e) {
+		return e.SQLState()
 	}
-	return e.SQLState()
+	return bunField(err, 'C')
 }
 
 // PostgreSQLRoutine returns the name of the server's function that raised an error, or "".
@@ -26,7 +29,15 @@ func PostgreSQLRoutine(err error) string {
 			return routine.String()
 		}
 	}
-	return ""
+	return bunField(err, 'R')
+}
+
+func bunField(err error, letter byte) string {
+	var e bunError
+	if !errors.As(err, &e) {
+		return ""
+	}
+	return e.Field(letter)
 }
 
 // MySQLCode returns the number and the SQLSTATE of an error of go-sql-driver/mysql, or 0 and "". Before version 1.7, the driver

@@ -124,12 +124,15 @@ func withoutTimeouts(ctx context.Context, db *sql.DB, do func(conn *sql.Conn) er
 // snapshot, and a concurrent index build waits for old snapshots. So this polls, and holds nothing in between.
 func lockMigration(ctx context.Context, db *sql.DB, schema string) (*sql.Tx, error) {
 	for {
-		tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			return nil, err
 		}
 		var isLocked bool
-		err = tx.QueryRowContext(ctx, "select pg_try_advisory_xact_lock(hashtextextended($1, 0))", schema+"idempotency").Scan(&isLocked)
+		// Older versions of bun's pgdriver refuse a level in BeginTx.
+		if _, err = tx.ExecContext(ctx, "set transaction isolation level read committed"); err == nil {
+			err = tx.QueryRowContext(ctx, "select pg_try_advisory_xact_lock(hashtextextended($1, 0))", schema+"idempotency").Scan(&isLocked)
+		}
 		if err == nil && isLocked {
 			return tx, nil
 		}

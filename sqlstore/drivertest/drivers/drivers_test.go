@@ -11,6 +11,7 @@ import (
 	_ "github.com/mattn/go-sqlite3"
 	"github.com/uptrace/bun/dialect/pgdialect"
 	"github.com/uptrace/bun/dialect/sqlitedialect"
+	_ "github.com/uptrace/bun/driver/pgdriver"
 	"gorm.io/driver/postgres"
 	"gorm.io/driver/sqlite"
 	"gorm.io/gorm"
@@ -26,9 +27,9 @@ import (
 )
 
 var (
-	drivers = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Modernc, dbtest.Mattn}
-	// Package drivertest runs the cheap scenarios with the other two.
-	further = dbtest.Drivers{dbtest.PQ, dbtest.Mattn}
+	drivers = dbtest.Drivers{dbtest.PGX, dbtest.PQ, dbtest.Bun, dbtest.Modernc, dbtest.Mattn}
+	// Package drivertest runs the cheap scenarios with pgx and modernc.
+	further = dbtest.Drivers{dbtest.PQ, dbtest.Bun, dbtest.Mattn}
 )
 
 func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
@@ -50,7 +51,8 @@ func TestOutbox(t *testing.T) {
 
 func TestPool(t *testing.T) {
 	t.Parallel()
-	pooltest.Run(t, drivers)
+	// pgdriver closes its connection after a statement in an aborted transaction, so programs that ignore errors differ.
+	pooltest.Run(t, drivers.Only("pgx pq SQLite"))
 }
 
 func TestORMs(t *testing.T) {

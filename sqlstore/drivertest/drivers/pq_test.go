@@ -67,22 +67,27 @@ func TestClaimEndsAlthoughTheCancelRequestIsLost(t *testing.T) {
 	other := sqltest.Open(t, dbtest.OpenDB(t, "postgres", address, 4), sqlstore.PostgreSQL(), pgtest.Schema(t))
 	store, err := sqlstore.New(t.Context(), db, sqlstore.PostgreSQL(), sqlstore.WithSchema(other.Schema))
 	require.NoError(t, err)
-	claim := idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}}
-	holder, _, err := other.Claim(t.Context(), claim)
-	require.NoError(t, err)
+	holder := dbtest.Claim(t, other, dbtest.Event.EventID)
 	defer func() { require.NoError(t, holder.Rollback(t.Context())) }()
-	ended := make(chan error, 1)
-	go func() {
-		_, _, err := store.Claim(ctx, claim)
-		ended <- err
-	}()
-	await.True(t, func() (isWaiting bool) {
-		const query = "select exists (select from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0)"
-		return other.Pool.QueryRowContext(t.Context(), query, other.Schema).Scan(&isWaiting) == nil && isWaiting
-	})
+	ended := claimAndWait(ctx, t, store, other)
 
 	cancel()
 
 	require.ErrorIs(t, await.Receive(t, ended), context.Canceled)
 	require.Zero(t, db.Stats().InUse)
+}
+
+// claimAndWait returns when a claim of the store waits for one that holder has. The channel gets the claim's error.
+func claimAndWait(ctx context.Context, t *testing.T, store idempotency.Store, holder sqltest.Backend) <-chan error {
+	t.Helper()
+	ended := make(chan error, 1)
+	go func() {
+		_, _, err := store.Claim(ctx, dbtest.Event)
+		ended <- err
+	}()
+	await.True(t, func() (isWaiting bool) {
+		const query = "select exists (select from pg_stat_activity where wait_event_type = 'Lock' and strpos(query, $1) > 0)"
+		return holder.Pool.QueryRowContext(ctx, query, holder.Schema).Scan(&isWaiting) == nil && isWaiting
+	})
+	return ended
 }

@@ -35,6 +35,7 @@ type Driver struct {
 var (
 	PGX        = Driver{"PostgreSQL-pgx", "pgx", sqlstore.PostgreSQL(), ""}
 	PQ         = Driver{"PostgreSQL-pq", "postgres", sqlstore.PostgreSQL(), ""}
+	Bun        = Driver{"PostgreSQL-bun", "pg", sqlstore.PostgreSQL(), ""}
 	MySQL      = Driver{"MySQL-default", "mysql", sqlstore.MySQL(), ""}
 	MySQLMulti = Driver{"MySQL-multi", "mysql", sqlstore.MySQL(), "multiStatements=true&interpolateParams=true&parseTime=true"}
 	Modernc    = Driver{"SQLite-modernc", "sqlite", sqlstore.SQLite(), ""}
