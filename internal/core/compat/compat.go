@@ -18,7 +18,7 @@ import (
 )
 
 // relays are the handlers of Watermill's Forwarder and Requeuer. Their messages carry other messages, or must pass as often
-// as they come.
+// as they come. A Forwarder with another name looks like any handler, so the user leaves it out of Install.
 var relays = []string{"events_forwarder", "requeuer"}
 
 // These are the router's names for the publisher of a consumer handler, and for a nil publisher.

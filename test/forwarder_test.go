@@ -1,0 +1,37 @@
+package idempotency_test
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"github.com/ThreeDotsLabs/watermill/components/forwarder"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// From Watermill 1.5.3 on, a Forwarder can have any name. Nothing else shows what it is: the router hides its function, and a user's
+// own handler may read envelopes too. So the manual says to leave it out of Install.
+func TestNamedForwarder(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "PassesIfInstallNamesTheOtherHandlers", func(t *testing.T) {
+		// Envelopes have no metadata, so this key would refuse them.
+		b, r, out := setup(t, idempotency.WithKey(idempotency.MetadataKey(idempotency.EventIDMetadata))), newRouter(t), &topic{}
+		// The Watermill of this module has no Config.HandlerName, so the test moves the handler to another name.
+		unused := newRouter(t)
+		_, err := forwarder.NewForwarder(r.channel, out, nil, forwarder.Config{Router: unused.Router})
+		require.NoError(t, err)
+		r.addConsumer("orders_forwarder", "outbox", unused.Handlers()["events_forwarder"])
+		r.addConsumer("create-label", "orders", createLabel)
+		b.Install(r.Router, "create-label")
+		r.start(t)
+
+		pub := forwarder.NewPublisher(r.channel, forwarder.PublisherConfig{ForwarderTopic: "outbox"})
+		require.NoError(t, pub.Publish("labels", label("1"), label("1")))
+		synctest.Wait()
+		r.publish(t, "orders", order("1"), order("1"))
+
+		require.Equal(t, []string{"1", "1"}, out.uuids())
+		require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate}, b.outcomes())
+	})
+}
