@@ -86,6 +86,9 @@ const (
 // ManyFailures is how many events of a handler fail in a row before that looks like an outage. Broken events rarely come together.
 const ManyFailures = 10
 
+// ManyDuplicates is how many duplicates in a row look like a replay of a whole topic. Brokers redeliver fewer after most crashes.
+const ManyDuplicates = 1000
+
 // New calls pause when several in a row are uncertain.
 const (
 	// UncertainBeforePause is more than a healthy service loses in a row.

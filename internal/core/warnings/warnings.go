@@ -34,8 +34,10 @@ type Listener struct {
 
 // subscriber keeps each warning to one log line.
 type subscriber struct {
-	hasLoggedContext, hasLoggedID atomic.Bool
-	statements                    unjoined.Watcher
+	hasLoggedContext, hasLoggedID, hasLoggedReplay atomic.Bool
+	// duplicates counts those since the last event that was processed.
+	duplicates atomic.Int64
+	statements unjoined.Watcher
 	// handlers maps names to *handler.
 	handlers sync.Map
 }
@@ -126,6 +128,7 @@ func (l *Listener) Listen(_ context.Context, r event.Result) {
 	}
 	if r.SubscriberID != "" {
 		l.countFailures(r)
+		l.countDuplicates(r)
 	}
 }
 
@@ -140,6 +143,19 @@ func (l *Listener) countFailures(r event.Result) {
 			l.Logger.Error("idempotency: many events fail in a row; return idempotency.Unavailable(err) if another service is down, "+
 				"or idempotency.Permanent(err) if no retry can help", nil, watermill.LogFields{"handler": r.Handler, "subscriber": r.SubscriberID})
 		}
+	}
+}
+
+// countDuplicates logs a long series of duplicates, because a rebuild that has kept its claims skips every event without an error.
+// An ordinary replay looks the same, so the line is not an error.
+func (l *Listener) countDuplicates(r event.Result) {
+	switch s := entry[subscriber](&l.subscribers, r.SubscriberID); {
+	case r.Outcome == event.Processed:
+		s.duplicates.Store(0)
+	case r.Outcome == event.Duplicate && s.duplicates.Add(1) == limits.ManyDuplicates && !s.hasLoggedReplay.Swap(true):
+		l.Logger.Info("idempotency: skipping many duplicates in a row, which is normal in a replay; "+
+			"if you are rebuilding emptied tables, delete the subscriber's claims with Purge and start over",
+			watermill.LogFields{"subscriber": r.SubscriberID, "duplicates": limits.ManyDuplicates})
 	}
 }
 
