@@ -20,7 +20,7 @@ import (
 // does not count that, so add a PoisonQueue. After a crash or a lost connection, RabbitMQ redelivers messages that the handler has
 // processed, so it must be idempotent.
 //
-// The order holds for one consumer of a queue. If the service has several instances, declare the queue with
+// The order holds for one consumer of a queue. A rolling deployment has two, so declare the queue with
 // x-single-active-consumer. A pool of database connections needs one for each message that handlers have, and one more.
 //
 // If the marshaler fails, it gets the message again for a minute, or for 15 if it seems to be down. Meanwhile, key is also called with

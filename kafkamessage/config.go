@@ -103,7 +103,8 @@ func validate(config kafka.SubscriberConfig, n int) error {
 		errs = append(errs, errors.New("no ConsumerGroup; set the name of the service"))
 	}
 	if config.OverwriteSaramaConfig.Consumer.Offsets.Initial != sarama.OffsetOldest {
-		errs = append(errs, errors.New("OffsetNewest can lose events; set Consumer.Offsets.Initial to sarama.OffsetOldest"))
+		errs = append(errs, errors.New("OffsetNewest can lose events; set Consumer.Offsets.Initial to sarama.OffsetOldest, "+
+			"and to skip old events, first run kafka-consumer-groups.sh --reset-offsets --to-current"))
 	}
 	return errors.Join(append(errs, config.OverwriteSaramaConfig.Validate())...)
 }

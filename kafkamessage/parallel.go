@@ -41,7 +41,8 @@ type Subscriber struct {
 //
 // Parallel takes the configuration of kafka.NewSubscriber, with these differences:
 //   - ConsumerGroup is required.
-//   - Consumer.Offsets.Initial must be sarama.OffsetOldest, which is the default here. OffsetNewest can lose events.
+//   - Consumer.Offsets.Initial must be sarama.OffsetOldest, which is the default here. OffsetNewest can lose events. To skip old
+//     events, even in a group that has run with OffsetNewest, first run kafka-consumer-groups.sh --reset-offsets --to-current.
 //   - Events of aborted transactions are skipped, and offsets are committed automatically, whatever the configuration says.
 //   - The Unmarshaler may set the Key of an event that has none.
 //   - A few more settings of Sarama are adapted. Parallel logs each one.

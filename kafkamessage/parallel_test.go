@@ -19,7 +19,7 @@ func TestParallelReportsAllMistakes(t *testing.T) {
 
 	_, err := kafkamessage.Parallel(config, 0, nil)
 
-	for _, mistake := range []string{"use 1 or more", "no ConsumerGroup", "OffsetNewest can lose events", "missing brokers"} {
+	for _, mistake := range []string{"use 1 or more", "no ConsumerGroup", "OffsetNewest can lose events", "--to-current", "missing brokers"} {
 		require.ErrorContains(t, err, mistake)
 	}
 }

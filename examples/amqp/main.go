@@ -18,7 +18,12 @@ func main() { shipping.Main(connect) }
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
-	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": topic + ".dead"}
+	config.Queue.Arguments = amqp091.Table{
+		"x-queue-type":              "quorum",
+		"x-single-active-consumer":  true, // keeps the order while old and new instances overlap
+		"x-dead-letter-exchange":    "",
+		"x-dead-letter-routing-key": topic + ".dead",
+	}
 	config.Marshaler = amqpmessage.Marshaler{} // the default one refuses redelivered messages
 
 	publisher, err := amqpmessage.NewPublisher(config)

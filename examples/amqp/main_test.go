@@ -12,8 +12,16 @@ import (
 
 func TestRabbitMQ(t *testing.T) {
 	t.Parallel()
-	topic := brokertest.Run(t, servers.RabbitMQ, connect)
+	deleteQueues(t, brokertest.Run(t, servers.RabbitMQ, connect))
+}
 
+func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
+	t.Parallel()
+	deleteQueues(t, brokertest.Deploy(t, servers.RabbitMQ, connect))
+}
+
+func deleteQueues(t *testing.T, topic string) {
+	t.Helper()
 	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()

@@ -5,6 +5,7 @@ package docs
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -20,5 +21,20 @@ func TestGuidesShowTheCodeOfExamples(t *testing.T) {
 		_, functions, found := strings.Cut(string(example), "\n// new")
 		require.True(t, found)
 		require.Contains(t, pages(t)["docs/guides/"+broker+".md"], functions)
+	}
+}
+
+// The example's test runs these arguments through a rolling deployment.
+func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
+	t.Parallel()
+	table := regexp.MustCompile(`(?s)amqp091\.Table\{.*?\}`)
+	arguments := func(code string) []string { return strings.Fields(table.FindString(code)) }
+	example, err := os.ReadFile(filepath.Join(root, "examples/amqp/main.go"))
+	require.NoError(t, err)
+	want := arguments(strings.ReplaceAll(string(example), `topic + ".dead"`, `"orders.dead"`))
+
+	require.NotEmpty(t, want)
+	for _, page := range []string{"docs/guides/rabbitmq.md", "docs/guides/service.md"} {
+		require.Equal(t, want, arguments(pages(t)[page]), page)
 	}
 }

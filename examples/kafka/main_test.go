@@ -10,16 +10,27 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/examples/shipping"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 func TestKafka(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, servers.Kafka, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
+	brokertest.Run(t, servers.Kafka, connectWhenServed(t))
+}
+
+func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
+	t.Parallel()
+	brokertest.Deploy(t, servers.Kafka, connectWhenServed(t))
+}
+
+func connectWhenServed(t *testing.T) shipping.Connect {
+	t.Helper()
+	return func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 		awaitLeaders(t, topic)
 		return connect(topic, logger)
-	})
+	}
 }
 
 // awaitLeaders makes Kafka create the topic, which may take longer than the publisher retries.

@@ -52,7 +52,7 @@ func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string
 		DeliverGroup:   consumer,
 		DeliverSubject: "deliver." + consumer + "." + stream,
 		AckPolicy:      client.AckExplicitPolicy,
-		MaxAckPending:  100,
+		MaxAckPending:  1, // keeps the order, even while old and new instances overlap
 	})
 	if err != nil {
 		return nil, err
@@ -61,7 +61,7 @@ func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string
 		URL:              url,
 		NatsOptions:      []client.Option{client.MaxReconnects(-1)},
 		QueueGroupPrefix: consumer,
-		SubscribersCount: 3,
+		SubscribersCount: 1,
 		Unmarshaler:      natsUnmarshaler{},
 		JetStream: nats.JetStreamConfig{
 			DurablePrefix: consumer,

@@ -3,7 +3,9 @@ package main
 import (
 	"crypto/rand"
 	"testing"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
 	"github.com/ThreeDotsLabs/watermill/message"
 	client "github.com/nats-io/nats.go"
@@ -17,6 +19,22 @@ func TestEachHandlerGetsItsEvents(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.CheckHandlers(s.topic, s.publisher, s.subscribe)
+}
+
+func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
+	t.Parallel()
+	js := setup(t).js
+	topic := brokertest.Deploy(t, servers.NATS, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
+		publisher, subscriber, err := connect(topic, logger)
+		require.NoError(t, err)
+		// The interrupted event would otherwise wait for 30 seconds.
+		consumer, err := js.ConsumerInfo(topic, "shipping")
+		require.NoError(t, err)
+		consumer.Config.AckWait = time.Second
+		_, err = js.UpdateConsumer(topic, &consumer.Config)
+		return publisher, subscriber, err
+	})
+	require.NoError(t, js.DeleteStream(topic))
 }
 
 func TestProducersWithoutWatermill(t *testing.T) {

@@ -12,3 +12,8 @@ func TestSQL(t *testing.T) {
 	t.Setenv(string(servers.PostgreSQL), pgtest.URL(t)+"&search_path="+pgtest.Schema(t))
 	brokertest.Run(t, servers.PostgreSQL, connect)
 }
+
+func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
+	t.Setenv(string(servers.PostgreSQL), pgtest.URL(t)+"&search_path="+pgtest.Schema(t))
+	brokertest.Deploy(t, servers.PostgreSQL, connect)
+}
