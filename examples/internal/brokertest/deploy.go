@@ -20,7 +20,7 @@ import (
 )
 
 // Deploy replaces a service's only instance as a rolling deployment does, and checks that the events of one order stay in order.
-// The new instance starts while the old one works on a backlog, and the old one stops in the middle of an event. It returns the topic.
+// The new instance starts while the old one works on a backlog, and the old one leaves its last event unfinished. It returns the topic.
 func Deploy(t *testing.T, broker servers.Server, connect shipping.Connect) (topic string) {
 	t.Helper()
 	servers.Address(t, broker)
@@ -31,12 +31,15 @@ func Deploy(t *testing.T, broker servers.Server, connect shipping.Connect) (topi
 	unused, newSubscriber, err := connect(topic, logger)
 	require.NoError(t, err)
 	var events []string
-	for n := range 40 {
-		events = append(events, strconv.Itoa(n))
-		require.NoError(t, publisher.Publish(topic, message.NewMessage(events[n], []byte("O-104"))))
+	publish := func(n int) {
+		for range n {
+			id := strconv.Itoa(len(events))
+			events = append(events, id)
+			require.NoError(t, publisher.Publish(topic, message.NewMessage(id, []byte("O-104"))))
+		}
 	}
-	require.NoError(t, errors.Join(publisher.Close(), unused.Close()))
 	done := &effects{}
+	publish(20)
 
 	overlap := make(chan struct{})
 	stopOld := done.consume(t, oldSubscriber, topic, func(ctx context.Context) {
@@ -49,6 +52,7 @@ func Deploy(t *testing.T, broker servers.Server, connect shipping.Connect) (topi
 	})
 	done.await(t, 1)
 	stopNew := done.consume(t, newSubscriber, topic, func(context.Context) {})
+	publish(20)
 	close(overlap)
 	done.await(t, 20)
 	stopOld()
@@ -56,6 +60,7 @@ func Deploy(t *testing.T, broker servers.Server, connect shipping.Connect) (topi
 	stopNew()
 
 	require.Equal(t, events, done.list())
+	require.NoError(t, errors.Join(publisher.Close(), unused.Close()))
 	return topic
 }
 
