@@ -176,7 +176,7 @@ func TestTroubleshooting(t *testing.T) {
 func TestVersions(t *testing.T) {
 	t.Parallel()
 	page := pages(t)["docs/versions.md"]
-	module := regexp.MustCompile(`(?m)^\t(github.com/(?:ThreeDotsLabs/\S+|jackc/pgx/v5|lib/pq|mattn/go-sqlite3)|modernc.org/sqlite) (v\S+)$`)
+	module := regexp.MustCompile(`(?m)^\t(github.com/(?:ThreeDotsLabs/\S+|jackc/pgx/v5|lib/pq|mattn/go-sqlite3|uptrace/bun/driver/pgdriver)|modernc.org/sqlite) (v\S+)$`)
 	versions := make(map[string][]string) // by module
 	for _, pattern := range []string{"go.mod", "*/go.mod", "*/*/go.mod"} {
 		files, err := filepath.Glob(filepath.Join(root, pattern))
