@@ -11,7 +11,7 @@ import (
 )
 
 // From Watermill 1.5.3 on, a Forwarder can have any name. Nothing else shows what it is: the router hides its function, and a user's
-// own handler may read envelopes too. So the manual says to leave it out of Install.
+// own handler may also read envelopes. So the manual says to leave it out of Install.
 func TestNamedForwarder(t *testing.T) {
 	t.Parallel()
 	inBubble(t, "PassesIfInstallNamesTheOtherHandlers", func(t *testing.T) {
