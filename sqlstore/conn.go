@@ -22,6 +22,8 @@ type conn struct {
 	source  handlertx.Source
 
 	own *sql.Conn
+	// ownTx is open on own. Statements go through it, because own would wait for its end after the driver reports a bad connection.
+	ownTx *sql.Tx
 	// isHealthy says that database/sql has not discarded this connection.
 	isHealthy bool
 }
@@ -66,12 +68,16 @@ func (s *Store) txOf(ctx context.Context) (*tx, error) {
 }
 
 // run executes a statement where it belongs. execute reports whether it found or changed no row.
-func (c *conn) run(ctx context.Context, text string, args []any, execute func(on *sql.Conn) (isEmpty bool, err error)) error {
+func (c *conn) run(ctx context.Context, text string, args []any, execute func(on executor) (isEmpty bool, err error)) error {
 	if err := c.join(ctx); err != nil {
 		return err
 	}
 	if c.eventTx != nil {
 		return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.eventTx.conn.Conn) })
+	}
+	if c.ownTx != nil {
+		_, err := execute(c.ownTx)
+		return err
 	}
 	return c.onPool(ctx, func(on *sql.Conn) error {
 		_, err := execute(on)
@@ -121,7 +127,7 @@ func (c *conn) QueryContext(ctx context.Context, text string, args []driver.Name
 }
 
 // BeginTx implements [driver.ConnBeginTx].
-func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (begun driver.Tx, err error) {
+func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (_ driver.Tx, err error) {
 	if c.source.IsDirect {
 		return refused{}, nil
 	}
@@ -131,10 +137,10 @@ func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (begun driver.Tx
 	options := sql.TxOptions{Isolation: sql.IsolationLevel(o.Isolation), ReadOnly: o.ReadOnly}
 	if c.eventTx == nil {
 		err = c.onPool(ctx, func(on *sql.Conn) error {
-			begun, err = on.BeginTx(ctx, &options)
+			c.ownTx, err = on.BeginTx(ctx, &options)
 			return err
 		})
-		return begun, err
+		return poolTx{c.ownTx, c}, err
 	}
 	s, err := c.eventTx.Begin(ctx, options)
 	if err != nil {
@@ -155,6 +161,22 @@ type refused struct{}
 
 func (refused) Commit() error   { return handlertx.ErrRefused }
 func (refused) Rollback() error { return handlertx.ErrRefused }
+
+// poolTx is a [driver.Tx] outside of a handler.
+type poolTx struct {
+	tx   *sql.Tx
+	conn *conn
+}
+
+func (t poolTx) Commit() error {
+	t.conn.ownTx = nil
+	return t.tx.Commit()
+}
+
+func (t poolTx) Rollback() error {
+	t.conn.ownTx = nil
+	return t.tx.Rollback()
+}
 
 // savepoint is a [driver.Tx] in a message's transaction.
 type savepoint struct {

@@ -9,13 +9,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
+// executor is a connection or a transaction of the pool.
+type executor interface {
+	ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error)
+	QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error)
+	PrepareContext(ctx context.Context, text string) (*sql.Stmt, error)
+}
+
 // statement is a [driver.Stmt]. Only its execution shows which connection it belongs to.
 type statement struct {
 	conn        *conn
 	text        string
 	mustPrepare bool
 	prepared    *sql.Stmt
-	preparedOn  *sql.Conn
+	preparedOn  executor
 }
 
 // Prepare implements [driver.Conn]. database/sql calls it again for each execution outside of a transaction, so most statements
@@ -28,7 +35,7 @@ func (c *conn) Prepare(text string) (driver.Stmt, error) {
 // ExecContext implements [driver.StmtExecContext].
 func (s *statement) ExecContext(ctx context.Context, named []driver.NamedValue) (result driver.Result, err error) {
 	args := values(named)
-	err = s.conn.run(ctx, s.text, args, func(on *sql.Conn) (bool, error) {
+	err = s.conn.run(ctx, s.text, args, func(on executor) (bool, error) {
 		if s.prepare(ctx, on) {
 			result, err = s.prepared.ExecContext(ctx, args...)
 		} else {
@@ -48,7 +55,7 @@ func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue)
 	args := values(named)
 	var streamed *rows
 	var read *readRows
-	err := s.conn.run(ctx, s.text, args, func(on *sql.Conn) (isEmpty bool, err error) {
+	err := s.conn.run(ctx, s.text, args, func(on executor) (isEmpty bool, err error) {
 		var lower *sql.Rows
 		if s.prepare(ctx, on) {
 			lower, err = s.prepared.QueryContext(ctx, args...)
@@ -72,8 +79,11 @@ func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue)
 }
 
 // prepare reports whether the pool's driver has prepared the statement. If that fails, executing the text shows why.
-func (s *statement) prepare(ctx context.Context, on *sql.Conn) bool {
+func (s *statement) prepare(ctx context.Context, on executor) bool {
 	if s.mustPrepare && s.preparedOn != on {
+		if s.prepared != nil {
+			_ = s.prepared.Close()
+		}
 		s.prepared, _ = on.PrepareContext(ctx, s.text)
 		s.preparedOn = on
 		if s.prepared != nil && s.conn.eventTx != nil {

@@ -9,6 +9,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	_ "github.com/lib/pq"
 	_ "github.com/mattn/go-sqlite3"
+	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun/dialect/pgdialect"
 	"github.com/uptrace/bun/dialect/sqlitedialect"
 	_ "github.com/uptrace/bun/driver/pgdriver"
@@ -17,6 +18,7 @@ import (
 	"gorm.io/gorm"
 	_ "modernc.org/sqlite"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
@@ -70,4 +72,25 @@ func TestORMs(t *testing.T) {
 		Name: dialect.SQLite, Insert: "insert into effect values (?)", Bun: sqlitedialect.New(),
 		GORM: func(db *sql.DB) gorm.Dialector { return sqlite.New(sqlite.Config{Conn: db}) },
 	}, drivers.Only("SQLite"))
+}
+
+// The driver reports a bad connection, and database/sql then waits for the end of the transaction before it closes the connection.
+func TestTransactionOutsideOfAHandlerLosesItsConnection(t *testing.T) {
+	t.Parallel()
+	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{"Fails": func(t *testing.T, d dbtest.Driver) {
+		s := d.Open(t)
+		tx, err := s.DB().BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		ended := make(chan error, 1)
+
+		go func() {
+			_, _ = tx.ExecContext(t.Context(), "select pg_terminate_backend(pg_backend_pid())")
+			_, _ = tx.ExecContext(t.Context(), dbtest.WriteLabel)
+			ended <- dbtest.ErrorOf(tx.ExecContext(t.Context(), dbtest.WriteLabel))
+		}()
+
+		require.Error(t, await.Receive(t, ended))
+		require.Error(t, tx.Commit())
+		s.RequireIdle(t)
+	}})
 }
