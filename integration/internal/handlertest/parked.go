@@ -18,9 +18,9 @@ import (
 
 // Database is where a service on database/sql runs.
 type Database struct {
-	// Server is for [idempotencytest.Run]. Driver is needed only for PostgreSQL.
-	Server, Driver string
-	Dialect        sqlstore.Dialect
+	// Server is for [idempotencytest.Run]. Driver is needed only for PostgreSQL, and Options follow the DSN.
+	Server, Driver, Options string
+	Dialect                 sqlstore.Dialect
 	// level is the isolation level that the store names. The default is Read Committed.
 	level sql.IsolationLevel
 	// retries is how often the middleware repeats a handler that has failed.
@@ -29,7 +29,7 @@ type Database struct {
 
 // Router executes the statements, and returns a router that has the middleware and no handlers.
 func (d Database) Router(s *idempotencytest.Service, statements ...string) (*message.Router, *sqlstore.Store) {
-	db, err := sql.Open(cmp.Or(s.Driver, d.Driver), s.DSN)
+	db, err := sql.Open(cmp.Or(s.Driver, d.Driver), s.DSN+d.Options)
 	require.NoError(s, err)
 	s.Cleanup(func() { _ = db.Close() })
 	for _, statement := range statements {

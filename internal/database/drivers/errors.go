@@ -32,6 +32,13 @@ func PostgreSQLRoutine(err error) string {
 	return bunField(err, 'R')
 }
 
+// ClosesAfter reports whether the driver has closed a healthy connection because of err. pgdriver does so after a statement in an
+// aborted transaction, and after one that the server has cancelled.
+func ClosesAfter(err error) bool {
+	state := bunField(err, 'C')
+	return state == "25P02" || state == "57014"
+}
+
 func bunField(err error, letter byte) string {
 	var e bunError
 	if !errors.As(err, &e) {

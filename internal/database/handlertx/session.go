@@ -38,7 +38,7 @@ type Session struct {
 	// expired says that a statement's context has ended, which makes drivers close the connection.
 	expired bool
 
-	isLost, hasDeadlocked bool
+	isLost, isClosedByDriver, hasDeadlocked bool
 }
 
 // Refusing returns a session that refuses all statements with err.
@@ -53,6 +53,7 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 		return err
 	}
 	err := statement()
+	s.NoteClosing(err)
 	// InFailedTransaction only follows another error, and must not hide it.
 	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction {
 		s.failure = err
@@ -94,8 +95,16 @@ func (s *Session) End() {
 // another one.
 func (s *Session) IsSuspect() bool { return sqlstate.SuggestsDirtySession(s.failure) }
 
+// NoteClosing notes whether the driver has closed the connection because of err. The database is not at fault then.
+func (s *Session) NoteClosing(err error) {
+	s.isClosedByDriver = s.isClosedByDriver || drivers.ClosesAfter(err)
+}
+
 // Lost notes that the connection is lost.
 func (s *Session) Lost() {
+	if s.isClosedByDriver {
+		return
+	}
 	s.isLost = true
 	if s.expired {
 		s.blame(idempotency.FaultUnclear)

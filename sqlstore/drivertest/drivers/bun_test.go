@@ -14,7 +14,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/storetest"
 )
+
+func TestContractOfBun(t *testing.T) {
+	t.Parallel()
+	storetest.Run(t, func(t *testing.T) storetest.Backend { return dbtest.Bun.Open(t).ForStoretest() })
+}
 
 // The middleware has no retries, so a second run shows that the database got the blame.
 func TestErrorCodesOfEachDriverAreRead(t *testing.T) {
