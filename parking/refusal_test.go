@@ -1,7 +1,7 @@
 package parking_test
 
 import (
-	"errors"
+	"context"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,43 +15,64 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// hiding starts a handler that hides the error of a statement for event a1 while hides returns true.
-func (s *shop) hiding(statement string, hides func() bool) instance {
+const takenName = "insert into {schema}.account values ('ann')"
+
+// command is a handler for event a1 that hides the errors of its statements.
+type command struct {
+	statements []string
+	// next is a last statement whose error the handler returns.
+	next string
+	// refusals is the number of runs in which the handler executes these statements. Later runs succeed.
+	refusals int64
+	retries  int
+
+	runs atomic.Int64
+}
+
+func (c *command) start(s *shop) instance {
 	s.Helper()
-	s.middleware = append(s.middleware, idempotency.WithRetries(3))
+	s.middleware = append(s.middleware, idempotency.WithRetries(c.retries))
 	s.exec("create table %s.account (name text primary key check (name <> '')); insert into %[1]s.account values ('ann')")
-	broken := s.failing("a0", errBroken)
+	execute := func(ctx context.Context, statement string) error {
+		_, err := s.store.DB().Exec(ctx, strings.ReplaceAll(statement, "{schema}", s.schema))
+		return err
+	}
 	return s.start(func(msg *message.Message) error {
-		if msg.UUID == "a1" && hides() {
-			_, err := s.store.DB().Exec(msg.Context(), strings.ReplaceAll(statement, "{schema}", s.schema))
-			if err == nil {
-				return errors.New("the statement should have failed")
-			}
+		if msg.UUID != "a1" || c.runs.Add(1) > c.refusals {
+			return s.failing("a0", errBroken)(msg)
 		}
-		return broken(msg)
+		for _, statement := range c.statements {
+			_ = execute(msg.Context(), statement)
+		}
+		if c.next == "" {
+			return nil
+		}
+		return execute(msg.Context(), c.next)
 	})
 }
 
-const takenName = "insert into {schema}.account values ('ann')"
-
 func TestRefusedCommandIsNeverExecutedLater(t *testing.T) {
 	t.Parallel()
-	for name, statement := range map[string]string{
-		"Unique":    takenName,
-		"Check":     "insert into {schema}.account values ('')",
-		"Exception": "do $$ begin raise 'insufficient funds'; end $$",
+	for name, c := range map[string]*command{
+		"Unique":           {statements: []string{takenName}},
+		"Check":            {statements: []string{"insert into {schema}.account values ('')"}},
+		"Exception":        {statements: []string{"do $$ begin raise 'insufficient funds'; end $$"}},
+		"BeforeAnAuditRow": {statements: []string{takenName}, next: "insert into {schema}.account values ('audit')"},
+		"AfterOtherTrouble": {
+			statements: []string{"savepoint busy", "do $$ begin raise lock_not_available; end $$", "rollback to savepoint busy", takenName},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
 				s := newShop(t)
-				var runs atomic.Int64
+				c.retries, c.refusals = 3, 4
 
-				s.hiding(statement, func() bool { return runs.Add(1) <= 4 }).ship.send("a1")
+				c.start(s).ship.send("a1")
 				<-time.After(10 * time.Second)
 
 				require.Contains(t, s.awaitParked(parking.Stuck)[0].Error, "run the statement in a savepoint")
-				require.EqualValues(t, 4, runs.Load())
+				require.EqualValues(t, 4, c.runs.Load())
 				s.awaitEffects("ship", "")
 			})
 		})
@@ -60,27 +81,31 @@ func TestRefusedCommandIsNeverExecutedLater(t *testing.T) {
 
 func TestImmediateRetriesCureAHiddenViolation(t *testing.T) {
 	t.Parallel()
-	pgtest.Simulate(t, func(t *testing.T) {
-		s := newShop(t)
-		var runs atomic.Int64
-		in := s.hiding(takenName, func() bool { return runs.Add(1) <= 3 })
+	for name, c := range map[string]*command{
+		"WithRetries":    {statements: []string{takenName}, retries: 3, refusals: 3},
+		"WithoutRetries": {statements: []string{takenName}, retries: 0, refusals: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t)
 
-		// The event has waited in the table, where other errors get no immediate retries.
-		in.ship.send("a0", "a1")
-		s.isFixed.Store(true)
+				// The event waits in the table, where other errors get no immediate retries.
+				c.start(s).ship.send("a0", "a1")
+				s.isFixed.Store(true)
 
-		s.awaitEffects("ship", "a0 a1")
-	})
+				s.awaitEffects("ship", "a0 a1")
+			})
+		})
+	}
 }
 
 func TestHiddenErrorThatAMigrationCuresKeepsItsRetries(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t)
-		s.hiding("select from {schema}.missing", func() bool { return !s.isFixed.Load() }).ship.send("a1")
-		s.awaitParked(parking.Retrying)
 
-		s.isFixed.Store(true)
+		(&command{statements: []string{"select from {schema}.missing"}, refusals: 5}).start(s).ship.send("a1")
 
 		s.awaitEffects("ship", "a1")
 	})

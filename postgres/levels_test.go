@@ -64,6 +64,14 @@ func TestWithIsolation(t *testing.T) {
 		}
 	})
 
+	t.Run("RefusesAnEmptySubscriberID", func(t *testing.T) {
+		t.Parallel()
+
+		_, err := setup(t, postgres.WithIsolation(pgx.Serializable, ""))
+
+		require.ErrorContains(t, err, "subscriber ID is empty")
+	})
+
 	t.Run("LogsASubscriberThatDoesNotExist", func(t *testing.T) {
 		t.Parallel()
 		b, err := setup(t, postgres.WithIsolation(pgx.ReadCommitted), postgres.WithIsolation(pgx.Serializable, "tickets.sell", "refund"))

@@ -97,7 +97,7 @@ func TestGORMSetsNoSavepoints(t *testing.T) {
 
 type Register struct{ Name string }
 
-// The first command meets a deadlock, the second one a taken name, and the third one fails after it has written.
+// The first command meets an outage, the second one a taken name, and the third one fails after it has written.
 func TestEachCommandGetsOneTrueReply(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table account (name text primary key)")
@@ -108,16 +108,15 @@ func TestEachCommandGetsOneTrueReply(t *testing.T) {
 	box, err := outbox.New(t.Context(), db)
 	require.NoError(t, err)
 	router, broker := newRouter(t, store)
-	troubles := []string{"do $$ begin raise deadlock_detected; end $$"}
-	handler, err := replyingHandler(box, requestreply.PubSubBackendConfig{
+	hasTrouble := true
+	handler, err := replyingHandler(store.DB(), box, requestreply.PubSubBackendConfig{
 		SubscriberConstructor:  func(requestreply.PubSubBackendSubscribeParams) (message.Subscriber, error) { return broker, nil },
 		GenerateSubscribeTopic: func(requestreply.PubSubBackendSubscribeParams) (string, error) { return "replies", nil },
 		GeneratePublishTopic:   func(requestreply.PubSubBackendPublishParams) (string, error) { return "replies", nil },
 	}, func(ctx context.Context, c *Register) (err error) {
-		if len(troubles) > 0 {
-			_, err = store.DB().Exec(ctx, troubles[0])
-			troubles = nil
-			return err
+		if hasTrouble {
+			hasTrouble = false
+			return idempotency.Unavailable(errors.New("the mail server is down"))
 		}
 		if _, err = store.DB().Exec(ctx, "insert into account values ($1)", c.Name); err == nil && c.Name == "half" {
 			err = errors.New("the second step is refused")
@@ -151,7 +150,7 @@ func TestAckedCommandErrorLeavesNoWrite(t *testing.T) {
 		AckCommandHandlingErrors: true,
 		OnHandle: func(p cqrs.CommandProcessorOnHandleParams) error {
 			ctx := p.Message.Context()
-			return allOrNothing(ctx, func() error { return p.Handler.Handle(ctx, p.Command) })
+			return allOrNothing(ctx, store.DB(), func() error { return p.Handler.Handle(ctx, p.Command) })
 		},
 	})
 
@@ -161,21 +160,22 @@ func TestAckedCommandErrorLeavesNoWrite(t *testing.T) {
 	require.Equal(t, "2", query(t, pool, "select count(*)::text from idempotency_claim"))
 }
 
-func TestSavepointAsSQLUndoesACommand(t *testing.T) {
+func TestInterruptedCommandLeavesNothing(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table account (name text primary key)")
-	store := openSQLStore(t, pool)
 
-	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
-		const insert = "insert into account values ('ann')"
-		for i, statement := range []string{"SAVEPOINT command", insert, insert, "ROLLBACK TO SAVEPOINT command"} {
-			_, err := store.DB().ExecContext(msg.Context(), statement)
-			require.Equal(t, i == 2, err != nil, err)
-		}
+	err := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+		ctx, interrupt := context.WithCancel(ctx)
+		_ = allOrNothing(ctx, db, func() error {
+			_, err := db.Exec(ctx, "insert into account values ('half')")
+			interrupt()
+			return errors.Join(err, ctx.Err())
+		})
 		return nil
-	})("1"))
+	})("1", "{}")
 
-	require.Equal(t, "0", query(t, pool, "select count(*)::text from account"))
+	require.ErrorIs(t, err, context.Canceled)
+	require.Equal(t, "0 0", query(t, pool, "select (select count(*) from account) || ' ' || count(*) from idempotency_claim"))
 }
 
 func addCommandHandler(t *testing.T, router *message.Router, from message.Subscriber, handler cqrs.CommandHandler, config cqrs.CommandProcessorConfig) {

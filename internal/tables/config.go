@@ -3,6 +3,7 @@ package tables
 import (
 	"database/sql"
 	"fmt"
+	"slices"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -17,7 +18,8 @@ type Config struct {
 	RequireLatest bool
 	ShardKey      *func(msg *message.Message) string
 
-	levels *map[string]sql.IsolationLevel
+	levels     *map[string]sql.IsolationLevel
+	hasEmptyID bool
 }
 
 // NameLevel is the option WithIsolation.
@@ -25,6 +27,7 @@ func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
 	if c.levels == nil {
 		c.levels = &map[string]sql.IsolationLevel{}
 	}
+	c.hasEmptyID = c.hasEmptyID || slices.Contains(subscriberIDs, "")
 	if len(subscriberIDs) == 0 {
 		subscriberIDs = []string{""}
 	}
@@ -37,6 +40,9 @@ func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
 func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 	if c.levels == nil {
 		return nil, nil
+	}
+	if c.hasEmptyID {
+		return nil, fmt.Errorf("%w: WithIsolation: a subscriber ID is empty; for all subscribers, give no ID", idempotency.ErrSetup)
 	}
 	for _, level := range *c.levels {
 		if level != sql.LevelReadCommitted && level != sql.LevelRepeatableRead && level != sql.LevelSerializable {

@@ -20,9 +20,10 @@ type Policy struct {
 type History struct {
 	failedSince time.Time
 	// retries counts only those after errors of the handler.
-	retries   int
-	deadlocks int
-	streak    streak
+	retries          int
+	deadlocks        int
+	streak           streak
+	hasHiddenRefusal bool
 }
 
 // Failure describes a failed attempt.
@@ -130,13 +131,25 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 				step.WaitsFor = fault.CorrectSetup
 			}
 		}
-	// The table has the schedule of a parked event, so no retries in place are left. Only a hidden refusal gets no others.
-	case h.retries == p.Retries, s.IsParkedRetry && !fault.IsHiddenRefusal(f.Err), errors.Is(f.Err, fault.ErrPermanent):
-	default:
+	case p.hasRetry(h, f.Err, s):
 		h.retries++
+		h.hasHiddenRefusal = h.hasHiddenRefusal || fault.IsHiddenRefusal(f.Err)
 		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerPause, N: h.retries, UsesRetry: true}
 	}
 	return step
+}
+
+// hasRetry reports whether an error of the handler gets another attempt in place.
+func (p Policy) hasRetry(h *History, err error, s Situation) bool {
+	switch {
+	case errors.Is(err, fault.ErrPermanent):
+		return false
+	// No later retry follows, so a lost race needs at least one now.
+	case fault.IsHiddenRefusal(err):
+		return h.retries < p.Retries || !h.hasHiddenRefusal
+	}
+	// The table has the schedule of a parked event.
+	return h.retries < p.Retries && !s.IsParkedRetry
 }
 
 // GiveUp decides where a message goes when no attempt follows in place.

@@ -31,6 +31,9 @@ type Tx interface {
 	Rollback(ctx context.Context) error
 	Fault(err error) fault.Kind
 
+	// Explain adds what the store knows about an error of the handler.
+	Explain(err error) error
+
 	// These methods return zero values if the store lacks the optional interface.
 	ClaimedAt() time.Time
 	Session() Session
@@ -105,7 +108,7 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	var produced, stored []*message.Message
 	watch.Measure(ctx, progress.TheHandler, tx.SelfWaiter(), func() { produced, stored, err = handle(s, work) }) //nolint:contextcheck // The handler has its own context.
 	if err != nil {
-		return End{Err: err}
+		return End{Err: tx.Explain(err)}
 	}
 
 	// COMMIT has no time limit, because a slow one would never get through. The store notices a lost connection.

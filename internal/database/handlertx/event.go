@@ -3,6 +3,7 @@
 package handlertx
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
@@ -96,9 +98,9 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 			in.hasRead, in.hasCalled = true, in.hasCalled || effects.MayCall
 		}
 		switch {
-		case err != nil && (sqlstate.NeedsNewTransaction(err) || e.conn.IsGone(ctx)):
-			// Only the text is kept, or a handler that retries after a deadlock would never stop.
-			e.broken = fmt.Errorf("%w: %s", errGone, err.Error())
+		case err != nil && (e.wouldRecur(err) || e.conn.IsGone(ctx)):
+			// Later calls get neither the code nor the text of err, or a repository that retries after it would never stop.
+			e.broken, e.goneBecause = errGone, err
 		case effects.MayEnd && e.hasLostClaim(ctx):
 			e.broken = ErrEnded
 		case e.hasSnapshot() && e.snapshot.hidesRow(effects, text, args, isEmpty, err):
@@ -106,6 +108,13 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		}
 		return err
 	})
+}
+
+// wouldRecur reports whether a try in a new savepoint of PostgreSQL would meet err again, because the transaction keeps its snapshot
+// and its earlier locks. A deadlock counts from the second one, because the first may concern only locks of the savepoint.
+func (e *Event) wouldRecur(err error) bool {
+	hasOneSnapshot := cmp.Or(e.Level, e.levels.Default) > sql.LevelReadCommitted
+	return hasOneSnapshot && drivers.PostgreSQLState(err) == sqlstate.SerializationFailure || e.hasDeadlocked && drivers.IsPostgreSQLDeadlock(err)
 }
 
 // Expose notes that the handler keeps the driver's connection, on which it may do anything. It is safe for concurrent use.

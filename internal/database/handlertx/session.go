@@ -33,8 +33,10 @@ type Session struct {
 	refusal error
 	// failure is the error of the last statement that failed.
 	failure error
-	restart error
-	fault   idempotency.Fault
+	// goneBecause is the error that led to errGone.
+	goneBecause error
+	restart     error
+	fault       idempotency.Fault
 	// expired says that a statement's context has ended, which makes drivers close the connection.
 	expired bool
 
@@ -122,23 +124,35 @@ func (s *Session) HasDeadlocked() bool { return s.hasDeadlocked }
 // RolledBack returns the error of Commit for a transaction that was rolled back.
 func (s *Session) RolledBack(err error) error {
 	s.note(err)
-	if sqlstate.Of(err) == sqlstate.InFailedTransaction && s.failure != nil {
-		err = fmt.Errorf("a statement failed and the handler ignored its error; return it, use ON CONFLICT, or run the statement in a savepoint: %w", s.failure)
-		// An outage or a missing table says nothing about the event, so only other errors count as a refusal.
-		if s.fault == idempotency.FaultHandler && !s.IsSuspect() {
-			err = fault.HiddenRefusal(err)
-		}
+	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, s.Explain(err))
+}
+
+// Explain adds the cause to an error that only follows from an earlier one. The middleware calls it with the errors of handlers.
+func (s *Session) Explain(err error) error {
+	switch {
+	case errors.Is(err, errGone) && s.goneBecause != nil:
+		return fmt.Errorf("%w: %s", err, s.goneBecause.Error())
+	case sqlstate.Of(err) != sqlstate.InFailedTransaction || s.failure == nil:
+		return err
 	}
-	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, err)
+	err = fmt.Errorf("a statement failed and the handler ignored its error; return it, use ON CONFLICT, or run the statement in a savepoint: %w; then: %w", s.failure, err)
+	// An outage or a missing table says nothing about the event, so only other errors of the server count as a refusal.
+	if sqlstate.Of(s.failure) != "" && s.Judge(s.failure) == idempotency.FaultHandler && !s.IsSuspect() {
+		return fault.HiddenRefusal(err)
+	}
+	return err
 }
 
 // Fault implements [idempotency.Tx]. The errors that the session has seen decide. If there were none, the code in err does,
 // because some statements go around the session.
 func (s *Session) Fault(err error) idempotency.Fault {
-	if s.restart != nil {
+	switch {
+	case s.restart != nil:
 		return idempotency.FaultDatabase
-	}
-	if s.fault == idempotency.FaultHandler {
+	// Trouble that the handler has dealt with in a savepoint must not keep a refused event alive.
+	case fault.IsHiddenRefusal(err):
+		return idempotency.FaultHandler
+	case s.fault == idempotency.FaultHandler:
 		return sqlstate.Fault(err)
 	}
 	return s.fault

@@ -8,9 +8,10 @@ import (
 
 // Callers handle these SQLSTATEs one by one.
 const (
-	DivisionByZero      = "22012"
-	InFailedTransaction = "25P02"
-	LockNotAvailable    = "55P03"
+	DivisionByZero       = "22012"
+	InFailedTransaction  = "25P02"
+	SerializationFailure = "40001"
+	LockNotAvailable     = "55P03"
 
 	featureNotSupported = "0A000"
 )
@@ -91,10 +92,6 @@ func Of(err error) string {
 
 // IsDataException reports whether the database cannot store a value, for example because of its encoding.
 func IsDataException(err error) bool { return class(Of(err)) == "22" }
-
-// NeedsNewTransaction reports whether PostgreSQL has met a deadlock or a serialization failure. A savepoint survives both, but a try
-// in a new savepoint would meet them again, because the transaction keeps its snapshot and its earlier locks.
-func NeedsNewTransaction(err error) bool { return class(drivers.PostgreSQLState(err)) == "40" }
 
 // SuggestsDirtySession reports whether an earlier handler may have caused an error. It may have left a role, a search path or a temporary
 // table on the session.

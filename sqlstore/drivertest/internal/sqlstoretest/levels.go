@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -143,11 +144,14 @@ func testMySQLUnrelatedEventsRunOnce(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, events, dbtest.SelectInt(t, s.Pool, "select count(*) from seat"))
 }
 
-// retryingTx is what PostgreSQL's manual asks of a repository. It gives up only so that a test that fails also ends.
+var asksForRetry = regexp.MustCompile("(?i)could not serialize|deadlock")
+
+// retryingTx is what PostgreSQL's manual asks of a repository. It knows errors by their code and by their text, and gives up only so
+// that a test that fails also ends.
 func (s *script) retryingTx(tries *atomic.Int64, do func()) {
 	for range 10 {
 		tries.Add(1)
-		if s.inTx(sql.LevelDefault, do); sqlstate.Of(s.err) != "40001" && !drivers.IsDeadlock(s.err) {
+		if s.inTx(sql.LevelDefault, do); sqlstate.Of(s.err) != "40001" && !drivers.IsDeadlock(s.err) && !asksForRetry.MatchString(fmt.Sprint(s.err)) {
 			return
 		}
 		s.err = nil
@@ -194,6 +198,24 @@ func testRetryLoopEndsAfterADeadlock(t *testing.T, d dbtest.Driver) {
 
 	require.Less(t, tries.Load(), int64(10))
 	require.Zero(t, dbtest.SelectInt(t, s.Pool, "select sum(seats) from concert"))
+}
+
+// testErrorsThatASavepointCuresKeepTheAttempt has SQL that reports a stale version with the code of a serialization failure.
+func testErrorsThatASavepointCuresKeepTheAttempt(t *testing.T, d dbtest.Driver) {
+	s, runs := d.Open(t), 0
+
+	err := s.Subscribe(t, scripted(func(s *script) {
+		runs++
+		for _, condition := range []string{"serialization_failure", "deadlock_detected"} {
+			if runs == 1 {
+				s.inTx(sql.LevelDefault, func() { s.exec("do $$ begin raise " + condition + "; end $$") })
+				s.err = nil
+			}
+		}
+	}))("1")
+
+	require.NoError(t, err)
+	require.Equal(t, 1, runs)
 }
 
 // together runs n goroutines, and returns their errors.

@@ -51,6 +51,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"ReadCommittedAfterSerializable":          testReadCommittedAfterSerializable,
 		"RetryLoopEndsAfterASerializationFailure": testRetryLoopEndsAfterASerializationFailure,
+		"ErrorsThatASavepointCuresKeepTheAttempt": testErrorsThatASavepointCuresKeepTheAttempt,
 		"ConnOfARunningEvent":                     testConnOfARunningEvent,
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
