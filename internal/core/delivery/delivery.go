@@ -120,6 +120,11 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
 		d.parker = parked.NewParker(d.Ctx, arrival.Msg)
 	}
+	// Parking must see a tombstone too, or it reports that the message has bypassed the middleware.
+	if r.Events.IsTombstone(msg) {
+		d.parker.End(true)
+		return nil, nil
+	}
 	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry()}
 	defer func() {
 		d.parker.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
@@ -234,7 +239,7 @@ func (d *delivery) identify() (err error) {
 // duplicate skips the handler. The messages that it returned the first time are published, unless they are out already.
 func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
 	d.result.ClaimedAt = record.ClaimedAt
-	if err := event.CheckConflict(d.msg, d.claim.Fingerprint, record); err != nil {
+	if err := d.Events.CheckConflict(d.msg, d.claim.Fingerprint, record); err != nil {
 		return nil, err
 	}
 	messages, err := d.Produced.Unpublished(d.Ctx, d.source(), record)

@@ -3,6 +3,7 @@ package event
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -104,6 +105,38 @@ func structuredAttributes(payload []byte, names []string) (map[string]string, er
 		}
 	}
 	return attributes, nil
+}
+
+// toBinaryMode returns the type, the source, the subject and the canonical data of a structured CloudEvent, as a message in binary mode.
+// payload takes the place of the message's own. Other attributes are left out, because producers and brokers renew them.
+func toBinaryMode(msg *message.Message, payload []byte) (_ *message.Message, isStructured bool) {
+	var event map[string]json.RawMessage
+	if !mayBeStructured(payload) || json.Unmarshal(payload, &event) != nil || event["specversion"] == nil {
+		return nil, false
+	}
+	isValid := true
+	text := func(name string) string {
+		if event[name] == nil {
+			return ""
+		}
+		value, err := jsonString(event[name])
+		isValid = isValid && err == nil
+		return value
+	}
+	// The metadata may repeat the attributes. If it names another event, the payload is the data of that one.
+	if id := firstSet(msg.Metadata, cloudEventSpellings("id")); id != "" && (id != text("id") || firstSet(msg.Metadata, sourceMetadata) != text("source")) {
+		return nil, false
+	}
+	data, contentType := []byte(event["data"]), strings.ToLower(text("datacontenttype"))
+	switch encoded := text("data_base64"); {
+	case encoded != "":
+		decoded, err := base64.StdEncoding.DecodeString(encoded)
+		data, isValid = decoded, isValid && err == nil && (data == nil || string(data) == "null")
+	case contentType != "" && !strings.Contains(contentType, "json") && bytes.HasPrefix(data, []byte(`"`)):
+		data = []byte(text("data"))
+	}
+	metadata := message.Metadata{"ce_type": text("type"), "ce_source": text("source"), "ce_subject": text("subject")}
+	return &message.Message{Metadata: metadata, Payload: canonical.JSON(data)}, isValid && metadata["ce_type"] != "" && metadata["ce_source"] != ""
 }
 
 // jsonString decodes a string. encoding/json replaces what is not valid by one and the same character, which would give

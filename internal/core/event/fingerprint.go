@@ -29,8 +29,10 @@ const (
 	// customContent is followed by the hash of what the function of WithFingerprint returned.
 	customContent = 2
 	// canonicalContent is followed by the short digest of the canonical payload, which no option affects. If options change that
-	// payload, the short digest of their result comes last.
+	// payload, the short digest of their result comes last. For a structured CloudEvent, that is the digest of its binary mode.
 	canonicalContent = 3
+	// contentInID is followed by nothing, because the event ID covers the content.
+	contentInID = 4
 )
 
 // shortDigest is how many of a digest's last bytes are compared. Two must fit into the 64 bytes that storetest asks of a store.
@@ -41,6 +43,8 @@ const shortDigest = 24
 var (
 	typeMetadata   = append(cloudEventSpellings("type"), "name")
 	sourceMetadata = cloudEventSpellings("source")
+	// The subject counts only if a CloudEvent was processed in structured mode. Claims of the binary mode have never had it.
+	subjectMetadata = cloudEventSpellings("subject")
 )
 
 // Validate reports all mistakes at once.
@@ -64,7 +68,10 @@ func (c *Comparison) Fingerprint(msg *message.Message) ([]byte, error) {
 		return c.customFingerprint(msg)
 	}
 	whole := canonical.JSON(msg.Payload)
-	switch relevant := c.applyOptions(msg, whole); {
+	relevant := c.applyOptions(msg, whole)
+	switch plain, isStructured := toBinaryMode(msg, relevant); {
+	case isStructured:
+		return slices.Concat([]byte{canonicalContent}, short(digest(msg, whole)), short(withSubject(plain, digest(plain, plain.Payload)))), nil
 	case !bytes.Equal(relevant, whole):
 		return slices.Concat([]byte{canonicalContent}, short(digest(msg, whole)), short(digest(msg, relevant))), nil
 	case !bytes.Equal(whole, msg.Payload):
@@ -113,6 +120,16 @@ func digest(msg *message.Message, payload []byte) []byte {
 	return hash.Sum(nil)
 }
 
+// withSubject adds the subject of a CloudEvent in binary mode to its digest.
+func withSubject(msg *message.Message, digest []byte) []byte {
+	subject := firstSet(msg.Metadata, subjectMetadata)
+	if subject == "" {
+		return digest
+	}
+	hash := sha256.Sum256(slices.Concat(digest, []byte(subject)))
+	return hash[:]
+}
+
 func short(digest []byte) []byte { return digest[max(0, len(digest)-shortDigest):] }
 
 func firstSet(metadata message.Metadata, names []string) string {
@@ -125,8 +142,8 @@ func firstSet(metadata message.Metadata, names []string) string {
 }
 
 // CheckConflict returns an [fault.ErrConflict] if a duplicate has other content than the event that was processed.
-func CheckConflict(msg *message.Message, received []byte, record *Record) error {
-	if !isConflict(msg, received, record.Fingerprint) {
+func (c *Comparison) CheckConflict(msg *message.Message, received []byte, record *Record) error {
+	if !c.isConflict(msg, received, record.Fingerprint) {
 		return nil
 	}
 	return fmt.Errorf("%w: type, source or payload differ from what was processed at %s; give each event its own ID, "+
@@ -135,7 +152,7 @@ func CheckConflict(msg *message.Message, received []byte, record *Record) error 
 }
 
 // isConflict reports whether two fingerprints can be compared and have no digest in common.
-func isConflict(msg *message.Message, received, processed []byte) bool {
+func (c *Comparison) isConflict(msg *message.Message, received, processed []byte) bool {
 	if len(received) == 0 || len(processed) == 0 || bytes.Equal(received, processed) {
 		return false
 	}
@@ -145,9 +162,19 @@ func isConflict(msg *message.Message, received, processed []byte) bool {
 	}
 	// Older releases hash each payload as it arrived.
 	ours = append(ours, short(digest(msg, msg.Payload)))
-	return !slices.ContainsFunc(ours, func(our []byte) bool {
-		return slices.ContainsFunc(theirs, func(their []byte) bool { return bytes.Equal(our, their) })
-	})
+	isTheirs := func(our []byte) bool {
+		return slices.ContainsFunc(theirs, func(their []byte) bool { return bytes.Equal(short(our), their) })
+	}
+	return !slices.ContainsFunc(ours, isTheirs) && !slices.ContainsFunc(c.cloudEventDigests(msg), isTheirs)
+}
+
+// cloudEventDigests returns what the claim of a CloudEvent has if the event came in the other mode, or to an older release.
+func (c *Comparison) cloudEventDigests(msg *message.Message) [][]byte {
+	relevant := c.applyOptions(msg, canonical.JSON(msg.Payload))
+	if plain, isStructured := toBinaryMode(msg, relevant); isStructured {
+		return [][]byte{digest(plain, plain.Payload), digest(msg, relevant)}
+	}
+	return [][]byte{withSubject(msg, digest(msg, relevant))}
 }
 
 // shortDigests returns nil for a custom or unknown kind.

@@ -2,6 +2,7 @@ package event
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"regexp"
@@ -42,16 +43,31 @@ func Time(msg *message.Message, eventID string) (time.Time, error) {
 	id := eventID[strings.LastIndexByte(eventID, ' ')+1:]
 	if parsed, err := uuid.Parse(id); err == nil {
 		switch parsed.Version() {
-		case 1, 6, 7:
+		case 1, 7:
 			return time.Unix(parsed.Time().UnixTime()), nil
+		case 6:
+			return time.Unix(timeOfVersion6(parsed).UnixTime()), nil
 		}
 	} else if parsed, err := ulid.ParseStrict(id); err == nil {
 		return ulid.Time(parsed.Time()), nil
+	}
+	if c, ok := parseChange(msg.Payload); ok && c.Source.ChangedMillis > 0 {
+		return time.UnixMilli(c.Source.ChangedMillis), nil
 	}
 	if err != nil {
 		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
 	}
 	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
+}
+
+// timeOfVersion6 reads the layout of RFC 9562, and the different one that google/uuid 1.6.0 writes. That one begins with four zero
+// bits, which in the RFC's layout would mean a time before 1811.
+func timeOfVersion6(id uuid.UUID) uuid.Time {
+	ticks := binary.BigEndian.Uint64(id[:])
+	if ticks>>60 != 0 {
+		ticks = ticks>>16<<12 | ticks&0xfff
+	}
+	return uuid.Time(ticks) //nolint:gosec // It has 60 bits.
 }
 
 // timeParts finds date, time of day and zone. Go's Time.String adds the zone's name and a monotonic clock to the offset, and Java

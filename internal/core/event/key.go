@@ -24,6 +24,8 @@ type KeyFunc = func(msg *message.Message) (string, error)
 // Reader reads messages as the options say.
 type Reader struct {
 	Key KeyFunc
+	// IsDebezium reports whether Key is [DebeziumKey].
+	IsDebezium bool
 	// ShardSuffix is nil unless the store's event IDs name their shard. No shard sees the claims of another, so copies with different
 	// shard keys are different events. If they had one [Key], publishing the messages of one would delete those of the other.
 	ShardSuffix func(msg *message.Message) (string, error)

@@ -1,0 +1,137 @@
+package event
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// outboxHeader holds the event ID of Debezium's outbox router.
+const outboxHeader = "id"
+
+// DebeziumKey is the [KeyFunc] of WithDebezium.
+func DebeziumKey(msg *message.Message) (string, error) {
+	// A change comes first, because a transform may copy the ID of its row into the header.
+	if c, ok := parseChange(msg.Payload); ok {
+		return c.id()
+	}
+	if id, ok := msg.Metadata[outboxHeader]; ok {
+		return id, nil
+	}
+	if !json.Valid(msg.Payload) || mayBeStructured(msg.Payload) {
+		return "", fmt.Errorf("%w: the record is not in Debezium's JSON; set value.converter to org.apache.kafka.connect.json.JsonConverter", fault.ErrMissingKey)
+	}
+	return "", fmt.Errorf("%w: the record is not a change, and lacks the outbox router's header %q; "+
+		"remove transforms such as ExtractNewRecordState, and subscribe to no heartbeat, transaction or schema topic", fault.ErrMissingKey, outboxHeader)
+}
+
+// IsTombstone reports whether the message is the empty record that Debezium sends after a delete, so that Kafka can compact its key.
+func (r *Reader) IsTombstone(msg *message.Message) bool {
+	has := func(name string) bool {
+		_, ok := msg.Metadata[name]
+		return ok
+	}
+	return r.IsDebezium && len(msg.Payload) == 0 && !has(outboxHeader) && !slices.ContainsFunc(unreadableMarks, has)
+}
+
+// Fingerprint is [Comparison.Fingerprint], except that all changes have the same. A re-sent change has new times, and its ID
+// covers its rows. Without any fingerprint, parking would compare payloads and store the change twice.
+func (r *Reader) Fingerprint(msg *message.Message) ([]byte, error) {
+	if r.IsDebezium {
+		if _, ok := parseChange(msg.Payload); ok {
+			return []byte{contentInID}, nil
+		}
+	}
+	return r.Comparison.Fingerprint(msg)
+}
+
+// change is Debezium's envelope.
+type change struct {
+	Op            string
+	Before, After json.RawMessage
+	// Message is the content of PostgreSQL's pg_logical_emit_message.
+	Message json.RawMessage
+	// ReadMillis and ReadNanos say when the connector read the change. Versions before 2.6 send only the first.
+	ReadMillis digits `json:"ts_ms"`
+	ReadNanos  digits `json:"ts_ns"`
+	Source     struct {
+		Connector, Name, DB, Schema, Table, File string
+		LSN, Pos, Row                            digits
+		ServerID                                 digits `json:"server_id"`
+		ChangedMillis                            int64  `json:"ts_ms"`
+	}
+}
+
+// digits is a whole number as it was written. It is empty for any other value.
+type digits string
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (d *digits) UnmarshalJSON(text []byte) error {
+	if len(bytes.Trim(text, "0123456789")) == 0 {
+		*d = digits(text)
+	}
+	return nil
+}
+
+// parseChange reads an envelope of any connector, with or without its schema.
+func parseChange(payload []byte) (_ change, ok bool) {
+	var record struct {
+		change
+		Payload change
+	}
+	// Broken JSON sets no field. A field of another type stays empty, so that the changes of other connectors are recognised.
+	_ = json.Unmarshal(payload, &record)
+	for _, c := range []change{record.change, record.Payload} {
+		if c.Op != "" && c.Source.Connector != "" && c.Source.Name != "" {
+			return c, true
+		}
+	}
+	return change{}, false
+}
+
+// id returns the event ID. Claims hold it, so it must never change.
+func (c *change) id() (string, error) {
+	position, err := c.position()
+	if err != nil {
+		return "", err
+	}
+	s := c.Source
+	// The rows count, because all rows of a COPY have one position.
+	whole, err := json.Marshal([]any{s.Name, s.DB, s.Schema, s.Table, position, c.Op, c.Before, c.After, c.Message})
+	if err != nil {
+		return "", err
+	}
+	hash := sha256.Sum256(canonical.JSON(whole))
+	table := slices.DeleteFunc([]string{s.DB, s.Schema, s.Table}, func(name string) bool { return name == "" })
+	// Only people need the part before the hash, so it may be cut to fit the limit of an ID.
+	return fmt.Sprintf("%.200s/%x", strings.Join([]string{s.Name, strings.Join(table, "."), position, c.Op}, "/"), hash[:12]), nil
+}
+
+// position returns the place of the change in the database's log.
+func (c *change) position() (string, error) {
+	var parts []string
+	switch s := c.Source; {
+	case s.Connector != "postgresql" && s.Connector != "mysql":
+		return "", fmt.Errorf("%w: WithDebezium supports PostgreSQL and MySQL, but the change comes from connector %.32q; use WithKey", fault.ErrMissingKey, s.Connector)
+	// A snapshot's row has no place in the log. Each reading counts as new, because the row may have returned to an earlier value.
+	case c.Op == "r":
+		parts = []string{string(cmp.Or(c.ReadNanos, c.ReadMillis))}
+	case s.Connector == "postgresql":
+		parts = []string{string(s.LSN)}
+	default:
+		parts = []string{string(s.ServerID), s.File, string(s.Pos), string(s.Row)}
+	}
+	if slices.Contains(parts, "") {
+		return "", fmt.Errorf(`%w: the change lacks its position; remove transforms that alter "source" or "ts_ms"`, fault.ErrMissingKey)
+	}
+	return strings.Join(parts, ":"), nil
+}
