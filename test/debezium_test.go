@@ -206,7 +206,6 @@ func FuzzDebezium(f *testing.F) {
 		d := setupDebezium(t)
 
 		err := d.deliver(withMetadata(string(payload)))
-
 		if err != nil {
 			require.True(t, errors.Is(err, idempotency.ErrMissingKey) || bytes.Contains(payload, []byte(`\u0000`)), err)
 			return

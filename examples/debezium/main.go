@@ -1,5 +1,5 @@
 // Command debezium keeps a copy of the table "seat (id, guest)" from Debezium's changes, and counts the changes of each seat.
-// Its argument is the table's topic, such as cinema.public.seat. The guide has the connector's settings: docs/guides/debezium.md.
+// Its argument is the table's topic, such as cinema.public.seat. See docs/guides/debezium.md.
 package main
 
 import (
@@ -112,7 +112,7 @@ func copySeat(ctx context.Context, tx pgx.Tx, msg *message.Message) error {
 	default:
 		err = idempotency.Permanent(fmt.Errorf("unknown operation %q", c.Op))
 	}
-	// The row of a snapshot is not a change, and comes again with each snapshot.
+	// The row of a snapshot is not a change, and each snapshot repeats it.
 	if err != nil || c.Op == "r" {
 		return err
 	}

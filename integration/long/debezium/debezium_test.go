@@ -15,7 +15,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	_ "github.com/jackc/pgx/v5/stdlib"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -104,7 +103,9 @@ func run(r *killtest.Run, from source) {
 	for range writers {
 		stops = append(stops, r.Repeat(func(ctx context.Context, random killtest.Random) {
 			n, err := from.write(ctx, int(lastID.Add(2*rows)), random)
-			assert.NoError(r, err)
+			if err != nil {
+				r.Error(err)
+			}
 			changes.Add(n)
 		}))
 	}

@@ -128,6 +128,8 @@ func (c *change) position() (string, error) {
 	case s.Connector == "postgresql":
 		parts = []string{string(s.LSN)}
 	default:
+		// In a compressed transaction, all statements have one position. transaction.total_order cannot replace it, because that
+		// may differ in a re-send.
 		parts = []string{string(s.ServerID), s.File, string(s.Pos), string(s.Row)}
 	}
 	if slices.Contains(parts, "") {
