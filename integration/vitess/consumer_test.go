@@ -36,7 +36,7 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	pool := killtest.Must(sql.Open("mysql", c.Database))
 	pool.SetMaxOpenConns(24)
 	pool.SetMaxIdleConns(24)
-	store := killtest.Must(sqlstore.New(ctx, pool, sqlstore.MySQL(), byCustomer))
+	store := killtest.Must(sqlstore.New(ctx, pool, sqlstore.MySQL(), byCustomer, sqlstore.WithIsolation(sql.LevelReadCommitted)))
 	box := killtest.Must(outbox.New(ctx, store.DB(), outbox.WithKey(func(_ string, msg *message.Message) string { return customer(msg) })))
 	write := func(msg *message.Message, kind string) error {
 		_, err := store.DB().ExecContext(msg.Context(), "insert into effects (id, customer, kind, event) values (?, ?, ?, ?)",

@@ -37,7 +37,7 @@ func Permanent(err error) error {
 var errHiddenRefusal = errors.New("hidden refusal")
 
 // HiddenRefusal marks the error of a statement whose data the database has refused, and which the handler has hidden. The handler may
-// have told its caller that the command is refused, so the event must not take effect days later. It keeps its immediate retries,
+// have replied that the command is refused, so the event must not take effect days later. It keeps its immediate retries,
 // which cure a lost race, and is then permanent.
 func HiddenRefusal(err error) error { return &markedError{error: err, mark: errHiddenRefusal} }
 
