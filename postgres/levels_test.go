@@ -93,6 +93,6 @@ func TestWithIsolation(t *testing.T) {
 
 		require.NoError(t, await.Receive(t, stopped))
 		require.Len(t, log.With("WithIsolation"), 1)
-		require.Len(t, log.With("level=ERROR", "WithIsolation", "subscriber=refund"), 1)
+		require.Len(t, log.With("level=ERROR", "WithIsolation", "tickets.refund", "subscriber=refund"), 1)
 	})
 }

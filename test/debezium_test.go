@@ -214,3 +214,12 @@ func FuzzDebezium(f *testing.F) {
 		require.Len(t, d.store.Effects(), min(len(payload), 1))
 	})
 }
+
+func TestChangeWithoutTheOptionNamesIt(t *testing.T) {
+	t.Parallel()
+
+	_, err := setup(t, subscriber).Middleware.Middleware(createLabel)(debeziumtest.Read(t, "postgresql")[0].Message())
+
+	require.ErrorIs(t, err, idempotency.ErrMissingKey)
+	require.ErrorContains(t, err, "use WithDebezium")
+}

@@ -97,7 +97,7 @@ func TestGORMSetsNoSavepoints(t *testing.T) {
 
 type Register struct{ Name string }
 
-// The first command meets an outage, the second one a taken name, and the third one fails after it has written.
+// The first command meets an outage and a deadlock, the second one a taken name, and the third one fails after it has written.
 func TestEachCommandGetsOneTrueReply(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table account (name text primary key)")
@@ -108,15 +108,18 @@ func TestEachCommandGetsOneTrueReply(t *testing.T) {
 	box, err := outbox.New(t.Context(), db)
 	require.NoError(t, err)
 	router, broker := newRouter(t, store)
-	hasTrouble := true
+	runs := 0
 	handler, err := replyingHandler(store.DB(), box, requestreply.PubSubBackendConfig{
 		SubscriberConstructor:  func(requestreply.PubSubBackendSubscribeParams) (message.Subscriber, error) { return broker, nil },
 		GenerateSubscribeTopic: func(requestreply.PubSubBackendSubscribeParams) (string, error) { return "replies", nil },
 		GeneratePublishTopic:   func(requestreply.PubSubBackendPublishParams) (string, error) { return "replies", nil },
 	}, func(ctx context.Context, c *Register) (err error) {
-		if hasTrouble {
-			hasTrouble = false
+		switch runs++; runs {
+		case 1:
 			return idempotency.Unavailable(errors.New("the mail server is down"))
+		case 2:
+			_, err = store.DB().Exec(ctx, "do $$ begin raise deadlock_detected; end $$")
+			return err
 		}
 		if _, err = store.DB().Exec(ctx, "insert into account values ($1)", c.Name); err == nil && c.Name == "half" {
 			err = errors.New("the second step is refused")

@@ -46,10 +46,8 @@ func (r *Reader) IsTombstone(msg *message.Message) bool {
 // Fingerprint is [Comparison.Fingerprint], except that all changes have the same. A re-sent change has new times, and its ID
 // covers its rows. Without any fingerprint, parking would compare payloads and store the change twice.
 func (r *Reader) Fingerprint(msg *message.Message) ([]byte, error) {
-	if r.IsDebezium {
-		if _, ok := parseChange(msg.Payload); ok {
-			return []byte{contentInID}, nil
-		}
+	if r.IsDebezium && isChange(msg.Payload) {
+		return []byte{contentInID}, nil
 	}
 	return r.Comparison.Fingerprint(msg)
 }
@@ -80,6 +78,11 @@ func (d *digits) UnmarshalJSON(text []byte) error {
 		*d = digits(text)
 	}
 	return nil
+}
+
+func isChange(payload []byte) bool {
+	_, ok := parseChange(payload)
+	return ok
 }
 
 // parseChange reads an envelope of any connector, with or without its schema.

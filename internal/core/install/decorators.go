@@ -32,7 +32,7 @@ func (in *installation) decorate(router *message.Router) {
 	// Decorators run after all plugins, and under the lock of the router's handlers.
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
-		in.m.logUnmatched(router, handlers)
+		in.logUnmatched(router, handlers)
 		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}
 		last = nil
 		return s, nil

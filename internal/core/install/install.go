@@ -205,13 +205,13 @@ func (in *installation) subscribe(topic string) (end func()) {
 }
 
 // logUnmatched names the handlers for which no Install was called, and the isolation levels that reach no handler, once for a router.
-func (m *Installer) logUnmatched(router *message.Router, handlers []string) {
-	all := endStart(weak.Make(router))
+func (in *installation) logUnmatched(router *message.Router, handlers []string) {
+	m, all := in.m, endStart(weak.Make(router))
 	if len(all) == 0 {
 		return
 	}
 	uncovered := slices.DeleteFunc(handlers, func(handler string) bool {
-		return compat.IsRelay(handler) || slices.ContainsFunc(all, func(in *installation) bool { return in.covers(handler) })
+		return compat.IsRelay(handler) || slices.ContainsFunc(all, func(other *installation) bool { return other.covers(handler) })
 	})
 	if len(uncovered) > 0 {
 		m.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
@@ -219,7 +219,7 @@ func (m *Installer) logUnmatched(router *message.Router, handlers []string) {
 	for _, id := range m.IsolatedIDs {
 		if !m.IsRunning(id) {
 			m.Logger.Error("idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless another router has that handler",
-				nil, watermill.LogFields{"subscriber": id})
+				fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), watermill.LogFields{"subscriber": id})
 		}
 	}
 }
