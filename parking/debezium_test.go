@@ -22,7 +22,9 @@ func TestResentChangeIsParkedOnce(t *testing.T) {
 		for _, record := range debeziumtest.Read(t, "with-schema") {
 			in.ship.deliver(message.NewMessage("a1", message.Payload(record.Value)))
 		}
-		in.ship.deliver(message.NewMessage("a2", nil))
+		tombstone := message.NewMessage("a2", nil)
+		tombstone.Metadata.Set("__debezium.context.connectorName", "postgresql")
+		in.ship.deliver(tombstone)
 
 		s.awaitParked(parking.Retrying)
 		s.isFixed.Store(true)

@@ -120,9 +120,8 @@ func TestDebeziumKeepsChangesApart(t *testing.T) {
 	} {
 		d := setupDebezium(t)
 
-		// The header has the ID of the row, as after a transform.
-		require.NoError(t, d.deliver(withMetadata(test.payload, "id", "7")), name)
-		require.NoError(t, d.deliver(withMetadata(edited(t, test.payload, test.from, test.to), "id", "7")), name)
+		require.NoError(t, d.deliver(withMetadata(test.payload)), name)
+		require.NoError(t, d.deliver(withMetadata(edited(t, test.payload, test.from, test.to))), name)
 
 		require.Len(t, d.store.Effects(), 2, name)
 	}
@@ -137,6 +136,33 @@ func TestDebeziumComparesOnlyOutboxEvents(t *testing.T) {
 
 	d = setupDebezium(t, idempotency.WithFingerprint(func(*message.Message) ([]byte, error) { return nil, errPaper }))
 	require.NoError(t, d.deliver(withMetadata(recorded(t, "mysql", 5))))
+}
+
+func TestDebeziumOutboxEventMayLookLikeAChange(t *testing.T) {
+	t.Parallel()
+	d, change := setupDebezium(t), recorded(t, "mysql", 5)
+
+	require.NoError(t, d.deliver(withMetadata(change, "id", "m-1")))
+	require.NoError(t, d.deliver(withMetadata(change, "id", "m-2")))
+
+	require.Len(t, d.store.Effects(), 2)
+}
+
+func TestDebeziumAcksOnlyItsOwnEmptyRecords(t *testing.T) {
+	t.Parallel()
+	empty := func(uuid string, metadata message.Metadata) *message.Message {
+		msg := message.NewMessage(uuid, nil)
+		msg.Metadata = metadata
+		return msg
+	}
+	d := setupDebezium(t)
+
+	require.NoError(t, d.deliver(empty("", message.Metadata{})))
+	require.NoError(t, d.deliver(empty("made by the unmarshaler", message.Metadata{"__debezium.context.connectorName": "mysql"})))
+	for _, other := range []*message.Message{empty("1", message.Metadata{}), empty("", message.Metadata{"event_id": "1"}), empty("", message.Metadata{"ce_id": "1"})} {
+		require.ErrorIs(t, d.deliver(other), idempotency.ErrMissingKey)
+	}
+	require.Empty(t, d.store.Effects())
 }
 
 func TestDebeziumRefusesOtherRecords(t *testing.T) {
@@ -155,7 +181,7 @@ func TestDebeziumRefusesOtherRecords(t *testing.T) {
 		"Avro":             {withMetadata("\x00\x00\x00\x00\x07\x02"), "set value.converter"},
 		"CloudEvent":       {withMetadata(`{"specversion":"1.0","source":"/debezium/mysql/cinema","data":{"after":{"id":3}}}`), "set value.converter"},
 		"other connector": {
-			withMetadata(`{"op":"c","after":"{}","source":{"connector":"mongodb","name":"cinema","table":7}}`, "id", "7"), `connector "mongodb"; use WithKey`,
+			withMetadata(`{"op":"c","after":"{}","source":{"connector":"mongodb","name":"cinema","table":7}}`), `connector "mongodb"; use WithKey`,
 		},
 		"no LSN":           {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":null`)), "lacks its position"},
 		"rounded LSN":      {withMetadata(edited(t, postgres, `"lsn":22236016`, `"lsn":2.2236e7`)), "lacks its position"},

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -110,8 +111,11 @@ func structuredAttributes(payload []byte, names []string) (map[string]string, er
 // toBinaryMode returns the type, the source, the subject and the canonical data of a structured CloudEvent, as a message in binary mode.
 // payload takes the place of the message's own. Other attributes are left out, because producers and brokers renew them.
 func toBinaryMode(msg *message.Message, payload []byte) (_ *message.Message, isStructured bool) {
+	if !mayBeStructured(payload) {
+		return nil, false
+	}
 	var event map[string]json.RawMessage
-	if !mayBeStructured(payload) || json.Unmarshal(payload, &event) != nil || event["specversion"] == nil {
+	if json.Unmarshal(payload, &event) != nil || !hasContentInData(event) {
 		return nil, false
 	}
 	isValid := true
@@ -137,6 +141,20 @@ func toBinaryMode(msg *message.Message, payload []byte) (_ *message.Message, isS
 	}
 	metadata := message.Metadata{"ce_type": text("type"), "ce_source": text("source"), "ce_subject": text("subject")}
 	return &message.Message{Metadata: metadata, Payload: canonical.JSON(data)}, isValid && metadata["ce_type"] != "" && metadata["ce_source"] != ""
+}
+
+// standardAttributes are those of the CloudEvents specification itself.
+var standardAttributes = []string{"specversion", "id", "source", "type", "subject", "time", "datacontenttype", "dataschema"}
+
+// hasContentInData reports whether an object is a CloudEvent whose other members may be ignored. If it has no data, an extension such as
+// dataref may be its content.
+func hasContentInData(event map[string]json.RawMessage) bool {
+	isSet := func(name string) bool { return event[name] != nil && string(event[name]) != "null" }
+	hasExtension := false
+	for name := range event {
+		hasExtension = hasExtension || isSet(name) && !slices.Contains(standardAttributes, name)
+	}
+	return isSet("specversion") && isSet("id") && (isSet("data") || isSet("data_base64") || !hasExtension)
 }
 
 // jsonString decodes a string. encoding/json replaces what is not valid by one and the same character, which would give

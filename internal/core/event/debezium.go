@@ -18,14 +18,17 @@ import (
 // outboxHeader holds the event ID of Debezium's outbox router.
 const outboxHeader = "id"
 
+// connectorHeader marks the records of recent versions of Debezium.
+const connectorHeader = "__debezium.context.connectorName"
+
 // DebeziumKey is the [KeyFunc] of WithDebezium.
 func DebeziumKey(msg *message.Message) (string, error) {
-	// A change comes first, because a transform may copy the ID of its row into the header.
-	if c, ok := parseChange(msg.Payload); ok {
-		return c.id()
-	}
+	// The header comes first, because the payload of an outbox event may look like a change.
 	if id, ok := msg.Metadata[outboxHeader]; ok {
 		return id, nil
+	}
+	if c, ok := parseChange(msg.Payload); ok {
+		return c.id()
 	}
 	if !json.Valid(msg.Payload) || mayBeStructured(msg.Payload) {
 		return "", fmt.Errorf("%w: the record is not in Debezium's JSON; set value.converter to org.apache.kafka.connect.json.JsonConverter", fault.ErrMissingKey)
@@ -40,13 +43,17 @@ func (r *Reader) IsTombstone(msg *message.Message) bool {
 		_, ok := msg.Metadata[name]
 		return ok
 	}
-	return r.IsDebezium && len(msg.Payload) == 0 && !has(outboxHeader) && !slices.ContainsFunc(unreadableMarks, has)
+	if !r.IsDebezium || len(msg.Payload) > 0 || has(outboxHeader) || slices.ContainsFunc(unreadableMarks, has) {
+		return false
+	}
+	// An empty event of another producer has an ID, and must not be acked in silence.
+	return has(connectorHeader) || msg.UUID == "" && !has(IDMetadata) && !slices.ContainsFunc(cloudEventSpellings("id"), has)
 }
 
 // Fingerprint is [Comparison.Fingerprint], except that all changes have the same. A re-sent change has new times, and its ID
 // covers its rows. Without any fingerprint, parking would compare payloads and store the change twice.
 func (r *Reader) Fingerprint(msg *message.Message) ([]byte, error) {
-	if r.IsDebezium && isChange(msg.Payload) {
+	if _, isOutboxEvent := msg.Metadata[outboxHeader]; r.IsDebezium && !isOutboxEvent {
 		return []byte{contentInID}, nil
 	}
 	return r.Comparison.Fingerprint(msg)
@@ -78,11 +85,6 @@ func (d *digits) UnmarshalJSON(text []byte) error {
 		*d = digits(text)
 	}
 	return nil
-}
-
-func isChange(payload []byte) bool {
-	_, ok := parseChange(payload)
-	return ok
 }
 
 // parseChange reads an envelope of any connector, with or without its schema.

@@ -38,8 +38,10 @@ type Reader struct {
 // ID returns the event ID as the store keeps it, and as the function of WithKey returned it.
 func (r *Reader) ID(msg *message.Message) (stored, plain string, err error) {
 	plain, err = eventID(r.Key, msg)
-	if !r.IsDebezium && errors.Is(err, fault.ErrMissingKey) && isChange(msg.Payload) {
-		err = fmt.Errorf("%w; this is a change of Debezium, so use WithDebezium", err)
+	if !r.IsDebezium && errors.Is(err, fault.ErrMissingKey) {
+		if _, isChange := parseChange(msg.Payload); isChange {
+			err = fmt.Errorf("%w; this is a change of Debezium, so use WithDebezium", err)
+		}
 	}
 	if err != nil || r.ShardSuffix == nil {
 		return plain, plain, err

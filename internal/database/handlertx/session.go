@@ -3,6 +3,8 @@ package handlertx
 import (
 	"cmp"
 	"context"
+	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"sync"
@@ -57,7 +59,7 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	err := statement()
 	s.NoteClosing(err)
 	// InFailedTransaction only follows another error, and must not hide it.
-	if err != nil && sqlstate.Of(err) != sqlstate.InFailedTransaction {
+	if err != nil && !s.isAftermath(err) {
 		s.failure = err
 		s.expired = s.expired || ctx.Err() != nil
 		s.note(err)
@@ -102,6 +104,12 @@ func (s *Session) NoteClosing(err error) {
 	s.isClosedByDriver = s.isClosedByDriver || drivers.ClosesAfter(err)
 }
 
+// isAftermath reports whether err only follows from an earlier error.
+func (s *Session) isAftermath(err error) bool {
+	isClosed := errors.Is(err, driver.ErrBadConn) || errors.Is(err, sql.ErrConnDone)
+	return sqlstate.Of(err) == sqlstate.InFailedTransaction || s.isClosedByDriver && isClosed
+}
+
 // Lost notes that the connection is lost.
 func (s *Session) Lost() {
 	if s.isClosedByDriver {
@@ -132,7 +140,7 @@ func (s *Session) Explain(err error) error {
 	switch {
 	case errors.Is(err, errGone) && s.goneBecause != nil:
 		return fmt.Errorf("%w: %s", err, s.goneBecause.Error())
-	case sqlstate.Of(err) != sqlstate.InFailedTransaction || s.failure == nil:
+	case !s.isAftermath(err) || s.failure == nil:
 		return err
 	}
 	err = fmt.Errorf("a statement failed and the handler ignored its error; return it, use ON CONFLICT, or run the statement in a savepoint: %w; then: %w", s.failure, err)

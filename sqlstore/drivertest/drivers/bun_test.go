@@ -4,11 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun/driver/pgdriver"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
@@ -47,6 +49,37 @@ func TestErrorCodesOfEachDriverAreRead(t *testing.T) {
 		"StalePlan":       failOnce("prepare stale as select * from effect; alter table effect add extra int; execute stale", 2),
 		"UniqueViolation": failOnce(raise("23505"), 1),
 	})
+}
+
+// pgdriver closes its connection at the first statement after the violation, so later ones have other errors.
+func TestHiddenViolationIsPermanentWithEachDriver(t *testing.T) {
+	t.Parallel()
+	const violate = "do $$ begin raise unique_violation; end $$"
+	scenarios := make(dbtest.Scenarios)
+	for later := range 3 {
+		scenarios[fmt.Sprint(later, "LaterStatements")] = func(t *testing.T, d dbtest.Driver) {
+			err := d.Open(t).Subscribe(t, func(ctx context.Context, db *sql.DB) error {
+				_, _ = db.ExecContext(ctx, violate)
+				for range later {
+					_, _ = db.ExecContext(ctx, dbtest.WriteLabel)
+				}
+				return nil
+			})("1")
+
+			require.ErrorIs(t, err, idempotency.ErrPermanent)
+		}
+	}
+	drivers.Only("PostgreSQL").Run(t, scenarios)
+	drivers.Only("bun").Run(t, dbtest.Scenarios{"BeforeACommit": func(t *testing.T, d dbtest.Driver) {
+		err := d.Open(t).Subscribe(t, func(ctx context.Context, db *sql.DB) error {
+			tx, err := db.BeginTx(ctx, nil)
+			require.NoError(t, err)
+			_, _ = tx.ExecContext(ctx, violate)
+			return tx.Commit()
+		})("1")
+
+		require.ErrorIs(t, err, idempotency.ErrPermanent)
+	}})
 }
 
 func TestClaimOfBunEndsWithItsContext(t *testing.T) {
