@@ -22,6 +22,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -97,6 +98,8 @@ func BenchmarkMySQL(b *testing.B) {
 func BenchmarkMySQLLevels(b *testing.B) {
 	const conns, events = 16, 480
 	const tables = "create table customer as select 1 as id; create table orders (id integer primary key)"
+	// The log line of the guess would break the line of results.
+	logtest.Default()
 	var report []func()
 	placing := func(name, poolLevel string, opts ...sqlstore.Option) contender {
 		_, store := setupMySQL(b, conns, poolLevel, tables, opts...)
