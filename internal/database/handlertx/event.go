@@ -42,7 +42,7 @@ type Event struct {
 	levels *Levels
 	key    idempotency.Key
 	conn   Conn
-	// isGuessed says that the subscriber has no named level. Only then is the snapshot followed.
+	// isGuessed says that the subscriber has no named level.
 	isGuessed bool
 	snapshot  snapshot
 

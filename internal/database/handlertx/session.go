@@ -137,6 +137,9 @@ func (s *Session) RolledBack(err error) error {
 
 // Explain adds the cause to an error that only follows from an earlier one. The middleware calls it with the errors of handlers.
 func (s *Session) Explain(err error) error {
+	// A goroutine of the handler may still run a statement.
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
 	case errors.Is(err, errGone) && s.goneBecause != nil:
 		return fmt.Errorf("%w: %s", err, s.goneBecause.Error())
