@@ -51,6 +51,21 @@ func TestErrorCodesOfEachDriverAreRead(t *testing.T) {
 	})
 }
 
+// pgdriver closes its connection at the next statement. A second run would show that the database got the blame for that.
+func TestBunClosingItsConnectionIsNotAnOutage(t *testing.T) {
+	t.Parallel()
+	runs := 0
+
+	err := dbtest.Bun.Open(t).Subscribe(t, func(ctx context.Context, db *sql.DB) error {
+		if runs++; runs == 1 {
+			_, _ = db.ExecContext(ctx, "select from missing")
+		}
+		return nil
+	})("1")
+
+	require.ErrorContains(t, err, "the handler ignored its error")
+}
+
 // pgdriver closes its connection at the first statement after the violation, so later ones have other errors.
 func TestHiddenViolationIsPermanentWithEachDriver(t *testing.T) {
 	t.Parallel()
