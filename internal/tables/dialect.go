@@ -50,6 +50,14 @@ func Choose[T any](d Dialect, postgreSQL, mySQL, sqlite T) (chosen T) {
 	return chosen
 }
 
+// LevelName returns a level as SQL and pgx spell it, or "" for [sql.LevelDefault].
+func LevelName(level sql.IsolationLevel) string {
+	if level == sql.LevelDefault {
+		return ""
+	}
+	return strings.ToLower(level.String())
+}
+
 // ParseLevel returns the level that has this name in a database, or [sql.LevelDefault].
 func ParseLevel(name string) sql.IsolationLevel {
 	for level := range sql.LevelLinearizable {

@@ -68,9 +68,7 @@ func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) 
 // Levels returns what chooses the isolation level of handlers' transactions.
 func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel) (levels *handlertx.Levels, err error) {
 	err = t.tables.Access(func(db *sql.DB) error {
-		if levels, err = t.levels(ctx, db); err == nil {
-			levels.Named = named
-		}
+		levels, err = t.levels(ctx, db, named)
 		return err
 	})
 	return levels, tables.Describe("read the isolation level", err)
@@ -103,7 +101,7 @@ func isolation(level sql.IsolationLevel) string {
 	if level == sql.LevelDefault {
 		return ""
 	}
-	return " isolation level " + strings.ToLower(level.String())
+	return " isolation level " + tables.LevelName(level)
 }
 
 func scanClaim(ctx context.Context, conn tables.Conn, text string, args []any) (c Claimed, err error) {

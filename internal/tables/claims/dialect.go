@@ -12,8 +12,8 @@ import (
 type dialect interface {
 	// statements returns the texts for these tables. The function in replaces "{schema}" in a text.
 	statements(in func(text string) string) Statements
-	// levels returns how the pool isolates transactions.
-	levels(ctx context.Context, db *sql.DB) (*handlertx.Levels, error)
+	// levels returns how the pool isolates transactions, together with the named levels.
+	levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error)
 	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
 	beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error)
 

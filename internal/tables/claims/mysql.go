@@ -97,10 +97,14 @@ func (mySQL) IsGone(ctx context.Context, conn *sql.Conn) bool {
 }
 
 // levels implements [dialect]. The name of the variable depends on the version. A role may not see the body of a function.
-func (mySQL) levels(ctx context.Context, db *sql.DB) (*handlertx.Levels, error) {
+func (mySQL) levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
 	var variable, name string
 	err := db.QueryRowContext(ctx, "show variables where variable_name in ('transaction_isolation', 'tx_isolation')").Scan(&variable, &name)
-	levels := &handlertx.Levels{Syntax: sqltext.MySQL, Default: tables.ParseLevel(name)}
+	levels := &handlertx.Levels{Syntax: sqltext.MySQL, Default: tables.ParseLevel(name), Named: named}
+	// The search below reads the catalog of the whole server, and only the guess at Repeatable Read needs its result.
+	if !levels.NeedsChoice() {
+		return levels, err
+	}
 	routinesErr := db.QueryRowContext(ctx, `select
 		exists (select 1 from information_schema.triggers where event_object_schema = database() and `+triggerReads+`) or
 		exists (select 1 from information_schema.routines where routine_schema = database() and `+functionReads+`)`).Scan(&levels.RoutinesRead)

@@ -106,8 +106,8 @@ func (postgreSQL) Commit(ctx context.Context, conn *sql.Conn) error {
 // IsGone implements [dialect]. The server itself refuses further statements.
 func (postgreSQL) IsGone(context.Context, *sql.Conn) bool { return false }
 
-func (postgreSQL) levels(ctx context.Context, db *sql.DB) (*handlertx.Levels, error) {
+func (postgreSQL) levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
 	var name string
 	err := db.QueryRowContext(ctx, "select current_setting('transaction_isolation')").Scan(&name)
-	return &handlertx.Levels{Syntax: sqltext.PostgreSQL, Default: tables.ParseLevel(name)}, err
+	return &handlertx.Levels{Syntax: sqltext.PostgreSQL, Default: tables.ParseLevel(name), Named: named}, err
 }

@@ -65,6 +65,6 @@ func (sqlite) IsGone(ctx context.Context, conn *sql.Conn) bool {
 	return err == nil
 }
 
-func (sqlite) levels(context.Context, *sql.DB) (*handlertx.Levels, error) {
-	return &handlertx.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable}, nil
+func (sqlite) levels(_ context.Context, _ *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
+	return &handlertx.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable, Named: named}, nil
 }

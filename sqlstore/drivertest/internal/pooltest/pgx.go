@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -17,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -71,10 +71,7 @@ func observePGX(t *rapid.T, pool *pgxpool.Pool, run func(r *recording)) []string
 }
 
 func pgxLevel(level sql.IsolationLevel) pgx.TxIsoLevel {
-	if level == sql.LevelDefault {
-		return ""
-	}
-	return pgx.TxIsoLevel(strings.ToLower(level.String()))
+	return pgx.TxIsoLevel(tables.LevelName(level))
 }
 
 // pgxGenerator draws programs. Only statements in transactions may fail, because an ignored error is a known difference.
