@@ -311,10 +311,7 @@ func TestRebuildInPlace(t *testing.T) {
 func TestRepositoriesJoinTheTransaction(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table label (order_id text)")
-	std := stdlib.OpenDBFromPool(pool)
-	t.Cleanup(func() { require.NoError(t, std.Close()) })
-	store, err := sqlstore.New(t.Context(), std, sqlstore.PostgreSQL())
-	require.NoError(t, err)
+	store := openSQLStore(t, pool)
 	withSQLX, withBun, withEnt := repositories(store)
 	withGORM, err := gorm.Open(gormpostgres.New(gormpostgres.Config{Conn: store.DB()}))
 	require.NoError(t, err)
@@ -417,19 +414,34 @@ func newProcess(t *testing.T, pool *pgxpool.Pool, handler func(context.Context, 
 	t.Helper()
 	store, err := postgres.New(t.Context(), pool)
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithSubscriberID(t.Name()), idempotency.WithRetries(0))
-	require.NoError(t, err)
-	deliver := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+	return newHandler(t, store, func(msg *message.Message) error {
 		var order Order
 		if err := json.Unmarshal(msg.Payload, &order); err != nil {
-			return nil, err
+			return err
 		}
-		return nil, handler(msg.Context(), store.DB(), order)
+		return handler(msg.Context(), store.DB(), order)
 	})
+}
+
+// newHandler returns a function that delivers an event to the handler, without retries.
+func newHandler(t *testing.T, store idempotency.Store, handle message.NoPublishHandlerFunc) func(id, payload string) error {
+	t.Helper()
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID(t.Name()), idempotency.WithRetries(0))
+	require.NoError(t, err)
+	deliver := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handle(msg) })
 	return func(id, payload string) error {
 		_, err := deliver(message.NewMessage(id, []byte(payload)))
 		return err
 	}
+}
+
+func openSQLStore(t *testing.T, pool *pgxpool.Pool) *sqlstore.Store {
+	t.Helper()
+	std := stdlib.OpenDBFromPool(pool)
+	t.Cleanup(func() { require.NoError(t, std.Close()) })
+	store, err := sqlstore.New(t.Context(), std, sqlstore.PostgreSQL())
+	require.NoError(t, err)
+	return store
 }
 
 func query(t *testing.T, pool *pgxpool.Pool, sql string) (value string) {

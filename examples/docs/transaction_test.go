@@ -14,7 +14,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
@@ -22,7 +21,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // Both events have done their work before the first one commits, unless one waits for the other's lock.
@@ -53,7 +51,7 @@ func TestLastStepShipsTheOrder(t *testing.T) {
 			})
 
 			for _, step := range []string{"payment", "stock"} {
-				go func() { ended <- handle(step) }()
+				go func() { ended <- handle(step, "") }()
 			}
 			await.True(t, func() bool {
 				return len(worked) == 2 || query(t, pool, "select count(*)::text from pg_locks where relation = 'orders'::regclass and locktype = 'tuple'") != "0"
@@ -90,7 +88,7 @@ func TestGORMSetsNoSavepoints(t *testing.T) {
 
 	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
 		return errors.Join(saveOrder(orm, msg), saveOrder(orm, msg), saveOrder(orm, msg))
-	})("1"))
+	})("1", ""))
 
 	require.Equal(t, "3 rows, 1 transaction", query(t, pool, "select count(*) || ' rows, ' || count(distinct xmin::text) || ' transaction' from orders"))
 }
@@ -214,23 +212,4 @@ func forwarded(t *testing.T, box *outbox.Outbox, n int) (messages []*message.Mes
 		msg.Ack()
 	}
 	return messages
-}
-
-func openSQLStore(t *testing.T, pool *pgxpool.Pool) *sqlstore.Store {
-	t.Helper()
-	store, err := sqlstore.New(t.Context(), stdlib.OpenDBFromPool(pool), sqlstore.PostgreSQL())
-	require.NoError(t, err)
-	return store
-}
-
-// newHandler returns a function that delivers an event with that ID.
-func newHandler(t *testing.T, store idempotency.Store, handle message.NoPublishHandlerFunc) func(eventID string) error {
-	t.Helper()
-	idem, err := idempotency.New(store, idempotency.WithSubscriberID(t.Name()), idempotency.WithRetries(0))
-	require.NoError(t, err)
-	deliver := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, handle(msg) })
-	return func(eventID string) error {
-		_, err := deliver(message.NewMessage(eventID, nil))
-		return err
-	}
 }

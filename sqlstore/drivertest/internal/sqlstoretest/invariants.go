@@ -279,27 +279,23 @@ func requireSold(t *testing.T, s dbtest.Subject, want int, buy func(s *script, m
 		} {
 			s.Exec(t, statement)
 		}
-		var met, done sync.WaitGroup
+		var met sync.WaitGroup
 		met.Add(buyers)
-		errs := make([]error, buyers)
-		for i := range buyers {
-			meet := sync.OnceFunc(func() { met.Done(); met.Wait() })
-			run := scripted(func(s *script) { buy(s, meet) })
-			deliver := s.Subscribe(t, run)
-			done.Go(func() {
-				defer meet()
-				if i < handlers {
-					errs[i] = deliver("1")
-					return
-				}
-				for errs[i] = run(t.Context(), s.Pool); sqlstate.Fault(errs[i]) == idempotency.FaultDatabase; {
-					errs[i] = run(t.Context(), s.Pool)
-				}
-			})
-		}
-		done.Wait()
 
-		require.NoError(t, errors.Join(errs...), "with %d handlers", handlers)
+		err := together(buyers, func(i int) (err error) {
+			meet := sync.OnceFunc(func() { met.Done(); met.Wait() })
+			defer meet()
+			run := scripted(func(s *script) { buy(s, meet) })
+			if i < handlers {
+				return s.Subscribe(t, run)("1")
+			}
+			for err = run(t.Context(), s.Pool); sqlstate.Fault(err) == idempotency.FaultDatabase; {
+				err = run(t.Context(), s.Pool)
+			}
+			return err
+		})
+
+		require.NoError(t, err, "with %d handlers", handlers)
 		var sold int
 		require.NoError(t, s.Pool.QueryRowContext(t.Context(), countTickets).Scan(&sold))
 		require.Equal(t, want, sold, "with %d handlers", handlers)
