@@ -19,7 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// MemStore is an [idempotency.Store] and an [idempotency.Operator] in memory, for tests that need no database. Handlers get a
+// MemStore is an [idempotency.Store] in memory, with all its optional interfaces, for tests that need no database. Handlers get a
 // [*MemTx]. It is safe for concurrent use.
 type MemStore struct {
 	identity  string
@@ -32,8 +32,9 @@ type MemStore struct {
 }
 
 var (
-	_ idempotency.Store    = (*MemStore)(nil)
-	_ idempotency.Operator = (*MemStore)(nil)
+	_ idempotency.Store      = (*MemStore)(nil)
+	_ idempotency.Operator   = (*MemStore)(nil)
+	_ idempotency.BatchStore = (*MemStore)(nil)
 )
 
 // memClaim is a claim that is held by tx, or committed once tx is nil.
@@ -45,7 +46,7 @@ type memClaim struct {
 // MemTx is the transaction that handlers get. It is used by one goroutine at a time.
 type MemTx struct {
 	store *MemStore
-	key   idempotency.Key
+	keys  []idempotency.Key
 	// done is closed when the transaction ends.
 	done      chan struct{}
 	claimedAt time.Time
@@ -76,14 +77,26 @@ func (s *MemStore) FailCommit(err error) {
 
 // Claim implements [idempotency.Store].
 func (s *MemStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	tx, records, err := s.ClaimBatch(ctx, []idempotency.Claim{c})
+	if records != nil {
+		return nil, records[0], nil
+	}
+	return tx, nil, err
+}
+
+// ClaimBatch implements [idempotency.BatchStore].
+func (s *MemStore) ClaimBatch(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
+	if len(claims) == 0 {
+		return nil, nil, errors.New("idempotencytest: claim: the batch is empty")
+	}
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, nil, fmt.Errorf("idempotencytest: claim: %w", err)
 		}
-		tx, record, held := s.tryClaim(c)
+		tx, records, held := s.tryClaim(claims)
 		switch {
-		case record != nil:
-			return nil, record, nil
+		case records != nil:
+			return nil, records, nil
 		case tx != nil:
 			return memTx{tx}, nil, nil
 		}
@@ -94,21 +107,26 @@ func (s *MemStore) Claim(ctx context.Context, c idempotency.Claim) (idempotency.
 	}
 }
 
-// tryClaim returns a transaction, or the record of a duplicate, or the end of the transaction that holds the claim.
-func (s *MemStore) tryClaim(c idempotency.Claim) (*MemTx, *idempotency.Record, <-chan struct{}) {
+// tryClaim returns a transaction, or the records of duplicates, or the end of a transaction that holds one of the claims.
+func (s *MemStore) tryClaim(claims []idempotency.Claim) (tx *MemTx, records []*idempotency.Record, held <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if claim, ok := s.claims[c.Key]; ok {
-		if claim.tx != nil {
+	for _, c := range claims {
+		switch claim, ok := s.claims[c.Key]; {
+		case ok && claim.tx != nil:
 			return nil, nil, claim.tx.done
+		case ok:
+			records = append(records, claim.copy())
 		}
-		return nil, claim.copy(), nil
 	}
-	c.Fingerprint = bytes.Clone(c.Fingerprint)
-	tx := &MemTx{store: s, key: c.Key, claimedAt: time.Now(), done: make(chan struct{})}
-	s.claims[c.Key] = &memClaim{
-		record: idempotency.Record{Claim: c, ClaimedAt: tx.claimedAt},
-		tx:     tx,
+	if records != nil {
+		return nil, records, nil
+	}
+	tx = &MemTx{store: s, claimedAt: time.Now(), done: make(chan struct{})}
+	for _, c := range claims {
+		c.Fingerprint = bytes.Clone(c.Fingerprint)
+		tx.keys = append(tx.keys, c.Key)
+		s.claims[c.Key] = &memClaim{record: idempotency.Record{Claim: c, ClaimedAt: tx.claimedAt}, tx: tx}
 	}
 	return tx, nil, nil
 }
@@ -259,12 +277,16 @@ func (tx *MemTx) end(commit bool, produced []*message.Message) bool {
 	}
 	tx.ended = true
 	s := tx.store
+	for _, key := range tx.keys {
+		if commit {
+			s.claims[key].tx = nil
+		} else {
+			delete(s.claims, key)
+		}
+	}
 	if commit {
-		s.claims[tx.key].tx = nil
-		s.claims[tx.key].record.Produced = produced
+		s.claims[tx.keys[0]].record.Produced = produced
 		s.effects = append(s.effects, tx.effects...)
-	} else {
-		delete(s.claims, tx.key)
 	}
 	close(tx.done)
 	return true

@@ -87,8 +87,15 @@ func (p *Parker) WithGate(ctx context.Context) context.Context {
 	if p.ticket == nil {
 		return ctx
 	}
-	p.gate = p.ticket.Gate()
-	return WithGate(ctx, p.gate)
+	return WithGate(ctx, p.NewGate())
+}
+
+// NewGate returns the gate that [Parker.Admit] reads after the next claim. It returns nil without parking.
+func (p *Parker) NewGate() *Gate {
+	if p.CanPark() {
+		p.gate = p.ticket.Gate()
+	}
+	return p.gate
 }
 
 // Admit returns an error if the handler must not get the event, although its claim was free.

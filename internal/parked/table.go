@@ -183,3 +183,16 @@ func GateFrom(ctx context.Context) *Gate {
 	g, _ := ctx.Value(gateKey{}).(*Gate)
 	return g
 }
+
+type gatesKey struct{}
+
+// WithGates returns a context for ClaimBatch. The map has the gate of each event ID that has one.
+func WithGates(ctx context.Context, gates map[string]*Gate) context.Context {
+	return context.WithValue(WithGate(ctx, nil), gatesKey{}, gates)
+}
+
+// GatesFrom returns the map of [WithGates], or nil.
+func GatesFrom(ctx context.Context) map[string]*Gate {
+	gates, _ := ctx.Value(gatesKey{}).(map[string]*Gate)
+	return gates
+}

@@ -20,6 +20,9 @@ type (
 	BoundList [][2]string
 )
 
+// RowList is an argument for MySQL, which follows the word VALUES.
+type RowList [][]any
+
 // Nullable returns an argument that is null for a nil slice, which some drivers take for an empty one.
 func Nullable(data []byte) any {
 	if data == nil {
@@ -28,8 +31,8 @@ func Nullable(data []byte) any {
 	return data
 }
 
-// portable replaces slices by texts, because only some drivers of database/sql take them for arrays.
-func portable(args []any) []any {
+// Portable replaces slices by texts, because only some drivers of database/sql take them for arrays.
+func Portable(args []any) []any {
 	for i, arg := range args {
 		switch list := arg.(type) {
 		case []string:

@@ -3,6 +3,7 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
@@ -33,6 +35,7 @@ type Runner struct {
 	// Retention is nil if claims are never deleted.
 	Retention *time.Duration
 
+	Batches      *batch.Runner
 	Calls        *calls.Client
 	Produced     *produced.Tracker
 	Turns        *wait.Turns
@@ -186,6 +189,20 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	defer done()
 	if err != nil {
 		return nil, fault.Database, err
+	}
+	if seat := batch.SeatOf(d.Ctx, d.handler); seat != nil && d.from == d.arrival.Subscription {
+		got, leave := d.Batches.Try(seat, batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Deadlines: &d.Deadlines, Parker: &d.parker})
+		defer leave()
+		d.result.BatchSize, d.watch.Took, d.doubt = got.Size, got.Took, cmp.Or(got.Doubt, d.doubt)
+		switch {
+		case got.Committed != nil:
+			return d.succeed(got.Committed, nil), fault.Handler, nil
+		case got.Duplicate != nil:
+			messages, err = d.duplicate(got.Duplicate)
+			return messages, fault.Database, err
+		case got.HalfDone != nil:
+			return nil, fault.Handler, got.HalfDone
+		}
 	}
 	// A nested handler must not wait for the turn that its caller holds.
 	if handlerctx.From(d.Ctx) == nil {

@@ -65,7 +65,7 @@ type Result struct {
 	Info
 	Outcome               Outcome
 	Err                   error
-	Produced              int
+	Produced, BatchSize   int
 	Took                  Durations
 	ReceivedAt, ClaimedAt time.Time
 	IsDeadlock, IsParked  bool

@@ -86,12 +86,18 @@ func (c *Context) Run(handler func() error) (cause, err error) {
 	c.Msg.SetContext(c)
 	// A deferred function runs even if the handler calls runtime.Goexit.
 	defer func() {
-		c.mu.Lock()
-		c.ended, cause = true, c.cause
-		c.mu.Unlock()
+		cause = c.End()
 		c.Msg.SetContext(outer)
 	}()
 	return nil, fault.Guard(handler)
+}
+
+// End cuts the context off from its transaction. It returns the cause of [MarkRollback], or nil.
+func (c *Context) End() (cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ended = true
+	return c.cause
 }
 
 // HasInnerRetry reports whether middleware.Retry is between the middleware and the caller. Behind a context that can end, such as that

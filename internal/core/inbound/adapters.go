@@ -26,3 +26,8 @@ func KeepOnNack(ctx context.Context) {
 		keep()
 	}
 }
+
+// IsOrderedByKey reports whether the message comes from a subscriber that delivers several at once if their ordering keys differ.
+func IsOrderedByKey(ctx context.Context) bool {
+	return ctx.Value(struct{ IdempotencySlot bool }{}) != nil
+}

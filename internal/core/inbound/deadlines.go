@@ -82,6 +82,11 @@ func (d *Deadlines) AttemptContext() (ctx context.Context, onClaimed, cancel fun
 	return ctx, onClaimed, cancel
 }
 
+// Within returns a context with the values of this message, for a handler that shares the attempt of another.
+func (d *Deadlines) Within(attempt context.Context) context.Context {
+	return endingContext{d.handlerCtx, attempt}
+}
+
 // outlastBroker waits until the handler has returned, the router closes or the handler has had the longest hold.
 func (d *Deadlines) outlastBroker(handling context.Context) {
 	if isRevoked(d.arrival.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.

@@ -83,6 +83,19 @@ const (
 	MaxSaving = 32
 )
 
+// These limits concern the handlers of AddBatchHandler.
+const (
+	// MaxBatchEvents leaves a handler 32 arguments for each event in one statement, even on SQLite. Larger batches are no faster.
+	MaxBatchEvents = 1000
+	// MaxBatchBytes bounds the messages of a batch. MariaDB takes statements of 16 MB, in which some bytes count twice.
+	MaxBatchBytes = 4 << 20
+	// BatchPatience is how long a batch waits for the one before it, which may hang. Healthy batches take much less.
+	BatchPatience = time.Second
+	// ManyAlone is how many events in a row keep a handler busy without meeting another, before that is logged. Events that arrive at
+	// random times would meet long before.
+	ManyAlone = 100
+)
+
 // ManyFailures is how many events of a handler fail in a row before that looks like an outage. Broken events rarely come together.
 const ManyFailures = 10
 

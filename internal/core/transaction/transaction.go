@@ -78,6 +78,11 @@ func (d *Doubt) Made(record *event.Record) bool {
 	return d != nil && (d.claimedAt.IsZero() || d.claimedAt.Equal(record.ClaimedAt))
 }
 
+// For returns the doubt of another event in the same transaction.
+func (d *Doubt) For(handler *handlerctx.Context) *Doubt {
+	return &Doubt{Handler: handler, claimedAt: d.claimedAt}
+}
+
 // Run does the work in the transaction that holds the claim, and commits. Nothing of a failed attempt reaches the next one or a
 // dead-letter queue.
 func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *progress.Watch) (end End) {

@@ -38,6 +38,8 @@ type Event struct {
 	Level sql.IsolationLevel
 	// HasSetAutocommit says that the connection must not return to the pool.
 	HasSetAutocommit bool
+	// Others has the further claims that the transaction of a batch holds.
+	Others []idempotency.Claim
 
 	levels *Levels
 	key    idempotency.Key
@@ -207,7 +209,13 @@ func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error 
 	if err != nil || !e.owns(record) {
 		return err
 	}
-	if _, err := store.Forget(ctx, e.key); err != nil {
+	_, err = store.Forget(ctx, e.key)
+	for _, other := range e.Others {
+		if err == nil {
+			_, err = store.Forget(ctx, other.Key)
+		}
+	}
+	if err != nil {
 		return fmt.Errorf("%w: the event counts as processed; forget it before a replay: %w", idempotency.ErrTxEnded, err)
 	}
 	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)

@@ -114,13 +114,15 @@ func Args(c idempotency.Claim) []any {
 	return []any{c.SubscriberID, c.EventID, c.Topic, tables.Nullable(c.Fingerprint)}
 }
 
+var errPurged = errors.New("the claim was purged in this moment")
+
 // Explain returns why an event is neither new nor has a record.
 func Explain(record *idempotency.Record, err error) error {
 	if sqlstate.IsDataException(err) {
 		return fmt.Errorf("%w: the database cannot store it: %w", idempotency.ErrInvalidKey, err)
 	}
 	if err == nil && record == nil {
-		return errors.New("the claim was purged in this moment")
+		return errPurged
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -16,6 +17,8 @@ type dialect interface {
 	levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error)
 	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
 	beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error)
+	// insertOthers executes [Statements.ClaimOthers], and returns how many claims it has inserted.
+	insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, mark string) (int64, error)
 
 	// Check takes the mark that Claim returned, and Commit ends the transaction. One of them returns [handlertx.ErrEnded] unless the
 	// current transaction holds the claim.
@@ -42,6 +45,11 @@ type Statements struct {
 	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns a mark of the transaction, the time of
 	// the claim and whether the session needs PrepareSession, or no row for a duplicate.
 	Claim, PrepareSession string
+	// ClaimOthers inserts the further claims of a batch, with the time of the first. On PostgreSQL, it takes what [OthersArgs] returns.
+	ClaimOthers string
+	// records takes a [tables.KeyList]. For each claim, it returns event ID, time, topic and fingerprint, whether the event has stored
+	// messages, and whether the server has synchronous standbys.
+	records string
 	// proof takes the arguments of Claim, and returns the mark of the claim. Only Vitess has it.
 	proof string
 	// Record takes subscriber ID and event ID, and returns rows for [ReadRecord]. RecordEndsTx says that it rolls back first, which saves

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -41,6 +42,16 @@ func (mySQL) statements(in func(text string) string) Statements {
 			left join {schema}idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 			where c.subscriber_id = $1 and c.event_id = $2 limit 1000000`),
 
+		ClaimOthers: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
+		// Without autocommit, the session may have an old snapshot.
+		records: in(`rollback and no chain no release;
+			select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
+				select 1 from {schema}idempotency_produced_message p force index (primary)
+				where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
+			) is not null, 0
+			from (select null as subscriber, null as event union all $1) list
+			straight_join {schema}idempotency_claim c force index (primary) where c.subscriber_id = subscriber and c.event_id = event limit 1000000`),
+
 		// If the handler has ended the transaction, messages may be stored twice.
 		Produce: in(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, $3, p.uuid, p.metadata, p.payload
@@ -69,6 +80,15 @@ func (d mySQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string
 	id, err := result.LastInsertId()
 	c.At = time.UnixMicro(id / 2).UTC()
 	return Claimed{Mark: c.At.Format("2006-01-02 15:04:05.000000"), At: c.At, IsNewSession: id%2 == 1}, err
+}
+
+// insertOthers implements [dialect]. A duplicate fails the whole statement.
+func (mySQL) insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, mark string) (int64, error) {
+	rows := make(tables.RowList, len(others))
+	for i, c := range others {
+		rows[i] = append(Args(c), mark)
+	}
+	return tables.Affected(conn.ExecContext(ctx, text, rows))
 }
 
 // Check implements [dialect]. Commit does the check, in the same round trip.

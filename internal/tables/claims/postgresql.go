@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
@@ -32,6 +33,16 @@ func (postgreSQL) statements(in func(text string) string) Statements {
 		// PrepareSession notes the encoding, which [Check] restores, and sets the keepalives. As a part of the statement Claim,
 		// they would take a tenth of a duplicate's time.
 		PrepareSession: `select set_config('idempotency.encoding', current_setting('client_encoding'), false), ` + tables.KeepAlive,
+
+		ClaimOthers: in(`insert into {schema}idempotency_claim (subscriber_id, topic, event_id, fingerprint)
+			select $1, $2, id, nullif(fingerprint, '') from unnest($3::text[], $4::bytea[]) other (id, fingerprint)
+			on conflict (subscriber_id, event_id) do nothing`),
+		records: in(`select c.event_id, to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
+				exists (select from {schema}idempotency_produced_message where subscriber_id = c.subscriber_id and event_id = c.event_id offset 0),
+				current_setting('synchronous_standby_names') <> ''
+			from (select k from json_array_elements($1::text::json) k limit json_array_length($1::text::json)) list, lateral (
+				select * from {schema}idempotency_claim where subscriber_id = k ->> 0 and event_id = k ->> 1 offset 0
+			) c`),
 
 		Record: record + " order by p.position",
 		peek:   record + " and current_setting('transaction_read_only') = 'off' order by p.position",
@@ -73,6 +84,19 @@ func (postgreSQL) beginWithClaim(ctx context.Context, conn tables.Conn, text str
 		return Claimed{}, err
 	}
 	return scanClaim(ctx, conn, text, args)
+}
+
+func (postgreSQL) insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, _ string) (int64, error) {
+	return tables.Affected(conn.ExecContext(ctx, text, OthersArgs(others)...))
+}
+
+// OthersArgs returns the arguments of [Statements.ClaimOthers] on PostgreSQL.
+func OthersArgs(others []idempotency.Claim) []any {
+	ids, fingerprints := make([]string, len(others)), make([][]byte, len(others))
+	for i, c := range others {
+		ids[i], fingerprints[i] = c.EventID, c.Fingerprint
+	}
+	return []any{others[0].SubscriberID, others[0].Topic, ids, fingerprints}
 }
 
 // Check takes the mark that Claim returned. It fails unless the current transaction is the one that holds the claim: a

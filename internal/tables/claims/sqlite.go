@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -18,6 +19,13 @@ func (sqlite) statements(func(text string) string) Statements {
 		// The mark is the time of the claim.
 		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false`,
+
+		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
+			on conflict (subscriber_id, event_id) do nothing`,
+		records: `select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
+				exists (select 1 from main.idempotency_produced_message p where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id), 0
+			from json_each($1) cross join main.idempotency_claim c
+			where c.subscriber_id = json_extract(value, '$[0]') and c.event_id = json_extract(value, '$[1]')`,
 
 		Record: `select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
 			from main.idempotency_claim c
@@ -40,6 +48,18 @@ func (d sqlite) beginWithClaim(ctx context.Context, conn tables.Conn, text strin
 		return Claimed{}, err
 	}
 	return scanClaim(ctx, conn, text, args)
+}
+
+// insertOthers implements [dialect]. A statement for each claim is cheap, because no network is in between.
+func (sqlite) insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, mark string) (inserted int64, err error) {
+	for _, c := range others {
+		rows, err := tables.Affected(conn.ExecContext(ctx, text, append(Args(c), mark)...))
+		if rows == 0 {
+			return inserted, err
+		}
+		inserted++
+	}
+	return inserted, nil
 }
 
 // Check implements [dialect].

@@ -25,7 +25,7 @@ type dialect interface {
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
 	//   - inIndexOrder sorts by the next column of the index in a subquery. MySQL reads in that order anyway, but would sort all rows.
 	//   - skipLocked locks the rows that nobody else has locked.
-	//   - gate reports whether a line or an event ID is closed.
+	//   - gate reports whether a line or an event ID is closed. pairs makes a table with two columns of a [tables.KeyList].
 	macros() map[string]string
 	// find returns an error that wraps [errors.ErrUnsupported] unless the tables exist and the role may read them.
 	find(ctx context.Context, db *sql.DB, schema string) error
@@ -42,6 +42,8 @@ var macro = regexp.MustCompile(`\{(\w+) ?([^{}]*)\}`)
 // expand replaces the macros of a statement, and numbers its question marks.
 func (p *Table) expand(text string) string {
 	macros := p.dialect.macros()
+	// This form of the gate takes its two arguments from the table that the macro pairs makes.
+	macros["gateOfPair"] = strings.Replace(strings.Replace(macros["gate"], "?", "asked_line", 1), "?", "asked_event", 1)
 	text = macro.ReplaceAllStringFunc(text, func(call string) string {
 		parts := macro.FindStringSubmatch(call)
 		if body, ok := macros[parts[1]]; ok {
@@ -74,6 +76,7 @@ func (postgreSQL) macros() map[string]string {
 		"inIndexOrder": "order by @",
 		"skipLocked":   "for update skip locked",
 		"gate":         "{schema}idempotency_parked_gate(?, ?)",
+		"pairs":        "(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs",
 	}
 }
 
@@ -127,6 +130,7 @@ func (mySQL) macros() map[string]string {
 		"skipLocked":   "for update skip locked",
 		"gate": `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ? limit 1 @),
 			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ? and line is not null limit 1 @), 0)`,
+		"pairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
 	}
 }
 
@@ -162,6 +166,7 @@ func (sqlite) macros() map[string]string {
 		"skipLocked":   "",
 		"gate": `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ?)
 			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ? and line is not null)`,
+		"pairs": "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))",
 	}
 }
 

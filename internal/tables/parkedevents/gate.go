@@ -14,14 +14,15 @@ import (
 
 // GateFrom returns the gate of a claim, or nil if it has none for these tables.
 func (p *Table) GateFrom(ctx context.Context) *parked.Gate {
-	gate := parked.GateFrom(ctx)
-	if gate == nil {
-		return nil
+	if gate := parked.GateFrom(ctx); gate != nil && p.mayAnswer(gate) {
+		return gate
 	}
-	if other, ok := gate.Table.(*Table); !ok || other.tables.Identity != p.tables.Identity || other.tables.Schema != p.tables.Schema {
-		return nil
-	}
-	return gate
+	return nil
+}
+
+func (p *Table) mayAnswer(gate *parked.Gate) bool {
+	other, ok := gate.Table.(*Table)
+	return ok && other.tables.Identity == p.tables.Identity && other.tables.Schema == p.tables.Schema
 }
 
 // GateArgs returns the arguments of [Statements.Gate].
@@ -37,16 +38,27 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 	}
 	gate.IsAnswered = true
 	text, args := p.Gate, GateArgs(gate, eventID)
-	// In a transaction of MySQL, a plain read would start the handler's snapshot. A locking read lets parking wait for the handler,
-	// so it is the last resort.
-	if _, isMySQL := p.tables.Dialect.(tables.MySQL); isMySQL || conn.IsVitess() {
-		if p.askBeside(ctx, args, &gate.IsClosed) {
+	if p.hasSnapshots(conn) {
+		ask := func(beside tables.Conn, session ...any) error {
+			return beside.Scan(ctx, p.Gate+", "+sessionColumns+" limit 1", args, append([]any{&gate.IsClosed}, session...)...)
+		}
+		if p.askBeside(ctx, ask) {
 			return nil
 		}
 		text = p.expand("select {gate lock in share mode} limit 1")
 	}
 	return conn.Scan(ctx, text, args, &gate.IsClosed)
 }
+
+// hasSnapshots reports whether conn leads to MySQL, where a plain read in the transaction would start the handler's snapshot. A locking
+// read lets parking wait for the handler, so it is the last resort.
+func (p *Table) hasSnapshots(conn tables.Conn) bool {
+	_, isMySQL := p.tables.Dialect.(tables.MySQL)
+	return isMySQL || conn.IsVitess()
+}
+
+// sessionColumns show whether an answer of MySQL is current.
+const sessionColumns = "@@autocommit, @@read_only, @@innodb_read_only"
 
 const (
 	// spareWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
@@ -56,8 +68,8 @@ const (
 )
 
 // askBeside asks the gate on a second connection to MySQL. It reports whether it got an answer that is surely current. A proxy may
-// send the query to a replica, and a session without autocommit may have an old snapshot.
-func (p *Table) askBeside(ctx context.Context, args []any, isClosed *bool) bool {
+// send the query to a replica, and a session without autocommit may have an old snapshot. So ask must scan [sessionColumns] into session.
+func (p *Table) askBeside(ctx context.Context, ask func(beside tables.Conn, session ...any) error) bool {
 	var isCurrent bool
 	err := p.tables.Access(func(db *sql.DB) error {
 		pool, missed := db.Stats(), p.spareMissed.Load()
@@ -74,7 +86,7 @@ func (p *Table) askBeside(ctx context.Context, args []any, isClosed *bool) bool 
 		}
 		defer func() { _ = conn.Close() }()
 		var autocommit, readOnly, engineReadOnly string
-		err = p.tables.On(conn).Scan(ctx, p.Gate+", @@autocommit, @@read_only, @@innodb_read_only limit 1", args, isClosed, &autocommit, &readOnly, &engineReadOnly)
+		err = ask(p.tables.On(conn), &autocommit, &readOnly, &engineReadOnly)
 		if err != nil || !tables.IsOn(autocommit) {
 			p.tables.Discard(conn)
 			return err

@@ -5,6 +5,8 @@ package parkedevents
 type Statements struct {
 	// Gate takes what [GateArgs] returns.
 	Gate string
+	// Gates takes what [Gates.Args] returns, and returns rows for [Gates.Read].
+	Gates string
 
 	holdClaim, dropClaim, takeTurn, addUsage, noteFull, noteServed string
 
@@ -25,7 +27,8 @@ const (
 // statements orders a line by place. If it were ordered by ID, a planner might walk the primary key to find a line's first row.
 func statements(expand func(text string) string) Statements {
 	return Statements{
-		Gate: expand("select {gate}"),
+		Gate:  expand("select {gate}"),
+		Gates: expand("select asked_event, {gateOfPair} from {pairs} {bounded}"),
 
 		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
 		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),

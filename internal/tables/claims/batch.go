@@ -1,0 +1,102 @@
+package claims
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// OthersInserter inserts the further claims of a batch into the transaction of its first. It reports whether all were new.
+type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (areNew bool, err error)
+
+// ClaimBatch implements [idempotency.BatchStore] for a store. The first claim is an ordinary one, so a batch gets its connection, its
+// isolation level and its checks in the same way as an event.
+func (t *Table) ClaimBatch(ctx context.Context, store idempotency.Store, batch []idempotency.Claim, insert OthersInserter) (idempotency.Tx, []*idempotency.Record, error) {
+	if len(batch) == 0 {
+		return nil, nil, errors.New("the batch is empty")
+	}
+	tx, _, err := store.Claim(ctx, batch[0])
+	if tx != nil {
+		var areNew bool
+		if areNew, err = insert(tx, batch[1:]); areNew && err == nil {
+			return tx, nil, nil
+		}
+		cleanup, cancel := wait.Detached(ctx)
+		defer cancel()
+		// If ROLLBACK fails, the store closes the connection, which rolls back as well.
+		_ = tx.Rollback(cleanup)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	records, err := t.readRecords(ctx, batch)
+	if err == nil && len(records) == 0 {
+		err = errPurged
+	}
+	return nil, records, err
+}
+
+// InsertOthers is an [OthersInserter] for database/sql. It takes the mark of the first claim.
+func (t *Table) InsertOthers(ctx context.Context, conn tables.Conn, others []idempotency.Claim, mark string) (areNew bool, err error) {
+	if len(others) == 0 {
+		return true, nil
+	}
+	inserted, err := t.insertOthers(ctx, conn, t.ClaimOthers, others, mark)
+	if t.tables.IsDuplicate(err) {
+		return false, nil
+	}
+	return inserted == int64(len(others)), err
+}
+
+// readRecords returns the records of those events that have one.
+func (t *Table) readRecords(ctx context.Context, batch []idempotency.Claim) (records []*idempotency.Record, err error) {
+	keys := make(tables.KeyList, len(batch))
+	for i, c := range batch {
+		keys[i] = [2]string{c.SubscriberID, c.EventID}
+	}
+	var hasStandbys bool
+	var withMessages []idempotency.Key
+	err = t.tables.Read(ctx, t.records, []any{keys}, func(rows *sql.Rows) error {
+		for rows.Next() {
+			r := &idempotency.Record{Claim: idempotency.Claim{Key: batch[0].Key}}
+			var hasMessages bool
+			if err := rows.Scan(&r.EventID, tables.Timestamp{To: &r.ClaimedAt}, &r.Topic, tables.Bytes{To: &r.Fingerprint}, &hasMessages, &hasStandbys); err != nil {
+				return err
+			}
+			if hasMessages {
+				withMessages = append(withMessages, r.Key)
+			} else {
+				records = append(records, r)
+			}
+		}
+		return rows.Err()
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Only an earlier version of a handler can have stored messages, so a query for each is quick enough.
+	for _, key := range withMessages {
+		record, err := t.Lookup(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		if record != nil {
+			records = append(records, record)
+		}
+	}
+	if hasStandbys {
+		err = t.tables.Lend(ctx, nil, func(conn *sql.Conn) error {
+			return tables.AwaitStandbys(ctx, func(ctx context.Context, statement string) (int64, error) {
+				return tables.Affected(conn.ExecContext(ctx, statement))
+			})
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return records, nil
+}
