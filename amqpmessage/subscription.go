@@ -43,7 +43,7 @@ type subscription struct {
 	own       chan struct{}
 	rereading lanes
 	handling  lanes
-	// lenders counts the messages that wait for their shard.
+	// lenders counts the messages that have lent their slot.
 	lenders atomic.Int64
 	// decoding protects the marshaler and the key function from concurrent calls.
 	decoding sync.Mutex

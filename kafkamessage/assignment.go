@@ -155,7 +155,10 @@ func (a *assignment) start(e *event) {
 // settle marks what is finished. It returns the next event with the same key.
 func (a *assignment) settle(r result) (next *event) {
 	next = a.events.end(r.event, r.succeeded)
-	a.save()
+	// The events of a batch finish together, and one mark covers them all.
+	if len(a.finished) == 0 {
+		a.save()
+	}
 	return next
 }
 

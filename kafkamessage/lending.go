@@ -2,13 +2,14 @@ package kafkamessage
 
 import "sync"
 
-// slotKey finds [slot.need] for package shards. The type is unnamed, because neither module imports the other.
+// slotKey finds [slot.need] for batches and for package shards. The type is unnamed, because neither module imports the other.
 type slotKey = struct{ IdempotencySlot bool }
 
-// lendersPerSlot bounds the messages that wait for a shard, for each one that handlers get at once.
+// lendersPerSlot bounds the messages that have lent their slot, for each one that handlers get at once.
 const lendersPerSlot = 100
 
-// slot is the place of a message among those that handlers have. A message that waits for its shard lends it to others.
+// slot is the place of a message among those that handlers have. A message lends it to others while it waits for its
+// shard, or while its batch runs.
 type slot struct {
 	// take waits for a slot. It returns nil once the message's context has ended.
 	take func() (release func())

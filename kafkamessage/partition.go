@@ -16,6 +16,10 @@ const (
 	// maxStarted is the size of events in progress, in bytes. It applies once they are more than handlers get at once.
 	maxStarted = 4 << 20
 
+	// maxPausing is how many events may be in progress beyond those that handlers get at once. Each costs a goroutine, even if it only
+	// waits for a slot.
+	maxPausing = 96
+
 	// maxUnfinished counts events from the first one that is not finished.
 	maxUnfinished = 10_000
 
@@ -32,7 +36,7 @@ type partition struct {
 	startedBytes int
 	// limit bounds the events in progress. It may exceed n, because failing events pause between attempts.
 	limit int
-	// lenders counts the events that wait for their shard, which raise the limit. Any goroutine may change it.
+	// lenders counts the events that have lent their slot, which raise the limit. Any goroutine may change it.
 	lenders atomic.Int64
 	// inProgress maps the key of each event in progress to the events that wait for it.
 	inProgress map[string][]*event
@@ -61,7 +65,7 @@ func newPartition(n int, saved *checkpoint) *partition {
 	// A limit of 1 keeps the order of the partition.
 	limit := 1
 	if n > 1 {
-		limit = 4 * n
+		limit = n + min(3*n, maxPausing)
 	}
 	return &partition{n: n, limit: limit, checkpoint: saved, inProgress: make(map[string][]*event)}
 }

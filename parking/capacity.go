@@ -61,10 +61,13 @@ func newShare(owner message.Subscriber, announced int) *share {
 // noteOpen counts a message of the broker until it is settled.
 func (c *capacity) noteOpen(msg *message.Message) {
 	c.change(func() {
-		c.open = slices.DeleteFunc(c.open, func(m openMessage) bool {
-			// A message that was not made by message.NewMessage has no channels.
-			return m.acked == nil || wait.IsClosed(m.acked) || wait.IsClosed(m.nacked) || wait.IsClosed(m.ended)
-		})
+		// A batch handler has hundreds of open messages, so they are only checked if the size might grow.
+		if len(c.open) >= c.size {
+			c.open = slices.DeleteFunc(c.open, func(m openMessage) bool {
+				// A message that was not made by message.NewMessage has no channels.
+				return m.acked == nil || wait.IsClosed(m.acked) || wait.IsClosed(m.nacked) || wait.IsClosed(m.ended)
+			})
+		}
 		c.open = append(c.open, openMessage{msg.Acked(), msg.Nacked(), msg.Context().Done()})
 		c.size = max(c.size, len(c.open))
 	})

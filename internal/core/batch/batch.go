@@ -16,7 +16,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -114,6 +113,7 @@ type Member struct {
 	Deadlines *inbound.Deadlines
 	Parker    *parked.Parker
 
+	slot   inbound.Slot
 	result Result
 }
 
@@ -147,39 +147,48 @@ func (r *Runner) Try(seat *Seat, m Member) (_ Result, leave func()) {
 	if seat.isUsed.Swap(true) || h.isUnsupported.Load() || m.Parker.IsRetry() || handlerctx.From(m.Deadlines.Ctx).IsRunning() {
 		return m.result, nothing
 	}
+	m.slot = inbound.SlotOf(seat)
 	b, isFirst := h.queue.join(&m)
-	if !isFirst {
-		<-b.done
-		return m.result, nothing
-	}
-
-	wait.ClosesWithin(b.mayBegin, limits.BatchPatience)
-	probeOf(seat).await(&h.queue, b)
-	members := h.queue.begin(b)
-	if len(members) == 1 {
-		return m.result, func() {
-			if h.queue.endAlone(b) {
-				r.logAlone(&m)
+	if isFirst {
+		probeOf(seat).await(&h.queue, b)
+		members := h.queue.begin(b)
+		if len(members) == 1 {
+			return m.result, func() {
+				if h.queue.endAlone(b) {
+					r.logAlone(&m)
+				}
 			}
 		}
+		r.lead(h, b, members)
 	}
-	// The batch has a goroutine of its own, so that a handler's runtime.Goexit ends no delivery.
-	go func() {
-		err := errors.New("the handler left by runtime.Goexit")
-		defer func() {
-			r.logFailure(h, &m, len(members), err)
-			close(b.done)
-		}()
-		err = fault.Guard(func() error { return r.run(h, members) })
-	}()
 	<-b.done
+	if m.slot != nil && m.result.Committed == nil && m.result.Duplicate == nil {
+		m.slot(true)
+	}
 	return m.result, nothing
 }
 
+// lead runs a batch to its end.
+func (r *Runner) lead(h *Handler, b *batch, members []*Member) {
+	defer h.queue.end(b)
+	// The batch has a goroutine of its own, so that a handler's runtime.Goexit ends no delivery.
+	var running sync.WaitGroup
+	err := errors.New("the handler left by runtime.Goexit")
+	running.Go(func() { err = fault.Guard(func() error { return r.run(h, members, b.admitNext) }) })
+	// If the members kept their slots, the next batch could only gather the rest, and each would have half of the subscriber's n.
+	for _, m := range members {
+		if m.slot != nil && b.mayLend {
+			m.slot(false)
+		}
+	}
+	running.Wait()
+	r.logFailure(h, members[0], len(members), err)
+}
+
 func (r *Runner) logAlone(m *Member) {
-	advice := "its subscriber delivers one at a time, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
-	if inbound.IsOrderedByKey(m.Deadlines.Ctx) {
-		advice = "they have the same ordering key or none, or the subscriber's n is 1; see docs/guides/batches.md"
+	advice := "they have the same ordering key or none, or the subscriber's n is 1; see docs/guides/batches.md"
+	if m.slot == nil {
+		advice = "its subscriber delivers one at a time, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	}
 	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": m.Info().Handler})
 }

@@ -15,6 +15,8 @@ type queue struct {
 	mu sync.Mutex
 	// last is nil before the first event.
 	last *batch
+	// open counts the batches that have not ended, and running those of them that have begun.
+	open, running int
 
 	// alone counts the events in a row that have met no other. The first of them began at aloneSince, and together they took aloneFor.
 	alone      int
@@ -29,9 +31,13 @@ type batch struct {
 	members []*Member
 	bytes   int
 	beganAt time.Time
-	// mayBegin belongs to the batch before this one.
-	mayBegin <-chan struct{}
-	done     chan struct{}
+	// mayLend reports whether the members may give their slots to further messages.
+	mayLend bool
+
+	// previous is closed when this batch may begin, and is nil for the first. admitNext closes next.
+	previous, next chan struct{}
+	admitNext      func()
+	done           chan struct{}
 }
 
 // join adds an event to the last batch, or to a new one if that is full or has begun.
@@ -39,36 +45,56 @@ func (q *queue) join(m *Member) (b *batch, isFirst bool) {
 	bytes := size(m.Msg)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.last == nil {
-		q.last = &batch{done: make(chan struct{})}
-		close(q.last.done)
-	}
-	b = q.last
-	if !wait.IsClosed(b.done) {
+	if q.open > 0 {
 		q.alone = 0
 	}
-	if b.members == nil || len(b.members) == limits.MaxBatchEvents || b.bytes+bytes > limits.MaxBatchBytes {
-		b = &batch{mayBegin: b.done, done: make(chan struct{})}
-		q.last = b
+	if b = q.last; b == nil || b.members == nil || len(b.members) == limits.MaxBatchEvents || b.bytes+bytes > limits.MaxBatchBytes {
+		b = q.add()
 	}
 	b.members, b.bytes = append(b.members, m), b.bytes+bytes
 	return b, len(b.members) == 1
 }
 
-// begin closes a batch to further events, and returns its members in the order of their arrival.
+func (q *queue) add() *batch {
+	b := &batch{next: make(chan struct{}), done: make(chan struct{})}
+	b.admitNext = sync.OnceFunc(func() { close(b.next) })
+	if q.last != nil {
+		b.previous = q.last.next
+	}
+	q.last = b
+	q.open++
+	return b
+}
+
+// begin waits for the batch's turn and closes it to further events. It returns the members in the order of their arrival.
 func (q *queue) begin(b *batch) (members []*Member) {
+	if b.previous != nil {
+		wait.ClosesWithin(b.previous, limits.BatchPatience)
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	members, b.members, b.beganAt = b.members, nil, time.Now()
+	q.running++
+	members, b.members, b.beganAt, b.mayLend = b.members, nil, time.Now(), q.running <= limits.MaxLendingBatches
 	return members
+}
+
+// end wakes the members and the next batch.
+func (q *queue) end(b *batch) {
+	q.mu.Lock()
+	q.open--
+	q.running--
+	q.mu.Unlock()
+	close(b.done)
+	// The scheduler prefers the goroutine that was woken last, and the database is idle until that one runs.
+	b.admitNext()
 }
 
 // endAlone ends a batch of one event. It reports once that the handler is busy although its events never meet, so that something keeps
 // them apart. At a low rate, they are alone by chance.
 func (q *queue) endAlone(b *batch) (areKeptApart bool) {
+	defer q.end(b)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	close(b.done)
 	if q.alone++; q.alone == 1 {
 		q.aloneSince, q.aloneFor = b.beganAt, 0
 	}

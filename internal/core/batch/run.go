@@ -23,7 +23,7 @@ import (
 type unsupportedError struct{ error }
 
 // run claims the events and calls the handler. If some events must leave, it begins again with the others.
-func (r *Runner) run(h *Handler, members []*Member) (err error) {
+func (r *Runner) run(h *Handler, members []*Member, admitNext func()) (err error) {
 	// A second copy of an event goes on alone after the batch, and is a duplicate or a conflict then.
 	seen := make(map[string]bool, len(members))
 	members = without(members, func(m *Member) bool {
@@ -33,13 +33,13 @@ func (r *Runner) run(h *Handler, members []*Member) (err error) {
 	})
 	defer r.Turns.Take(members[0].Claim.SubscriberID)()
 	for len(members) > 0 && err == nil {
-		members, err = r.round(h, members)
+		members, err = r.round(h, members, admitNext)
 	}
 	return err
 }
 
 // round runs one transaction, within the time that the first event has. It returns fewer members if it has to begin again.
-func (r *Runner) round(h *Handler, members []*Member) (rest []*Member, err error) {
+func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []*Member, err error) {
 	if rest = without(members, isRecalled); len(rest) < len(members) {
 		return rest, nil
 	}
@@ -70,6 +70,10 @@ func (r *Runner) round(h *Handler, members []*Member) (rest []*Member, err error
 
 	w := r.newWork(ctx, h, tx, members)
 	defer w.end()
+	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
+	if tx.IsReadCommitted() {
+		w.beforeCommit = admitNext
+	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
 	for i, m := range members {
 		switch handler := &w.events[i].ctx; {
@@ -137,6 +141,8 @@ type work struct {
 	handler *Handler
 	first   *Member
 	events  []handled
+	// beforeCommit lets the next batch begin while this one waits for the disk. It may be nil.
+	beforeCommit func()
 }
 
 // handled is an event as the handler gets it. The message is a copy, so nothing of a failed batch reaches the event's own attempt.
@@ -174,7 +180,12 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 }
 
 // Prepare implements [transaction.Work]. A batch returns no messages.
-func (*work) Prepare([]*message.Message) ([]*message.Message, error) { return nil, nil }
+func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
+	if w.beforeCommit != nil {
+		w.beforeCommit()
+	}
+	return nil, nil
+}
 
 // end cuts all contexts off from the transaction. It returns an error if the handler has asked through any of them for a rollback.
 func (w *work) end() (err error) {

@@ -30,7 +30,7 @@ func JSON(payload []byte, ignored ...string) []byte {
 	if strings.IndexByte(`{["tfn`, r.peek()) < 0 {
 		return payload
 	}
-	r.out, r.members = make([]byte, 0, 2*len(payload)), make([]member, 0, 32)
+	r.out, r.members = make([]byte, 0, 2*len(payload)), make([]member, 0, min(32, len(payload)/8))
 	isValid := r.value(0, ignored)
 	if r.skipSpace(); !isValid || r.at < len(r.in) {
 		return payload

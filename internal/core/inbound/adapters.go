@@ -27,7 +27,12 @@ func KeepOnNack(ctx context.Context) {
 	}
 }
 
-// IsOrderedByKey reports whether the message comes from a subscriber that delivers several at once if their ordering keys differ.
-func IsOrderedByKey(ctx context.Context) bool {
-	return ctx.Value(struct{ IdempotencySlot bool }{}) != nil
+// Slot is the place of a message among those that its subscriber delivers at once. With false, the subscriber gives it to another
+// message. With true, the function waits until the message has a slot again or is recalled.
+type Slot func(isNeeded bool)
+
+// SlotOf returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey.
+func SlotOf(ctx context.Context) Slot {
+	slot, _ := ctx.Value(struct{ IdempotencySlot bool }{}).(func(bool))
+	return slot
 }

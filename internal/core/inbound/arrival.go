@@ -74,6 +74,9 @@ type endingContext struct {
 // Value implements context.Context.
 func (c endingContext) Value(key any) any { return c.values.Value(key) }
 
+// AfterFunc saves package context a goroutine for each context that is derived from c.
+func (c endingContext) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.Context, f) }
+
 // ArrivalOf returns the arrival that [Receive] has recorded, or else a new one. It undoes [Arrival.PrepareDeadLetter], so call it
 // before you read the message's context.
 func ArrivalOf(msg *message.Message) *Arrival {

@@ -48,6 +48,9 @@ func (a *Arrival) contexts(ctx context.Context) (delivery, handler context.Conte
 		}
 		ctx = context.WithoutCancel(ctx)
 	}
+	if ctx.Done() == nil {
+		return endingContext{ctx, a.Ctx}, ctx, func() {}
+	}
 	delivery, end := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.Ctx, end)
 	return delivery, ctx, func() { stop(); end() }

@@ -91,6 +91,9 @@ const (
 	MaxBatchBytes = 4 << 20
 	// BatchPatience is how long a batch waits for the one before it, which may hang. Healthy batches take much less.
 	BatchPatience = time.Second
+	// MaxLendingBatches is how many running batches make room for further messages. One commits while the next begins. Without a
+	// bound, a slow database would get another batch each second.
+	MaxLendingBatches = 2
 	// ManyAlone is how many events in a row keep a handler busy without meeting another, before that is logged. Events that arrive at
 	// random times would meet long before.
 	ManyAlone = 100

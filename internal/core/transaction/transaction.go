@@ -36,6 +36,7 @@ type Tx interface {
 
 	// These methods return zero values if the store lacks the optional interface.
 	ClaimedAt() time.Time
+	IsReadCommitted() bool
 	Session() Session
 	SelfWaiter() progress.SelfWaiter
 }

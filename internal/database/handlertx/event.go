@@ -115,8 +115,12 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 // wouldRecur reports whether a try in a new savepoint of PostgreSQL would meet err again, because the transaction keeps its snapshot
 // and its earlier locks. A deadlock counts from the second one, because the first may concern only locks of the savepoint.
 func (e *Event) wouldRecur(err error) bool {
-	hasOneSnapshot := cmp.Or(e.Level, e.levels.Default) > sql.LevelReadCommitted
-	return hasOneSnapshot && drivers.PostgreSQLState(err) == sqlstate.SerializationFailure || e.hasDeadlocked && drivers.IsPostgreSQLDeadlock(err)
+	return !e.IsReadCommitted() && drivers.PostgreSQLState(err) == sqlstate.SerializationFailure || e.hasDeadlocked && drivers.IsPostgreSQLDeadlock(err)
+}
+
+// IsReadCommitted reports whether each statement of the transaction sees what others have committed before it.
+func (e *Event) IsReadCommitted() bool {
+	return cmp.Or(e.Level, e.levels.Default) <= sql.LevelReadCommitted
 }
 
 // Expose notes that the handler keeps the driver's connection, on which it may do anything. It is safe for concurrent use.
