@@ -69,6 +69,10 @@ func (d *Deadlines) AttemptContext() (ctx context.Context, onClaimed, cancel fun
 	if d.arrival.Closing != nil {
 		handling, end := context.WithCancel(d.handlerCtx)
 		stop := context.AfterFunc(d.Ctx, end)
+		// AfterFunc runs in the background, so a quick claim could overtake it.
+		if d.Ctx.Err() != nil {
+			end()
+		}
 		ctx, cancel = handling, func() { stop(); end() }
 		onClaimed = func() {
 			if stop() {
