@@ -21,7 +21,8 @@ import (
 // processed, so it must be idempotent.
 //
 // The order holds for one consumer of a queue. A rolling deployment has two, so declare the queue with
-// x-single-active-consumer. A pool of database connections needs one for each message that handlers have, and one more.
+// x-single-active-consumer. A pool of database connections needs one for each message that handlers have, and one more. For a
+// handler of idempotency.AddBatchHandler, n is the size of a batch instead, and the next messages are delivered while one runs.
 //
 // If the marshaler fails, it gets the message again for a minute, or for 15 if it seems to be down. Meanwhile, key is also called with
 // messages that have only their headers, to find those that must wait. After that, the message goes to the queue's dead-letter

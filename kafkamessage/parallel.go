@@ -37,7 +37,8 @@ type Subscriber struct {
 // A topic leaves one of the n to each other topic, up to a quarter in all, so a slow topic does not stop them. If handlers are at the
 // limit and finish nothing for three seconds, each partition without a running event goes on with one at a time.
 //
-// A pool of database connections needs one for each event, and one more.
+// A pool of database connections needs one for each event, and one more. For a handler of idempotency.AddBatchHandler, n is the size of a
+// batch instead, and the next events are delivered while one runs.
 //
 // Parallel takes the configuration of kafka.NewSubscriber, with these differences:
 //   - ConsumerGroup is required.

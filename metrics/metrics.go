@@ -48,6 +48,7 @@ type Metrics struct {
 	attempts      *prometheus.CounterVec
 	phases        *prometheus.HistogramVec
 	duplicateAges *prometheus.HistogramVec
+	batchSizes    *prometheus.HistogramVec
 	deadlocks     *prometheus.CounterVec
 	// series maps each origin to its *series.
 	series sync.Map
@@ -87,6 +88,9 @@ func New(store Store, retention time.Duration) *Metrics {
 		duplicateAges: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "idempotency_duplicate_age_seconds", Help: "Time from the first claim of an event to its duplicate.", Buckets: ages,
 		}, []string{"subscriber"}),
+		batchSizes: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "idempotency_batch_size", Help: "Size of the batch that each processed event was in.", Buckets: []float64{1, 4, 16, 64, 256, 1000},
+		}, []string{"subscriber"}),
 		deadlocks: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "idempotency_deadlocks_total", Help: "Attempts that the database ended because of a deadlock.",
 		}, []string{"subscriber"}),
@@ -102,6 +106,8 @@ type series struct {
 	claim, handler, commit, duplicates prometheus.Observer
 	deadlocks                          prometheus.Counter
 	failures                           failures
+	// batchSizes makes its series at the first call, because most handlers take no batches.
+	batchSizes func() prometheus.Observer
 }
 
 type waitingEvent struct {
@@ -127,6 +133,9 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	observe(s.commit, r.CommitDuration)
 	if r.Outcome == idempotency.Duplicate {
 		s.duplicates.Observe(time.Since(r.ClaimedAt).Seconds())
+	}
+	if r.Outcome == idempotency.Processed && r.BatchSize > 0 {
+		s.batchSizes().Observe(float64(r.BatchSize))
 	}
 	if r.IsDeadlock {
 		s.deadlocks.Inc()
@@ -161,6 +170,7 @@ func (m *Metrics) seriesOf(o origin) *series {
 		duplicates: m.duplicateAges.WithLabelValues(o.subscriber),
 		deadlocks:  m.deadlocks.WithLabelValues(o.subscriber),
 		failures:   failures{failedAt: make(map[string]time.Time)},
+		batchSizes: sync.OnceValue(func() prometheus.Observer { return m.batchSizes.WithLabelValues(o.subscriber) }),
 	}
 	for outcome := idempotency.Processed; outcome <= idempotency.Conflict; outcome++ {
 		s.outcomes[outcome] = m.attempts.WithLabelValues(o.subscriber, o.topic, outcome.String())
@@ -193,6 +203,7 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.attempts.Describe(ch)
 	m.phases.Describe(ch)
 	m.duplicateAges.Describe(ch)
+	m.batchSizes.Describe(ch)
 	m.deadlocks.Describe(ch)
 	for _, d := range []*prometheus.Desc{
 		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
@@ -207,6 +218,7 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.attempts.Collect(ch)
 	m.phases.Collect(ch)
 	m.duplicateAges.Collect(ch)
+	m.batchSizes.Collect(ch)
 	m.deadlocks.Collect(ch)
 
 	m.collectWaiting(ch)

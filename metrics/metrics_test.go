@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/common/expfmt"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -56,6 +57,23 @@ func TestScrapeWhileDatabaseHangs(t *testing.T) {
 		require.Equal(t, 1+int(idempotency.Conflict), n)
 		require.Less(t, time.Since(began), 8*time.Second)
 	})
+}
+
+func TestBatchSize(t *testing.T) {
+	t.Parallel()
+	m := metrics.New(emptyStore{}, 0)
+	inBatch, duplicate := processed, processed
+	inBatch.BatchSize, inBatch.Key.SubscriberID = 200, "views"
+	duplicate.BatchSize, duplicate.Outcome = 5, idempotency.Duplicate
+
+	for _, r := range []idempotency.Result{processed, inBatch, inBatch, duplicate} {
+		m.Observe(t.Context(), r)
+	}
+
+	text, err := testutil.CollectAndFormat(m, expfmt.TypeTextPlain, "idempotency_batch_size")
+	require.NoError(t, err)
+	require.Contains(t, string(text), `idempotency_batch_size_sum{subscriber="views"} 400`)
+	require.NotContains(t, string(text), "shipping")
 }
 
 func TestHandlerThatHangs(t *testing.T) {

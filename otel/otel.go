@@ -108,4 +108,7 @@ func Observe(ctx context.Context, r idempotency.Result) {
 		attribute.Bool("idempotency.parked", r.IsParked),
 		attribute.Int("idempotency.attempt", r.Attempt),
 	)
+	if r.BatchSize > 0 {
+		span.SetAttributes(attribute.Int("idempotency.batch_size", r.BatchSize))
+	}
 }

@@ -45,7 +45,7 @@ func TestTrace(t *testing.T) { //nolint:paralleltest // it sets global variables
 		label.Metadata = shared
 		return []*message.Message{label}, nil
 	})
-	router.AddConsumerHandler("print-label", "labels", broker, func(*message.Message) error { return nil })
+	idempotency.AddBatchHandler(router, "print-labels", "labels", broker, func([]*message.Message) error { return nil })
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(t.Context()) }()
 	<-router.Running()
@@ -64,6 +64,8 @@ func TestTrace(t *testing.T) { //nolint:paralleltest // it sets global variables
 		require.Equal(t, codes.Unset, span.Status.Code)
 		attributes := attribute.NewSet(span.Attributes...)
 		outcome, _ := attributes.Value("idempotency.outcome")
+		_, isBatched := attributes.Value("idempotency.batch_size")
+		require.Equal(t, span.Name == "process labels", isBatched)
 		outcomes = append(outcomes, span.Name+": "+outcome.AsString())
 	}
 	require.ElementsMatch(t, []string{"process orders: processed", "process labels: processed", "process orders: duplicate"}, outcomes)

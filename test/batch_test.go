@@ -19,6 +19,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/debeziumtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
@@ -736,4 +737,24 @@ func TestEventsOneByOne(t *testing.T) {
 
 		require.Equal(t, []string{"lone", "a", "b"}, b.called())
 	})
+}
+
+func TestBatchOfDebezium(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"postgresql", "mysql"} {
+		inBubble(t, file, func(t *testing.T) {
+			b := setupBatching(t, idempotency.WithDebezium())
+			var msgs []*message.Message
+			for _, record := range debeziumtest.Read(t, file) {
+				msgs = append(msgs, record.Message())
+			}
+
+			b.send(msgs...)
+			wait(time.Minute)
+
+			require.NotContains(t, replies(msgs), "n")
+			require.Len(t, b.called(), 2, "the first record runs alone, and all others together")
+			require.Len(t, b.mem.Effects(), debeziumtest.Changes+4, "only the rows of the two snapshots have further effects")
+		})
+	}
 }

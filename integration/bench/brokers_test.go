@@ -38,14 +38,37 @@ func protected(b *testing.B, store idempotency.Store) func(r *message.Router, ha
 
 func unprotected(*message.Router, ...string) {}
 
-// serve returns a contender that runs a service. Its messages wait at the broker until it takes a turn.
+// serve returns a contender that runs a service with an ordinary handler.
 func serve(b *testing.B, name string, broker brokers.Broker, events int, install func(r *message.Router, handlers ...string), handler func(ctx context.Context, eventID string) error) contender {
 	b.Helper()
-	topic := "bench_" + watermill.NewShortUUID()
+	return serveWith(b, name, broker, events, func(router *message.Router, topic string, subscriber message.Subscriber) {
+		install(router)
+		router.AddConsumerHandler("create-label", topic, subscriber, func(msg *message.Message) error { return handler(msg.Context(), msg.UUID) })
+	})
+}
+
+// fill makes a topic with the messages of all turns.
+func fill(b *testing.B, broker brokers.Broker, events int) (topic string, subscriber message.Subscriber) {
+	b.Helper()
+	topic = "bench_" + watermill.NewShortUUID()
 	subscriber, err := broker.Subscriber(topic, 1)
 	require.NoError(b, err)
 	publisher, err := broker.Publisher()
 	require.NoError(b, err)
+	var publishing errgroup.Group
+	publishing.SetLimit(mostAtOnce)
+	for i := range events * (b.N + 1) {
+		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))) })
+	}
+	require.NoError(b, publishing.Wait())
+	require.NoError(b, publisher.Close())
+	return topic, subscriber
+}
+
+// serveWith returns a contender that runs the handler that add adds. Its messages wait at the broker until it takes a turn.
+func serveWith(b *testing.B, name string, broker brokers.Broker, events int, add func(router *message.Router, topic string, subscriber message.Subscriber)) contender {
+	b.Helper()
+	topic, subscriber := fill(b, broker, events)
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(b, err)
 	turns := make(chan *sync.WaitGroup) // one for each message that may pass
@@ -61,23 +84,15 @@ func serve(b *testing.B, name string, broker brokers.Broker, events int, install
 			return produced, err
 		}
 	})
-	install(router)
-	router.AddConsumerHandler("create-label", topic, subscriber, func(msg *message.Message) error { return handler(msg.Context(), msg.UUID) })
+	add(router, topic, subscriber)
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(context.WithoutCancel(b.Context())) }()
 	<-router.Running()
-	var publishing errgroup.Group
-	publishing.SetLimit(mostAtOnce)
-	for i := range events * (b.N + 1) {
-		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))) })
-	}
-	require.NoError(b, publishing.Wait())
 	b.Cleanup(func() {
 		close(turns) // a message may have come twice
 		require.NoError(b, router.Close())
 		require.NoError(b, <-stopped)
-		require.NoError(b, publisher.Close())
 	})
 	return contender{name, func(events int) time.Duration {
 		began := time.Now()

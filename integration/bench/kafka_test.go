@@ -18,25 +18,63 @@ const (
 	kafkaTurn  = 10 * mostAtOnce
 )
 
-// How much faster is a consumer of one Kafka partition that is idempotent and gets several events at once? Its handler writes a row, and
-// may wait for another service first. The plain consumer is watermill-kafka's, with a transaction of its own.
+// work is what a handler does for its events.
+type work struct {
+	// hot makes all events update one row. Otherwise each inserts its own.
+	hot bool
+	// wait is how long each event waits for another service.
+	wait time.Duration
+	// badEvery is the distance between two events that fail, or 0.
+	badEvery int
+}
+
+// How much faster is a consumer of one Kafka partition that is idempotent, and gets several events at once or in batches? The plain
+// consumer is watermill-kafka's, with a transaction of its own.
 func BenchmarkKafka(b *testing.B) {
-	for _, wait := range []time.Duration{0, 5 * time.Millisecond} {
-		b.Run(fmt.Sprintf("wait=%v", wait), func(b *testing.B) {
-			contenders := []contender{
-				serve(b, "plain", brokers.Kafka(1, 0), kafkaTurn, unprotected, after(wait, setup(b, 1, 0).plain)),
-				serve(b, "unprotected-32", brokers.Kafka(1, mostAtOnce), kafkaTurn, unprotected, after(wait, setup(b, mostAtOnce, 0).plain)),
-			}
-			for _, atOnce := range []int{0, 8, mostAtOnce} {
-				db, name := setup(b, max(1, atOnce), 0), fmt.Sprint("at-once-", max(1, atOnce))
-				contenders = append(contenders, serve(b, name, brokers.Kafka(1, atOnce), kafkaTurn, protected(b, db.store), after(wait, db.joined)))
-			}
-			if wait == 0 {
-				contenders = append(contenders, setup(b, mostAtOnce, 0).pgbench(b, mostAtOnce))
-			}
-			compare(b, kafkaTurn, contenders...)
-		})
+	b.Run("work=row", func(b *testing.B) {
+		w := work{}
+		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
+			w.batches(b, "batch", mostAtOnce, 10), w.batches(b, "batch", 256, 40), w.batchesByHand(b, 256, 40),
+			work{badEvery: 1000}.batches(b, "one-bad-in-1000", 256, 10), work{badEvery: 100}.batches(b, "one-bad-in-100", 256, 5),
+			setup(b, mostAtOnce, 0).pgbench(b, mostAtOnce))
+	})
+	b.Run("work=hot", func(b *testing.B) {
+		w := work{hot: true}
+		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
+			w.batches(b, "batch", mostAtOnce, 10), w.batches(b, "batch", 256, 40), w.batchesByHand(b, 256, 40))
+	})
+	b.Run("work=wait", func(b *testing.B) {
+		w := work{wait: 5 * time.Millisecond}
+		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
+			w.batches(b, "batch", mostAtOnce, 1), w.batches(b, "batch", 256, 1))
+	})
+}
+
+// open returns a database whose statement takes one event ID, and the statement for an array of them.
+func (w work) open(b *testing.B, conns int) (db *database, writeAll string) {
+	b.Helper()
+	db = setup(b, max(1, conns), 0)
+	if !w.hot {
+		return db, "insert into " + db.schema + ".label select unnest($1::text[])"
 	}
+	_, err := db.pool.Exec(b.Context(), "create table "+db.schema+".total as select 0 as n, '' as last_event")
+	require.NoError(b, err)
+	db.write = "update " + db.schema + ".total set n = n + 1, last_event = $1"
+	return db, "update " + db.schema + ".total set n = n + cardinality($1::text[]), last_event = $1[1]"
+}
+
+// plain has no middleware. If atOnce is 0, the subscriber is that of watermill-kafka.
+func (w work) plain(b *testing.B, atOnce int) contender {
+	b.Helper()
+	db, _ := w.open(b, atOnce)
+	return serve(b, fmt.Sprint("plain-", max(1, atOnce)), brokers.Kafka(1, atOnce), kafkaTurn, unprotected, after(w.wait, db.plain))
+}
+
+// single has the middleware and an ordinary handler.
+func (w work) single(b *testing.B, atOnce int) contender {
+	b.Helper()
+	db, _ := w.open(b, atOnce)
+	return serve(b, fmt.Sprint("at-once-", max(1, atOnce)), brokers.Kafka(1, atOnce), kafkaTurn, protected(b, db.store), after(w.wait, db.joined))
 }
 
 // after returns a handler that waits first.
@@ -47,23 +85,6 @@ func after(wait time.Duration, handler func(ctx context.Context, eventID string)
 		}
 		return handler(ctx, eventID)
 	}
-}
-
-// What does it cost that all events update one row? More events at once only wait for each other.
-func BenchmarkHotRow(b *testing.B) {
-	hot := func(conns int) *database {
-		db := setup(b, conns, 0)
-		_, err := db.pool.Exec(b.Context(), "create table "+db.schema+".total as select 0 as n, '' as last_event")
-		require.NoError(b, err)
-		db.write = "update " + db.schema + ".total set n = n + 1, last_event = $1"
-		return db
-	}
-	contenders := []contender{serve(b, "plain", brokers.Kafka(1, 0), kafkaTurn, unprotected, hot(1).plain)}
-	for _, atOnce := range []int{2, 4, 8, mostAtOnce} {
-		db := hot(atOnce)
-		contenders = append(contenders, serve(b, fmt.Sprint("at-once-", atOnce), brokers.Kafka(1, atOnce), kafkaTurn, protected(b, db.store), db.joined))
-	}
-	compare(b, kafkaTurn, contenders...)
 }
 
 // How much faster is a replay because the store reads first?

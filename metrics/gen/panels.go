@@ -71,6 +71,11 @@ var panels = []panel{
 		query: `sum by (` + serviceLabels + `, subscriber, topic) (rate(idempotency_attempts_total{outcome="duplicate"}[5m]))`,
 		about: "A few are normal. Many come from a replay, a rebalance or lost acks.",
 	}, {
+		title: "Size of batches", unit: "short",
+		query: `sum by (` + serviceLabels + `, subscriber) (rate(idempotency_batch_size_sum[5m]))
+  / sum by (` + serviceLabels + `, subscriber) (rate(idempotency_batch_size_count[5m]))`,
+		about: "How many events share a transaction in a batch handler. If that is near 1 under load, batches fail or events have few keys.",
+	}, {
 		title: "Claim conflicts", unit: "ops",
 		query: `sum by (` + serviceLabels + `, subscriber) (rate(idempotency_duplicate_age_seconds_bucket{le=~"60|60.0"}[5m]))`,
 		about: "Duplicates that arrive within a minute of the first delivery. Often, two consumers get the same message after a rebalance.",

@@ -48,6 +48,6 @@ func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, query func(text
 	}
 	if h.hits++; h.hits == looksInARow {
 		slog.WarnContext(ctx, "idempotency: most events wait for the same rows, which slows all down; "+
-			"give this handler at most 4 events at once, as in Parallel", "statement", statement, "waiting", waiting)
+			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once", "statement", statement, "waiting", waiting)
 	}
 }
