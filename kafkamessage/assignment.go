@@ -182,6 +182,7 @@ func (a *assignment) reportDelay() {
 // leave waits for handlers that finish soon.
 func (a *assignment) leave() {
 	a.events.stop()
+	defer a.save()
 	timeout := time.After(grace)
 	for len(a.events.inProgress) > 0 {
 		select {

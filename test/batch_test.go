@@ -19,6 +19,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/debeziumtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
@@ -563,6 +564,57 @@ func TestFailedBatch(t *testing.T) {
 		require.Equal(t, "ack ack ack", replies(msgs))
 		require.ElementsMatch(t, []string{"lone", "a", "b", "c"}, b.mem.Effects())
 		require.EqualValues(t, 4, made.Load())
+	})
+}
+
+// brokerTicket marks a message of a subscriber with parking, and keeps the verdict.
+type brokerTicket struct {
+	retryTicket
+	verdict *parked.Verdict
+}
+
+func (brokerTicket) Retry() *parked.Leased { return nil }
+
+func (t brokerTicket) Park(_ context.Context, v parked.Verdict) (parked.State, error) {
+	*t.verdict = v
+	return v.State, nil
+}
+
+func TestBatchWithParking(t *testing.T) {
+	t.Parallel()
+	withTicket := func(msg *message.Message, ticket parked.Ticket) *message.Message {
+		msg.SetContext(context.WithValue(context.Background(), parked.TicketKey{}, ticket))
+		return msg
+	}
+
+	inBubble(t, "RunsRetriesAlone", func(t *testing.T) {
+		b := setupBatching(t)
+
+		b.together(order("a"), withTicket(order("retry"), retryTicket{}), order("b"))
+
+		require.Equal(t, []string{"lone", "retry", "a b"}, b.called())
+	})
+
+	inBubble(t, "SetsAsideAConflictThatAppearsAfterAFailure", func(t *testing.T) {
+		b := setupBatching(t)
+		b.then = inBatches(func([]*message.Message) error { return errPaper })
+		b.store.wrap = func(tx idempotency.Tx) idempotency.Tx {
+			return hookedTx{Tx: tx, rollback: func(ctx context.Context) error {
+				// Another instance processes an event with the same ID and other content.
+				other := order("b")
+				other.Payload = []byte("other")
+				idem, _ := idempotency.New(b.mem, idempotency.WithSubscriberID("count"))
+				err := tx.Rollback(ctx)
+				_, otherErr := idem.Middleware(createLabel)(other)
+				return errors.Join(err, otherErr)
+			}}
+		}
+		var verdict parked.Verdict
+
+		b.together(order("a"), withTicket(order("b"), brokerTicket{verdict: &verdict}))
+
+		require.ErrorIs(t, verdict.Err, idempotency.ErrConflict)
+		require.True(t, verdict.IsAside && verdict.DespiteClaim)
 	})
 }
 

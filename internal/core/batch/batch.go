@@ -172,7 +172,12 @@ func (r *Runner) Try(seat *Seat, m Member) (_ Result, leave func()) {
 		r.lead(h, b, members)
 	}
 	<-b.done
-	if m.slot != nil && m.result.Committed == nil && m.result.Duplicate == nil {
+	if m.result.Committed != nil || m.result.HalfDone != nil {
+		return m.result, nothing
+	}
+	// The batch may have admitted the event, but parking must judge it by its own attempt.
+	m.Parker.NewAttempt()
+	if m.slot != nil && m.result.Duplicate == nil {
 		m.slot(true)
 	}
 	return m.result, nothing

@@ -62,9 +62,7 @@ func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []
 	}
 
 	onClaimed()
-	// If the whole batch went on alone, one parked key would break each batch until a person had looked at it.
-	if rest = without(members, func(m *Member) bool { return isRecalled(m) || m.Admit() != nil }); len(rest) < len(members) {
-		_ = transaction.Rollback(ctx, tx)
+	if rest = admit(ctx, tx, members); len(rest) < len(members) {
 		return rest, nil
 	}
 
@@ -86,6 +84,17 @@ func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []
 		}
 	}
 	return nil, end.Err
+}
+
+// admit returns the members that the handler may get. If some may not, it rolls back, because tx holds their claims. The others stay
+// together, or one parked key would break each batch until a person had looked at it.
+func admit(ctx context.Context, tx transaction.Tx, members []*Member) (admitted []*Member) {
+	defer func() {
+		if len(admitted) < len(members) {
+			_ = transaction.Rollback(ctx, tx)
+		}
+	}()
+	return without(members, func(m *Member) bool { return isRecalled(m) || m.Admit() != nil })
 }
 
 // isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.
