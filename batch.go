@@ -17,10 +17,13 @@ import (
 // batch has at most one event of each key.
 //
 // If a batch fails, it is rolled back, and handle gets each of its events alone. Only then do retries, parking and dead letters apply,
-// so a bad event takes no others with it. handle must be safe for concurrent use. Middleware and observers still see single messages.
+// so a bad event takes no others with it. handle must be safe for concurrent use.
+//
+// Middleware and observers still see single messages. A batch bypasses only middleware that a router plugin adds after Install,
+// because that runs inside the transaction.
 func AddBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	h := batch.NewHandler(name, handle)
-	added := router.AddConsumerHandler(name, topic, subscriber, func(msg *message.Message) error { return handle([]*message.Message{msg}) })
+	added := router.AddConsumerHandler(name, topic, subscriber, h.HandleAlone)
 	added.AddMiddleware(h.Middleware)
 	return added
 }

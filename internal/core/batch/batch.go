@@ -5,9 +5,7 @@ package batch
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"sync"
-	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -21,78 +19,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
-
-// oneByOne begins each log line that says why a handler gets no batches.
-const oneByOne = "idempotency: the batch handler gets its events one by one; "
-
-// Handler is a function of AddBatchHandler, with the events that wait for it.
-type Handler struct {
-	name   string
-	handle func(msgs []*message.Message) error
-
-	queue queue
-	// isUnsupported reports whether the store has refused to claim batches.
-	isUnsupported atomic.Bool
-	logWiring     sync.Once
-}
-
-// NewHandler returns a handler that has no events yet.
-func NewHandler(name string, handle func(msgs []*message.Message) error) *Handler {
-	return &Handler{name: name, handle: handle}
-}
-
-// Middleware gives each message a seat, by which its delivery finds the handler. It must run outside of the transaction, as it does
-// if the handler was added before Install took effect.
-func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
-	return func(msg *message.Message) ([]*message.Message, error) {
-		growStack(0)
-		switch outer := handlerctx.From(msg.Context()); {
-		// An outer Retry has called again.
-		case SeatOf(msg.Context(), h.name) != nil:
-		case outer.IsRunning() && outer.Handler == h.name, inbound.ArrivalOf(msg).Subscription == nil:
-			h.logWiring.Do(func() {
-				slog.ErrorContext(msg.Context(), oneByOne+"add it before router.Run, and make it idempotent with Install only", "handler", h.name)
-			})
-		default:
-			msg.SetContext(&Seat{Context: msg.Context(), handler: h})
-		}
-		return next(msg)
-	}
-}
-
-// growStack makes the runtime enlarge the stack of a message's new goroutine while it has few frames. A delivery needs the room
-// anyway, and moving its many frames later would cost a batch handler 7 % of its rate.
-//
-//go:noinline
-func growStack(i int) byte {
-	var frame [4 << 10]byte
-	return frame[i]
-}
-
-// Seat is the context of a message that may join one batch. If it joined again after a failure, a bad event would break many.
-type Seat struct {
-	context.Context //nolint:containedctx // It is a context itself.
-	handler         *Handler
-	isUsed          atomic.Bool
-}
-
-type seatKey struct{}
-
-// Value implements context.Context.
-func (s *Seat) Value(key any) any {
-	if key == (seatKey{}) {
-		return s
-	}
-	return s.Context.Value(key)
-}
-
-// SeatOf returns nil unless the handler with that name takes batches. In-memory brokers pass contexts on to other handlers.
-func SeatOf(ctx context.Context, handler string) *Seat {
-	if s, ok := ctx.Value(seatKey{}).(*Seat); ok && s.handler.name == handler {
-		return s
-	}
-	return nil
-}
 
 // Runner has what the batches of one middleware share. Its fields never change.
 type Runner struct {
@@ -120,6 +46,7 @@ type Member struct {
 	Delivery
 	Msg       *message.Message
 	Claim     event.Claim
+	Arrival   *inbound.Arrival
 	Deadlines *inbound.Deadlines
 	Parker    *parked.Parker
 
@@ -132,6 +59,8 @@ type Delivery interface {
 	progress.Subject
 	// Admit returns an error if the handler must not get the event, although its claim was free.
 	Admit() error
+	// Prepare returns an error if the transaction must not commit, although the handler has succeeded.
+	Prepare(produced []*message.Message) ([]*message.Message, error)
 }
 
 // Result is what a batch has found out about one event. Unless Committed, Duplicate or HalfDone is set, the event goes on alone.
@@ -150,62 +79,65 @@ type Result struct {
 
 // Try returns when the event's batch has ended. The caller must call leave after its attempt, because an event that has met no other
 // runs alone, and the next batch gathers in the meantime.
-func (r *Runner) Try(seat *Seat, m Member) (_ Result, leave func()) {
-	h, nothing := seat.handler, func() {}
-	m.result = Result{Size: 1}
-	// A parked event is likely to fail again, and a nested handler must not wait for a batch that waits for its caller.
-	if seat.isUsed.Swap(true) || h.isUnsupported.Load() || m.Parker.IsRetry() || handlerctx.From(m.Deadlines.Ctx).IsRunning() {
-		return m.result, nothing
+func (r *Runner) Try(h *Handler, m Member) (_ Result, leave func()) {
+	m.result, leave = Result{Size: 1}, func() {}
+	if !h.mayJoin(&m) {
+		return m.result, leave
 	}
-	m.slot = inbound.SlotOf(seat)
+	m.slot = inbound.SlotOf(m.Deadlines.Ctx)
 	b, isFirst := h.queue.join(&m)
 	if isFirst {
-		probeOf(seat).await(&h.queue, b)
+		probeOf(m.Deadlines.Ctx).await(&h.queue, b)
 		members := h.queue.begin(b)
 		if len(members) == 1 {
-			return m.result, func() {
-				if h.queue.endAlone(b) {
-					r.logAlone(&m)
-				}
-			}
+			return m.result, func() { r.end(h, b, members) }
 		}
 		r.lead(h, b, members)
 	}
 	<-b.done
-	if m.result.Committed != nil || m.result.HalfDone != nil {
-		return m.result, nothing
+	if m.result.Committed == nil && m.result.HalfDone == nil {
+		// The batch may have admitted the event, but parking must judge it by its own attempt.
+		m.Parker.NewAttempt()
+		if m.result.Duplicate == nil {
+			m.slot.TakeBack()
+		}
 	}
-	// The batch may have admitted the event, but parking must judge it by its own attempt.
-	m.Parker.NewAttempt()
-	if m.slot != nil && m.result.Duplicate == nil {
-		m.slot(true)
-	}
-	return m.result, nothing
+	return m.result, leave
+}
+
+// mayJoin keeps out an event that has been in a batch or was parked, because it is likely to break another. It also keeps out a message
+// that a running handler has published in memory, because that handler may wait for it and hold what the batch needs.
+func (h *Handler) mayJoin(m *Member) bool {
+	return !m.Arrival.HasTriedBatch.Swap(true) && !m.Parker.IsRetry() && !handlerctx.From(m.Deadlines.Ctx).IsRunning() && !h.isUnsupported.Load()
 }
 
 // lead runs a batch to its end.
 func (r *Runner) lead(h *Handler, b *batch, members []*Member) {
-	defer h.queue.end(b)
+	defer r.end(h, b, members)
 	// The batch has a goroutine of its own, so that a handler's runtime.Goexit ends no delivery.
 	var running sync.WaitGroup
 	err := errors.New("the handler left by runtime.Goexit")
-	running.Go(func() { err = fault.Guard(func() error { return r.run(h, members, b.admitNext) }) })
+	running.Go(func() { err = fault.Guard(func() error { return r.run(h, members, b.letNextBegin) }) })
 	// If the members kept their slots, the next batch could only gather the rest, and each would have half of the subscriber's n.
 	for _, m := range members {
-		if m.slot != nil && b.mayLend {
-			m.slot(false)
+		if b.mayLend {
+			m.slot.Lend()
 		}
 	}
 	running.Wait()
 	r.logFailure(h, members[0], len(members), err)
 }
 
-func (r *Runner) logAlone(m *Member) {
-	advice := "they have the same ordering key or none, or the subscriber's n is 1; see docs/guides/batches.md"
-	if m.slot == nil {
-		advice = "its subscriber delivers one at a time, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
+// end wakes the members, and logs once if batches do not form.
+func (r *Runner) end(h *Handler, b *batch, members []*Member) {
+	if areKeptApart := h.queue.end(b, len(members)); !areKeptApart {
+		return
 	}
-	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": m.Info().Handler})
+	advice := "they have the same ordering key or none, or the subscriber's n is too low; see docs/guides/batches.md"
+	if members[0].slot == nil {
+		advice = "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
+	}
+	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": h.name})
 }
 
 // logFailure logs no error, because no event has failed yet. If they all succeed alone, only this line shows why the handler is slow.

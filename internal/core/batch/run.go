@@ -23,7 +23,7 @@ import (
 type unsupportedError struct{ error }
 
 // run claims the events and calls the handler. If some events must leave, it begins again with the others.
-func (r *Runner) run(h *Handler, members []*Member, admitNext func()) (err error) {
+func (r *Runner) run(h *Handler, members []*Member, letNextBegin func()) (err error) {
 	// A second copy of an event goes on alone after the batch, and is a duplicate or a conflict then.
 	seen := make(map[string]bool, len(members))
 	members = without(members, func(m *Member) bool {
@@ -33,13 +33,13 @@ func (r *Runner) run(h *Handler, members []*Member, admitNext func()) (err error
 	})
 	defer r.Turns.Take(members[0].Claim.SubscriberID)()
 	for len(members) > 0 && err == nil {
-		members, err = r.round(h, members, admitNext)
+		members, err = r.round(h, members, letNextBegin)
 	}
 	return err
 }
 
 // round runs one transaction, within the time that the first event has. It returns fewer members if it has to begin again.
-func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []*Member, err error) {
+func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest []*Member, err error) {
 	if rest = without(members, isRecalled); len(rest) < len(members) {
 		return rest, nil
 	}
@@ -70,7 +70,7 @@ func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []
 	defer w.end()
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
 	if tx.IsReadCommitted() {
-		w.beforeCommit = admitNext
+		w.beforeCommit = letNextBegin
 	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
 	for i, m := range members {
@@ -81,6 +81,12 @@ func (r *Runner) round(h *Handler, members []*Member, admitNext func()) (rest []
 			m.result = Result{HalfDone: end.Err, Size: len(members), Took: watch.Took}
 		case end.Doubt != nil:
 			m.result.Doubt = end.Doubt.For(handler)
+		}
+	}
+	// A function that one message registers may stand for all, so they run before any message is acked.
+	for _, m := range members {
+		if end.Err == nil {
+			m.result.Committed.RunAfterCommit(m.Deadlines.Ctx, r.Logger, m.Info)
 		}
 	}
 	return nil, end.Err
@@ -148,7 +154,7 @@ func withoutDuplicates(members []*Member, records []*event.Record, took event.Du
 type work struct {
 	*Runner
 	handler *Handler
-	first   *Member
+	members []*Member
 	events  []handled
 	// beforeCommit lets the next batch begin while this one waits for the disk. It may be nil.
 	beforeCommit func()
@@ -163,7 +169,7 @@ type handled struct {
 }
 
 func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, members []*Member) *work {
-	w, raw := &work{Runner: r, handler: h, first: members[0], events: make([]handled, len(members))}, tx.Raw()
+	w, raw := &work{Runner: r, handler: h, members: members, events: make([]handled, len(members))}, tx.Raw()
 	for i, m := range members {
 		e := &w.events[i]
 		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
@@ -182,7 +188,7 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
 	}
-	w.Tracer.Handle(w.first.Info(), first.Tx, func() {
+	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
 		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
 	})
 	return nil, cmp.Or(err, w.end())
@@ -190,6 +196,11 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 
 // Prepare implements [transaction.Work]. A batch returns no messages.
 func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
+	for _, m := range w.members {
+		if _, err := m.Prepare(nil); err != nil {
+			return nil, err
+		}
+	}
 	if w.beforeCommit != nil {
 		w.beforeCommit()
 	}

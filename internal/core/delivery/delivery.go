@@ -34,8 +34,9 @@ type Runner struct {
 	Policy retry.Policy
 	// Retention is nil if claims are never deleted.
 	Retention *time.Duration
+	// Batches is nil if all events run alone.
+	Batches *batch.Runner
 
-	Batches      *batch.Runner
 	Calls        *calls.Client
 	Produced     *produced.Tracker
 	Turns        *wait.Turns
@@ -190,8 +191,8 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	if err != nil {
 		return nil, fault.Database, err
 	}
-	if seat := batch.SeatOf(d.Ctx, d.handler); seat != nil && d.from == d.arrival.Subscription {
-		got, leave := d.Batches.Try(seat, batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Deadlines: &d.Deadlines, Parker: &d.parker})
+	if h := batch.HandlerOf(d.msg.Context()); h != nil && d.Batches != nil {
+		got, leave := d.Batches.Try(h, batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker})
 		defer leave()
 		d.result.BatchSize, d.watch.Took, d.doubt = got.Size, got.Took, cmp.Or(got.Doubt, d.doubt)
 		switch {
@@ -321,6 +322,10 @@ func (d *delivery) Handle(s *handlerctx.Context) (messages []*message.Message, e
 
 // Prepare implements [transaction.Work].
 func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, error) {
+	// A nested handler that gives up nacks the broker's message, of which the handler may have a copy.
+	if d.arrival.IsNacked() {
+		return nil, errors.New("the message has gone back to the broker")
+	}
 	stored, err := d.Produced.Prepare(d.Ctx, d.source(), messages)
 	if err == nil && d.arrival.IsAcked() {
 		d.Tracer.EarlyAck(d.Info())

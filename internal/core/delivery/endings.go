@@ -27,9 +27,7 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 	outcome := event.Duplicate
 	if committed != nil {
 		outcome = event.Processed
-		committed.RunAfterCommit(d.Ctx, func(err error) {
-			d.Logger.Error("idempotency: function of AfterCommit failed; the commit stands", err, d.Info().Fields())
-		})
+		committed.RunAfterCommit(d.Ctx, d.Logger, d.Info)
 	}
 	if len(messages) > 0 {
 		d.Produced.HandOver(d.source(), messages)
@@ -76,8 +74,9 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 
 func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
-		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()), IsNested: d.caller.IsRunning(),
-		CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(), HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(),
+		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
+		IsNested: d.caller.IsRunning(), CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(),
+		HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(),
 	}
 }
 

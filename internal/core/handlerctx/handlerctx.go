@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
@@ -186,16 +187,17 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 	return whileRunning(ctx, func(c *Context) { c.afterCommit = append(c.afterCommit, fn) })
 }
 
-// RunAfterCommit runs the functions of [AfterCommit]. The commit stands, whatever they return.
-func (c *Context) RunAfterCommit(ctx context.Context, onError func(err error)) {
-	if len(c.afterCommit) == 0 {
+// RunAfterCommit runs the functions of [AfterCommit] that have not run yet. The commit stands, whatever they return.
+func (c *Context) RunAfterCommit(ctx context.Context, logger watermill.LoggerAdapter, info func() event.Info) {
+	functions := c.afterCommit
+	if c.afterCommit = nil; len(functions) == 0 {
 		return
 	}
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
-	for _, fn := range c.afterCommit {
+	for _, fn := range functions {
 		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {
-			onError(err)
+			logger.Error("idempotency: function of AfterCommit failed; the commit stands", err, info().Fields())
 		}
 	}
 }

@@ -27,12 +27,25 @@ func KeepOnNack(ctx context.Context) {
 	}
 }
 
-// Slot is the place of a message among those that its subscriber delivers at once. With false, the subscriber gives it to another
-// message. With true, the function waits until the message has a slot again or is recalled.
+// Slot is the place of a message among those that its subscriber delivers at once. The methods of a nil Slot do nothing.
 type Slot func(isNeeded bool)
 
 // SlotOf returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey.
 func SlotOf(ctx context.Context) Slot {
 	slot, _ := ctx.Value(struct{ IdempotencySlot bool }{}).(func(bool))
 	return slot
+}
+
+// Lend lets the subscriber deliver another message.
+func (s Slot) Lend() {
+	if s != nil {
+		s(false)
+	}
+}
+
+// TakeBack waits until the message has a slot again, or is recalled.
+func (s Slot) TakeBack() {
+	if s != nil {
+		s(true)
+	}
 }

@@ -4,6 +4,7 @@ package inbound
 import (
 	"context"
 	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -22,6 +23,8 @@ type Arrival struct {
 	// Subscription has given the message to [Receive], and Closing is closed when it ends. Both are nil without Install.
 	Subscription Subscription
 	Closing      <-chan struct{}
+	// HasTriedBatch lasts over the calls of an outer Retry, so that a bad event breaks only one batch.
+	HasTriedBatch atomic.Bool
 
 	// outer is the context that outer middleware gets. It is nil without Install.
 	outer context.Context //nolint:containedctx // It lasts as long as the message.
@@ -97,6 +100,9 @@ func IsSameArrival(a, b context.Context) bool { return a.Value(arrivalKey{}) == 
 
 // IsAcked reports whether the broker has its ack already.
 func (a *Arrival) IsAcked() bool { return wait.IsClosed(a.Msg.Acked()) }
+
+// IsNacked reports whether the message has gone back to the broker.
+func (a *Arrival) IsNacked() bool { return wait.IsClosed(a.Msg.Nacked()) }
 
 // MayExit reports whether the router could close without another call of its publisher's Close, which waits for background work.
 func (a *Arrival) MayExit(ctx context.Context) bool {

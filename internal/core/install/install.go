@@ -28,6 +28,7 @@ import (
 // Installer puts the deliveries of one middleware on routers.
 type Installer struct {
 	Config
+	withoutBatches delivery.Runner
 	// roster has the handlers that use the middleware without Install.
 	roster *roster
 	topics topics
@@ -63,22 +64,27 @@ type Job interface {
 
 // New returns an installer, and starts nothing.
 func New(c Config) *Installer {
-	m := &Installer{Config: c, topics: topics{readers: make(map[string]int)}}
+	m := &Installer{Config: c, withoutBatches: *c.Runner, topics: topics{readers: make(map[string]int)}}
+	m.withoutBatches.Batches = nil
 	m.roster = newRoster(m)
 	return m
 }
 
-// Middleware is documented in the root package.
+// Middleware is documented in the root package. It makes no batches, because they would bypass middleware inside of it.
 //
 //nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
+	return m.middleware(&m.withoutBatches, next)
+}
+
+func (m *Installer) middleware(runner *delivery.Runner, next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		arrival := inbound.ArrivalOf(msg)
 		var from inbound.Subscription = direct{m}
 		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
 			from = s
 		}
-		return m.Runner.Deliver(msg, arrival, from, next)
+		return runner.Deliver(msg, arrival, from, next)
 	}
 }
 
@@ -144,7 +150,7 @@ func (m *Installer) install(router *message.Router, names []string) error {
 
 	own.selections = append(own.selections, isCovered)
 	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
-		idempotent := m.Middleware(next)
+		idempotent := m.middleware(m.Runner, next)
 		return func(msg *message.Message) ([]*message.Message, error) {
 			switch handler := message.HandlerNameFromCtx(msg.Context()); {
 			case handler == "":

@@ -94,8 +94,8 @@ const (
 	// MaxLendingBatches is how many running batches make room for further messages. One commits while the next begins. Without a
 	// bound, a slow database would get another batch each second.
 	MaxLendingBatches = 2
-	// ManyAlone is how many events in a row keep a handler busy without meeting another, before that is logged. Events that arrive at
-	// random times would meet long before.
+	// ManyAlone is how many events in a row keep a batch handler busy one by one, before that is logged. Events that arrive at random
+	// times would form a batch long before.
 	ManyAlone = 100
 )
 

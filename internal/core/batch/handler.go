@@ -1,0 +1,92 @@
+package batch
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+)
+
+// oneByOne begins each log line that says why a handler gets no batches.
+const oneByOne = "idempotency: the batch handler gets its events one by one; "
+
+// Handler is a function of AddBatchHandler, with the events that wait for it.
+type Handler struct {
+	name   string
+	handle func(msgs []*message.Message) error
+
+	queue queue
+	// isUnsupported reports whether the store has refused to claim batches.
+	isUnsupported atomic.Bool
+	logWiring     sync.Once
+}
+
+// NewHandler returns a handler that has no events yet.
+func NewHandler(name string, handle func(msgs []*message.Message) error) *Handler {
+	return &Handler{name: name, handle: handle}
+}
+
+// HandleAlone is the router's handler. It gets the events that no batch has settled.
+func (h *Handler) HandleAlone(msg *message.Message) error {
+	if ctx := msg.Context(); !inbound.ArrivalOf(msg).HasTriedBatch.Load() {
+		h.logWiring.Do(func() {
+			text := oneByOne + "add it before router.Run, and use Install in place of Middleware"
+			if !handlerctx.From(ctx).IsRunning() {
+				text = "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"
+			}
+			slog.ErrorContext(ctx, text, "handler", h.name)
+		})
+	}
+	return h.handle([]*message.Message{msg})
+}
+
+// Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does if the handler was
+// added before Install took effect.
+func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		growStack(0)
+		// An outer Retry may call again.
+		if HandlerOf(msg.Context()) != h {
+			msg.SetContext(&handlerContext{msg.Context(), h})
+		}
+		return next(msg)
+	}
+}
+
+// growStack makes the runtime enlarge the stack of a message's new goroutine while it has few frames. A delivery needs the room
+// anyway, and moving its many frames later would cost batches 7 % of their rate in BenchmarkKafka.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [4 << 10]byte
+	return frame[i]
+}
+
+type handlerContext struct {
+	context.Context //nolint:containedctx // It is a context itself.
+	handler         *Handler
+}
+
+type handlerKey struct{}
+
+// Value implements context.Context.
+func (c *handlerContext) Value(key any) any {
+	if key == (handlerKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// HandlerOf returns nil unless the message with that context is for a batch handler.
+func HandlerOf(ctx context.Context) *Handler {
+	// An in-memory broker may pass on the context of the handler that published the message.
+	if c, ok := ctx.Value(handlerKey{}).(*handlerContext); ok && inbound.IsSameArrival(c.Context, ctx) {
+		return c.handler
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package idempotency_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+)
+
+func TestEventsOneByOne(t *testing.T) {
+	t.Parallel()
+	const oneByOne = "the batch handler gets its events one by one; "
+
+	for name, c := range map[string]struct {
+		store  func(b *batching) idempotency.Store
+		reason string
+	}{
+		"Wrapper":  {func(b *batching) idempotency.Store { return struct{ idempotency.Store }{b.mem} }, "has no ClaimBatch of its own"},
+		"Embedder": {func(b *batching) idempotency.Store { return &faultyStore{MemStore: b.mem} }, "has no ClaimBatch of its own"},
+		"Refusal": {func(b *batching) idempotency.Store {
+			b.store.claimBatch = func(context.Context, []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
+				return nil, nil, fmt.Errorf("%w: shards", errors.ErrUnsupported)
+			}
+			return b.store
+		}, "shards"},
+	} {
+		inBubble(t, "BecauseOfTheStore/"+name, func(t *testing.T) {
+			b := newBatching(t)
+			b.middleware(t, c.store(b)).Install(b.Router)
+			b.add("count")
+			b.start(t)
+
+			b.together(orders("a", "b")...)
+			b.send(orders("c", "d")...)
+
+			require.ElementsMatch(t, []string{"lone", "a", "b", "c", "d"}, b.called(), "later events do not even gather")
+			require.Len(t, b.ownLogs(), 1)
+			require.Len(t, b.logs.With(oneByOne, c.reason), 1)
+			wait(step)
+		})
+	}
+
+	for name, c := range map[string]struct {
+		hasSlots bool
+		pause    time.Duration
+		reason   string
+	}{
+		"Subscriber":   {false, step, "its subscriber delivers too few at once"},
+		"OneKey":       {true, step, "the same ordering key"},
+		"NotAtLowRate": {true, 10 * step, ""},
+	} {
+		inBubble(t, "BecauseTheyNeverMeet/"+name, func(t *testing.T) {
+			b, s := setupBatching(t), &slots{}
+
+			for i := range 350 {
+				msg := order(fmt.Sprint(i))
+				if c.hasSlots {
+					s.give(msg)
+				}
+				b.send(msg)
+				wait(c.pause)
+			}
+
+			require.Len(t, b.ownLogs(), min(1, len(c.reason)))
+			require.Equal(t, b.ownLogs(), b.logs.With(oneByOne, c.reason))
+		})
+	}
+
+	// If events arrive by chance, a few wait for another although the handler often rests.
+	for name, c := range map[string]struct {
+		rest  time.Duration
+		lines int
+	}{"TwoPartitions": {0, 1}, "Chance": {2 * step, 0}} {
+		inBubble(t, "BecauseOnlyTwoMeet/"+name, func(t *testing.T) {
+			b := setupBatching(t)
+
+			for i := range 150 {
+				b.send(orders(fmt.Sprint("a", i), fmt.Sprint("b", i))...)
+				wait(2*step + c.rest)
+			}
+
+			require.Len(t, b.called(), 300)
+			require.Len(t, b.logs.With(oneByOne), c.lines)
+		})
+	}
+
+	inBubble(t, "AreNotLoggedIfSomeFormBatches", func(t *testing.T) {
+		b := setupBatching(t)
+
+		for i := range 350 {
+			b.send(order(fmt.Sprint(i)))
+			if i%50 == 0 {
+				b.send(orders(fmt.Sprint("a", i), fmt.Sprint("b", i))...)
+				wait(step)
+			}
+			wait(step)
+		}
+
+		require.Empty(t, b.ownLogs())
+	})
+
+	inBubble(t, "WithoutMiddlewareAreLoggedAsUnprotected", func(t *testing.T) {
+		b, logs, handler := newBatching(t), logtest.Default(), fmt.Sprintf("unprotected-%p", t)
+		b.add(handler)
+		b.start(t)
+
+		b.together(order("a"))
+
+		require.Len(t, logs.With("may process an event twice", handler), 1)
+	})
+
+	for name, wire := range map[string]func(t *testing.T, b *batching, handler string){
+		"AddedAfterRun": func(t *testing.T, b *batching, handler string) {
+			b.middleware(t, b.store).Install(b.Router)
+			b.addConsumer("first", "others", createLabel)
+			b.start(t)
+			b.add(handler)
+			require.NoError(t, b.RunHandlers(t.Context()))
+		},
+		"WithoutInstall": func(t *testing.T, b *batching, handler string) {
+			b.add(handler)
+			b.AddMiddleware(b.middleware(t, b.store).Middleware)
+			b.start(t)
+		},
+		"InstallAndMiddleware": func(t *testing.T, b *batching, handler string) {
+			idem := b.middleware(t, b.store)
+			b.add(handler)
+			b.AddMiddleware(idem.Middleware)
+			idem.Install(b.Router)
+			b.start(t)
+		},
+	} {
+		inBubble(t, "BecauseOfTheWiring/"+name, func(t *testing.T) {
+			b, logs, handler := newBatching(t), logtest.Default(), fmt.Sprintf("%s-%p", name, t)
+			wire(t, b, handler)
+
+			b.together(orders("a", "b")...)
+
+			require.Equal(t, []string{"lone", "a", "b"}, b.called())
+			require.Len(t, b.mem.Effects(), 3)
+			require.Len(t, logs.With(oneByOne, handler), 1)
+		})
+	}
+
+	inBubble(t, "IfAnInMemoryBrokerPassesOnTheContextOfABatch", func(t *testing.T) {
+		b, labels := newBatching(t), make(eagerSubscriber)
+		b.middleware(t, b.store).Install(b.Router)
+		b.add("count")
+		b.AddConsumerHandler("label", "labels", labels, func(msg *message.Message) error { _, err := taking(step)(msg); return err })
+		var contexts []context.Context
+		b.then = func(msgs []*message.Message) error {
+			for _, msg := range msgs {
+				contexts = append(contexts, context.WithoutCancel(msg.Context()))
+			}
+			return nil
+		}
+		b.start(t)
+		b.together(orders("a", "b")...)
+
+		for i, ctx := range contexts {
+			labels <- message.NewMessageWithContext(ctx, fmt.Sprint("label ", i), nil)
+		}
+		wait(time.Minute)
+
+		require.Equal(t, []string{"lone", "a b"}, b.called())
+		require.Equal(t, []string{"processed in 0"}, b.attempts("label 2"))
+	})
+}
