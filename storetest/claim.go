@@ -97,15 +97,17 @@ func testIndependence(t *testing.T, s *suite) {
 	}
 }
 
-// testKeysAreBytes uses IDs that some collation, number or trimming takes for the same.
+// oddIDs are IDs that some collation, number or trimming takes for the same.
+var oddIDs = []string{
+	"a1", "A1", "a1 ", " a1", "a1\t", "a1\n", "á1", "a\u03011", "ａ1", "01", "1", "1.0", "1e0", "+1", "ß", "ss", "ı", "i", "I",
+	"'", "''", `"`, `\`, `\\`, "%", "_", "$1", "?", "--", "/*", "😀", "\u200b", "\ufeff", "null", "NULL", "<&>",
+	strings.Repeat("x", idempotency.MaxEventIDLength), strings.Repeat("x", idempotency.MaxEventIDLength-1),
+	strings.Repeat("é", idempotency.MaxEventIDLength/2),
+}
+
 func testKeysAreBytes(t *testing.T, s *suite) {
 	var keys []idempotency.Key
-	for _, id := range []string{
-		"a1", "A1", "a1 ", " a1", "a1\t", "a1\n", "á1", "a\u03011", "ａ1", "01", "1", "1.0", "1e0", "+1", "ß", "ss", "ı", "i", "I",
-		"'", "''", `"`, `\`, `\\`, "%", "_", "$1", "?", "--", "/*", "😀", "\u200b", "\ufeff", "null", "NULL", "<&>",
-		strings.Repeat("x", idempotency.MaxEventIDLength), strings.Repeat("x", idempotency.MaxEventIDLength-1),
-		strings.Repeat("é", idempotency.MaxEventIDLength/2),
-	} {
+	for _, id := range oddIDs {
 		keys = append(keys, idempotency.Key{SubscriberID: "s", EventID: id})
 	}
 	for _, id := range []string{"S", "s ", strings.Repeat("s", idempotency.MaxSubscriberIDLength)} {

@@ -26,7 +26,7 @@ import (
 // engine lacks the feature; its tests are then skipped.
 type Backend struct {
 	// Store is empty and can hold 15 transactions at once. The suite skips the tests of [idempotency.Operator],
-	// [idempotency.CallLedger] and [idempotency.FailureLog] unless the store implements them.
+	// [idempotency.CallLedger], [idempotency.FailureLog] and [idempotency.BatchStore] unless the store implements them.
 	Store idempotency.Store
 	// Write records an effect in a transaction that [idempotency.Tx.Raw] returned. Required.
 	Write func(ctx context.Context, tx any, effect string) error
@@ -67,6 +67,7 @@ func Run(t *testing.T, open func(t *testing.T) Backend) {
 		{"Claim", claimTests},
 		{"Produced", producedTests},
 		{"Trouble", troubleTests},
+		{"Batch", batchTests},
 		{"Operator", operatorTests},
 		{"Call", callTests},
 	} {
@@ -117,16 +118,19 @@ func (s *suite) claim(ctx context.Context, c idempotency.Claim) (r result) {
 			break
 		}
 	}
-	results := 0
-	for _, isSet := range []bool{r.tx != nil, r.record != nil, r.err != nil} {
-		if isSet {
-			results++
-		}
-	}
-	if results != 1 {
+	if results := countTrue(r.tx != nil, r.record != nil, r.err != nil); results != 1 {
 		r.err = fmt.Errorf("the method Claim must return one result that is not nil; it returned %d: %+v", results, r)
 	}
 	return r
+}
+
+func countTrue(conditions ...bool) (n int) {
+	for _, holds := range conditions {
+		if holds {
+			n++
+		}
+	}
+	return n
 }
 
 // claimInBackground is for a claim that has to wait.
@@ -142,15 +146,14 @@ func (s *suite) claimInBackground(t *testing.T, ctx context.Context, c idempoten
 	return done
 }
 
-func await(t *testing.T, done <-chan result) result {
+func await[R any](t *testing.T, done <-chan R) (r R) {
 	t.Helper()
 	select {
-	case r := <-done:
-		return r
+	case r = <-done:
 	case <-time.After(patience):
 		require.FailNow(t, "the claim does not return")
-		return result{}
 	}
+	return r
 }
 
 // requireNew claims an event that has not been processed.

@@ -29,8 +29,11 @@ func TestBrokenStore(t *testing.T) {
 	storetest.Run(t, func(*testing.T) storetest.Backend {
 		store := idempotencytest.NewMemStore()
 		var tested idempotency.Store = broken{store, bug}
-		if bug == "has no optional interfaces" {
+		switch {
+		case bug == "has no optional interfaces":
 			tested = struct{ idempotency.Store }{store}
+		case strings.HasPrefix(bug, "batch "):
+			tested = brokenBatches{store, store, strings.TrimPrefix(bug, "batch ")}
 		}
 		return storetest.Backend{
 			Store: tested,
@@ -71,6 +74,19 @@ func TestSuiteFindsBugs(t *testing.T) {
 		"lets everybody call":            "Call/OneHolderCalls",
 		"repeats calls forever":          "Call/RepeatedOnlyInTime",
 		"returns the last answer":        "Call/AnswerIsKept",
+
+		"batch claims only the first":       "Batch/CommitMakesAllDuplicates",
+		"batch shares a fingerprint":        "Batch/CommitMakesAllDuplicates",
+		"batch has several times":           "Batch/CommitMakesAllDuplicates",
+		"batch commits the others":          "Batch/RollbackMakesAllNewAgain",
+		"batch skips duplicates":            "Batch/DuplicatesAreReturnedAndNothingIsHeld",
+		"batch returns one duplicate":       "Batch/DuplicatesAreReturnedAndNothingIsHeld",
+		"batch keeps the new claims":        "Batch/DuplicatesAreReturnedAndNothingIsHeld",
+		"batch returns the new fingerprint": "Batch/DuplicatesHaveTheirRecords",
+		"batch loses produced":              "Batch/DuplicatesHaveTheirRecords",
+		"batch trims IDs":                   "Batch/IDsAreComparedByteByByte",
+		"batch ends at 999":                 "Batch/LargestBatch",
+		"batch does not wait":               "Batch/WaitsForAClaim",
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
@@ -87,14 +103,21 @@ func TestSuiteFindsBugs(t *testing.T) {
 
 func TestSuiteSkipsWhatAStoreLacks(t *testing.T) {
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run=^TestBrokenStore$/^(Operator|Call)$")
-	cmd.Env = append(os.Environ(), bugVariable+"=has no optional interfaces")
+	for bug, groups := range map[string]string{"has no optional interfaces": "Operator|Call|Batch", "batch is unsupported": "Batch", "inherits ClaimBatch": "Batch"} {
+		t.Run(bug, func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.run=^TestBrokenStore$/^("+groups+")$")
+			cmd.Env = append(os.Environ(), bugVariable+"="+bug)
 
-	out, err := cmd.CombinedOutput()
+			out, err := cmd.CombinedOutput()
 
-	require.NoError(t, err)
-	require.Contains(t, string(out), "--- SKIP: TestBrokenStore/Operator/Lookup")
-	require.NotRegexp(t, `--- PASS: TestBrokenStore/\w+/`, string(out))
+			require.NoError(t, err)
+			for group := range strings.SplitSeq(groups, "|") {
+				require.Contains(t, string(out), "--- SKIP: TestBrokenStore/"+group+"/")
+			}
+			require.NotRegexp(t, `--- PASS: TestBrokenStore/\w+/`, string(out))
+		})
+	}
 }
 
 // broken is a store with a bug.
