@@ -116,14 +116,14 @@ func commit(tx idempotency.Tx) func(ctx context.Context) error {
 	return func(ctx context.Context) error { return tx.Commit(ctx, nil) }
 }
 
-// pauseAfterRecord calls pause after a store has read the record of a duplicate.
+// pauseAfterRecord calls pause after a store has read the record of a duplicate, or those of a batch.
 type pauseAfterRecord struct {
 	pause    func()
 	isRecord bool
 }
 
 func (p *pauseAfterRecord) note(statement string) {
-	p.isRecord = p.isRecord || p.pause != nil && strings.HasPrefix(statement, "select to_json(c.claimed_at)")
+	p.isRecord = p.isRecord || p.pause != nil && strings.Contains(statement, "to_json(c.claimed_at)")
 }
 
 func (p *pauseAfterRecord) end() {

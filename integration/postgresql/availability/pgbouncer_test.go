@@ -135,6 +135,7 @@ func use(t *testing.T, store idempotency.Store, name string) {
 	require.NoError(t, err)
 
 	useParking(t, store)
+	useBatches(t, store, name)
 }
 
 // startPgBouncer returns the address and the minor version.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -53,50 +54,76 @@ func (t *Table) InsertOthers(ctx context.Context, conn tables.Conn, others []ide
 }
 
 // readRecords returns the records of those events that have one.
+//
+// It reads in a transaction that could write, which a proxy sends to the primary and a replica refuses. A replica may still have a claim
+// that an operator has deleted. The wait for standbys uses the same connection, because a new one may lead to a server that has
+// replaced the primary and lacks the claims.
 func (t *Table) readRecords(ctx context.Context, batch []idempotency.Claim) (records []*idempotency.Record, err error) {
-	keys := make(tables.KeyList, len(batch))
-	for i, c := range batch {
-		keys[i] = [2]string{c.SubscriberID, c.EventID}
-	}
-	var hasStandbys bool
-	var withMessages []idempotency.Key
-	err = t.tables.Read(ctx, t.records, []any{keys}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			r := &idempotency.Record{Claim: idempotency.Claim{Key: batch[0].Key}}
-			var hasMessages bool
-			if err := rows.Scan(&r.EventID, tables.Timestamp{To: &r.ClaimedAt}, &r.Topic, tables.Bytes{To: &r.Fingerprint}, &hasMessages, &hasStandbys); err != nil {
-				return err
-			}
-			if hasMessages {
-				withMessages = append(withMessages, r.Key)
-			} else {
-				records = append(records, r)
-			}
+	err = t.tables.Lend(ctx, t.tables.Writers, func(conn *sql.Conn) error {
+		var hasStandbys bool
+		err := tables.InTx(ctx, t.tables.Dialect, conn, func() (err error) {
+			records, hasStandbys, err = t.queryRecords(ctx, t.tables.On(conn), batch)
+			return err
+		})
+		if err != nil || !hasStandbys {
+			return err
 		}
-		return rows.Err()
+		return tables.AwaitStandbys(ctx, func(ctx context.Context, statement string) (int64, error) {
+			return tables.Affected(conn.ExecContext(ctx, statement))
+		})
 	})
 	if err != nil {
 		return nil, err
 	}
+	return records, nil
+}
+
+func (t *Table) queryRecords(ctx context.Context, conn tables.Conn, batch []idempotency.Claim) (records []*idempotency.Record, hasStandbys bool, err error) {
+	keys := make(tables.KeyList, len(batch))
+	for i, c := range batch {
+		keys[i] = [2]string{c.SubscriberID, c.EventID}
+	}
+	rows, err := conn.QueryContext(ctx, t.records, keys)
+	if err != nil {
+		return nil, false, err
+	}
+	defer func() { _ = rows.Close() }()
+	var withMessages []idempotency.Key
+	for rows.Next() {
+		r := &idempotency.Record{Claim: idempotency.Claim{Key: batch[0].Key}}
+		var hasMessages bool
+		if err := rows.Scan(&r.EventID, tables.Timestamp{To: &r.ClaimedAt}, &r.Topic, tables.Bytes{To: &r.Fingerprint}, &hasMessages, &hasStandbys); err != nil {
+			return nil, false, err
+		}
+		if hasMessages {
+			withMessages = append(withMessages, r.Key)
+		} else {
+			records = append(records, r)
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return nil, false, err
+	}
 	// Only an earlier version of a handler can have stored messages, so a query for each is quick enough.
 	for _, key := range withMessages {
-		record, err := t.Lookup(ctx, key)
+		record, err := t.queryRecord(ctx, conn, key)
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		if record != nil {
 			records = append(records, record)
 		}
 	}
-	if hasStandbys {
-		err = t.tables.Lend(ctx, nil, func(conn *sql.Conn) error {
-			return tables.AwaitStandbys(ctx, func(ctx context.Context, statement string) (int64, error) {
-				return tables.Affected(conn.ExecContext(ctx, statement))
-			})
-		})
-	}
+	return records, hasStandbys, nil
+}
+
+// queryRecord sends only the last statement of [Statements.Record], because the one before would roll back.
+func (t *Table) queryRecord(ctx context.Context, conn tables.Conn, key idempotency.Key) (*idempotency.Record, error) {
+	rows, err := conn.QueryContext(ctx, t.Record[strings.LastIndex(t.Record, ";\n")+1:], key.SubscriberID, key.EventID) //nolint:rowserrcheck // ReadRecord checks it.
 	if err != nil {
 		return nil, err
 	}
-	return records, nil
+	defer func() { _ = rows.Close() }()
+	record, _, err := ReadRecord(rows, key)
+	return record, err
 }
