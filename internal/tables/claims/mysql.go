@@ -43,9 +43,7 @@ func (mySQL) statements(in func(text string) string) Statements {
 			where c.subscriber_id = $1 and c.event_id = $2 limit 1000000`),
 
 		ClaimOthers: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
-		// Without autocommit, the session may have an old snapshot.
-		records: in(`rollback and no chain no release;
-			select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
+		records: in(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
 				select 1 from {schema}idempotency_produced_message p force index (primary)
 				where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
 			) is not null, 0

@@ -20,9 +20,7 @@ func (d vitess) statements(in func(text string) string) Statements {
 	s := d.mySQL.statements(in)
 	// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
 	s.Claim = strings.Replace(s.Claim, "@@wait_timeout > 1800", "@@transaction_isolation <> '"+d.server.Level+"'", 1)
-	for _, query := range []*string{&s.Record, &s.records} {
-		*query = "rollback;\n" + tables.StreamResults + (*query)[strings.Index(*query, ";\n"):]
-	}
+	s.Record = "rollback;\n" + tables.StreamResults + s.Record[strings.Index(s.Record, ";\n"):]
 	// A plain read would start the handler's snapshot. If another transaction has the lock, this one has lost the claim.
 	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2 limit 1 for update nowait`)
 	return s
