@@ -11,6 +11,7 @@ import (
 	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
@@ -24,6 +25,11 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, drivers)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, drivers)
 }
 
 func TestParking(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
@@ -39,6 +40,11 @@ func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, further)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, further)
 }
 
 func TestParking(t *testing.T) {

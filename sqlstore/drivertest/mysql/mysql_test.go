@@ -11,6 +11,7 @@ import (
 	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
@@ -26,6 +27,11 @@ func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, drivers)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, drivers)
 }
 
 func TestParking(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/pooltest"
@@ -78,6 +79,14 @@ func TestVitessStore(t *testing.T) {
 				b.Disconnect = killBehindTablet(t)
 				return b
 			})
+		})
+	}
+}
+
+func TestVitessBatches(t *testing.T) {
+	for name, options := range vitessOptions {
+		t.Run(name, func(t *testing.T) {
+			batchtest.RunInTurn(t, func(t *testing.T) dbtest.Subject { return openVitess(t, options) })
 		})
 	}
 }

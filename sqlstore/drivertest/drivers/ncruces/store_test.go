@@ -7,6 +7,7 @@ import (
 	_ "github.com/ncruces/go-sqlite3/driver"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
@@ -19,6 +20,11 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, drivers)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, drivers)
 }
 
 func TestParking(t *testing.T) {
