@@ -81,6 +81,20 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		}
 		return tx.Commit(ctx, produced)
 	}
+	claimBatch := func(duplicates int, eventIDs ...string) error {
+		batch := make([]idempotency.Claim, len(eventIDs))
+		for i, id := range eventIDs {
+			batch[i].Key = idempotency.Key{SubscriberID: key.SubscriberID, EventID: id}
+		}
+		tx, records, err := m.ClaimBatch(ctx, batch)
+		if tx != nil {
+			err = tx.Rollback(ctx)
+		}
+		if err == nil && len(records) != duplicates {
+			err = fmt.Errorf("found %d duplicates", len(records))
+		}
+		return err
+	}
 	purge := func(subscriberID string, olderThan time.Duration) error {
 		deleted, err := m.Purge(ctx, subscriberID, olderThan)
 		if err == nil && deleted != expiredClaims {
@@ -98,6 +112,8 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 			}
 			return errors.Join(err, process(keys[1]), dbtest.ErrorOf(m.Forget(ctx, keys[1])))
 		}},
+		{"batch of new events", few, func() error { return claimBatch(0, "batch 1", "batch 2", "batch 3") }},
+		{"batch with duplicates, in which each lookup may scan a small table", 6 * few, func() error { return claimBatch(2, "0 new", "100001", key.EventID, "other") }},
 		{"WarnOfHotRows", few, func() error {
 			for range 200 {
 				m.parts.Claims.WarnOfHotRows(ctx, 32, func(text string) claims.Row { return m.Pool.QueryRowContext(ctx, text) })

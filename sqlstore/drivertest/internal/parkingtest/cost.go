@@ -1,6 +1,7 @@
 package parkingtest
 
 import (
+	"database/sql"
 	"fmt"
 	"testing"
 	"time"
@@ -48,6 +49,17 @@ func Cost(t *testing.T, m *costtest.Meter) {
 	y.Len(y.groups(), 1)
 }
 
+// askGates sends the query that MySQL gets only on a second connection, which the meter lacks.
+func (y yard) askGates(m *costtest.Meter, keys ...string) error {
+	table, gates := y.Table.(*parkedevents.Table), make(map[string]*parked.Gate)
+	for _, key := range keys {
+		gates[key] = &parked.Gate{Table: table, Name: y.name, Key: key}
+	}
+	asked := table.GatesFrom(parked.WithGates(y.ctx, gates))
+	own := &tables.Tables{Dialect: m.Dialect, Access: func(do func(*sql.DB) error) error { return do(m.Pool) }}
+	return own.Read(y.ctx, table.Gates, asked.Args(), func(rows *sql.Rows) error { return asked.Read(rows) })
+}
+
 const manyParked = 2000
 
 func (y yard) measure(m *costtest.Meter, round string) {
@@ -58,6 +70,11 @@ func (y yard) measure(m *costtest.Meter, round string) {
 	for _, op := range []costtest.Operation{
 		{Name: "open gate", Limit: few, Run: func() error { y.False(y.isClosed("a", a1)); return nil }},
 		{Name: "closed gate", Limit: few, Run: func() error { y.True(y.isClosed("x", a1)); return nil }},
+		{Name: "gates of a batch", Limit: few, Run: func() error {
+			y.Equal([]string{"x1"}, y.closedOf("a1", "b1", "x1", "y1"))
+			return nil
+		}},
+		{Name: "gates of a batch without locks", Limit: few, Run: func() error { return y.askGates(m, "a", "b", "x", "y") }},
 		{Name: "Park", Limit: 2 * few, Run: func() error { y.park(retrying, a1, a2, a3); return nil }},
 		{Name: "Park behind many", Limit: few, Run: func() error { y.park(behind, "x"+round); return nil }},
 		{Name: "Park when full", Limit: few, Run: func() error {

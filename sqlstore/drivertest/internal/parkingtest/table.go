@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -63,28 +64,29 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 	require.NoError(t, y.Check(t.Context()))
 
 	for name, test := range map[string]func(y yard){
-		"KeepsAnyBytes":       yard.keepsAnyBytes,
-		"KeepsOrder":          yard.keepsOrder,
-		"LeasesOnce":          yard.leasesOnce,
-		"SetsAside":           yard.setsAside,
-		"KeepsCorrections":    yard.keepsCorrections,
-		"GroupsByState":       yard.groupsByState,
-		"ShowsTooLarge":       yard.showsTooLarge,
-		"KeepsLimits":         yard.keepsLimits,
-		"ProbesInTurn":        yard.probesInTurn,
-		"PollsWhatIsDue":      yard.pollsWhatIsDue,
-		"ProbesRetrying":      yard.probesRetrying,
-		"KnowsItsNames":       yard.knowsItsNames,
-		"ActsOnWhatWasSeen":   yard.actsOnWhatWasSeen,
-		"RetriesAll":          yard.retriesAll,
-		"CountsErrors":        yard.countsErrors,
-		"CountsProgress":      yard.countsProgress,
-		"FindsByPrintedIDs":   yard.findsByPrintedIDs,
-		"Discards":            yard.discards,
-		"Searches":            yard.searches,
-		"DrainsWhileItFills":  yard.drainsWhileItFills,
-		"ReleasesProcessed":   yard.releasesProcessed,
-		"MendsDeletionsBySQL": func(y yard) { y.mendsDeletions(exec) },
+		"KeepsAnyBytes":        yard.keepsAnyBytes,
+		"KeepsOrder":           yard.keepsOrder,
+		"AnswersGatesOfABatch": yard.answersGatesOfABatch,
+		"LeasesOnce":           yard.leasesOnce,
+		"SetsAside":            yard.setsAside,
+		"KeepsCorrections":     yard.keepsCorrections,
+		"GroupsByState":        yard.groupsByState,
+		"ShowsTooLarge":        yard.showsTooLarge,
+		"KeepsLimits":          yard.keepsLimits,
+		"ProbesInTurn":         yard.probesInTurn,
+		"PollsWhatIsDue":       yard.pollsWhatIsDue,
+		"ProbesRetrying":       yard.probesRetrying,
+		"KnowsItsNames":        yard.knowsItsNames,
+		"ActsOnWhatWasSeen":    yard.actsOnWhatWasSeen,
+		"RetriesAll":           yard.retriesAll,
+		"CountsErrors":         yard.countsErrors,
+		"CountsProgress":       yard.countsProgress,
+		"FindsByPrintedIDs":    yard.findsByPrintedIDs,
+		"Discards":             yard.discards,
+		"Searches":             yard.searches,
+		"DrainsWhileItFills":   yard.drainsWhileItFills,
+		"ReleasesProcessed":    yard.releasesProcessed,
+		"MendsDeletionsBySQL":  func(y yard) { y.mendsDeletions(exec) },
 	} {
 		t.Run(name, func(t *testing.T) { test(newYard(t, store, name)) })
 	}
@@ -162,6 +164,42 @@ func (y yard) isClosed(key, id string) bool {
 	y.NoError(tx.Rollback(y.ctx))
 	y.True(gate.IsAnswered)
 	return gate.IsClosed
+}
+
+// closedOf claims a batch, and returns the events whose gates are closed. The first letter of an ID is its key.
+func (y yard) closedOf(ids ...string) (closed []string) {
+	y.t.Helper()
+	batch, gates := make([]idempotency.Claim, len(ids)), make(map[string]*parked.Gate)
+	for i, id := range ids {
+		batch[i].Key, gates[id] = idempotency.Key{SubscriberID: y.name, EventID: id}, &parked.Gate{Table: y.Table, Name: y.name, Key: id[:1]}
+	}
+	tx, _, err := y.store.(idempotency.BatchStore).ClaimBatch(parked.WithGates(y.ctx, gates), batch)
+	y.NoError(err)
+	y.NoError(tx.Rollback(y.ctx))
+	for _, id := range ids {
+		y.True(gates[id].IsAnswered, id)
+		if gates[id].IsClosed {
+			closed = append(closed, id)
+		}
+	}
+	return closed
+}
+
+func (y yard) answersGatesOfABatch() {
+	y.park(stuck, "a1", "c1")
+	// This event comes again with another key, so only its own row closes its gate.
+	moved := y.event("d1")
+	moved.Key = "earlier"
+	y.NoError(y.Park(y.ctx, moved, stuck, parked.Limits{}))
+	largest := make([]string, limits.MaxBatchEvents)
+	for i := range largest {
+		largest[i] = fmt.Sprintf("b%04d", i)
+	}
+	largest[len(largest)-1] = "c2"
+
+	y.Equal([]string{"a2", "c2", "d1"}, y.closedOf("a2", "b1", "c2", "d1", "e1"))
+	y.Equal([]string{"a2"}, y.closedOf("a2"))
+	y.Equal([]string{"c2"}, y.closedOf(largest...))
 }
 
 func (y yard) list(q parking.Query) []parking.Event {
