@@ -15,6 +15,7 @@ sound=(
 	'call-with-keys calls    -DKEYS                   -DSAFETY'
 	'call-mail      calls    -DMAIL                   -DSAFETY'
 	'standby        standby  -DFAULTS=4               -DSAFETY'
+	'batches        batches  -DFAULTS=3               -DSAFETY'
 	'parking        parking  -DFAULTS=3               -DSAFETY'
 	'parking-full   parking  -DFAULTS=3,-DROOM=2      -DSAFETY'
 )
@@ -33,6 +34,9 @@ changes_of_calls=(
 )
 changes_with_keys=(REPEAT_FOREVER REPEAT_TO_THE_END FORGOTTEN_WITH_REPEATS KEY_OF_THE_DELIVERY)
 changes_of_standby=(DUPLICATE_BEFORE_STANDBY CANCELLED_AS_SUCCESS WAIT_ELSEWHERE)
+changes_of_batches=(
+	ONLY_FIRST_CLAIMED DUPLICATE_ACKS_ALL BATCH_UNKNOWN_AS_SUCCESS ALONE_WITHOUT_CLAIM BATCH_FAILURE_COUNTS CLAIMS_UNSORTED
+)
 changes_of_parking=(
 	NO_GATE GATE_BEFORE_CLAIM ACK_BEFORE_PARKING ROW_NOT_DURABLE PARKED_WITHOUT_WAITING PARKED_DESPITE_CLAIM COPY_GOES_LAST
 	WRITERS_AT_ONCE ANY_ROW_IS_NEXT LEASE_AS_CLAIM DELETED_BEFORE_COMMIT ROW_ID_REUSED DISCARD_WITHOUT_CLAIM
@@ -77,6 +81,7 @@ trap 'rm -rf "$dir"' EXIT
 	for change in "${changes_of_calls[@]}"; do echo "$change calls -D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_with_keys[@]}"; do echo "$change calls -DKEYS,-D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_of_standby[@]}"; do echo "$change standby -D$change -DSAFETY,-DBFS"; done
+	for change in "${changes_of_batches[@]}"; do echo "$change batches -D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_of_parking[@]}"; do echo "$change parking -D$change -DSAFETY,-DBFS,-O0"; done
 } | xargs -P "$(nproc)" -L 1 ./check.sh check "$dir"
 
@@ -104,7 +109,8 @@ row() {
 
 printf '%-24s %9s %8s  %s\n' '' states time verdict
 for run in "${sound[@]}"; do row "${run%% *}" holds; done
-for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}" "${changes_of_parking[@]}"; do
+for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}" \
+	"${changes_of_batches[@]}" "${changes_of_parking[@]}"; do
 	row "$change" refuted
 done
 
@@ -114,6 +120,7 @@ dead=$(
 	comm -12 <(unreached one-event) <(unreached two-events)
 	comm -12 <(unreached call-no-keys) <(unreached call-with-keys)
 	unreached standby
+	unreached batches
 	unreached parking
 )
 if [ -n "$dead" ]; then

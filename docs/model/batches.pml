@@ -1,0 +1,135 @@
+/*
+ * Events that share a transaction, for the model checker spin. README.md says what is checked, and what is left out.
+ * check.sh runs it as it is, and with each of the changes in #ifdef, which must all be refuted.
+ *
+ * There are three events, and both instances may have the same one. A set of events is a byte with a bit for each.
+ */
+
+#ifndef FAULTS
+#define FAULTS 3	/* failed claims, failed or unanswered commits, and crashes, in one run */
+#endif
+
+byte faults = FAULTS;
+#define FAULT	faults > 0 -> faults--
+
+#define ALL	7
+#define BAD	4	/* the handler fails if it gets this event */
+#define first(events)	((events) & 1 -> 1 : ((events) & 2 -> 2 : 4))
+#define last(events)	((events) & 4 -> 4 : ((events) & 2 -> 2 : 1))
+
+/* The broker. */
+byte owed = ALL, dead;
+
+/* The database: what is committed, and the claims that the transaction of each instance holds. */
+byte claims, effects, held[2];
+
+inline commit()
+{
+	assert(!(effects & events));	/* no event has a second effect */
+	effects = effects | events;
+	claims = claims | held[me]
+}
+
+inline ack(some)
+{
+	assert((effects & some) == some);	/* no event is acked without its effect */
+	owed = owed & ~some;
+	mine = mine & ~some
+}
+
+inline take(e)
+{
+	if
+	:: owed & e -> mine = mine | e
+	:: skip
+	fi
+}
+
+#ifdef CLAIMS_UNSORTED
+#define next	(me -> last(open) : first(open))
+#else
+#define next	first(open)
+#endif
+
+active [2] proctype Instance()
+{
+	byte me = _pid;
+	byte mine;	/* delivered, and not yet settled */
+	byte events;	/* those of the transaction */
+	byte open;	/* those of them that are not yet claimed */
+	bit is_alone;	/* the batch has failed */
+end_idle:
+	atomic { owed -> take(1); take(2); take(4); is_alone = 0 };
+
+	/* A transaction begins, after the one before it has ended. */
+begin:
+	atomic {
+		held[me] = 0;
+		if
+		:: !mine -> events = 0; open = 0; goto end_idle
+		:: mine && FAULT; mine = 0; goto begin	/* a crash */
+		:: mine -> events = (is_alone -> first(mine) : mine)
+		fi;
+		open = events;
+#ifdef ONLY_FIRST_CLAIMED
+		open = first(events);
+#endif
+#ifdef ALONE_WITHOUT_CLAIM
+		open = (is_alone -> 0 : open);
+#endif
+	};
+
+	/* Each claim waits for the other instance. After a duplicate, the transaction rolls back. */
+	do
+	:: atomic { open && !(held[1 - me] & next) && !(claims & next) -> held[me] = held[me] | next; open = open & ~next }
+	:: atomic { open && (claims & next) -> held[me] = 0; open = 0; goto duplicates }
+	:: atomic { open && FAULT; goto failed }
+	:: !open -> break
+	od;
+
+	/* The handler and COMMIT. */
+	atomic {
+		if
+#ifdef BATCH_FAILURE_COUNTS
+		:: events & BAD ->
+#else
+		:: (events & BAD) && events != BAD -> goto failed
+		:: events == BAD ->
+#endif
+			assert(events == BAD);	/* a bad event takes no others with it */
+			dead = events; owed = owed & ~events; mine = mine & ~events
+		:: !(events & BAD) -> commit(); ack(events)
+		:: !(events & BAD) && FAULT;
+			if
+			:: commit()	/* only the answer is lost */
+			:: skip
+			fi;
+#ifdef BATCH_UNKNOWN_AS_SUCCESS
+			ack(events);
+#endif
+			goto failed
+		fi;
+		held[me] = 0;
+		goto begin
+	};
+
+	/* One query reads the records. The other events begin again. */
+duplicates:
+	atomic {
+#ifndef DUPLICATE_ACKS_ALL
+		events = events & claims;
+#endif
+		ack(events);
+		goto begin
+	};
+
+failed:
+	atomic { held[me] = 0; is_alone = 1; goto begin }
+}
+
+/* In the end, nobody waits for a claim, and each event is settled. */
+active proctype End()
+{
+	timeout ->
+	assert(!held[0] && !held[1] && !owed && effects == ALL - BAD && dead == BAD)
+}
