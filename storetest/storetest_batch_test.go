@@ -48,7 +48,7 @@ func (s brokenBatches) ClaimBatch(ctx context.Context, batch []idempotency.Claim
 
 	tx, records, err := s.sound.ClaimBatch(ctx, batch)
 	if err != nil && s.bug == "does not wait" {
-		return nil, []*idempotency.Record{{Claim: batch[1%len(batch)]}}, nil //nolint:nilerr // This is the bug.
+		return nil, []*idempotency.Record{{Claim: batch[1%len(batch)]}}, nil
 	}
 	if len(records) == 0 {
 		return tx, nil, err

@@ -44,7 +44,9 @@ func TestBatchAndFailover(t *testing.T) {
 		tx, _, err := claimBatch(t.Context(), store, name, "2", "3")
 		require.NoError(t, err)
 		require.Error(t, giveUp(t, count, 0, commit(tx)))
-		await.Value(t, 2, func() int { return count("select count(*) from idempotency_claim where subscriber_id = '" + name + "'") })
+		await.Value(t, 2, func() int {
+			return count("select count(*) from idempotency_claim where subscriber_id = '" + name + "'")
+		})
 
 		err = giveUp(t, count, 0, func(ctx context.Context) error {
 			_, _, err := claimBatch(ctx, store, name, "1", "2", "3")

@@ -14,7 +14,7 @@ import (
 // OthersInserter inserts the further claims of a batch into the transaction of its first. It reports whether all were new.
 type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (areNew bool, err error)
 
-// ClaimBatch implements [idempotency.BatchStore] for a store. The first claim is an ordinary one, so a batch gets its connection, its
+// ClaimBatch implements [idempotency.BatchStore] for a store. The first claim is an ordinary one. So a batch gets its connection, its
 // isolation level and its checks in the same way as an event.
 func (t *Table) ClaimBatch(ctx context.Context, store idempotency.Store, batch []idempotency.Claim, insert OthersInserter) (idempotency.Tx, []*idempotency.Record, error) {
 	if len(batch) == 0 {
@@ -56,8 +56,8 @@ func (t *Table) InsertOthers(ctx context.Context, conn tables.Conn, others []ide
 // readRecords returns the records of those events that have one.
 //
 // It reads in a transaction that could write, which a proxy sends to the primary and a replica refuses. A replica may still have a claim
-// that an operator has deleted. The wait for standbys uses the same connection, because a new one may lead to a server that has
-// replaced the primary and lacks the claims.
+// that an operator has deleted. The wait for standbys uses the same connection. After a failover, a new one would lead to a server
+// that may lack the claims.
 func (t *Table) readRecords(ctx context.Context, batch []idempotency.Claim) (records []*idempotency.Record, err error) {
 	err = t.tables.Lend(ctx, t.tables.Writers, func(conn *sql.Conn) error {
 		var hasStandbys bool

@@ -187,7 +187,7 @@ func (y yard) closedOf(ids ...string) (closed []string) {
 
 func (y yard) answersGatesOfABatch() {
 	y.park(stuck, "a1", "c1")
-	// This event comes again with another key, so only its own row closes its gate.
+	// This event is redelivered with another key, so only its own row closes its gate.
 	moved := y.event("d1")
 	moved.Key = "earlier"
 	y.NoError(y.Park(y.ctx, moved, stuck, parked.Limits{}))
