@@ -10,10 +10,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Probe lets tests put messages into one batch, which otherwise depends on timing. Each of the messages needs it in its context.
+// Probe lets tests put messages into one batch, which otherwise depends on timing. The batch uses the probe of its first message.
 type Probe struct {
 	// Size is the number of events that the batch waits for, at most for [limits.BatchPatience].
 	Size int
+	// IsImpatient lets the batch begin while the one before it runs, as it would in another instance of the service.
+	IsImpatient bool
+	// OnJoin is called when the first message has joined, so that the test can send the next. It may be nil.
+	OnJoin func()
 	// Around must call handle, which runs the handler with msgs. It may be nil.
 	Around func(msgs []*message.Message, handle func() error) error
 }
@@ -32,7 +36,16 @@ func probeOf(ctx context.Context) *Probe {
 }
 
 func (p *Probe) await(q *queue, b *batch) {
-	for began := time.Now(); p != nil && q.count(b) < p.Size && time.Since(began) < limits.BatchPatience; {
+	if p == nil {
+		return
+	}
+	if p.IsImpatient {
+		b.previous = nil
+	}
+	if p.OnJoin != nil {
+		p.OnJoin()
+	}
+	for began := time.Now(); q.count(b) < p.Size && time.Since(began) < limits.BatchPatience; {
 		wait.Sleep(context.Background(), time.Millisecond)
 	}
 }
