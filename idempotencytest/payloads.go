@@ -30,6 +30,26 @@ func payloadsOf(r *run) payloads {
 	return all
 }
 
+// unforwarded returns the messages in outboxes. They count as published, because their forwarder may be late or absent.
+func (c content) unforwarded() (messages []published) {
+	for name, t := range c {
+		if !libraryTable.MatchString(name) || !strings.HasSuffix(name, "outbox") {
+			continue
+		}
+		for _, value := range t.values(max(slices.Index(t.columns, "payload"), slices.Index(t.columns, "envelope"))) {
+			var envelope struct {
+				Topic   string `json:"destination_topic"`
+				UUID    string `json:"uuid"`
+				Payload []byte `json:"payload"`
+			}
+			if json.Unmarshal([]byte(unescape(value)), &envelope) == nil {
+				messages = append(messages, published{topic: envelope.Topic, uuid: envelope.UUID, payload: string(envelope.Payload)})
+			}
+		}
+	}
+	return messages
+}
+
 func (all payloads) add(name string, value any) {
 	text := fmt.Sprint(value)
 	switch v := value.(type) {

@@ -234,7 +234,7 @@ func (r race) outcome(s *Service) content {
 	s.run.content = c
 	if r.isNamed {
 		c["(null)"] = listOf("column", r.mayDiffer.nulls(c))
-		c["(published)"] = listOf("topic", topics(s.run.published))
+		c["(published)"] = listOf("topic", topics(append(c.unforwarded(), s.run.published...)))
 		c["(effects)"] = listOf("effect", s.run.effects)
 	}
 	return c

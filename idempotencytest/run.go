@@ -349,6 +349,9 @@ func (p *proof) play(d disturbance) *run {
 		}
 	}
 	r.statements, r.sentTo = first.list(), s.topics()
+	r.mu.Lock()
+	r.published = append(r.published, r.content.unforwarded()...)
+	r.mu.Unlock()
 	var err error
 	r.leftovers, err = p.db.leftovers()
 	p.check(err)
