@@ -24,6 +24,7 @@ import (
 //   - The database returns an error instead of executing a statement.
 //   - The message's context ends while the handler runs, as when the service shuts down.
 //   - Another event with the same content is processed between two statements. [Service.RaceWith] adds events with other content.
+//   - A handler of [idempotency.AddBatchHandler] gets two events in one batch. They must leave the same as one by one.
 //
 // Each time, it compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
 // recorded. If they differ from those of the undisturbed run, the test fails. The failure names the statement that caused it.
@@ -139,6 +140,9 @@ func (p *proof) find() *finding {
 	if f := p.findShutdown(); f != nil {
 		return f
 	}
+	if f := p.findBatches(); f != nil {
+		return f
+	}
 	if p.db.hasOneWriter() {
 		p.untried("two events at once", "SQLite has one writer")
 		return nil
@@ -241,6 +245,8 @@ type run struct {
 	effectKeys    map[string]bool
 	handled       []idempotency.Key
 	isUnprotected bool
+	// alone has the handled keys that a batch handler got outside of a batch, and batched has those that it got in one.
+	alone, batched []idempotency.Key
 	// returned counts the handlers that returned and the events that a PoisonQueue took.
 	returned int
 	errors   []string
@@ -262,7 +268,7 @@ type published struct {
 func newRun() *run { return &run{effectKeys: make(map[string]bool), hopeless: make(chan struct{})} }
 
 // enter notes that a handler begins. It reports whether the service shuts down at this moment.
-func (r *run) enter(key idempotency.Key, isProtected bool) (closes bool) {
+func (r *run) enter(key idempotency.Key, isProtected, takesBatches bool) (closes bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.isUnprotected = r.isUnprotected || !isProtected
@@ -270,6 +276,9 @@ func (r *run) enter(key idempotency.Key, isProtected bool) (closes bool) {
 		return false
 	}
 	r.handled = append(r.handled, key)
+	if takesBatches {
+		r.alone = append(r.alone, key)
+	}
 	return len(r.handled) == r.closesAt
 }
 

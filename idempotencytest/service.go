@@ -13,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -53,8 +54,8 @@ type Service struct {
 }
 
 // Handle returns a router with one handler under the middleware. The handler is a [message.HandlerFunc] or a
-// [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler]. A service that has a function for its
-// router needs no Handle.
+// [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for
+// [idempotency.AddBatchHandler]. A service that has a function for its router needs no Handle.
 func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempotency.Option) *message.Router {
 	s.Helper()
 	idem, err := idempotency.New(store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, opts...)...)
@@ -75,6 +76,8 @@ func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempoten
 		router.AddHandler("handler", "events", s.Broker, "produced", s.Broker, h)
 	case func(msg *message.Message) ([]*message.Message, error):
 		router.AddHandler("handler", "events", s.Broker, "produced", s.Broker, h)
+	case func(msgs []*message.Message) error:
+		idempotency.AddBatchHandler(router, "handler", "events", s.Broker, h)
 	default:
 		s.Fatalf("idempotencytest: Handle: a %T is not a handler of Watermill", handler)
 	}
@@ -191,11 +194,12 @@ func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
-// watch is the innermost middleware.
+// watch is the innermost middleware. An event passes it only if it is not in a batch.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		key, isProtected := idempotency.KeyFromContext(msg.Context())
-		if s.run.enter(key, isProtected) {
+		takesBatches := batch.SeatOf(msg.Context(), message.HandlerNameFromCtx(msg.Context())) != nil
+		if s.run.enter(key, isProtected, takesBatches) {
 			s.mu.Lock()
 			s.cancelMessage()
 			s.mu.Unlock()
@@ -206,18 +210,26 @@ func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 			cancel()
 			msg.SetContext(ctx)
 		}
-		s.statements.enter()
-		err := errPanicked
-		defer func() {
-			failed, isAborted := s.statements.leave()
-			if !s.hasCrashed() {
-				s.run.leave(err, failed, isAborted)
-			}
-		}()
 		var produced []*message.Message
-		produced, err = next(msg)
+		err := s.observe(func() (err error) {
+			produced, err = next(msg)
+			return err
+		})
 		return produced, err
 	}
+}
+
+// observe runs a handler, and notes which statements are its own and how it ends.
+func (s *Service) observe(handle func() error) (err error) {
+	s.statements.enter()
+	err = errPanicked
+	defer func() {
+		failed, isAborted := s.statements.leave()
+		if !s.hasCrashed() {
+			s.run.leave(err, failed, isAborted)
+		}
+	}()
+	return handle()
 }
 
 var errPanicked = errors.New("the handler panicked; see the log of the service")
@@ -321,41 +333,50 @@ func (s *Service) deliverUntilAcked(event *message.Message) reply {
 
 // deliver gives the event to all subscriptions and waits for the reply.
 func (s *Service) deliver(event *message.Message) reply {
-	s.mu.Lock()
-	subscriptions := slices.Clone(s.subscriptions)
-	s.mu.Unlock()
-	result, timeout := unsent, time.After(patience)
-	for _, sub := range subscriptions {
-		if topic := cmp.Or(s.proof.topicOf[event], s.Topic); topic != "" && topic != sub.topic {
-			continue
-		}
-		msg := event.Copy()
-		ctx, cancel := context.WithCancel(sub.ctx)
-		defer cancel()
-		msg.SetContext(ctx)
-		s.mu.Lock()
-		s.cancelMessage = cancel
-		s.mu.Unlock()
-		select {
-		case sub.events <- msg:
-		case <-s.crashed:
-			return crashed
-		}
-		select {
-		case <-msg.Acked():
-			result = acked
-		case <-msg.Nacked():
-			if s.hasCrashed() {
-				return crashed
-			}
-			return nacked
-		case <-s.crashed:
-			return crashed
-		case <-s.run.hopeless:
-			return hopeless
-		case <-timeout:
-			return noReply
+	result := unsent
+	for _, sub := range s.subscriptionsOf(event) {
+		// Otherwise, the rival of an event that a batch handler holds would wait for a second.
+		if result = s.send(sub, event, &batch.Probe{IsImpatient: true}); result != acked {
+			break
 		}
 	}
 	return result
+}
+
+func (s *Service) subscriptionsOf(event *message.Message) []subscription {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	topic := cmp.Or(s.proof.topicOf[event], s.Topic)
+	return slices.DeleteFunc(slices.Clone(s.subscriptions), func(sub subscription) bool { return topic != "" && topic != sub.topic })
+}
+
+// send gives the event to one subscription and waits for the reply.
+func (s *Service) send(sub subscription, event *message.Message, probe *batch.Probe) reply {
+	msg := event.Copy()
+	ctx, cancel := context.WithCancel(batch.WithProbe(sub.ctx, probe))
+	defer cancel()
+	msg.SetContext(ctx)
+	s.mu.Lock()
+	s.cancelMessage = cancel
+	s.mu.Unlock()
+	select {
+	case sub.events <- msg:
+	case <-s.crashed:
+		return crashed
+	}
+	select {
+	case <-msg.Acked():
+		return acked
+	case <-msg.Nacked():
+		if s.hasCrashed() {
+			return crashed
+		}
+		return nacked
+	case <-s.crashed:
+		return crashed
+	case <-s.run.hopeless:
+		return hopeless
+	case <-time.After(patience):
+		return noReply
+	}
 }

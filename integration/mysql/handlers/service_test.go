@@ -22,3 +22,18 @@ func TestLastOneShips(t *testing.T) {
 	t.Parallel()
 	handlertest.LastOneShips(t, database(t))
 }
+
+func TestWrongBatchesAreFound(t *testing.T) {
+	t.Parallel()
+	handlertest.WrongBatchesAreFound(t, database(t), "update stock join (%s) e on stock.sku = e.sku set n = n - 1")
+}
+
+func TestCorrectBatchesPass(t *testing.T) {
+	t.Parallel()
+	handlertest.CorrectBatchesPass(t, database(t))
+}
+
+func TestOutboxOfABatchIsCompared(t *testing.T) {
+	t.Parallel()
+	handlertest.OutboxOfABatchIsCompared(t, database(t))
+}
