@@ -80,7 +80,7 @@ func (b pair) find() *finding {
 	if len(got.batched) == 0 {
 		return nil
 	}
-	const differs = " leaves something else than the same events one by one"
+	const differs = " differs from the same events one by one"
 	switch rows, needsOrder := b.unexplained(want, got); {
 	case needsOrder:
 		b.untried(b.scenario, "their order matters, so they must have one ordering key")

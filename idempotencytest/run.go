@@ -24,7 +24,7 @@ import (
 //   - The database returns an error instead of executing a statement.
 //   - The message's context ends while the handler runs, as when the service shuts down.
 //   - Another event with the same content is processed between two statements. [Service.RaceWith] adds events with other content.
-//   - A handler of [idempotency.AddBatchHandler] gets two events in one batch. They must leave the same as one by one.
+//   - A handler of [idempotency.AddBatchHandler] gets two events in one batch. The result must be the same as one by one.
 //
 // Each time, it compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
 // recorded. If they differ from those of the undisturbed run, the test fails. The failure names the statement that caused it.

@@ -198,7 +198,7 @@ func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		key, isProtected := idempotency.KeyFromContext(msg.Context())
-		takesBatches := batch.SeatOf(msg.Context(), message.HandlerNameFromCtx(msg.Context())) != nil
+		takesBatches := batch.HandlerOf(msg.Context()) != nil
 		if s.run.enter(key, isProtected, takesBatches) {
 			s.mu.Lock()
 			s.cancelMessage()

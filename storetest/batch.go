@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
@@ -42,8 +42,8 @@ type batchSuite struct {
 // batched skips a test if the middleware would give the store no batches.
 func batched(run func(t *testing.T, s batchSuite)) func(t *testing.T, s *suite) {
 	return func(t *testing.T, s *suite) {
-		batches, ok := s.Store.(idempotency.BatchStore)
-		if !ok || embedsBatchStore(s.Store) {
+		batches, ok := batch.OwnInterface[idempotency.BatchStore](s.Store)
+		if !ok {
 			t.Skip("the store has no ClaimBatch of its own; see idempotency.BatchStore")
 		}
 		tx, _, err := batches.ClaimBatch(bounded(t), batchOf("probe 1", "probe 2"))
@@ -55,17 +55,6 @@ func batched(run func(t *testing.T, s batchSuite)) func(t *testing.T, s *suite) 
 		}
 		run(t, batchSuite{s, batches})
 	}
-}
-
-// embedsBatchStore reports whether the store may have inherited ClaimBatch, which the middleware then ignores.
-func embedsBatchStore(store idempotency.Store) bool {
-	t, batchStore := reflect.TypeOf(store), reflect.TypeFor[idempotency.BatchStore]()
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	return t.Kind() == reflect.Struct && slices.ContainsFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
-		return field.Anonymous && (field.Type.Implements(batchStore) || reflect.PointerTo(field.Type).Implements(batchStore))
-	})
 }
 
 func testBatchCommit(t *testing.T, s batchSuite) {

@@ -23,8 +23,8 @@ import (
 
 // These are parts of what Run says about batches.
 const (
-	CopyDiffers = "a batch of event 1 and a copy leaves something else than the same events one by one"
-	PairDiffers = "a batch of events 1 and 2 leaves something else than the same events one by one"
+	CopyDiffers = "a batch of event 1 and a copy differs from the same events one by one"
+	PairDiffers = "a batch of events 1 and 2 differs from the same events one by one"
 	GroupRows   = "group the events by row first"
 )
 

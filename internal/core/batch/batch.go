@@ -3,7 +3,6 @@
 package batch
 
 import (
-	"context"
 	"errors"
 	"sync"
 
@@ -27,11 +26,6 @@ type Runner struct {
 	Logger  watermill.LoggerAdapter
 	Outages *progress.Outages
 	Tracer  Tracer
-}
-
-// Store is what a batch needs of a store. The root package documents it as BatchStore.
-type Store interface {
-	ClaimBatch(ctx context.Context, claims []event.Claim) (transaction.Tx, []*event.Record, error)
 }
 
 // Tracer watches the handler for likely mistakes.

@@ -67,7 +67,8 @@ func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest
 	}
 
 	w := r.newWork(ctx, h, tx, members)
-	defer w.end()
+	// After a panic, the handler has not ended its contexts.
+	defer func() { _ = w.end() }()
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
 	if tx.IsReadCommitted() {
 		w.beforeCommit = letNextBegin
