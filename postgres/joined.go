@@ -147,7 +147,9 @@ func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.Ba
 
 func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgconn.StatementDescription, err error) {
 	err = j.eventTx.Do(ctx, func() error {
-		statement, err = j.Tx.Prepare(ctx, name, sql)
+		if err = j.eventTx.ReleaseSpare(ctx); err == nil {
+			statement, err = j.Tx.Prepare(ctx, name, sql)
+		}
 		return err
 	})
 	return statement, err

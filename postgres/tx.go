@@ -46,6 +46,9 @@ func (t *tx) Control(ctx context.Context, statements string) error {
 // IsGone implements [handlertx.Conn].
 func (t *tx) IsGone(context.Context) bool { return t.conn.Conn().PgConn().TxStatus() == 'I' }
 
+// MayDelayRelease implements [handlertx.Conn]. The status also shows a failure on the connection that [pgx.Rows] return.
+func (t *tx) MayDelayRelease() bool { return t.conn.Conn().PgConn().TxStatus() == 'T' }
+
 // Record implements [handlertx.Conn].
 func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
 	record, _, err := t.readRecord(ctx, t.store.claims.Record)
@@ -92,6 +95,10 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 		return err
 	}
 	batch := &pgx.Batch{}
+	// COMMIT releases a spare savepoint, but the messages come earlier, and the savepoint may be read-only.
+	if release := t.TakeSpare(); release != "" && len(produced) > 0 {
+		batch.Queue(release)
+	}
 	batch.Queue(claims.Check, t.mark).QueryRow(func(row pgx.Row) error {
 		return claims.CheckError(row.Scan(nil, nil, nil))
 	})

@@ -29,6 +29,8 @@ type Conn interface {
 	Record(ctx context.Context) (*idempotency.Record, error)
 	// ClaimedAt returns the time that the record of this attempt has.
 	ClaimedAt() time.Time
+	// MayDelayRelease reports whether RELEASE takes a round trip and would succeed, unless [Event] has seen a reason for doubt.
+	MayDelayRelease() bool
 }
 
 // Event is the transaction of one attempt. The mutex of its session guards it.
@@ -52,6 +54,11 @@ type Event struct {
 	mayHaveEnded atomic.Bool
 	hasEnded     bool
 	isExposed    atomic.Bool
+
+	// spare is the name of a savepoint that nobody uses, or nil.
+	spare atomic.Pointer[string]
+	// hasRun says that the handler has used the transaction, and hasBegunEarly that its first call was Begin.
+	hasRun, hasBegunEarly bool
 
 	begun int
 	open  []*Savepoint
@@ -78,11 +85,18 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 	return e.do(ctx, func() error {
 		effects := e.levels.Syntax.Effects(text)
 		effects.MayRead = effects.MayRead || e.hasSnapshot() && e.levels.hidesRead(text)
+		if err := e.ReleaseSpare(ctx); err != nil {
+			return err
+		}
 		if err := e.admit(ctx, from.Savepoint, effects); err != nil {
 			return err
 		}
 		e.mayHaveEnded.CompareAndSwap(false, effects.MayEnd)
 		e.HasSetAutocommit = e.HasSetAutocommit || effects.SetsAutocommit
+		// A statement about a savepoint may end ours, and lib/pq reports the errors of COPY only at its end.
+		if len(effects.Savepoints) > 0 || effects.Verb == "copy" {
+			e.doubts++
+		}
 
 		isEmpty, err := execute()
 		err = sqlstate.Explain(err)
@@ -127,6 +141,11 @@ func (e *Event) IsReadCommitted() bool {
 func (e *Event) Expose() {
 	e.isExposed.Store(true)
 	e.mayHaveEnded.Store(true)
+	// A running statement has no spare, so its callbacks never wait for the mutex here.
+	if e.spare.Load() != nil {
+		// After an error, the event cannot commit.
+		_ = e.Do(context.Background(), func() error { return e.ReleaseSpare(context.Background()) })
+	}
 }
 
 // do runs a call of the handler, unless the transaction can no longer commit.
@@ -194,6 +213,7 @@ func (e *Event) Settle(ctx context.Context) error {
 			return err
 		}
 	}
+	e.noteBeginning()
 	// The handler has succeeded, so a claim that it has committed must stay.
 	e.mayHaveEnded.Store(false)
 	if e.hasDropped {

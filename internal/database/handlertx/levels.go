@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
@@ -20,6 +21,9 @@ type Levels struct {
 	Named map[string]sql.IsolationLevel
 	// Guesser serves the subscribers that have no named level.
 	Guesser
+
+	// earlyBeginners has the subscriber IDs for which [Event.ExpectsBegin] is true.
+	earlyBeginners sync.Map
 }
 
 // NamedSubscribers returns the subscriber IDs that have a level of their own.

@@ -27,6 +27,8 @@ type Savepoint struct {
 	// hasCalled says that a statement may have called a function, which may have written.
 	hasCalled bool
 	isUndone  bool
+	// doubts is the count of the session when the savepoint began.
+	doubts int
 	// err is what later statements and Commit return.
 	err error
 }
@@ -51,10 +53,12 @@ func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, e
 			return err
 		}
 		e.begun++
-		s.number, s.name, s.since = e.begun, fmt.Sprint("idempotency_", e.begun), len(e.writes)
-		alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
-		if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {
-			return err
+		s.number, s.name, s.since, s.doubts = e.begun, fmt.Sprint(savepointPrefix, e.begun), len(e.writes), e.doubts
+		if !e.useSpare() {
+			alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
+			if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {
+				return err
+			}
 		}
 		e.open = append(e.open, s)
 		return nil
@@ -94,8 +98,10 @@ func (s *Savepoint) release(ctx context.Context) error {
 		// RELEASE would end the later savepoints. This query only shows whether the transaction has failed.
 		statement = "select 1"
 	}
-	if err := s.event.control(ctx, statement, "commit"); err != nil {
-		return err
+	if !s.becomeSpare() {
+		if err := s.event.control(ctx, statement, "commit"); err != nil {
+			return err
+		}
 	}
 	s.close()
 	return nil
@@ -170,6 +176,9 @@ func (s *Savepoint) drop(writers []Source) {
 
 // control executes the statements of a savepoint. If a procedure has committed the event, it executes those of a transaction.
 func (e *Event) control(ctx context.Context, nested, alone string) error {
+	if err := e.ReleaseSpare(ctx); err != nil {
+		return err
+	}
 	if e.hasEnded {
 		return e.conn.Control(ctx, alone)
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"database/sql"
 	"encoding/hex"
+	"fmt"
 	"strings"
 	"time"
 
@@ -48,6 +49,15 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 		text = p.expand("select {gate lock in share mode} limit 1")
 	}
 	return conn.Scan(ctx, text, args, &gate.IsClosed)
+}
+
+// AnswerGateAfter executes a statement on PostgreSQL and answers the gate, in one round trip. A text with two statements can have no
+// arguments, and drivers return only its number of rows. The hashes have only hexadecimal digits, so they are safe in the text.
+func (p *Table) AnswerGateAfter(ctx context.Context, conn tables.Conn, statement string, gate *parked.Gate, eventID string) error {
+	query := fmt.Sprintf("select where not {schema}idempotency_parked_gate('%s', '%s')", GateArgs(gate, eventID)...)
+	rows, err := tables.Affected(conn.ExecContext(ctx, statement+";\n"+tables.In(p.tables.Schema)(query)))
+	gate.IsAnswered, gate.IsClosed = true, err == nil && rows == 0
+	return err
 }
 
 // hasSnapshots reports whether conn leads to MySQL, where a plain read in the transaction would start the handler's snapshot. A locking
