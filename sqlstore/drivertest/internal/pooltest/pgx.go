@@ -43,6 +43,12 @@ func ComparePGX(t *testing.T) {
 		store, p := stores[g.named], pgxProgram(rapid.SliceOfN(rapid.Custom(g.step), 1, 6).Draw(r, "program"))
 		idem, err := idempotency.New(store, idempotency.WithSubscriberID(rand.Text()), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(r, err)
+		if rapid.Bool().Draw(r, "after an event that began with a transaction") {
+			_, err := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+				return nil, pgx.BeginFunc(msg.Context(), store.DB(), func(pgx.Tx) error { return nil })
+			})(message.NewMessage("0", nil))
+			require.NoError(r, err)
+		}
 
 		want := observePGX(r, pool, func(rec *recording) { p.run(r.Context(), rec, pool) })
 
