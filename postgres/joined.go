@@ -110,7 +110,7 @@ func (j joined) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, e
 		if err != nil {
 			return err
 		}
-		read = readAll(rows)
+		read = readAll(j.eventTx.Event, rows)
 		return read.err
 	})
 	return read, read.err
@@ -136,7 +136,7 @@ func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.Ba
 		texts[i] = query.SQL
 	}
 	err := j.run(ctx, strings.Join(texts, "\n;"), func() (err error) {
-		results, err = readBatch(ctx, j.Tx, batch)
+		results, err = readBatch(ctx, j.eventTx.Event, j.Tx, batch)
 		return err
 	})
 	if results == nil {

@@ -8,12 +8,15 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 )
 
 // readRows are rows that have been read. A transaction has one connection. Unread rows would block it for other statements
 // and for COMMIT.
 type readRows struct {
 	conn   *pgx.Conn
+	event  *handlertx.Event
 	fields []pgconn.FieldDescription
 	tag    pgconn.CommandTag
 	next   [][][]byte
@@ -24,8 +27,8 @@ type readRows struct {
 var _ pgx.Rows = (*readRows)(nil)
 
 // readAll reads and closes rows.
-func readAll(rows pgx.Rows) *readRows {
-	r := &readRows{conn: rows.Conn(), fields: slices.Clone(rows.FieldDescriptions())}
+func readAll(event *handlertx.Event, rows pgx.Rows) *readRows {
+	r := &readRows{conn: rows.Conn(), event: event, fields: slices.Clone(rows.FieldDescriptions())}
 	for rows.Next() {
 		row := slices.Clone(rows.RawValues())
 		for i, value := range row {
@@ -86,8 +89,14 @@ func (r *readRows) Err() error                                   { return r.err 
 func (r *readRows) CommandTag() pgconn.CommandTag                { return r.tag }
 func (r *readRows) FieldDescriptions() []pgconn.FieldDescription { return r.fields }
 func (r *readRows) RawValues() [][]byte                          { return r.row }
-func (r *readRows) Conn() *pgx.Conn                              { return r.conn }
 func (r *readRows) TypeMap() *pgtype.Map                         { return r.conn.TypeMap() }
+
+func (r *readRows) Conn() *pgx.Conn {
+	if r.event != nil {
+		r.event.EndSpares()
+	}
+	return r.conn
+}
 
 // readRow is the first of the rows.
 type readRow struct{ rows pgx.Rows }
@@ -118,7 +127,7 @@ type readResults struct {
 
 // readBatch sends a batch and reads its results. An error is the last result. Functions of the batch run later, because they may
 // execute statements.
-func readBatch(ctx context.Context, tx pgx.Tx, batch *pgx.Batch) (r *readResults, err error) {
+func readBatch(ctx context.Context, event *handlertx.Event, tx pgx.Tx, batch *pgx.Batch) (r *readResults, err error) {
 	r = &readResults{}
 	for _, query := range batch.QueuedQueries {
 		r.functions = append(r.functions, query.Fn)
@@ -133,7 +142,7 @@ func readBatch(ctx context.Context, tx pgx.Tx, batch *pgx.Batch) (r *readResults
 		if err != nil {
 			break
 		}
-		result := readAll(rows)
+		result := readAll(event, rows)
 		if result.err != nil {
 			break
 		}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )
 
@@ -97,6 +100,44 @@ func TestSpareSavepoint(t *testing.T) {
 		})
 
 		require.NoError(t, err)
+	})
+
+	t.Run("HoldsNoStatementOfTheConnectionOfRows", func(t *testing.T) {
+		t.Parallel()
+		b := openBeginner(t, &pgtest.Wire{})
+
+		err := b.handle(func(ctx context.Context, _ pgx.Tx) error {
+			var conn *pgx.Conn
+			require.NoError(t, pgx.BeginFunc(ctx, b.DB(), func(tx pgx.Tx) error {
+				rows, err := tx.Query(ctx, "select 1")
+				rows.Close()
+				conn = rows.Conn()
+				return err
+			}))
+			_, err := conn.Exec(ctx, outsideOfSavepoints)
+			return err
+		})
+
+		require.NoError(t, err)
+	})
+
+	t.Run("IsReleasedWithinTheTimeOfTheNextStatement", func(t *testing.T) {
+		t.Parallel()
+		wire := &pgtest.Wire{}
+		b, errs := openBeginner(t, wire), make(chan error, 1)
+		lose := sync.OnceFunc(wire.LoseNext)
+
+		go func() {
+			errs <- b.handle(func(ctx context.Context, tx pgx.Tx) error {
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				lose()
+				return b.write(ctx, tx, "label")
+			})
+		}()
+
+		require.NoError(t, await.Receive(t, errs))
+		b.requireEffects(t, map[string]int{"label": 1})
 	})
 
 	t.Run("IsNotTakenFromAnEarlierTransaction", func(t *testing.T) {

@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 var _ idempotency.BatchStore = (*Store)(nil)
@@ -17,9 +20,20 @@ func (s *Store) ClaimBatch(ctx context.Context, batch []idempotency.Claim) (idem
 	if s.tables.Sharding != nil {
 		return nil, nil, fmt.Errorf("sqlstore: %w: events with a shard key may be on different shards; use an ordinary handler", errors.ErrUnsupported)
 	}
-	held, records, err := s.claims.ClaimBatch(ctx, s, batch, func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
+	var took time.Duration
+	insert := func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
+		defer func(began time.Time) { took = time.Since(began) }(time.Now())
 		return first.(*tx).insertOthers(ctx, others) //nolint:forcetypeassert // Claim returns no other type.
-	})
+	}
+	held, records, err := s.claims.ClaimBatch(ctx, s, batch, insert)
+	if held != nil && s.levels.Syntax == sqltext.MySQL && took > slowInsert+time.Duration(s.lastBatchInsert.Swap(int64(took))) {
+		// The insert has probably waited for a rollback, so it has locked a gap in which other events insert their claims.
+		cleanup, cancel := wait.Detached(ctx)
+		defer cancel()
+		if err = held.Rollback(cleanup); err == nil {
+			held, records, err = s.claims.ClaimBatch(ctx, s, batch, insert)
+		}
+	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("sqlstore: claim a batch: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
@@ -29,7 +30,7 @@ type Conn interface {
 	Record(ctx context.Context) (*idempotency.Record, error)
 	// ClaimedAt returns the time that the record of this attempt has.
 	ClaimedAt() time.Time
-	// MayDelayRelease reports whether RELEASE takes a round trip and would succeed, unless [Event] has seen a reason for doubt.
+	// MayDelayRelease reports whether RELEASE takes a round trip and would succeed, unless [Event] has seen a hazard.
 	MayDelayRelease() bool
 }
 
@@ -57,6 +58,8 @@ type Event struct {
 
 	// spare is the name of a savepoint that nobody uses, or nil.
 	spare atomic.Pointer[string]
+	// isBypassed says that the handler has the driver's connection.
+	isBypassed atomic.Bool
 	// hasRun says that the handler has used the transaction, and hasBegunEarly that its first call was Begin.
 	hasRun, hasBegunEarly bool
 
@@ -95,7 +98,7 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		e.HasSetAutocommit = e.HasSetAutocommit || effects.SetsAutocommit
 		// A statement about a savepoint may end ours, and lib/pq reports the errors of COPY only at its end.
 		if len(effects.Savepoints) > 0 || effects.Verb == "copy" {
-			e.doubts++
+			e.hazards++
 		}
 
 		isEmpty, err := execute()
@@ -141,6 +144,12 @@ func (e *Event) IsReadCommitted() bool {
 func (e *Event) Expose() {
 	e.isExposed.Store(true)
 	e.mayHaveEnded.Store(true)
+	e.EndSpares()
+}
+
+// EndSpares prepares the transaction for statements that go around [Event.Run]. It is safe for concurrent use.
+func (e *Event) EndSpares() {
+	e.isBypassed.Store(true)
 	// A running statement has no spare, so its callbacks never wait for the mutex here.
 	if e.spare.Load() != nil {
 		// After an error, the event cannot commit.
@@ -236,7 +245,10 @@ func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error 
 	_, err = store.Forget(ctx, e.key)
 	for _, other := range e.Others {
 		if err == nil {
-			_, err = store.Forget(ctx, other.Key)
+			// One time limit would not last for all claims of a large batch.
+			each, cancel := wait.Detached(ctx)
+			_, err = store.Forget(each, other.Key)
+			cancel()
 		}
 	}
 	if err != nil {

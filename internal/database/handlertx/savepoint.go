@@ -27,8 +27,8 @@ type Savepoint struct {
 	// hasCalled says that a statement may have called a function, which may have written.
 	hasCalled bool
 	isUndone  bool
-	// doubts is the count of the session when the savepoint began.
-	doubts int
+	// hazards is the count of the session when the savepoint began.
+	hazards int
 	// err is what later statements and Commit return.
 	err error
 }
@@ -53,7 +53,7 @@ func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, e
 			return err
 		}
 		e.begun++
-		s.number, s.name, s.since, s.doubts = e.begun, fmt.Sprint(savepointPrefix, e.begun), len(e.writes), e.doubts
+		s.number, s.name, s.since, s.hazards = e.begun, fmt.Sprint(savepointPrefix, e.begun), len(e.writes), e.hazards
 		if !e.useSpare() {
 			alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
 			if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {

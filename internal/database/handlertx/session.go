@@ -41,8 +41,8 @@ type Session struct {
 	fault       idempotency.Fault
 	// expired says that a statement's context has ended, which makes drivers close the connection.
 	expired bool
-	// doubts counts the calls after which RELEASE might fail.
-	doubts int
+	// hazards counts the calls after which RELEASE might fail.
+	hazards int
 
 	isLost, isClosedByDriver, hasDeadlocked bool
 }
@@ -61,7 +61,7 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	err := statement()
 	s.NoteClosing(err)
 	if err != nil {
-		s.doubts++
+		s.hazards++
 	}
 	// InFailedTransaction only follows another error, and must not hide it.
 	if err != nil && !s.isAftermath(err) {

@@ -40,8 +40,11 @@ func (e *Event) ReleaseSpare(ctx context.Context) error {
 	if statement == "" {
 		return nil
 	}
-	// The event must go on even if the context of the next statement has ended.
-	err := e.conn.Control(context.WithoutCancel(ctx), statement)
+	// The event must go on if the context of the next statement has ended already. Otherwise, its time limit covers RELEASE.
+	if ctx.Err() != nil {
+		ctx = context.WithoutCancel(ctx)
+	}
+	err := e.conn.Control(ctx, statement)
 	if err != nil {
 		e.broken, e.goneBecause = errGone, err
 	}
@@ -51,7 +54,7 @@ func (e *Event) ReleaseSpare(ctx context.Context) error {
 // useSpare reports whether a transaction that begins now has its savepoint already. A batch has inserted further claims since the
 // spare was set, and a rollback to it would undo them.
 func (e *Event) useSpare() bool {
-	if e.hasRun || e.isExposed.Load() || len(e.Others) > 0 {
+	if e.hasRun || e.isBypassed.Load() || len(e.Others) > 0 {
 		return false
 	}
 	e.hasRun, e.hasBegunEarly = true, true
@@ -61,7 +64,7 @@ func (e *Event) useSpare() bool {
 // becomeSpare reports whether RELEASE can wait. It cannot if it might fail, because the repository needs that error from Commit.
 func (s *Savepoint) becomeSpare() bool {
 	e := s.event
-	if e.doubts != s.doubts || e.mayHaveEnded.Load() || len(s.later()) > 0 || !e.conn.MayDelayRelease() {
+	if e.hazards != s.hazards || e.mayHaveEnded.Load() || e.isBypassed.Load() || len(s.later()) > 0 || !e.conn.MayDelayRelease() {
 		return false
 	}
 	// The spare of an inner transaction ends with this one.

@@ -52,7 +52,8 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 }
 
 // AnswerGateAfter executes a statement on PostgreSQL and answers the gate, in one round trip. A text with two statements can have no
-// arguments, and drivers return only its number of rows. The hashes have only hexadecimal digits, so they are safe in the text.
+// arguments, and drivers return only its number of rows. So a closed gate returns no row. The hashes have only hexadecimal digits, so
+// they are safe in the text.
 func (p *Table) AnswerGateAfter(ctx context.Context, conn tables.Conn, statement string, gate *parked.Gate, eventID string) error {
 	query := fmt.Sprintf("select where not {schema}idempotency_parked_gate('%s', '%s')", GateArgs(gate, eventID)...)
 	rows, err := tables.Affected(conn.ExecContext(ctx, statement+";\n"+tables.In(p.tables.Schema)(query)))
@@ -71,10 +72,10 @@ func (p *Table) hasSnapshots(conn tables.Conn) bool {
 const sessionColumns = "@@autocommit, @@read_only, @@innodb_read_only"
 
 const (
-	// spareWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
-	spareWait = time.Second
-	// spareRest is how long the gate does not wait again after it got none, because each event would take spareWait.
-	spareRest = time.Minute
+	// besideWait is how long the gate waits for a second connection. Events leave one free, but the rest of the program may use it.
+	besideWait = time.Second
+	// besideRest is how long the gate does not wait again after it got none, because each event would take besideWait.
+	besideRest = time.Minute
 )
 
 // askBeside asks the gate on a second connection to MySQL. It reports whether it got an answer that is surely current. A proxy may
@@ -82,16 +83,16 @@ const (
 func (p *Table) askBeside(ctx context.Context, ask func(beside tables.Conn, session ...any) error) bool {
 	var isCurrent bool
 	err := p.tables.Access(func(db *sql.DB) error {
-		pool, missed := db.Stats(), p.spareMissed.Load()
-		if pool.MaxOpenConnections == 1 || pool.InUse == pool.MaxOpenConnections && missed != nil && time.Since(*missed) < spareRest {
+		pool, missed := db.Stats(), p.besideMissed.Load()
+		if pool.MaxOpenConnections == 1 || pool.InUse == pool.MaxOpenConnections && missed != nil && time.Since(*missed) < besideRest {
 			return nil
 		}
-		soon, cancel := context.WithTimeout(ctx, spareWait)
+		soon, cancel := context.WithTimeout(ctx, besideWait)
 		defer cancel()
 		conn, err := db.Conn(soon)
 		if err != nil {
 			now := time.Now()
-			p.spareMissed.Store(&now)
+			p.besideMissed.Store(&now)
 			return err
 		}
 		defer func() { _ = conn.Close() }()

@@ -32,8 +32,8 @@ type Table struct {
 	dialect dialect
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
 	events conns.Limit
-	// spareMissed is when the gate last got no second connection.
-	spareMissed atomic.Pointer[time.Time]
+	// besideMissed is when the gate last got no second connection.
+	besideMissed atomic.Pointer[time.Time]
 }
 
 var _ parked.Table = (*Table)(nil)

@@ -53,23 +53,36 @@ func TestMySQLDeadConnectionsInThePool(t *testing.T) {
 
 func TestMySQLClaimThatWaitedLocksNoGap(t *testing.T) {
 	t.Parallel()
-	b := dbtest.OpenMySQL(t, "innodb_lock_wait_timeout=20")
-	began := time.Now()
-	holder := dbtest.Claim(t, b, "1")
-	usual := time.Since(began)
-	waiter := make(chan idempotency.Tx)
-	go func() {
-		tx, _, _ := b.Claim(t.Context(), dbtest.Event)
-		waiter <- tx
-	}()
-	awaitClaims(t, b, 1)
-	b.Exec(t, fmt.Sprintf("do sleep(%f + 0.3)", usual.Seconds()))
-	require.NoError(t, holder.Rollback(t.Context()))
-	slow := <-waiter
-	require.NotNil(t, slow)
-	defer func() { require.NoError(t, slow.Rollback(t.Context())) }()
+	earlier := dbtest.Event
+	earlier.EventID = "0"
+	for name, claim := range map[string]func(ctx context.Context, store *sqlstore.Store) idempotency.Tx{
+		"Alone": func(ctx context.Context, store *sqlstore.Store) idempotency.Tx {
+			tx, _, _ := store.Claim(ctx, dbtest.Event)
+			return tx
+		},
+		"InABatch": func(ctx context.Context, store *sqlstore.Store) idempotency.Tx {
+			tx, _, _ := store.ClaimBatch(ctx, []idempotency.Claim{earlier, dbtest.Event})
+			return tx
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := dbtest.OpenMySQL(t, "innodb_lock_wait_timeout=20")
+			began := time.Now()
+			holder := dbtest.Claim(t, b, "1")
+			usual := time.Since(began)
+			waiter := make(chan idempotency.Tx)
+			go func() { waiter <- claim(t.Context(), b.Store) }()
+			awaitClaims(t, b, 1)
+			b.Exec(t, fmt.Sprintf("do sleep(%f + 0.3)", usual.Seconds()))
+			require.NoError(t, holder.Rollback(t.Context()))
+			slow := <-waiter
+			require.NotNil(t, slow)
+			defer func() { require.NoError(t, slow.Rollback(t.Context())) }()
 
-	require.NoError(t, dbtest.Claim(t, b, "2").Commit(t.Context(), nil))
+			require.NoError(t, dbtest.Claim(t, b, "2").Commit(t.Context(), nil))
+		})
+	}
 }
 
 func TestMySQLDeadlockIsReported(t *testing.T) {

@@ -1,0 +1,52 @@
+package handlertx_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+)
+
+// distantStore has the committed claims of an event's transaction, and takes a while to forget each.
+type distantStore struct {
+	idempotency.Operator
+	handlertx.Conn
+	forgotten int
+}
+
+func (*distantStore) ClaimedAt() time.Time { return time.Time{} }
+
+func (*distantStore) Lookup(context.Context, idempotency.Key) (*idempotency.Record, error) {
+	return &idempotency.Record{}, nil
+}
+
+func (s *distantStore) Forget(ctx context.Context, _ idempotency.Key) (bool, error) {
+	if wait.Sleep(ctx, 50*time.Millisecond) {
+		s.forgotten++
+	}
+	return true, ctx.Err()
+}
+
+func TestWithdrawHasTimeForALargeBatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &distantStore{}
+		e := (&handlertx.Levels{}).NewEvent(idempotency.Key{}, &handlertx.Session{}, store)
+		e.Others = make([]idempotency.Claim, limits.MaxBatchEvents-1)
+		e.Expose()
+		ctx, cancel := wait.Detached(t.Context())
+		defer cancel()
+
+		err := e.Withdraw(ctx, store)
+
+		require.ErrorIs(t, err, idempotency.ErrTxEnded)
+		require.Equal(t, limits.MaxBatchEvents, store.forgotten)
+	})
+}
