@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"log/slog"
+	"strconv"
 	"strings"
 	"time"
 
@@ -20,22 +21,28 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const atOnce = 8
-
-// A consumer notes each event in the database. Of all attempts, 15 % fail after their write.
-type consumer struct{ Broker, Topic, Driver, Address string }
+// A consumer notes each event in the database. Unless it takes batches, 15 % of all attempts fail after their write.
+type consumer struct {
+	Broker, Topic, Driver, Address string
+	AtOnce                         int
+	TakesBatches                   bool
+}
 
 func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	slog.SetLogLoggerLevel(slog.LevelWarn)
-	store, note, err := c.open(ctx)
+	store, exec, err := c.open(ctx)
 	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
 		return err
 	}
 	router := killtest.NewRouter(store, idempotency.WithRetries(0))
 	subscriber := parking.Subscriber("shop.note", c.subscriber(), parking.WithBackoff(200*time.Millisecond, time.Second))
+	if c.TakesBatches {
+		idempotency.AddBatchHandler(router, "note", c.Topic, subscriber, noteBatch(exec, random)) //nolint:contextcheck // Each message has a context.
+		return router.Run(ctx)
+	}
 	router.AddConsumerHandler("note", c.Topic, subscriber, func(msg *message.Message) error {
 		key, number, _ := strings.Cut(msg.UUID, "/")
-		if err := note(msg.Context(), key, number); err != nil {
+		if err := exec(msg.Context(), "insert into effect (event_key, number) values ("+key+", "+number+")"); err != nil {
 			return err
 		}
 		switch chance := random.IntN(100); {
@@ -50,25 +57,27 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 }
 
 func (c consumer) subscriber() brokers.Subscriber {
-	return killtest.Must(brokers.Keyed[c.Broker].Subscriber(brokers.Group{Name: c.Topic, AtOnce: atOnce, IsOrdered: true}))
+	return killtest.Must(brokers.Keyed[c.Broker].Subscriber(brokers.Group{Name: c.Topic, AtOnce: c.AtOnce, IsOrdered: true}))
 }
 
-// open returns a store, and a function that writes an effect.
-func (c consumer) open(ctx context.Context) (idempotency.Store, func(ctx context.Context, key, number string) error, error) {
+// execFunc joins the transaction of a message. It takes no arguments, because the databases have different placeholders.
+type execFunc func(ctx context.Context, statement string) error
+
+func (c consumer) open(ctx context.Context) (idempotency.Store, execFunc, error) {
 	if c.Driver == "mysql" {
 		db := killtest.Must(sql.Open(c.Driver, c.Address))
-		db.SetMaxOpenConns(atOnce + 1)
-		db.SetMaxIdleConns(atOnce + 1)
+		db.SetMaxOpenConns(c.AtOnce + 1)
+		db.SetMaxIdleConns(c.AtOnce + 1)
 		store, err := sqlstore.Open(ctx, db, sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted))
-		return store, func(ctx context.Context, key, number string) error {
-			_, err := store.DB().ExecContext(ctx, "insert into effect (event_key, number) values (?, ?)", key, number)
+		return store, func(ctx context.Context, statement string) error {
+			_, err := store.DB().ExecContext(ctx, statement)
 			return err
 		}, err
 	}
-	pool := killtest.Must(pgxpool.New(ctx, c.Address+"&pool_max_conns=9"))
+	pool := killtest.Must(pgxpool.New(ctx, c.Address+"&pool_max_conns="+strconv.Itoa(c.AtOnce+1)))
 	store, err := postgres.Open(ctx, pool)
-	return store, func(ctx context.Context, key, number string) error {
-		_, err := store.DB().Exec(ctx, "insert into effect (event_key, number) values ($1, $2)", key, number)
+	return store, func(ctx context.Context, statement string) error {
+		_, err := store.DB().Exec(ctx, statement)
 		return err
 	}, err
 }

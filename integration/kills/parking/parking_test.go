@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -31,12 +32,19 @@ func TestMain(m *testing.M) {
 
 func TestParking(t *testing.T) {
 	t.Parallel()
+	onAllServers(t, consumer{AtOnce: 8}, testParking)
+}
+
+func onAllServers(t *testing.T, settings consumer, test func(run *killtest.Run, c consumer)) {
+	t.Helper()
 	killtest.NeedBrokers(t)
 	for broker := range brokers.Keyed {
 		for _, driver := range []string{"pgx", "mysql"} {
 			t.Run(broker+"/"+driver, func(t *testing.T) {
 				t.Parallel()
-				testParking(killtest.Begin(t, 2), consumer{Broker: broker, Topic: killtest.NewName(), Driver: driver})
+				c := settings
+				c.Broker, c.Topic, c.Driver = broker, killtest.NewName(), driver
+				test(killtest.Begin(t, 2), c)
 			})
 		}
 	}
@@ -44,7 +52,7 @@ func TestParking(t *testing.T) {
 
 func testParking(run *killtest.Run, c consumer) {
 	run.Poll = 50 * time.Millisecond
-	publishNext := producer(run, c)
+	publishNext := producer(run, c, keys)
 	var crash func() error
 	c.Address, crash = startDatabase(run.T, c.Driver)
 	db := run.Open(c.Driver, c.Address)
@@ -111,24 +119,28 @@ func startDatabase(t *testing.T, driver string) (address string, crash func() er
 }
 
 // producer creates the topic, and returns a function that publishes the next event of some key. One time in ten, that function repeats
-// an event of the key afterwards.
-func producer(run *killtest.Run, c consumer) (publishNext func()) {
+// an event of the key afterwards. It is safe for concurrent use.
+func producer(run *killtest.Run, c consumer, keys int) (publishNext func() (eventID string, hasRepeated bool)) {
 	subscriber := c.subscriber()
 	require.NoError(run, errors.Join(subscriber.SubscribeInitialize(c.Topic), subscriber.Close()))
 	publisher := killtest.Must(brokers.Keyed[c.Broker].Publisher())
 	run.Cleanup(func() { require.NoError(run, publisher.Close()) })
-	send := func(key, number int) {
+	send := func(key, number int) (eventID string) {
 		msg := message.NewMessage(fmt.Sprintf("%d/%d", key, number), nil)
 		msg.Metadata.Set(brokers.KeyMetadata, strconv.Itoa(key))
 		run.AwaitTrue("the broker to take an event", func() bool { return publisher.Publish(c.Topic, msg) == nil })
+		return msg.UUID
 	}
-	var numbers [keys]int
-	return func() {
+	numbers, locks := make([]int, keys), make([]sync.Mutex, keys)
+	return func() (eventID string, hasRepeated bool) {
 		key := run.Random.IntN(keys)
-		send(key, numbers[key])
+		locks[key].Lock()
+		defer locks[key].Unlock()
+		eventID = send(key, numbers[key])
 		numbers[key]++
-		if run.Random.IntN(10) == 0 {
+		if hasRepeated = run.Random.IntN(10) == 0; hasRepeated {
 			send(key, max(0, numbers[key]-1-run.Random.IntN(3)))
 		}
+		return eventID, hasRepeated
 	}
 }

@@ -1,0 +1,219 @@
+package parking_test
+
+import (
+	"database/sql"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+const (
+	// A batch has one event of each key, so it needs many keys.
+	batchKeys, batchBacklog = 500, 400
+
+	// mostAtOnce keeps publishing short, so that the test does not miss the instances at work.
+	mostAtOnce = 100
+
+	// longestCall slows the instances, so that the backlog lasts and kills hit batches.
+	longestCall = 100 * time.Millisecond
+
+	// The handler reports these words for batches of several events.
+	entered, left = "entered", "left"
+)
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	onAllServers(t, consumer{AtOnce: 32, TakesBatches: true}, testBatches)
+}
+
+// testBatches crashes the database before every 10th kill. It goes on until enough kills have hit a batch.
+func testBatches(run *killtest.Run, c consumer) {
+	s := &batchScene{Run: run, publishNext: producer(run, c, batchKeys), events: make(map[fate]int), stuck: make(map[string]bool)}
+	var crash func() error
+	c.Address, crash = startDatabase(run.T, c.Driver)
+	s.db = run.Open(c.Driver, c.Address)
+	run.Exec(s.db, "create table effect (id serial primary key, event_key int, number int, batch_size int)")
+	run.Exec(s.db, "create table counter (id int primary key, events int)")
+	run.Exec(s.db, "insert into counter values (0, 0), (1, 0), (2, 0), (3, 0)")
+	dialect := map[string]sqlstore.Dialect{"pgx": sqlstore.PostgreSQL(), "mysql": sqlstore.MySQL()}[c.Driver]
+	s.table = killtest.Must(parking.TableOf(killtest.Must(sqlstore.Open(run.Context(), s.db, dialect, sqlstore.ForOperators()))))
+	// Even a short run needs both kinds of bad events, and enough others to outweigh the batches that those break.
+	for s.events[flaky] == 0 || s.events[hopeless] == 0 || s.events[healthy] < 3*batchBacklog {
+		s.publish(mostAtOnce)
+	}
+	fleet := run.StartFleet(2, c, nil)
+
+	var kills, hits, crashes int
+	for ; kills < run.Kills || 4*hits < run.Kills; kills++ {
+		require.Less(run, kills, 20+2*run.Kills, "the kills miss the batches")
+		if kills%10 == 0 {
+			s.awaitBatch(fleet)
+			require.NoError(run, crash())
+			crashes++
+		}
+		i := s.awaitBatch(fleet)
+		victim := fleet.Processes[i]
+		fleet.Replace(i)
+		if victim.Reports(entered) > victim.Reports(left) {
+			hits++
+		}
+	}
+	effects := s.events[healthy] + s.events[flaky]
+	run.Await("the last events", func() (any, bool) {
+		err := s.look()
+		return fmt.Sprint(s.now, err), err == nil && s.now.effects >= effects && s.now.parked == 0 && len(s.stuck) == s.events[hopeless]
+	})
+	for _, instance := range fleet.Processes {
+		instance.Stop()
+	}
+
+	inBatches := run.Count(s.db, "select count(*) from effect where batch_size > 1")
+	batches := run.Count(s.db, "select coalesce(round(sum(1e0 / batch_size)), 0) from effect where batch_size > 1")
+	run.Logf("events %v, %d duplicates; %d kills, %d in the handler of a batch; %d crashes of the database; %d%% of the effects in batches of %.1f",
+		s.events, s.duplicates, kills, hits, crashes, 100*inBatches/effects, float64(inBatches)/float64(batches))
+	run.Judge(effects, "select event_key, number from effect order by id", s.db)
+	require.Zero(run, run.Count(s.db, "select count(*) from counter c where events <> (select count(*) from effect where event_key % 4 = c.id)"), "wrong counters")
+	require.Greater(run, inBatches, effects/2, "most events ran alone, so this proves little")
+}
+
+// batchScene is the producer and the person on call.
+type batchScene struct {
+	*killtest.Run
+	db          *sql.DB
+	table       *parking.Table
+	publishNext func() (eventID string, hasRepeated bool)
+
+	events     map[fate]int
+	duplicates int
+	// stuck has the IDs of all events that have waited for a person.
+	stuck map[string]bool
+	now   progress
+}
+
+// awaitBatch waits for some progress, and returns an instance whose handler has a batch. A random pause follows, so that faults
+// also meet commits and acks.
+func (s *batchScene) awaitBatch(fleet *killtest.Fleet) (instance int) {
+	goal := s.now.effects + effectsAKill
+	s.Await("a batch", func() (any, bool) {
+		err := s.look()
+		// Stopped keys hold their events until their leases expire, so those are not a part of the backlog.
+		s.publish(min(s.now.effects+s.now.parked+batchBacklog-s.events[healthy], mostAtOnce))
+		instance = -1
+		for i, p := range fleet.Processes {
+			if p.Reports(entered) > p.Reports(left) {
+				instance = i
+			}
+		}
+		return fmt.Sprint(s.now, err), err == nil && s.now.effects >= goal && instance >= 0
+	})
+	s.Random.Sleep(s.Context(), longestCall/2)
+	return instance
+}
+
+// publish sends n events at once, because a producer that waits for each is slower than the instances.
+func (s *batchScene) publish(n int) {
+	var mu sync.Mutex
+	var sending sync.WaitGroup
+	for range n {
+		sending.Go(func() {
+			eventID, hasRepeated := s.publishNext()
+			mu.Lock()
+			defer mu.Unlock()
+			s.events[fateOf(eventID)]++
+			if hasRepeated {
+				s.duplicates++
+			}
+		})
+	}
+	sending.Wait()
+}
+
+// look reads the progress, and discards the events that wait for a person so that their keys go on.
+func (s *batchScene) look() error {
+	var id int64
+	var eventID, cause string
+	for {
+		err := s.db.QueryRowContext(s.Context(), "select id, event_id, error from idempotency_parked where state = 'stuck' limit 1").Scan(&id, &eventID, &cause)
+		if errors.Is(err, sql.ErrNoRows) {
+			return s.now.read(s.Run, s.db)
+		} else if err != nil {
+			return err
+		}
+		require.Equal(s, hopeless, fateOf(eventID), "event %s waits for a person: %s", eventID, cause)
+		s.stuck[eventID] = true
+		if _, err := s.table.Discard(s.Context(), id); err != nil {
+			return err
+		}
+	}
+}
+
+// A fate follows from the event ID, so the test and all instances agree on it.
+type fate string
+
+const (
+	healthy  fate = "healthy"
+	flaky    fate = "flaky"
+	hopeless fate = "hopeless"
+)
+
+func fateOf(eventID string) fate {
+	switch crc32.ChecksumIEEE([]byte(eventID)) % 499 {
+	case 0:
+		return hopeless
+	case 1:
+		return flaky
+	}
+	return healthy
+}
+
+// noteBatch returns a handler that writes a row for each event and adds to counters. Bad events fail after these writes. A flaky one
+// fails by chance, because each kill would reset a count, until the event had no retry left.
+func noteBatch(exec execFunc, random killtest.Random) func(msgs []*message.Message) error {
+	return func(msgs []*message.Message) (failure error) {
+		if len(msgs) > 1 {
+			killtest.Report(entered, "")
+			defer killtest.Report(left, "")
+		}
+		ctx, rows, counts := msgs[0].Context(), make([]string, len(msgs)), make(map[int]int)
+		for i, msg := range msgs {
+			key, number, _ := strings.Cut(msg.UUID, "/")
+			rows[i] = fmt.Sprintf("(%s, %s, %d)", key, number, len(msgs))
+			counts[killtest.Must(strconv.Atoi(key))%4]++
+			switch fateOf(msg.UUID) {
+			case hopeless:
+				failure = errors.Join(failure, idempotency.Permanent(errors.New("no such customer")))
+			case flaky:
+				if random.IntN(4) > 0 {
+					failure = errors.Join(failure, errors.New("out of paper"))
+				}
+			case healthy:
+			}
+		}
+		if err := exec(ctx, "insert into effect (event_key, number, batch_size) values "+strings.Join(rows, ", ")); err != nil {
+			return err
+		}
+		random.Sleep(ctx, longestCall)
+		// Transactions that lock the counters in one order cannot deadlock.
+		for _, id := range slices.Sorted(maps.Keys(counts)) {
+			if err := exec(ctx, fmt.Sprintf("update counter set events = events + %d where id = %d", counts[id], id)); err != nil {
+				return err
+			}
+		}
+		return failure
+	}
+}
