@@ -314,6 +314,20 @@ func TestSlotsOfBatches(t *testing.T) {
 		wait(step)
 	})
 
+	inBubble(t, "AreNotAwaited", func(t *testing.T) {
+		b, msgs := setupBatching(t), orders("a", "b")
+		b.then = inBatches(func([]*message.Message) error { return errPaper })
+		for _, msg := range msgs {
+			msg.SetContext(context.WithValue(t.Context(), struct{ IdempotencySlot bool }{}, func(isNeeded bool) {
+				if isNeeded {
+					<-t.Context().Done()
+				}
+			}))
+		}
+
+		require.Equal(t, "ack ack", replies(b.together(msgs...)))
+	})
+
 	inBubble(t, "AreKeptWhileManyBatchesHang", func(t *testing.T) {
 		b, s, release := setupBatching(t), &slots{lent: make(map[string]bool)}, make(chan struct{})
 		b.then = inBatches(func([]*message.Message) error { <-release; return nil })

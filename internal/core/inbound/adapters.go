@@ -43,9 +43,10 @@ func (s Slot) Lend() {
 	}
 }
 
-// TakeBack waits until the message has a slot again, or is recalled.
+// TakeBack takes the next free slot, so that the subscriber delivers no further message in it. It does not wait for that, because the
+// messages that have the slots may be waiting for this one, as in middleware that limits concurrency.
 func (s Slot) TakeBack() {
 	if s != nil {
-		s(true)
+		go s(true)
 	}
 }
