@@ -48,11 +48,14 @@ func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures
 	var flight inFlight
 	var handled atomic.Int64
 	var pause atomic.Pointer[func()]
+	var isDown atomic.Bool
 	pause.Store(new(func() {}))
 	router := killtest.NewRouter(store)
 	router.AddMiddleware(flight.count)
 	idempotency.AddBatchHandler(router, "note", topic, subscriber, func(msgs []*message.Message) error {
-		(*pause.Load())()
+		if (*pause.Load())(); isDown.Load() {
+			return idempotency.Unavailable(errors.New("another service is down"))
+		}
 		ids := make([]string, len(msgs))
 		for i, msg := range msgs {
 			ids[i] = msg.UUID
@@ -90,6 +93,12 @@ func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures
 	pause.Store(new(func() { <-time.After(2 * time.Second) }))
 	measure("a slow handler", after(handled.Load()+20*atOnce))
 	pause.Store(new(func() {}))
+	// The events of failed batches take their slots back, or each batch would make room for another.
+	outage, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+	defer cancel()
+	isDown.Store(true)
+	measure("an outage", func() bool { return outage.Err() != nil })
+	isDown.Store(false)
 	measure("the rest", after(events))
 
 	run.AwaitQuery(db, events, ordered.Count)
