@@ -103,12 +103,12 @@ func TestBatch(t *testing.T) {
 			msg.SetContext(context.WithValue(t.Context(), tenantKey{}, "tenant of "+msg.UUID))
 		}
 		var seen []string
-		var kept context.Context
+		var kept *message.Message
 		var afterCommit []string
 		b.then = inBatches(func(batch []*message.Message) (err error) {
 			for _, msg := range batch {
 				key, _ := idempotency.KeyFromContext(msg.Context())
-				seen, kept = append(seen, fmt.Sprint(key, ": ", msg.Context().Value(tenantKey{}))), msg.Context() //nolint:fatcontext // It is only kept.
+				seen, kept = append(seen, fmt.Sprint(key, ": ", msg.Context().Value(tenantKey{}))), msg
 				err = errors.Join(err, idempotency.AfterCommit(msg.Context(), func(context.Context) error {
 					<-time.After(step)
 					afterCommit = append(afterCommit, fmt.Sprint(key.EventID, " saw ", b.mem.Effects(), " ", replies(msgs)))
@@ -122,7 +122,7 @@ func TestBatch(t *testing.T) {
 
 		require.Equal(t, []string{"count/a: tenant of uuid of a", "count/b: tenant of uuid of b"}, seen)
 		require.Equal(t, []string{"a saw [lone a b] none none", "b saw [lone a b] none none"}, afterCommit)
-		_, err := idempotency.TxFromContext[any](kept)
+		_, err := idempotency.TxFromContext[any](kept.Context())
 		require.ErrorIs(t, err, idempotency.ErrTxEnded)
 	})
 

@@ -71,7 +71,7 @@ type Result struct {
 	Took event.Durations
 }
 
-// Try returns when the event's batch has ended. The caller must call leave after its attempt, because an event that has met no other
+// Try returns when the event's batch has ended. The caller must call leave after its attempt. An event that has met no other
 // runs alone, and the next batch gathers in the meantime.
 func (r *Runner) Try(h *Handler, m Member) (_ Result, leave func()) {
 	m.result, leave = Result{Size: 1}, func() {}
@@ -100,7 +100,7 @@ func (r *Runner) Try(h *Handler, m Member) (_ Result, leave func()) {
 }
 
 // mayJoin keeps out an event that has been in a batch or was parked, because it is likely to break another. It also keeps out a message
-// that a running handler has published in memory, because that handler may wait for it and hold what the batch needs.
+// that a running handler has published in memory. That handler may wait for it and hold what the batch needs.
 func (h *Handler) mayJoin(m *Member) bool {
 	return !m.Arrival.HasTriedBatch.Swap(true) && !m.Parker.IsRetry() && !handlerctx.From(m.Deadlines.Ctx).IsRunning() && !h.isUnsupported.Load()
 }

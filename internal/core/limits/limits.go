@@ -85,7 +85,7 @@ const (
 
 // These limits concern the handlers of AddBatchHandler.
 const (
-	// MaxBatchEvents leaves a handler 32 arguments for each event in one statement, even on SQLite. Larger batches are no faster.
+	// MaxBatchEvents leaves a handler 32 arguments for each event in one statement, even on SQLite. Larger batches gain little.
 	MaxBatchEvents = 1000
 	// MaxBatchBytes bounds the messages of a batch. MariaDB takes statements of 16 MB, in which some bytes count twice.
 	MaxBatchBytes = 4 << 20
