@@ -46,7 +46,7 @@ func (t *tx) Control(ctx context.Context, statements string) error {
 // IsGone implements [handlertx.Conn].
 func (t *tx) IsGone(context.Context) bool { return t.conn.Conn().PgConn().TxStatus() == 'I' }
 
-// MayDelayRelease implements [handlertx.Conn]. The status also shows a failure on the connection that [pgx.Rows] return.
+// MayDelayRelease implements [handlertx.Conn]. The status also shows failures that the session has not seen, such as those of a tracer.
 func (t *tx) MayDelayRelease() bool { return t.conn.Conn().PgConn().TxStatus() == 'T' }
 
 // Record implements [handlertx.Conn].

@@ -53,7 +53,7 @@ func TestEventsOneByOne(t *testing.T) {
 		reason   string
 	}{
 		"Subscriber":   {false, step, "its subscriber delivers too few at once"},
-		"OneKey":       {true, step, "the same ordering key"},
+		"OneKey":       {true, step, "give them different ordering keys"},
 		"NotAtLowRate": {true, 10 * step, ""},
 	} {
 		inBubble(t, "BecauseTheyNeverMeet/"+name, func(t *testing.T) {

@@ -31,8 +31,8 @@ import (
 const (
 	events, payloadBytes, partitions, atOnce = 1_000_000, 256, 4, 256
 
-	// The payloads alone are four times as large, and a leak of 64 bytes for each event would exceed this bound.
-	maxHeap = 64 << 20
+	// Sarama's buffers take about half of this. A leak of 64 bytes for each event would exceed it.
+	maxHeap = 96 << 20
 	// Two batches lend their slots, and a third keeps them. The rest is for messages that have ended and are not acked yet.
 	maxInFlight = 8 * atOnce
 )

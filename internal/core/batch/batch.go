@@ -127,7 +127,7 @@ func (r *Runner) end(h *Handler, b *batch, members []*Member) {
 	if areKeptApart := h.queue.end(b, len(members)); !areKeptApart {
 		return
 	}
-	advice := "they have the same ordering key or none, or the subscriber's n is too low; see docs/guides/batches.md"
+	advice := "give them different ordering keys, and let the subscriber deliver many at once; see docs/guides/batches.md"
 	if members[0].slot == nil {
 		advice = "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	}
