@@ -155,10 +155,7 @@ func (a *assignment) start(e *event) {
 // settle marks what is finished. It returns the next event with the same key.
 func (a *assignment) settle(r result) (next *event) {
 	next = a.events.end(r.event, r.succeeded)
-	// The events of a batch finish together, and one mark covers them all.
-	if len(a.finished) == 0 {
-		a.save()
-	}
+	a.save()
 	return next
 }
 
@@ -182,7 +179,6 @@ func (a *assignment) reportDelay() {
 // leave waits for handlers that finish soon.
 func (a *assignment) leave() {
 	a.events.stop()
-	defer a.save()
 	timeout := time.After(grace)
 	for len(a.events.inProgress) > 0 {
 		select {
