@@ -3,6 +3,7 @@ package pgserver
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -34,13 +35,17 @@ func New(dir, host string) (*Server, error) {
 	return &Server{dir, host, port}, err
 }
 
-// FreePort returns a port that no server has.
-func FreePort(host string) (int, error) {
-	listener, err := net.Listen("tcp", host+":0")
-	if err != nil {
-		return 0, err
+// FreePort returns a port that no server has. It lies below those of outgoing connections, one of which could take it before the
+// server starts.
+func FreePort(host string) (port int, err error) {
+	for range 100 {
+		port = 22_000 + rand.N(10_000) //nolint:gosec // A port is not a secret.
+		var listener net.Listener
+		if listener, err = net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(port))); err == nil {
+			return port, listener.Close()
+		}
 	}
-	return listener.Addr().(*net.TCPAddr).Port, listener.Close()
+	return 0, err
 }
 
 // Init makes the files of the server, with more lines for postgresql.conf.

@@ -65,7 +65,7 @@ func TestPrometheus(t *testing.T) {
 	s.publish(t, "broken", "content")
 
 	for _, query := range []string{
-		`idempotency_attempts_total{outcome="processed"} == 1`,
+		`idempotency_attempts_total{subscriber="shipping", outcome="processed"} == 1`,
 		`idempotency_attempts_total{subscriber="shipping", topic="orders", outcome="duplicate"} == 2`,
 		`idempotency_attempts_total{outcome="conflict"} == 1`,
 		`idempotency_attempts_total{outcome="retried"} == 1`,
@@ -138,6 +138,8 @@ func startService(t *testing.T, network *nettest.Network) *service {
 
 	m := metrics.New(open(), retention)
 	s.observer = idempotency.WithObserver(m.Observe)
+	// The panel of batches needs one.
+	m.Observe(t.Context(), idempotency.Result{Outcome: idempotency.Processed, Key: idempotency.Key{SubscriberID: "views"}, BatchSize: 200})
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(m)
 	server := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
