@@ -39,7 +39,7 @@ func New(dir, host string) (*Server, error) {
 // server starts.
 func FreePort(host string) (port int, err error) {
 	for range 100 {
-		port = 22_000 + rand.N(10_000) //nolint:gosec // A port is not a secret.
+		port = 22_000 + rand.N(10_000)
 		var listener net.Listener
 		if listener, err = net.Listen("tcp", net.JoinHostPort(host, strconv.Itoa(port))); err == nil {
 			return port, listener.Close()
