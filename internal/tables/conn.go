@@ -3,6 +3,7 @@ package tables
 import (
 	"context"
 	"database/sql"
+	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
@@ -51,6 +52,16 @@ func (c Conn) Read(ctx context.Context, query string, args []any, scan func(rows
 		return scan(rows)
 	})
 }
+
+// Rows are those of pgx or of database/sql.
+type Rows interface {
+	Next() bool
+	Scan(dest ...any) error
+	Err() error
+}
+
+// LastStatement returns the statement at the end of a text. A semicolon at the end of a line separates statements.
+func LastStatement(text string) string { return text[strings.LastIndex(text, ";\n")+1:] }
 
 // InTx runs do between BEGIN and COMMIT.
 func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -119,7 +118,7 @@ func (t *Table) queryRecords(ctx context.Context, conn tables.Conn, batch []idem
 
 // queryRecord sends only the last statement of [Statements.Record], because the one before would roll back.
 func (t *Table) queryRecord(ctx context.Context, conn tables.Conn, key idempotency.Key) (*idempotency.Record, error) {
-	rows, err := conn.QueryContext(ctx, t.Record[strings.LastIndex(t.Record, ";\n")+1:], key.SubscriberID, key.EventID) //nolint:rowserrcheck // ReadRecord checks it.
+	rows, err := conn.QueryContext(ctx, tables.LastStatement(t.Record), key.SubscriberID, key.EventID) //nolint:rowserrcheck // ReadRecord checks it.
 	if err != nil {
 		return nil, err
 	}

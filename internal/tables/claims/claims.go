@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -55,7 +54,7 @@ func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) 
 	}
 	for _, statement := range statements {
 		err := tables.UntilFree(ctx, func() error {
-			_, err := conn.ExecContext(ctx, "explain "+statement.text[strings.LastIndex(statement.text, ";\n")+1:], statement.args...)
+			_, err := conn.ExecContext(ctx, "explain "+tables.LastStatement(statement.text), statement.args...)
 			return err
 		})
 		if err != nil {

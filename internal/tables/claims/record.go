@@ -19,16 +19,9 @@ func (t *Table) Lookup(ctx context.Context, key idempotency.Key) (record *idempo
 	return record, tables.Describe("look up an event", err)
 }
 
-// Rows are those of pgx or of database/sql.
-type Rows interface {
-	Next() bool
-	Scan(dest ...any) error
-	Err() error
-}
-
 // ReadRecord reads what [Statements.Record] returns. Without a claim, the record is nil. With hasStandbys, call
 // [tables.AwaitStandbys] before the duplicate is acked.
-func ReadRecord(rows Rows, key idempotency.Key) (record *idempotency.Record, hasStandbys bool, err error) {
+func ReadRecord(rows tables.Rows, key idempotency.Key) (record *idempotency.Record, hasStandbys bool, err error) {
 	for rows.Next() {
 		r := &idempotency.Record{Claim: idempotency.Claim{Key: key}}
 		// uuid is null if the event has no stored messages.

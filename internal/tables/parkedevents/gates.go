@@ -34,15 +34,8 @@ func (p *Table) GatesFrom(ctx context.Context) *Gates {
 // Args returns the arguments of [Statements.Gates].
 func (g *Gates) Args() []any { return []any{g.pairs} }
 
-// Rows are those of pgx or of database/sql.
-type Rows interface {
-	Next() bool
-	Scan(dest ...any) error
-	Err() error
-}
-
 // Read answers the gates. If the query has further columns before its own, Read scans them into before.
-func (g *Gates) Read(rows Rows, before ...any) error {
+func (g *Gates) Read(rows tables.Rows, before ...any) error {
 	var event string
 	var isClosed bool
 	for columns := append(before, &event, &isClosed); rows.Next(); {
