@@ -12,11 +12,11 @@ import (
 	"context"
 	"flag"
 	"hash/crc32"
-	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -32,6 +32,8 @@ var (
 	killsFlag = flag.Int("kills", 0, "number of kills in each test; 0 makes each test short")
 	seedFlag  = flag.Uint64("seed", 1, "seed of all random choices; 0 chooses a new one")
 )
+
+var raceReport = regexp.MustCompile(`(?s)WARNING: DATA RACE.*?={18}\n`)
 
 // Run is a test with kills.
 type Run struct {
@@ -66,8 +68,10 @@ func Begin(t *testing.T, kills int) *Run {
 	r.log = Must(os.OpenFile(filepath.Join(t.TempDir(), "log"), os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600))
 	t.Cleanup(func() {
 		if t.Failed() {
-			Must(r.log.Seek(0, io.SeekStart))
-			Must(io.Copy(t.Output(), r.log))
+			log := Must(os.ReadFile(r.log.Name()))
+			Must(t.Output().Write(log))
+			// The report of a race is repeated at the end, because CI may show only the last lines of a long log.
+			Must(t.Output().Write(raceReport.Find(log)))
 		}
 		require.NoError(t, r.log.Close())
 	})
