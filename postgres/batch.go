@@ -20,8 +20,7 @@ var _ idempotency.BatchStore = (*Store)(nil)
 // If the pool has PrepareConn or BeforeAcquire, it returns [errors.ErrUnsupported]. Such a hook may set the tenant of one event, which
 // would then apply to the others.
 func (s *Store) ClaimBatch(ctx context.Context, batch []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
-	//nolint:staticcheck // Users may still set BeforeAcquire.
-	if config := s.pool.Config(); config.PrepareConn != nil || config.BeforeAcquire != nil {
+	if s.preparesSessions {
 		return nil, nil, fmt.Errorf("postgres: %w: the pool's PrepareConn or BeforeAcquire may prepare a session for one event; use a pool without them", errors.ErrUnsupported)
 	}
 	held, records, err := s.claims.ClaimBatch(ctx, s, batch, func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
