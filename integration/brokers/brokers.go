@@ -32,7 +32,7 @@ var All = map[string]Broker{
 	"rabbitmq": {
 		Publisher: func() (message.Publisher, error) { return amqpmessage.NewPublisher(amqpConfig()) },
 		Subscriber: func(_ string, instances int) (message.Subscriber, error) {
-			return amqpmessage.ParallelByKey(amqpConfig(), AtOnce/instances, func(msg *message.Message) string { return msg.UUID }, nil)
+			return amqpmessage.ParallelByKey(amqpConfig(), AtOnce/instances, uuid, nil)
 		},
 	},
 }
@@ -41,12 +41,7 @@ var All = map[string]Broker{
 // atOnce events at once. If that is 0, the subscriber is the one of watermill-kafka.
 func Kafka(partitions int32, atOnce int) Broker {
 	return Broker{
-		Publisher: func() (message.Publisher, error) {
-			return kafka.NewPublisher(kafka.PublisherConfig{
-				Brokers: kafkaAddresses(), OverwriteSaramaConfig: kafkaConfig(),
-				Marshaler: kafka.NewWithPartitioningMarshaler(func(_ string, msg *message.Message) (string, error) { return msg.UUID, nil }),
-			}, nil)
-		},
+		Publisher: func() (message.Publisher, error) { return newKafkaPublisher(uuid) },
 		Subscriber: func(topic string, instances int) (message.Subscriber, error) {
 			config := kafka.SubscriberConfig{
 				Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: topic, OverwriteSaramaConfig: kafkaConfig(),
@@ -63,6 +58,8 @@ func Kafka(partitions int32, atOnce int) Broker {
 		},
 	}
 }
+
+func uuid(msg *message.Message) string { return msg.UUID }
 
 func kafkaAddresses() []string { return strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",") }
 

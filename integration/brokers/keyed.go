@@ -38,12 +38,7 @@ type KeyedBroker struct {
 // Keyed are the brokers by name.
 var Keyed = map[string]KeyedBroker{
 	"kafka": {
-		Publisher: func() (message.Publisher, error) {
-			return kafka.NewPublisher(kafka.PublisherConfig{
-				Brokers: kafkaAddresses(), OverwriteSaramaConfig: kafkaConfig(),
-				Marshaler: kafka.NewWithPartitioningMarshaler(func(_ string, msg *message.Message) (string, error) { return key(msg), nil }),
-			}, nil)
-		},
+		Publisher: func() (message.Publisher, error) { return newKafkaPublisher(key) },
 		Subscriber: func(group Group) (Subscriber, error) {
 			subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 				Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: group.Name, OverwriteSaramaConfig: kafkaConfig(),
