@@ -35,11 +35,11 @@ func TestTableListsEveryOption(t *testing.T) {
 		}
 	}
 
-	firstCells := regexp.MustCompile(`(?m)^\|[^|]+`).FindAllString(pages(t)["docs/guides/options.md"], -1)
+	firstCells := regexp.MustCompile(`(?m)^\|[^|]+`).FindAllString(pages(t)["docs/options.md"], -1)
 	listed := regexp.MustCompile(`\b[a-z]+\.\w+`).FindAllString(strings.Join(firstCells, ""), -1)
 
 	require.NotEmpty(t, exported)
-	require.ElementsMatch(t, exported, listed, "docs/guides/options.md must list each option once")
+	require.ElementsMatch(t, exported, listed, "docs/options.md must list each option once")
 }
 
 // sources returns the text of the library's files that match a pattern, without tests.

@@ -1,6 +1,6 @@
 //go:build !docs
 
-// Package docs tests the documentation. The code of its pages runs on PostgreSQL and RabbitMQ.
+// Package docs tests the documentation. The code of its pages runs on PostgreSQL, Kafka and RabbitMQ.
 package docs
 
 import (
@@ -33,7 +33,7 @@ const root = "../.."
 
 var (
 	fence      = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
-	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|import) `)
+	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|var) `)
 	declared   = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
 )
 
@@ -48,11 +48,11 @@ func TestCodeBlocks(t *testing.T) {
 			code := text[at[2]:at[3]]
 			line := 1 + strings.Count(text[:at[2]], "\n")
 			switch {
-			case strings.HasPrefix(code, "package main"): // see TestREADME
-			case strings.HasPrefix(code, "import"):
-				overlay.add(t, name, line, strings.ReplaceAll(code, "\t\"", "\t_ \""))
+			case strings.Contains(code, "\nfunc main() {"): // Other tests run whole programs.
+			case strings.HasPrefix(code, "package main"): // A whole file must compile with its own imports.
+				overlay.addFile(t, position(t, name, line)+strings.Replace(code, "main", "docs", 1))
 			default:
-				overlay.add(t, name, line, code)
+				overlay.addBlock(t, position(t, name, line), code)
 			}
 		}
 	}
@@ -66,10 +66,10 @@ func TestCodeBlocks(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
-// TestREADME runs the program of the README.
-func TestREADME(t *testing.T) {
+// TestFirstConsumer runs the program of the guide "A first consumer".
+func TestFirstConsumer(t *testing.T) {
 	t.Parallel()
-	run := build(t, "README.md", strings.NewReplacer())
+	run := build(t, "docs/guides/first-consumer.md", strings.NewReplacer())
 
 	lines, stop := run(nil)
 
@@ -162,7 +162,7 @@ func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env 
 func TestTroubleshooting(t *testing.T) {
 	t.Parallel()
 	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*/*.go", "internal/*/*/*/*.go"), "")
-	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/guides/troubleshooting.md"], -1)
+	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/troubleshooting.md"], -1)
 	require.Greater(t, len(rows), 10)
 	for _, row := range rows {
 		begin := strings.Join(strings.Fields(row[1])[:3], " ") // the code may put the rest together
@@ -202,34 +202,6 @@ func TestVersions(t *testing.T) {
 	for _, image := range regexp.MustCompile(`image: (?:\w+/)?(\w+):(\d+(?:\.\d+)?)`).FindAllStringSubmatch(string(services), -1) {
 		if !regexp.MustCompile(`(?im)^\| ` + image[1] + `\w* \|.* ` + regexp.QuoteMeta(image[2]) + `\b`).MatchString(page) {
 			t.Errorf("docs/versions.md lacks %s %s", image[1], image[2])
-		}
-	}
-}
-
-// TestLinks follows the links between pages.
-func TestLinks(t *testing.T) {
-	t.Parallel()
-	link := regexp.MustCompile(`\]\(([^):#]*)(#[^)]*)?\)`)
-	heading := regexp.MustCompile(`(?m)^#+ (.+)$`)
-	punctuation := regexp.MustCompile(`[^\w -]`)
-	for name, text := range pages(t) {
-		for _, match := range link.FindAllStringSubmatch(fence.ReplaceAllString(text, ""), -1) {
-			target := filepath.Join(root, filepath.Dir(name), match[1])
-			if match[1] == "" {
-				target = filepath.Join(root, name)
-			}
-			_, err := os.Stat(target)
-			require.NoError(t, err, "%s links to %s", name, match[0])
-			if match[2] == "" {
-				continue
-			}
-			linked, err := os.ReadFile(target)
-			require.NoError(t, err)
-			var anchors []string
-			for _, h := range heading.FindAllStringSubmatch(string(linked), -1) {
-				anchors = append(anchors, "#"+strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
-			}
-			require.Contains(t, anchors, match[2], "%s links to %s", name, match[0])
 		}
 	}
 }
@@ -279,8 +251,16 @@ func newOverlay(t *testing.T) *overlay {
 	return o
 }
 
-// add adds a block of code. Statements become a function.
-func (o *overlay) add(t *testing.T, page string, line int, code string) {
+// position returns the directive that makes the compiler report its errors at the line of a page.
+func position(t *testing.T, page string, line int) string {
+	t.Helper()
+	file, err := filepath.Abs(filepath.Join(root, page))
+	require.NoError(t, err)
+	return fmt.Sprintf("//line %s:%d\n", file, line)
+}
+
+// addBlock adds a block of code with the imports that it uses. Statements become a function.
+func (o *overlay) addBlock(t *testing.T, position, code string) {
 	t.Helper()
 	var file strings.Builder
 	file.WriteString("package docs\n")
@@ -289,7 +269,6 @@ func (o *overlay) add(t *testing.T, page string, line int, code string) {
 			fmt.Fprintf(&file, "import %s %q\n", name, imported)
 		}
 	}
-	position := fmt.Sprintf("//line %s:%d\n", filepath.Join(o.dir, root, page), line)
 	if isTopLevel.MatchString(code) {
 		file.WriteString(position + code)
 	} else {
@@ -299,9 +278,14 @@ func (o *overlay) add(t *testing.T, page string, line int, code string) {
 		}
 		file.WriteString("}\n")
 	}
+	o.addFile(t, file.String())
+}
+
+func (o *overlay) addFile(t *testing.T, code string) {
+	t.Helper()
 	name := fmt.Sprintf("block%d_test.go", len(o.Replace))
 	o.Replace[filepath.Join(o.dir, name)] = filepath.Join(o.temporary, name)
-	require.NoError(t, os.WriteFile(filepath.Join(o.temporary, name), []byte(file.String()), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(o.temporary, name), []byte(code), 0o600))
 }
 
 func (o *overlay) write(t *testing.T) string {

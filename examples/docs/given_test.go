@@ -10,13 +10,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log"
 	"log/slog"
-	"math"
 	"net/http"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,7 +28,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
 	"github.com/ThreeDotsLabs/watermill-redisstream/pkg/redisstream"
-	wsql3 "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
 	wsql "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/components/requestreply"
@@ -37,6 +36,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/google/uuid"
+	"github.com/google/wire"
 	pgx "github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -52,7 +52,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
-	gormmysql "gorm.io/driver/mysql"
+	"go.uber.org/fx"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 
@@ -63,7 +63,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/otel"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -72,7 +71,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, gormmysql.New, log.Fatal, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, math.NaN, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, otel.Middleware, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher, wsql3.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, metrics.New, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, signal.Notify, syscall.SIGTERM, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -88,19 +87,15 @@ var (
 	handle     message.NoPublishHandlerFunc
 	payload    []byte
 	url        string
-	js         client.JetStreamContext
 	order      Order
 	labels     interface {
 		Create(ctx context.Context, orderID string) error
 	}
 	processorConfig cqrs.EventProcessorConfig
-	box             *outbox.Outbox
 	sqlDB           *sql.DB
-	busConfig       cqrs.EventBusConfig
 	viewPool        *pgxpool.Pool
 	retention       time.Duration
 	onCall          []string
-	m               *metrics.Metrics
 )
 
 type Order struct {
@@ -121,44 +116,14 @@ func TestOrderVersion(t *testing.T) {
 	require.ErrorIs(t, err, idempotency.ErrMissingKey)
 }
 
-func TestTwoEventsCreateOneLabel(t *testing.T) {
-	t.Parallel()
-	pool := newPool(t, "create table label (order_id text unique)")
-	process := newProcess(t, pool, createLabel)
-
-	require.NoError(t, process("placed", `{"id": "O-104"}`))
-	require.NoError(t, process("placed-again", `{"id": "O-104"}`))
-
-	require.Equal(t, "1", query(t, pool, "select count(*)::text from label"))
-}
-
-const orderStatus = "create table order_status (order_id text primary key, status text, version int not null default 0)"
-
 func TestEventsThatAreOutOfDateAreIgnored(t *testing.T) {
 	t.Parallel()
-	for name, update := range map[string]func(context.Context, *postgres.DB, Order) error{"updateStatus": updateStatus, "applyNext": applyNext} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			pool := newPool(t, orderStatus)
-			process := newProcess(t, pool, update)
+	pool := newPool(t, "create table order_status (order_id text primary key, status text, version int not null)")
+	process := newProcess(t, pool, updateStatus)
 
-			require.NoError(t, process("1", `{"id": "O-104", "status": "placed", "version": 1}`))
-			require.NoError(t, process("2", `{"id": "O-104", "status": "paid", "version": 2}`))
-			require.NoError(t, process("1-again", `{"id": "O-104", "status": "placed", "version": 1}`))
-
-			require.Equal(t, "paid", query(t, pool, "select status from order_status"))
-		})
-	}
-}
-
-func TestEventThatIsTooEarlyIsProcessedLater(t *testing.T) {
-	t.Parallel()
-	pool := newPool(t, orderStatus)
-	process := newProcess(t, pool, applyNext)
-
-	require.ErrorContains(t, process("2", `{"id": "O-104", "status": "paid", "version": 2}`), "too early")
 	require.NoError(t, process("1", `{"id": "O-104", "status": "placed", "version": 1}`))
 	require.NoError(t, process("2", `{"id": "O-104", "status": "paid", "version": 2}`))
+	require.NoError(t, process("1-again", `{"id": "O-104", "status": "placed", "version": 1}`))
 
 	require.Equal(t, "paid", query(t, pool, "select status from order_status"))
 }
@@ -235,12 +200,11 @@ func write(ctx context.Context, effect string) error {
 
 func newRouter(t *testing.T, store idempotency.Store) (*message.Router, *gochannel.GoChannel) {
 	t.Helper()
-	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
-	require.NoError(t, err)
+	router := newPlainRouter(t)
 	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	idem.Install(router)
-	return router, gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
+	return router, newBlockingBroker()
 }
 
 // publish runs the router until it has acked the events or commands.

@@ -2,7 +2,10 @@
 package install
 
 import (
+	"net/http/cgi"
+	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"strings"
@@ -49,19 +52,6 @@ func TestInstall(t *testing.T) {
 		}
 	})
 
-	t.Run("README", func(t *testing.T) {
-		t.Parallel()
-		readme, err := os.ReadFile(filepath.Join(root, "README.md"))
-		require.NoError(t, err)
-		_, code, _ := strings.Cut(string(readme), "```go\n")
-		code, _, _ = strings.Cut(code, "```")
-		p := user.NewProgram(t)
-		p.Get(t, user.Commit, library)
-		p.Write(t, code)
-		p.Go(t, "mod", "tidy")
-		p.Go(t, "build")
-	})
-
 	// A program that requires two modules does not build if a package has moved from one to the other.
 	t.Run("Upgrade", func(t *testing.T) {
 		t.Parallel()
@@ -76,6 +66,51 @@ func TestInstall(t *testing.T) {
 		p.Get(t, user.Commit, used...)
 		p.Build(t, used...)
 	})
+}
+
+// TestREADME runs the README's commands as they stand, and builds the first program of the manual with them.
+func TestREADME(t *testing.T) {
+	t.Parallel()
+	for name, locate := range map[string]func(t *testing.T, repository string) string{"Clone": clone, "GitURL": serve} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			user := installtest.NewUser(t, root)
+			p := user.NewProgram(t)
+			p.Write(t, block(t, "docs/guides/first-consumer.md", "package main"))
+			commands := strings.Replace(block(t, "README.md", "git config"), "/path/to/clone", locate(t, user.Repository), 1)
+
+			p.Shell(t, commands+"go mod tidy; go build; go get "+library+"/kafkamessage "+library+"/metrics")
+
+			require.Contains(t, p.Go(t, "list", "-m", library), user.Commit[:12])
+		})
+	}
+}
+
+// block returns the code block of a page that begins with the given text.
+func block(t *testing.T, page, begin string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, page))
+	require.NoError(t, err)
+	_, code, found := strings.Cut(string(text), "\n"+begin)
+	require.True(t, found, "%s has no block that begins with %q", page, begin)
+	code, _, _ = strings.Cut(code, "```")
+	return begin + code
+}
+
+func clone(t *testing.T, repository string) (folder string) {
+	t.Helper()
+	folder = t.TempDir()
+	installtest.Run(t, folder, nil, "git", "clone", "--quiet", repository, ".")
+	return folder
+}
+
+func serve(t *testing.T, repository string) (url string) {
+	t.Helper()
+	git, err := exec.LookPath("git")
+	require.NoError(t, err)
+	server := httptest.NewServer(&cgi.Handler{Path: git, Args: []string{"http-backend"}, Env: []string{"GIT_PROJECT_ROOT=" + filepath.Dir(repository), "GIT_HTTP_EXPORT_ALL=1"}})
+	t.Cleanup(server.Close)
+	return server.URL + "/" + filepath.Base(repository)
 }
 
 // released returns the packages and commands of all modules that the go command can install. It refuses those with a replace

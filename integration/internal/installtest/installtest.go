@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,7 +26,9 @@ const (
 type User struct {
 	// Commit has the files of the checkout.
 	Commit string
-	env    []string
+	// Repository is the folder of the git repository that has the commit.
+	Repository string
+	env        []string
 }
 
 // NewUser commits the files of the checkout to a temporary repository, which the user's git takes for the published one.
@@ -45,7 +48,7 @@ func NewUser(t *testing.T, root string) User {
 	git("commit", "--quiet", "--allow-empty", "--message=test")
 
 	cache, proxy, _ := strings.Cut(strings.TrimSpace(Run(t, root, nil, "go", "env", "GOMODCACHE", "GOPROXY")), "\n")
-	return User{Commit: git("rev-parse", "HEAD"), env: []string{
+	return User{Commit: git("rev-parse", "HEAD"), Repository: repository, env: []string{
 		"GOWORK=off",
 		"GOFLAGS=-modcacherw -trimpath", // deletes modules with the test, and reuses what earlier tests have compiled
 		"GOMODCACHE=" + t.TempDir(),
@@ -105,6 +108,13 @@ func (p Program) AllowFirstRelease(t *testing.T) {
 func (p Program) Go(t *testing.T, args ...string) string {
 	t.Helper()
 	return Run(t, p.Dir, p.env, "go", args...)
+}
+
+// Shell runs commands in the module, as a user who has not configured git or the go command for the library.
+func (p Program) Shell(t *testing.T, script string) {
+	t.Helper()
+	unconfigured := []string{"GOPRIVATE=", "GIT_CONFIG_COUNT=0", "GIT_CONFIG_GLOBAL=" + filepath.Join(t.TempDir(), "gitconfig")}
+	Run(t, p.Dir, slices.Concat(p.env, unconfigured), "sh", "-ec", script)
 }
 
 // Run returns what a command prints.

@@ -18,7 +18,7 @@ import (
 // TestPrivileges runs a service whose role has the privileges in the guide and no others.
 func TestPrivileges(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../../docs/guides/tables.md")
+	guide, err := os.ReadFile("../../../docs/tables.md")
 	require.NoError(t, err)
 	grants := regexp.MustCompile("(?s)```sql\n(create role.*?)```").FindSubmatch(guide)
 	require.NotNil(t, grants)

@@ -12,7 +12,7 @@ import (
 
 func TestManualHasTheDifferences(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/guides/repositories.md")
+	page, err := os.ReadFile("../../../docs/limits.md")
 	require.NoError(t, err)
 
 	var rows []string

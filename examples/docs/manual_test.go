@@ -1,0 +1,115 @@
+//go:build !docs
+
+package docs
+
+import (
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const glossary = "docs/how-it-works.md"
+
+var (
+	link    = regexp.MustCompile(`(!?)\[([^\]]*)\]\(([^):#]*)(?:#([^)]*))?\)`)
+	heading = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	anyCode = regexp.MustCompile("(?ms)^```.*?^```$")
+
+	// notProse matches code, headings, pictures and the targets of links.
+	notProse = regexp.MustCompile("(?m)`[^`]*`|^#.*|!\\[[^\\]]*|<[^>]*>|\\([^ )]*[./#][^ )]*\\)")
+
+	// terms has the spellings of each term, by its anchor in the glossary.
+	terms = map[string]string{
+		"event-id":      `event\sIDs?`,
+		"subscriber-id": `subscriber\sIDs?`,
+		"claim":         `claims?`,
+		"held":          `held`,
+		"ordering-key":  `ordering\skeys?`,
+		"parked":        `parked|parking`,
+	}
+)
+
+func TestLinksHaveTheTitlesOfTheirTargets(t *testing.T) {
+	t.Parallel()
+	for name, text := range pages(t) {
+		for _, match := range link.FindAllStringSubmatch(anyCode.ReplaceAllString(text, ""), -1) {
+			label, target, anchor := strings.Join(strings.Fields(match[2]), " "), path.Join(path.Dir(name), match[3]), match[4]
+			if match[3] == "" {
+				target = name
+			}
+			linked, err := os.ReadFile(filepath.Join(root, target))
+			require.NoError(t, err, "%s has the link %s", name, match[0])
+
+			switch {
+			case path.Ext(target) != ".md", target == "README.md" && anchor == "":
+			case target == glossary && terms[anchor] != "":
+				assert.NotEmpty(t, titleAt(string(linked), anchor), "%s has the link %s", name, match[0])
+				assert.Regexp(t, `(?i)^(`+terms[anchor]+`)$`, label, name)
+			default:
+				assert.Equal(t, titleAt(string(linked), anchor), strings.ToLower(label), "%s has the link %s", name, match[0])
+			}
+		}
+	}
+}
+
+// titleAt returns the heading of an anchor, or the page's title for an empty one, in lower case and without the number of a step.
+func titleAt(page, anchor string) string {
+	for _, match := range heading.FindAllStringSubmatch(anyCode.ReplaceAllString(page, ""), -1) {
+		title := strings.ToLower(match[1])
+		if anchor == "" || anchor == strings.ReplaceAll(regexp.MustCompile(`[^\w -]`).ReplaceAllString(title, ""), " ", "-") {
+			return strings.TrimLeft(title, "0123456789. ")
+		}
+	}
+	return ""
+}
+
+func TestFirstUseOfEachTermIsALink(t *testing.T) {
+	t.Parallel()
+	for name, text := range prose(t) {
+		if name == glossary {
+			continue
+		}
+		for _, spellings := range terms {
+			if at := regexp.MustCompile(`(?i)\b(` + spellings + `)\b`).FindStringIndex(text); at != nil {
+				before := text[:at[0]]
+				assert.Greater(t, strings.LastIndex(before, "["), strings.LastIndex(before, "]"), "%s must link its first %q to %s", name, text[at[0]:at[1]], glossary)
+			}
+		}
+	}
+}
+
+func TestEachKeyHasAKind(t *testing.T) {
+	t.Parallel()
+	key := regexp.MustCompile(`(?i)(\w+)\W+keys?\b`)
+	for name, text := range prose(t) {
+		for _, match := range key.FindAllStringSubmatch(text, -1) {
+			assert.Regexp(t, `(?i)^(ordering|shard|operation|idempotency|record|primary|unique)$`, match[1], "%s must say which key %q means", name, match[0])
+		}
+	}
+}
+
+func TestGuidesHaveAtMostThreeTraps(t *testing.T) {
+	t.Parallel()
+	for name, text := range pages(t) {
+		_, traps, _ := strings.Cut(text, "\n## Traps\n")
+		assert.LessOrEqual(t, strings.Count(traps, "\n- "), 3, "move the rarest traps of %s to docs/limits.md", name)
+	}
+}
+
+// prose returns the sentences of each page that users read.
+func prose(t *testing.T) map[string]string {
+	t.Helper()
+	texts := make(map[string]string)
+	for name, text := range pages(t) {
+		if name != "CONTRIBUTING.md" && name != "SECURITY.md" {
+			texts[name] = notProse.ReplaceAllString(anyCode.ReplaceAllString(text, ""), "")
+		}
+	}
+	return texts
+}

@@ -1,0 +1,168 @@
+//go:build docs
+
+package docs
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/fx"
+	"go.uber.org/fx/fxtest"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+const labelTable, countLabels = "create table label (order_id text)", "select count(*)::text from label"
+
+func TestChecklistMakesAServiceIdempotent(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, labelTable)
+	router, broker := newPlainRouter(t), newBlockingBroker()
+	db, err := makeIdempotent(t.Context(), stdlib.OpenDBFromPool(pool), router)
+	require.NoError(t, err)
+	router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
+	run(t, router)
+
+	publishTwice(t, broker)
+
+	require.Equal(t, "1", query(t, pool, countLabels))
+	require.Equal(t, "shipping.create-label", query(t, pool, "select subscriber_id from idempotency_claim"))
+}
+
+func TestFxGivesRepositoriesTheTransaction(t *testing.T) {
+	t.Parallel()
+	pool, broker := newPool(t, labelTable), newBlockingBroker()
+	app := fxtest.New(t, idempotencyModule,
+		fx.Supply(Pool{stdlib.OpenDBFromPool(pool)}),
+		fx.Provide(func() watermill.LoggerAdapter { return watermill.NopLogger{} }),
+		fx.Invoke(func(router *message.Router, db *sql.DB) {
+			router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
+		}))
+	defer app.RequireStart().RequireStop()
+
+	publishTwice(t, broker)
+
+	require.Equal(t, "1", query(t, pool, countLabels))
+}
+
+func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, labelTable)
+	// The function of the guide closes its pool.
+	own, err := pgxpool.NewWithConfig(t.Context(), pool.Config())
+	require.NoError(t, err)
+	store, err := postgres.Open(t.Context(), own)
+	require.NoError(t, err)
+	router, _ := newRouter(t, store)
+	broker := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
+	poisonQueue, err := middleware.PoisonQueue(refusingPublisher{t}, "orders.dead")
+	require.NoError(t, err)
+	router.AddMiddleware(poisonQueue)
+	written := make(chan error, 2)
+	for name, result := range map[string]error{"succeeds": nil, "fails": context.Canceled} {
+		router.AddConsumerHandler(name, "orders", broker, func(msg *message.Message) error {
+			_, err := store.DB().Exec(msg.Context(), "insert into label values ($1)", name)
+			written <- err
+			<-msg.Context().Done()
+			return result
+		})
+	}
+	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
+	ctx, interrupt := context.WithCancel(t.Context())
+	stopped := make(chan error, 1)
+	go func() { stopped <- runUntilSignal(ctx, router, own) }()
+	require.NoError(t, errors.Join(await.Receive(t, written), await.Receive(t, written)))
+
+	interrupt()
+
+	require.NoError(t, await.Receive(t, stopped))
+	require.Equal(t, "succeeds", query(t, pool, "select string_agg(order_id, ' ') from label"))
+	require.Equal(t, "0", query(t, pool, "select count(*)::text from idempotency_failure"))
+}
+
+// Two records without an ID have equal payloads. A second group reads them again, as after a crash before the commit of the offsets.
+func TestKafkaPositionIdentifiesRecords(t *testing.T) {
+	t.Parallel()
+	brokers, topic := strings.Split(servers.Address(t, servers.Kafka), ","), "orders-"+watermill.NewShortUUID()
+	brokertest.AwaitKafkaTopic(t, topic)
+	publisher, err := newKafkaPublisher(brokers, nil)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(publisher.Publish(topic, message.NewMessage("", nil), message.NewMessage("", nil)), publisher.Close()))
+	store, err := postgres.Open(t.Context(), newPool(t, labelTable))
+	require.NoError(t, err)
+
+	for _, want := range []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate} {
+		outcomes := make(chan idempotency.Outcome, 2)
+		idem, err := idempotency.New(store, idempotency.WithKey(kafkaPosition),
+			idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { outcomes <- r.Outcome }))
+		require.NoError(t, err)
+		subscriber, err := newKafkaSubscriber(brokers, topic+want.String(), nil)
+		require.NoError(t, err)
+		router := newPlainRouter(t)
+		idem.Install(router)
+		router.AddConsumerHandler("create-label", topic, subscriber, func(*message.Message) error { return nil })
+		run(t, router)
+
+		require.Equal(t, []idempotency.Outcome{want, want}, []idempotency.Outcome{await.Receive(t, outcomes), await.Receive(t, outcomes)})
+		require.NoError(t, router.Close())
+	}
+}
+
+// failOnce returns a handler whose first attempt fails after its write, which therefore must be rolled back.
+func failOnce(db *sql.DB) message.NoPublishHandlerFunc {
+	var attempts atomic.Int32
+	return func(msg *message.Message) error {
+		return errors.Join(saveLabel(db, msg), failFirst(int(attempts.Add(1))))
+	}
+}
+
+func newPlainRouter(t *testing.T) *message.Router {
+	t.Helper()
+	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
+	require.NoError(t, err)
+	return router
+}
+
+func newBlockingBroker() *gochannel.GoChannel {
+	return gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
+}
+
+// run runs the router until the test ends.
+func run(t *testing.T, router *message.Router) {
+	t.Helper()
+	stopped := make(chan error, 1)
+	go func() { stopped <- router.Run(t.Context()) }()
+	t.Cleanup(func() { require.NoError(t, <-stopped) })
+	await.Receive(t, router.Running())
+}
+
+func publishTwice(t *testing.T, broker message.Publisher) {
+	t.Helper()
+	for range 2 {
+		require.NoError(t, broker.Publish("orders", message.NewMessage("1", []byte("O-104"))))
+	}
+}
+
+type refusingPublisher struct{ t *testing.T }
+
+func (p refusingPublisher) Publish(topic string, _ ...*message.Message) error {
+	p.t.Errorf("a message was published to %s", topic)
+	return nil
+}
+
+func (refusingPublisher) Close() error { return nil }
