@@ -34,9 +34,9 @@ type action struct {
 type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 
 const (
-	takesParked = "a subscriber and the ID, number or group of a parked event"
-	takesGroup  = "a subscriber and a group of parked events"
-	takesCall   = "the name and the key of a call"
+	takesParked = "a subscriber ID and the event ID, number or group of a parked event"
+	takesGroup  = "a subscriber ID and a group of parked events"
+	takesCall   = "the name and the operation key of a call"
 )
 
 var actions = map[string]action{
@@ -44,8 +44,8 @@ var actions = map[string]action{
 		Question:    "Process this event again?",
 		Consequence: "The next delivery runs the handler once more. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
-		done:        "The event was made new. To get it delivered, publish it again, or move it from the dead-letter queue back to its topic.",
-		takes:       "a subscriber ID and the whole ID of an event that it has processed",
+		done:        "The claim was deleted, so the next delivery runs the handler. To get the event delivered, publish it again, or move it from the dead-letter queue back to its topic.",
+		takes:       "a subscriber ID and the whole event ID of a processed event",
 		read:        readRecord,
 		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.Forget(ctx, c.Record.Key)
@@ -74,7 +74,7 @@ var actions = map[string]action{
 		Consequence: "Only its error is deleted. If the event has to be processed, replay it first, and it leaves the list by itself.",
 		Button:      "Take it off the list",
 		done:        "The event was taken off the list.",
-		takes:       "a subscriber ID and the ID or group of a failed event; for a parked event, use discard-parked",
+		takes:       "a subscriber ID and the event ID or group of a failed event; for a parked event, use discard-parked",
 		forGroup:    "dismiss-group",
 		read: func(ctx context.Context, s Store, c *change) error {
 			failed, _, err := readFailed(ctx, s, c.ID, maxItems)
@@ -114,7 +114,7 @@ var actions = map[string]action{
 		read: func(ctx context.Context, s Store, c *change) error {
 			err := readParkedEvent(ctx, s, c)
 			if err == nil && c.Parked != nil && !c.Parked.MayRetry() {
-				return fmt.Errorf("%w: the event waits behind an earlier one with its key; retry or discard that one", errRefused)
+				return fmt.Errorf("%w: the event waits behind an earlier one with the same ordering key; retry or discard that one", errRefused)
 			}
 			return err
 		},
@@ -132,11 +132,11 @@ var actions = map[string]action{
 	},
 	"retry-all": {
 		Question:    "Retry all parked events of this subscriber now?",
-		Consequence: "A running instance passes them to the handler, in the order of their keys. Half-committed events are left out, because you must repair them first.",
+		Consequence: "A running instance passes them to the handler. Events with the same ordering key stay in order. If the handler committed only a part of its work for an event, that event is left out, because you must repair it first.",
 		Button:      "Retry all",
 		done:        "A retry was requested for",
 		isForAll:    true,
-		takes:       "a subscriber with parked events",
+		takes:       "a subscriber ID that has parked events",
 		read:        readParkedName,
 		apply:       followed(retryAll),
 	},

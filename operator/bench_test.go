@@ -44,7 +44,7 @@ func BenchmarkPage(b *testing.B) {
 				page.ServeHTTP(w, httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/"+view.query, nil))
 			}
 			require.Contains(b, w.Body.String(), view.want)
-			require.NotContains(b, w.Body.String(), "lacks a part")
+			require.NotContains(b, w.Body.String(), "could not be read")
 			b.ReportMetric(float64(w.Body.Len()), "bytes/page")
 		})
 	}

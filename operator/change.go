@@ -40,7 +40,8 @@ var (
 type change struct {
 	action
 	Name string
-	// Of and ID are the subscriber ID and the event ID, or the name and the key of a call. ID may also be the number of a parked event, or a group.
+	// Of and ID are the subscriber ID and the event ID, or the name and the operation key of a call.
+	// ID may also be the number of a parked event, or a group.
 	Of, ID string
 
 	// Answer is what the person has entered.

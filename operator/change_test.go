@@ -48,7 +48,7 @@ func TestChangesAreNotRepeated(t *testing.T) {
 	first, second := s.look(t, forget), s.look(t, forget)
 	code, body := s.post(t, forget, first)
 	require.Equal(t, http.StatusOK, code, body)
-	require.Contains(t, body, "The event was made new.")
+	require.Contains(t, body, "The claim was deleted")
 	s.Exec(t, `insert into idempotency_claim values ('shipping', 'order/1', now(), 'orders')`)
 
 	code, body = s.post(t, forget, second)

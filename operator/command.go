@@ -28,19 +28,21 @@ const Usage = `  status                          what needs a person, and what e
   --yes                           do not ask before a change
 `
 
+const legend = "  SUBSCRIBER is a subscriber ID, and ID is an event ID. NAME and KEY are the name and the operation key of a call.\n\n"
+
 // help lists all commands. [Usage] cannot grow, because the value of a constant is a part of the API.
-const help = Usage + `
+const help = legend + Usage + `
   event NAME/KEY                  the request and the answer of a call
   dismiss SUBSCRIBER ID           take a failed event off the list
   event TEXT                      failed and parked events whose ID, subscriber or error contains the text
   parked ID                       the message of a parked event with this ID or number, and what waits behind it
   retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
-  retry-all SUBSCRIBER            retry all its parked events now
+  retry-all SUBSCRIBER            retry all parked events of a subscriber now
   discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
   group SUBSCRIBER GROUP          the events of a group that status names
-  retry-group SUBSCRIBER GROUP    retry its parked events now
-  discard-group SUBSCRIBER GROUP  delete its parked events
-  dismiss-group SUBSCRIBER GROUP  take its failed events off the list
+  retry-group SUBSCRIBER GROUP    retry the parked events of a group now
+  discard-group SUBSCRIBER GROUP  delete the parked events of a group
+  dismiss-group SUBSCRIBER GROUP  take the failed events of a group off the list
 
   --token TOKEN                   with --yes, change only the events that the group had when it printed the token
   --no-payloads                   leave out the payloads and metadata of parked events

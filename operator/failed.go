@@ -64,7 +64,7 @@ func (f failure) State() string {
 	case f.IsOverflow():
 		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.", visible(f.SubscriberID), plural(f.Times, "older event"))
 	case f.IsLooping():
-		return "This event keeps coming back and failing, so it may hold up its partition or queue now."
+		return "This event keeps coming back and failing, so it may block its partition or queue now."
 	}
 	return "This event failed " + ago(f.FailedAt) + " and has not failed since. Look for its payload in the dead-letter queue."
 }
@@ -73,7 +73,7 @@ func (f failure) State() string {
 func (f failure) Advice() string {
 	next := "Then move the message back to its topic with Watermill's Requeuer. With parking, you could see and retry it here."
 	if f.IsLooping() {
-		next = "The next delivery then succeeds. With parking, other keys would go on meanwhile."
+		next = "The next delivery then succeeds. With parking, it would only block events with the same ordering key."
 	}
 	switch {
 	case f.Call != "":

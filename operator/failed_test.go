@@ -85,7 +85,7 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	require.Contains(t, body, "for order/7 of billing")
 	_, body = request(t, http.MethodGet, s.URL+"?event=payment.capture/O-7", nil)
 	require.Contains(t, body, "order/7</bdi></a> for billing")
-	require.Contains(t, s.run(t, "event", "payment.capture/O-7"), "waiting  order/7 for billing")
+	require.Contains(t, s.run(t, "event", "payment.capture/O-7"), "waiting      order/7 for billing")
 
 	// An answer with a wrong type fails the event again, and is replaced.
 	s.run(t, "executed", "payment.capture", "O-7", `"ch_1"`)
@@ -93,7 +93,7 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	_, body = request(t, http.MethodGet, s.URL+"?event=order/7", nil)
 	require.Contains(t, body, "cannot unmarshal string")
 	require.Contains(t, body, `href="?event=payment.capture%2fO-7"`)
-	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `answer   "ch_1"`)
+	require.Contains(t, s.run(t, "executed", "payment.capture", "O-7", `{"Charge":"ch_1"}`), `answer       "ch_1"`)
 	require.NoError(t, s.deliver(t, "order/7", "", pay))
 	require.Equal(t, "ch_1", charge)
 	_, body = request(t, http.MethodGet, s.URL, nil)
@@ -110,10 +110,10 @@ func TestFailedConflictSaysWhatHelps(t *testing.T) {
 	_, body := request(t, http.MethodGet, s.URL+"?event=order/8", nil)
 	require.Contains(t, body, "processed the event just now")
 	require.Contains(t, body, "event ID reused with different content")
-	require.Contains(t, body, "publish this one under an ID of its own")
+	require.Contains(t, body, "publish this one with an event ID of its own")
 	out := s.run(t, "event", "order/8")
 	require.Contains(t, out, "billing skips redeliveries")
-	require.Contains(t, out, "publish this one under an ID of its own")
+	require.Contains(t, out, "publish this one with an event ID of its own")
 
 	const dismiss = "?do=dismiss&of=billing&id=order/8"
 	form := s.look(t, dismiss)

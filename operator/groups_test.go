@@ -96,7 +96,7 @@ func TestFailureIsDescribed(t *testing.T) {
 
 	require.Contains(t, s.get(t, "?event=calls"), "has not failed since")
 	s.Exec(t, `update idempotency_failure set times = 9, failed_at = now()`)
-	require.Contains(t, s.get(t, "?event=calls"), "may hold up its partition")
+	require.Contains(t, s.get(t, "?event=calls"), "may block its partition")
 }
 
 func TestDroppedFailuresAreReported(t *testing.T) {

@@ -74,8 +74,8 @@ func TestRetryAll(t *testing.T) {
 
 	s.AwaitParked(t, "other")
 	require.Contains(t, s.get(t, result), "The retry of 2 events has ended, and none failed.")
-	s.refuses(t, "enter a subscriber with parked events", "retry-all", "ship")
-	s.refuses(t, "enter a subscriber with parked events", "retry-all", "")
+	s.refuses(t, "enter a subscriber ID that has parked events", "retry-all", "ship")
+	s.refuses(t, "enter a subscriber ID that has parked events", "retry-all", "")
 	s.refuses(t, "wrong number of arguments", "retry-all", "billing", "other")
 }
 
@@ -251,7 +251,7 @@ func TestJSONIsIndented(t *testing.T) {
 		body := s.get(t, "?event="+id)
 		require.Contains(t, html.UnescapeString(body), test.want, id)
 		require.Less(t, len(body), 400<<10, id)
-		require.Contains(t, strings.ReplaceAll(s.run(t, "event", id), "\n           ", "\n"), test.want, id)
+		require.Contains(t, strings.ReplaceAll(s.run(t, "event", id), "\n               ", "\n"), test.want, id)
 	}
 }
 
@@ -263,7 +263,7 @@ func TestParkedConflictOffersWhatHelps(t *testing.T) {
 		for _, query := range queries {
 			body := s.get(t, query)
 			require.NotContains(t, body, "?do=retry", query)
-			require.Contains(t, body, "publish this one under an ID of its own", query)
+			require.Contains(t, body, "publish this one with an event ID of its own", query)
 			require.Contains(t, body, "?do=discard-", query)
 		}
 	}

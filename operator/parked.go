@@ -101,11 +101,12 @@ func (s *status) readParkedEvents(ctx context.Context, store Store, q parking.Qu
 func (s *status) Warnings() (warnings []string) {
 	for _, p := range s.Parking {
 		if !p.IsServed && p.Events > 0 {
-			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. If the name in Lot.Subscriber has changed, restore it.",
+			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. "+
+				"If the first argument of parking.Subscriber or Lot.Subscriber has changed, restore it.",
 				visible(p.Name), plural(p.Events, "parked event")))
 		}
 		if p.IsFull {
-			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", or a message is too large for it. Further messages wait in the broker. "+
+			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", or a message is too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
 				"Retry or discard events, or raise the limit that the log names.")
 		}
 	}
@@ -203,7 +204,7 @@ type parkedEvent struct {
 	Call string `json:",omitempty"`
 	// Content is nil if payloads are hidden.
 	Content *parking.Content `json:",omitempty"`
-	// Ahead is the first event of the key, if that is another one. Next has the first events behind this one.
+	// Ahead is the first event of the ordering key, if that is another one. Next has the first events behind this one.
 	Ahead *parkedEvent  `json:",omitempty"`
 	Next  []parkedEvent `json:",omitempty"`
 }
@@ -227,7 +228,7 @@ func findParked(ctx context.Context, table *parking.Table, id int64) (*parkedEve
 	return &events[0], err
 }
 
-// readDetails reads the line of the event's key, and up to payloadBytes of its message.
+// readDetails reads the line of the event's ordering key, and up to payloadBytes of its message.
 func (e *parkedEvent) readDetails(ctx context.Context, table *parking.Table, payloadBytes int) (err error) {
 	if e.State == parking.Behind {
 		line, err := listParked(ctx, table, parking.Query{SameKeyAs: e.ID, Limit: 1})
@@ -253,7 +254,7 @@ func (e parkedEvent) Label() string { return waitsFor[e.State] }
 // IsStuck reports whether the event waits for a person.
 func (e parkedEvent) IsStuck() bool { return e.State == parking.Stuck }
 
-// MayRetry reports whether a retry would keep the order of the key.
+// MayRetry reports whether a retry would keep the events of its ordering key in order.
 func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
 
 // IsConflict reports whether the event was refused because another one has its ID.
@@ -273,19 +274,20 @@ func (e parkedEvent) Advice() string {
 	case e.isDue():
 		return "This event is parked, and its retry is due or running."
 	case e.State == parking.Behind:
-		return "This event is parked behind an earlier one with its key, and follows it by itself."
+		return "This event is parked behind an earlier one with the same ordering key. It runs when that one is processed or discarded."
 	case e.State == parking.Unavailable:
-		return "This event is parked until another service is back, and then goes on by itself."
+		return "This event is parked because another service is unavailable. It is retried until that service is back."
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
 	case strings.Contains(e.Error, parked.HalfDone):
-		return "This event is half committed, so a retry would skip it. Complete its writes and discard it, or undo them, choose Process again and retry it."
+		return "The handler committed the claim and only a part of its work for this event, so a retry would skip it. " +
+			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
 	case e.Call != "":
 		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
 	case e.IsConflict():
 		return parkedConflict
 	case e.IsAside:
-		return "This event was refused and is parked, while its key goes on. If it is valid and has had no effect, publish it under a new ID. Then discard this one."
+		return "This event was refused and is parked. It does not block later events. If it is valid and has had no effect, publish it with a new event ID. Then discard this one."
 	}
 	return "This event is parked and waits for you. Fix the cause of the error, then retry it."
 }

@@ -27,7 +27,7 @@ type shop struct {
 func newShop(t *testing.T) shop {
 	t.Helper()
 	s := newSite(t)
-	require.NotContains(t, s.get(t, ""), "lacks a part", "the page works before the table exists")
+	require.NotContains(t, s.get(t, ""), "could not be read", "the page works before the table exists")
 	return shop{s, operatortest.NewShop(t, s.Site)}
 }
 

@@ -35,7 +35,7 @@ func (c *command) list(s *status) error {
 	for _, e := range s.ShownParked() {
 		parked.row(eventName(e.EventID), visible(e.Name), fmt.Sprint(e.ID), ago(e.ParkedAt), amount(e.Behind), e.Label(), summary(e.Error))
 	}
-	calls := newTable(c.out, "UNCERTAIN CALL", "KEY", "BEGUN", "REQUEST")
+	calls := newTable(c.out, "UNCERTAIN CALL", "OPERATION KEY", "BEGUN", "REQUEST")
 	for _, call := range s.ShownCalls() {
 		calls.row(visible(call.Name), visible(call.Key), ago(call.BegunAt), visible(string(call.Request)))
 	}
@@ -125,7 +125,7 @@ func (c *command) describe(call call) {
 	c.field("request", string(call.Request))
 	c.field("answer", string(call.Answer))
 	for _, e := range call.Waiting {
-		fmt.Fprintf(c.out, "  waiting  %s for %s, from topic %s\n", visible(e.EventID), visible(e.SubscriberID), visible(e.Topic))
+		c.escapedField("waiting", fmt.Sprintf("%s for %s, from topic %s", visible(e.EventID), visible(e.SubscriberID), visible(e.Topic)))
 	}
 }
 
@@ -133,7 +133,7 @@ func (c *command) describeParked(e parkedEvent) {
 	c.field("event", eventName(e.EventID))
 	c.field("parked", fmt.Sprintf("%s, for %s as number %d", exactTime(e.ParkedAt), visible(e.Name), e.ID))
 	c.field("topic", visible(e.Topic))
-	c.field("key", visible(e.Key))
+	c.field("ordering key", visible(e.Key))
 	c.field("attempts", fmt.Sprint(e.Attempts))
 	c.field("error", e.Error)
 	if e.Ahead != nil {
@@ -181,7 +181,7 @@ func (c *command) field(name, text string) { c.escapedField(name, lines(maxPaylo
 // escapedField prints a text unless it is empty. All its lines are indented, so none can pass for the command's own.
 func (c *command) escapedField(name, text string) {
 	if text != "" {
-		fmt.Fprintf(c.out, "  %-8s %s\n", name, strings.ReplaceAll(text, "\n", "\n           "))
+		fmt.Fprintf(c.out, "  %-12s %s\n", name, strings.ReplaceAll(text, "\n", "\n               "))
 	}
 }
 

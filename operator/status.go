@@ -160,7 +160,7 @@ func within(ctx context.Context, limit time.Duration, do func(ctx context.Contex
 	defer cancel()
 	err := do(ctx)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("the database took longer than %v; a lock may hold the table", limit)
+		return fmt.Errorf("the database took longer than %v; look for a lock on the table", limit)
 	}
 	return err
 }
@@ -221,9 +221,9 @@ func (s *status) Headline() string {
 // Elsewhere says what is not in the database.
 func (s *status) Elsewhere() string {
 	if s.keepsFailures {
-		return "Events that wait for a lock, the database or a setting" + elsewhere + s.parkingDoubt()
+		return heldEvents + "Held events" + elsewhere + s.parkingDoubt()
 	}
-	return "Events that failed, or that wait for a lock, the database or a setting" + elsewhere + s.parkingDoubt()
+	return heldEvents + "Events that failed, or that are held," + elsewhere + s.parkingDoubt()
 }
 
 // ShownCalls returns the uncertain calls on this page.

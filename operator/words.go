@@ -13,22 +13,24 @@ import (
 )
 
 const (
-	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only by its whole ID, such as " +
-		"order-placed/O-104, and only within the retention. The whole ID of a CloudEvent is its source, a space and its id. " +
-		"To find a call, enter its name and key, such as payment.capture/O-104."
+	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only by its whole event ID, such as " +
+		"order-placed/O-104, and only within the retention. The event ID of a CloudEvent is its source, a space and its id. " +
+		"To find a call, enter its name and operation key, such as payment.capture/O-104."
 
 	maybeDropped = " The event may also have failed and been dropped from a full list."
 
-	conflict = "Another event with this ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
-		"If so, name the fields that change in WithIgnoredFields. If not, publish this one under an ID of its own."
+	conflict = "Another event with this event ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
+		"If so, name the fields that change in WithIgnoredFields. If not, publish this one with an event ID of its own."
 
 	parkedConflict = conflict + " Then discard it here."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."
 
-	exampleFields = "Another call with this name got the answer below. Enter the same fields. One with another name stays empty."
+	exampleFields = "Another call with this name got the answer below. Enter the same fields. A field with another name stays empty."
 
 	elsewhere = " are not listed here, because they are not in the database. Your alerts and the log name them."
+
+	heldEvents = "An event is held in memory while it waits for the database, a lock or a corrected setting. "
 
 	otherOrigin = "Your browser says that the form came from another address than this one. If you came here through a proxy, it must pass on the " +
 		"Host header. For nginx, that is: proxy_set_header Host $http_host;"
@@ -38,7 +40,7 @@ const (
 func (c call) State() string {
 	switch {
 	case c.Answer != nil:
-		return "This call has an answer, which each delivery gets."
+		return "This call has an answer. The handler gets it instead of making the call again."
 	case c.IsUnderWay:
 		return "A consumer may be making this call at the moment."
 	}

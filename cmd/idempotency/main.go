@@ -82,7 +82,7 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 	defer cancel()
 	store, closeStore, err := open(opening, os.Getenv("DATABASE_URL"), os.Getenv("IDEMPOTENCY_SCHEMA"), isMigration)
 	if errors.Is(opening.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("no answer from the database within %v; it may be unreachable, or a lock may hold the tables", openTimeout)
+		return fmt.Errorf("no answer from the database within %v; it may be unreachable, or the tables may be locked", openTimeout)
 	}
 	if err != nil {
 		return err

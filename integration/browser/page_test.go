@@ -103,7 +103,7 @@ func TestRetryInBrowser(t *testing.T) {
 	require.Contains(t, b.text(), "4 things need you")
 	b.click("2 events")
 	b.click("placed/1")
-	for _, part := range []string{operatortest.Hostile[0], "customer: Kari", "Key\nO-1", "Attempts\n1", "paid/1", "no rate for O-1"} {
+	for _, part := range []string{operatortest.Hostile[0], "customer: Kari", "Ordering key\nO-1", "Attempts\n1", "paid/1", "no rate for O-1"} {
 		require.Contains(t, b.text(), part)
 	}
 	// The next page reloads itself, so the test cannot inspect it as click does.
