@@ -16,7 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// Usage lists most commands of [Run], which prints all for --help.
+// Usage is a help text with some of the commands of [Run]. To print all commands, pass --help to Run.
 const Usage = `  status                          what needs a person, and what each subscriber did lately
   event ID                        which subscribers have processed an event
   forget SUBSCRIBER ID            process an event again
@@ -51,8 +51,45 @@ const help = legend + Usage + `
 
 var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" + strings.TrimSuffix(help, "\n"))
 
-// Run executes the command in args. Changes must be confirmed on in, unless args contains --yes. It is for a subcommand of
-// your service. Package cmd/idempotency does the same for a database URL. Each change is logged to slog.Default().
+// Run executes the command line in args and prints the result to out. The commands offer the same lists and actions as [Handler], and
+// --help prints them all. Use Run to give your service a subcommand. The program cmd/idempotency calls it for a database URL.
+//
+//	status
+//	event order-placed/O-104
+//	retry shipping.create-label order-placed/O-104
+//	retry-all shipping.create-label
+//	discard-parked shipping.create-label order-placed/O-104
+//
+// Before a change, Run describes it and waits for the line "yes" on in. It logs each change to slog.Default(), with the name of the
+// operating system's user.
+//
+// Run returns an error if it did not do what you asked. If status cannot read a part of the data, it prints the other parts and then
+// returns an error.
+//
+// # Choosing a parked event
+//
+// Each parked event has a number, because its event ID may be missing or shared with another parked event. The commands retry and
+// discard-parked take an event ID, a number or a group. If several events match, they change nothing and list the numbers to choose from.
+//
+// The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
+// numbers, and a retry of the wrong event loses no data.
+//
+// # Scripts
+//
+// The flag --yes skips the question before a change. Two changes still need the question, so --yes refuses them. One is to replace the
+// answer of a call. The other is to save an answer whose fields differ from those of other answers.
+//
+// The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
+// to a command for groups, events that have failed since are not changed.
+//
+// The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
+// 10,000 entries of each other list.
+//
+// The command event --json matches only the whole event ID. It prints a list, in which Kind is "processed", "discarded", "failed" or
+// "parked". A processed event has its fields beside Kind. The others have theirs under Discarded, Failed or Parked, so that a script
+// cannot mistake them for processed events.
+//
+// The command parked prints the first 16 KiB of a payload, or 16 MiB with --json.
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)

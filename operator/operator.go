@@ -1,11 +1,3 @@
-// Package operator is for people on call. It shows which events and calls need a person, and settles them.
-//
-// [Handler] is a page, and [Run] a command with the same actions:
-//
-//	mux.Handle("/idempotency/", operator.Handler(store, authorise))
-//	err := operator.Run(ctx, store, os.Args[2:], os.Stdin, os.Stdout)
-//
-// Give the page a store on a pool of its own, with two connections. On the consumers' pool, it waits for messages in flight.
 package operator
 
 import (
@@ -14,9 +6,15 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Store is what the page and the command need. The stores in packages postgres and sqlstore implement it. If the store is an
-// [idempotency.FailureLog], they also show failed events. If its database has the table of package parking, they show parked events.
-// A wrapper keeps both if it has the method Unwrap() idempotency.Store.
+// Store is the database that the page and the command read and change. The stores in packages postgres and sqlstore implement it.
+//
+// Failed events are shown if the store is an [idempotency.FailureLog]. Parked events are shown if its database has the tables of
+// package parking. If you wrap a store in a type of your own, give that type the method Unwrap() idempotency.Store. Without it, failed
+// and parked events are not found.
+//
+// To look, the database role needs SELECT on the library's tables. If it lacks that on the tables of parking, the page says that it
+// cannot see parked events. To make changes, the role needs the same privileges as your service. If the role may only read, create the
+// store with New and the option ForOperators of its package. New creates no tables, so your service must have created them.
 type Store interface {
 	idempotency.Operator
 	DeleteProduced(ctx context.Context, keys []idempotency.Key) error

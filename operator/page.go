@@ -38,18 +38,86 @@ var (
 	}()
 )
 
-// Authorise returns who makes a request, and whether they may change something.
+// Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name is only used in
+// the log. A user for whom ok is false can still read the page.
 type Authorise func(r *http.Request) (user string, ok bool)
 
-// Handler returns the page. Mount it at any path, behind the protection of your other internal pages. If authorise is nil,
-// the page changes nothing. Otherwise it logs each change to slog.Default() with the name of the user. Only users who may change
-// something see the payloads and the metadata of parked events.
+// Handler returns the operator page. Mount it at any path. The page has no login and shows event IDs, errors and messages, so protect
+// it like your other internal pages. It works on a phone, with a keyboard and without JavaScript.
+//
+// If authorise is nil, the page is read-only. Otherwise, the users whom it accepts can make changes, and only they see the payloads and
+// metadata of parked events. The page logs each change to slog.Default() with the name of the user. If the change is to the answer of
+// a call, the line contains the old and the new answer.
+//
+// # The overview
+//
+// The page lists these problems, 20 of each kind at a time:
+//
+//   - Parked events. The page adds a warning if parking is full, or if their subscriber has not run for a minute.
+//   - Calls to other services that have had no answer for 5 minutes, and so may have been executed.
+//   - Events that failed and are not parked. An event leaves this list when it is processed, or when its error expires with the
+//     retention. The store keeps 1,000 errors for each subscriber ID, and the page says how many older ones were dropped.
+//   - Events whose handler returned messages that have been unpublished for 20 minutes.
+//
+// Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
+// only in the memory of a consumer.
+//
+// Below the lists, a chart shows how many events each subscriber processed in the last 14 days, with a bar for every 6 hours.
+// If a query takes longer than 3 seconds, the page names the missing part and shows the others. So one locked table does not hide
+// the rest.
+//
+// # Search
+//
+// The search finds a processed event only by its whole event ID. For a CloudEvent, that is its source, a space and its id. The result
+// shows which subscribers processed the event, when, and from which topic. To find a call, enter its name and its operation key, as in
+// payment.capture/O-104.
+//
+// On a processed event, the button "Process again" deletes the claim, so that the next delivery runs the handler again. Undo what the
+// handler wrote before you use it.
+//
+// For the problems in the overview, a part of the event ID, the subscriber ID or the error is enough.
+//
+// # Parked events
+//
+// The page of a parked event shows its error, ordering key, attempts and metadata, and the events that wait behind it. It shows the
+// first 16 KiB of the payload, and indents JSON unless it was cut. There are three actions:
+//
+//   - Retry asks a running instance to pass the event to its handler now. The events behind it follow in order. The page reloads until
+//     it can say how the retry ended. A conflict has no such button, because it would fail again.
+//   - Retry all does the same for all events of a subscriber, because one cause can produce many different errors. It leaves out
+//     events whose handler committed a part of its work, because you must repair those first.
+//   - Discard deletes the message after you confirm. The events behind it continue, and redeliveries of the event are skipped.
+//
+// # Groups
+//
+// One cause often makes thousands of events fail. So the page groups the events of a subscriber whose errors differ only in IDs and
+// numbers. Parked events are in the same group only if they also wait for the same thing: a retry, a service or a person.
+// An action on a group changes the events that the page counted, and not those that have failed since.
+//
+// A group can still have several causes, such as the status codes 401 and 404. Before you discard a group, the page therefore lists
+// its errors with their counts. If there are more than 20 different errors, it hides the parts that look like IDs. It then lists the
+// 20 most common errors and counts the others.
+//
+// # Answers of calls
+//
+// If you find that an uncertain call was executed, you enter its answer as the JSON of the call's result type. A misspelled field would
+// stay empty in the handler. So the page shows the answer of another call with the same name, and asks you to confirm if your fields
+// differ. You can replace a wrong answer later, but you must then correct what a handler wrote with the old one.
+//
+// # Behind a proxy
+//
+// The page refuses changes that come from another site. To recognise its own forms, it needs the host that the browser used. So a proxy
+// must pass on the Host header or set X-Forwarded-Host. For nginx, add this line:
+//
+//	proxy_set_header Host $http_host;
+//
+// If authorise trusts a header that the proxy sets, make sure that only the proxy can reach the port.
 func Handler(store Store, authorise Authorise) http.Handler {
 	return &handler{store, authorise, http.NewCrossOriginProtection()}
 }
 
-// WithoutPayloads wraps a [Handler], so that it shows nobody the payloads and metadata of messages, or the requests and answers of
-// calls. IDs, keys and errors stay visible.
+// WithoutPayloads wraps a [Handler] and hides the payloads and metadata of messages from all users. It also hides the requests and
+// answers of calls. Use it if they contain personal data. Event IDs, ordering keys, operation keys and errors stay visible.
 func WithoutPayloads(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), withoutPayloads{}, true)))

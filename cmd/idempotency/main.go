@@ -1,8 +1,3 @@
-// Command idempotency shows and settles what needs a person, on PostgreSQL, MySQL, MariaDB and SQLite:
-//
-//	DATABASE_URL=postgres://localhost/shop idempotency status
-//	DATABASE_URL=mysql://shop@localhost/shop idempotency status
-//	DATABASE_URL=sqlite:orders.db idempotency event order-placed/O-104
 package main
 
 import (

@@ -1,0 +1,34 @@
+// Command idempotency lists parked and failed events, uncertain calls and unpublished messages, and lets you retry, settle or discard them.
+// It connects to your service's database, so the service does not have to run. You need it only if you want the actions of the operator
+// page in a terminal or a script. It can also create the library's tables in a migration job.
+//
+//	export DATABASE_URL=postgres://localhost/shop
+//	idempotency status
+//	idempotency event order-placed/O-104
+//	idempotency retry shipping.create-label order-placed/O-104
+//
+// By default, the command describes each change and asks before it makes it. "idempotency help" lists all commands. The documentation of
+// [github.com/watermill-idempotency/idempotency/operator.Run] explains --yes, --json and the numbers of parked events.
+//
+// # The database
+//
+// DATABASE_URL has one of these forms:
+//
+//	postgres://user:password@localhost/shop   PostgreSQL
+//	mysql://user:password@localhost/shop      MySQL or MariaDB
+//	user:password@tcp(localhost:3306)/shop    the same, in the form of the Go driver
+//	sqlite:orders.db                          SQLite
+//
+// In a URL, write special characters of the password as %XX, such as %40 for @.
+//
+// IDEMPOTENCY_SCHEMA names the schema of the tables on PostgreSQL, or their database on MySQL. The default is the first schema of the
+// search path, or the database in DATABASE_URL.
+//
+// To look, the database role needs SELECT on the library's tables. To make changes, it needs the same privileges as your service.
+// Only "idempotency migrate" creates or updates tables. The other commands give up if they cannot open the database within 10 seconds.
+//
+// # Exit code
+//
+// The exit code is 0 if the command did what you asked, and 1 if it did not. If status cannot read a part of the data, it prints the
+// other parts and exits with 1. The problems that status lists do not change the exit code.
+package main

@@ -1,0 +1,61 @@
+package operator_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+// This example mounts the page, and opens it after an event has failed.
+func Example() {
+	// Your service passes a store of package postgres or sqlstore, in which the middleware saves failures.
+	store := idempotencytest.NewMemStore()
+	err := store.SaveFailure(context.Background(), idempotency.FailedEvent{
+		Key:     idempotency.Key{SubscriberID: "shipping.create-label", EventID: "order-placed/O-104"},
+		Outcome: idempotency.Failed,
+		Error:   "the printer is out of paper",
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// Here, a proxy logs users in and sets the header. Everybody can read the page, but only Kari can make changes.
+	authorise := func(r *http.Request) (user string, ok bool) {
+		user = r.Header.Get("X-Forwarded-User")
+		return user, user == "kari"
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/idempotency/", operator.Handler(store, authorise))
+
+	// Your service passes mux to its HTTP server. The example requests the page and prints its headings.
+	page := httptest.NewRecorder()
+	mux.ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/idempotency/", nil))
+	for _, heading := range regexp.MustCompile(`<h\d>(.*?)</h\d>`).FindAllStringSubmatch(page.Body.String(), -1) {
+		fmt.Println(heading[1])
+	}
+	// Output:
+	// 1 thing needs you
+	// Events that failed
+}
+
+// This example runs the command status on an empty store.
+func ExampleRun() {
+	store := idempotencytest.NewMemStore()
+
+	// Your service passes the arguments of its subcommand, such as os.Args[2:].
+	if err := operator.Run(context.Background(), store, []string{"status"}, os.Stdin, os.Stdout); err != nil {
+		log.Fatal(err)
+	}
+	// Output:
+	// Nothing here needs you
+	//
+	// An event is held in memory while it waits for the database, a lock or a corrected setting. Held events are not listed here, because they are not in the database. Your alerts and the log name them.
+}
