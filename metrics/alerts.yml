@@ -14,16 +14,16 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: "{{ $labels.job }}: {{ $labels.subscriber }} gave up an event from topic {{ $labels.topic }}"
+      summary: "{{ $labels.job }}: {{ $labels.subscriber }} failed to process an event from topic {{ $labels.topic }}"
       description: |-
         The handler failed on all its attempts, or the message has no valid event ID. No redelivery has succeeded within 2 minutes.
 
-        Affected: One event, which has had no effect. It is in the dead-letter queue. Without a `PoisonQueue`, the broker redelivers it until it succeeds.
+        Affected: The event has had no effect and is in the dead-letter queue. If you have no dead-letter queue, the broker redelivers the event until it succeeds.
 
-        1. Open the operator page, which lists the events that failed and their errors. The log of the service has them after `event failed`.
+        1. Open the operator page, which lists the events that failed and their errors. You can also search the log of the service for `event failed`.
         2. Fix the cause.
-        3. Move the message from the dead-letter queue back to its topic. The alert ends after 15 minutes, even if you do not.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencydeadletter
+        3. Move the message from the dead-letter queue back to its topic. See "Replay dead letters" in the manual. The alert ends after 15 minutes, even if the message is still there.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyParkedLong
     expr: |-
       time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) > 1800
@@ -33,13 +33,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}"
       description: |-
-        For 30 minutes, no retry of an event has succeeded, or another service has been down.
+        An event has been parked for more than 30 minutes. Its retries keep failing, another service is down, or it waits for a person.
 
-        Affected: This event and later ones with its key. They are late, but not lost.
+        Affected: This event is late, and so are later events with the same ordering key. None of them is lost.
 
         1. Open the operator page, which groups parked events by their error.
-        2. Fix the cause. The events go on at their next retry, or when you retry them on the page.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedlong
+        2. Fix the cause. Then retry the events on the page, or wait for their next retry. For the schedule of retries, see "Parking" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedlong
   - alert: IdempotencyParkedStuck
     expr: |-
       max by (cluster, namespace, job, name) (idempotency_parked_events{waits_for="person"}) > 0
@@ -49,13 +49,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that wait for a person: {{ $value }}"
       description: |-
-        An event has used up its retries, its error is permanent, or its message was refused.
+        A parked event will not be retried automatically. It has used up its retries, its error is permanent, or the middleware refused its message.
 
-        Affected: These events, and usually later ones with their keys. They wait until you act.
+        Affected: The event waits until you retry or discard it. Later events with the same ordering key usually wait behind it.
 
-        1. Open the operator page, which shows error and payload of parked events.
-        2. Fix the cause and retry the events. Discard one only if nobody needs it.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedstuck
+        1. Open the operator page, which shows the error and the payload of each parked event.
+        2. Fix the cause and retry the events. Discard an event only if nobody needs it, because you cannot undo that.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedstuck
   - alert: IdempotencyParkedUnserved
     expr: |-
       max by (cluster, namespace, job, name) (sum without (waits_for) (idempotency_parked_events) * (1 - idempotency_parking_served)) > 0
@@ -65,13 +65,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that no subscriber retries: {{ $value }}"
       description: |-
-        For 15 minutes, no subscriber with this name has run. It was stopped or renamed, or runs without parking.
+        Events are parked under a subscriber ID that no running instance has used for 15 minutes. The service was stopped, its subscriber ID was changed, or it now runs without parking.
 
-        Affected: All parked events of this name. If the handler still runs, later events overtake them.
+        Affected: None of these events is retried. If the handler still runs, it processes later events before them.
 
-        1. Start the service with this name in `parking.Subscriber`.
+        1. Start the service, and pass the subscriber ID that the alert names to `parking.Subscriber`.
         2. If nobody needs the events, discard them on the operator page.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkedunserved
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedunserved
   - alert: IdempotencyParkingFull
     expr: |-
       max by (cluster, namespace, job, name) (idempotency_parking_full) > 0
@@ -81,13 +81,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more"
       description: |-
-        For 5 minutes, the parked events have been at a limit, in all or for one key. Or a message has been too large to park.
+        For 5 minutes, a message could not be parked. Either it is too large, or the parked events of the subscriber or of one ordering key have reached their limit.
 
-        Affected: The held messages and those behind them at the broker, even with other keys. None is lost.
+        Affected: The message is held instead. It blocks the messages behind it at the broker, even those with other ordering keys. None of them is lost.
 
-        1. Open the operator page. Fix the cause of the largest group of parked events, and retry it.
-        2. If that takes long or a message is too large, raise the limit that the log names.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyparkingfull
+        1. Open the operator page. Fix the cause of the largest group of parked events, and retry that group to make room.
+        2. If that takes long or a message is too large, raise the limit that the log names. See "Parking" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkingfull
   - alert: IdempotencyConflict
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -98,16 +98,16 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: "{{ $labels.job }}: {{ $labels.subscriber }} refused an event from topic {{ $labels.topic }}, because another event has its ID"
+      summary: "{{ $labels.job }}: {{ $labels.subscriber }} refused an event from topic {{ $labels.topic }}, because another event has the same event ID"
       description: |-
-        A producer gave one ID to two events, or sent one event again in another form.
+        A message has the event ID of a processed event, but other content. Either a producer gave one event ID to two events, or it sent the same event again with changed fields.
 
-        Affected: The second event, which has had no effect and is parked or in the dead-letter queue. The first one is processed.
+        Affected: The second event has had no effect, and is parked or in the dead-letter queue. The first one stays processed.
 
-        1. Open the operator page, which shows when the first event was processed. If the second one is parked, it shows its message.
-        2. If the events are different, fix the producer, and publish the second one with an ID of its own.
-        3. If they are the same, nothing is missing. Name the fields that change in `WithIgnoredFields`.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyconflict
+        1. Open the operator page, which shows when the first event was processed. If the second one is parked, the page also shows its message.
+        2. If the events are different, fix the producer, and publish the second one with an event ID of its own.
+        3. If they are the same, nothing is missing. Pass the fields that change to `WithIgnoredFields`, so that such messages count as duplicates.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyconflict
   - alert: IdempotencyWaiting
     expr: |-
       time() - min by (cluster, namespace, job, subscriber) (idempotency_oldest_waiting_timestamp_seconds) > 300
@@ -117,14 +117,14 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been working on one event for {{ $value | humanizeDuration }}"
       description: |-
-        The handler hangs or waits for a lock, or the database, another service or a wrong setting holds up the event.
+        An instance has been working on one event for more than 5 minutes. The handler may hang or wait for a lock. Or the event is held, because the database or another service is down or a setting is wrong.
 
-        Affected: This event, and often those behind it. They are late, but not lost.
+        Affected: This event is late, and it often blocks the events behind it. None of them is lost.
 
-        1. Search the log of the service for `messages wait for`. The line names the cause. Troubleshooting has a fix for each.
-        2. If messages wait for their handler, end the session that blocks it.
+        1. Search the log of the service for `messages wait for`. The line names the cause. For the fix, see "Log lines" in the manual.
+        2. If messages wait for their handler, look for a database session that blocks the handler, and end it. See "Find a lock" in the manual.
         3. If the handler is meant to take so long, raise the limit of this alert.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencywaiting
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencywaiting
   - alert: IdempotencyReturned
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -137,13 +137,13 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: events from topic {{ $labels.topic }} go back to the broker before {{ $labels.subscriber }} has processed them"
       description: |-
-        For 15 minutes, the broker has been taking events back, or the handler nacks them.
+        For 15 minutes, events have kept going back to the broker unprocessed. Either the broker stops waiting for the ack, or the consumer nacks them.
 
-        Affected: The events of this subscriber and topic. They are not lost, but make no progress.
+        Affected: The events of this subscriber and topic make no progress. None of them is lost.
 
         1. Search the log of the service for `messages wait for` and `goes back to the broker`. The lines name the cause.
         2. If the log has `handler takes longer than the broker waits for the ack`, raise the setting that the line names.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyreturned
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyreturned
   - alert: IdempotencyUnpublished
     expr: |-
       time() - min by (cluster, namespace, job, subscriber) (idempotency_oldest_unpublished_timestamp_seconds) > 1800
@@ -153,16 +153,16 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: messages that {{ $labels.subscriber }} returned have been unpublished for {{ $value | humanizeDuration }}"
       description: |-
-        The handler succeeded, but the broker has not got the messages that it returned.
+        A handler succeeded more than 30 minutes ago, but the messages that it returned are still not published.
 
-        Affected: The services that read these messages. None is lost, because the database stores them.
+        Affected: The services that read these messages get them late. No message is lost, because the database stores them.
 
         1. Open the operator page, which lists the messages. Search the log of the service for `messages wait for a publisher` and `left behind`.
-        2. If the broker was down, repair it. The handler tries again each minute, once it has received an event.
-        3. If the broker refuses them, raise its limit and restart the service.
-        4. If the handler was removed, start it again.
+        2. If the broker was down, repair it. The middleware tries to publish the messages each minute, but only after the handler has received an event since the service started.
+        3. If the broker refuses the messages, for example because they are too large, raise its limit and restart the service.
+        4. If the handler was removed, start it again, because only that handler publishes its messages.
         5. Discard messages on the page only if nobody needs them.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyunpublished
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyunpublished
   - alert: IdempotencyUncertainCall
     expr: |-
       max by (cluster, namespace, job) (idempotency_uncertain_calls) > 0
@@ -172,14 +172,14 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}"
       description: |-
-        Another service did not answer, and a second call might charge a customer twice. So the middleware does not repeat it.
+        A call to another service got no answer, so it may have been executed. The middleware does not repeat it, because that could charge a customer twice.
 
-        Affected: The customers of these calls. The events that need the answers are parked or in the dead-letter queue.
+        Affected: The events that need the answers of these calls are not processed. They are parked or in the dead-letter queue.
 
         1. Open the operator page, which lists the calls.
-        2. Look up each call at the other service, and enter on the page what you find.
-        3. Retry the parked event, or move it from the dead-letter queue back to its topic.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyuncertaincall
+        2. Look up each call at the other service, and enter on the page what you find. See "Settle uncertain calls" in the manual.
+        3. If the event is parked, retry it. Otherwise, move it from the dead-letter queue back to its topic. See "Replay dead letters" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyuncertaincall
   - alert: IdempotencyNotPurged
     expr: |-
       clamp_min(time() - min by (cluster, namespace, job, subscriber) (
@@ -196,15 +196,15 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago"
       description: |-
-        Each instance deletes old claims once an hour, but for 3 hours, it has deleted none of this subscriber.
+        Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and none of them has been deleted for 3 hours.
 
-        Affected: No event. Only the table grows.
+        Affected: No event is affected, but the table of claims keeps growing.
 
         1. Search the log of the service for `purge failed`. The line says why the database refuses to delete them.
-        2. If `WithRetention` is not set, or longer than the retention that `metrics.New` got, make both equal.
-        3. If the subscriber no longer runs, delete its claims with `store.Purge`.
-        4. If `IdempotencyUnpublished` fires for this subscriber, resolve that first. Claims of events with unpublished messages stay.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencynotpurged
+        2. Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.
+        3. If the subscriber no longer runs, delete its claims with `store.Purge`. See "Delete old claims" in the manual.
+        4. If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencynotpurged
   - alert: IdempotencyRetentionTooShort
     expr: |-
       histogram_quantile(1, sum by (cluster, namespace, job, subscriber, le) (
@@ -218,14 +218,14 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate shortly before its claim would have been deleted"
       description: |-
-        An event arrived again when more than half of the retention had passed.
+        A duplicate arrived when more than half of the retention had passed since the event was processed. The retention may be too short.
 
-        Affected: No event yet, because the duplicate was skipped. After the retention, it would have been processed again.
+        Affected: No event is affected yet, because the duplicate was skipped. A duplicate that arrives after the retention finds no claim, so it is processed again.
 
         1. If somebody replays old events, stop the replay.
-        2. Raise `WithRetention` and the retention that `metrics.New` gets.
+        2. Raise the retention in `WithRetention` and in `metrics.New`. See "Delete old claims" in the manual.
         3. Continue the replay. Leave out events that are older than the old retention, because their claims are gone.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencyretentiontooshort
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyretentiontooshort
   - alert: IdempotencyDatabaseDown
     expr: |-
       min by (cluster, namespace, job) (idempotency_store_up) < 1
@@ -235,11 +235,11 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: the database does not answer"
       description: |-
-        For 2 minutes, at least one instance has got no answer from the database within 5 seconds, or an error.
+        For 2 minutes, at least one instance has been unable to read its metrics from the database. The database returns an error, or does not answer within 5 seconds.
 
-        Affected: All events of this service may wait. None is lost, and the consumers continue when the database is back.
+        Affected: All events of this service may be held or wait at the broker. None of them is lost, and the consumers continue when the database is back.
 
         1. Run `idempotency status` with the `DATABASE_URL` of the service. It prints the error.
         2. Repair the database. There is nothing to repair in the service.
-        3. If the consumers work, only the metrics are affected. Look at their pool and at the rights of their user.
-      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md#idempotencydatabasedown
+        3. If the consumers work, only the metrics are affected. Check the pool of the store that you pass to `metrics.New`, and the privileges of its database role.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydatabasedown

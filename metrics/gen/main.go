@@ -14,16 +14,12 @@ import (
 )
 
 const (
-	guide = "../docs/guides/operate.md"
-	page  = "https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md"
+	guide = "../docs/alerts.md"
+	page  = "https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md"
 )
 
 func main() {
-	files, err := generate(".")
-	if err != nil {
-		log.Fatal(err)
-	}
-	for name, text := range files {
+	for name, text := range generate(".") {
 		if err := os.WriteFile(name, []byte(text), 0o644); err != nil { //nolint:gosec // others may read it
 			log.Fatal(err)
 		}
@@ -31,21 +27,12 @@ func main() {
 }
 
 // generate returns the files by name. dir is the folder of package metrics.
-func generate(dir string) (map[string]string, error) {
-	old, err := os.ReadFile(filepath.Join(dir, guide)) //nolint:gosec // both are constants
-	if err != nil {
-		return nil, err
-	}
-	before, rest, isFound := strings.Cut(string(old), "<!-- alerts -->\n")
-	_, after, isClosed := strings.Cut(rest, "<!-- end of alerts -->\n")
-	if !isFound || !isClosed {
-		return nil, fmt.Errorf("%s has no place for the alerts", guide)
-	}
+func generate(dir string) map[string]string {
 	return map[string]string{
 		filepath.Join(dir, "dashboard.json"): dashboard(),
 		filepath.Join(dir, "alerts.yml"):     alerts(),
-		filepath.Join(dir, guide):            before + "<!-- alerts -->\n" + runbook() + "<!-- end of alerts -->\n" + after,
-	}, nil
+		filepath.Join(dir, guide):            runbook(),
+	}
 }
 
 func dashboard() string {
@@ -102,9 +89,9 @@ func (p panel) url() string { return page + "#" + strings.ToLower(p.alert) }
 
 var links = regexp.MustCompile(`\[(.+?)\]\(.+?\)`)
 
-// description is the guide's text for phones and chats, which do not render Markdown.
+// description returns the runbook's text for phones and chats, which do not render Markdown.
 func (p panel) description() string {
-	return links.ReplaceAllString(p.happened+"\n\nAffected: "+p.affected+"\n"+p.list(), "$1")
+	return links.ReplaceAllString(p.happened+"\n\nAffected: "+p.affected+"\n"+p.list(), `"$1" in the manual`)
 }
 
 func (p panel) list() string {
@@ -115,19 +102,35 @@ func (p panel) list() string {
 	return b.String()
 }
 
-// runbook returns the alerts as Markdown.
+// introduction links each term of the manual once, so that the alerts can use the terms without links.
+const introduction = `# Alerts
+
+<!-- Written by metrics/gen. To change this page, edit that program and run: cd metrics && go generate -->
+
+This page says what each alert means and what to do when it fires. [Monitor and repair](guides/operate.md) shows how to set up the
+alerts and the operator page, which most of the steps use.
+
+Each alert names the service. If they are known, it also names the topic and the [subscriber ID](how-it-works.md#subscriber-id), which is
+the lasting name of a handler. An alert is **critical** if events or messages wait for somebody, so act now. A **warning** can wait until
+the morning.
+
+The alerts use five more terms:
+
+- The [event ID](how-it-works.md#event-id) is the string that is the same in every delivery of an event.
+- A [claim](how-it-works.md#claim) is the row that records that a handler has processed an event.
+- The [ordering key](how-it-works.md#ordering-key) says which events must stay in order.
+- A [held](how-it-works.md#held) event stays in the consumer's memory, unacked, while the middleware tries again.
+- A [parked](how-it-works.md#parked) event is stored in the database and acked, and is retried from there.
+`
+
+// runbook returns the manual's page of alerts.
 func runbook() string {
 	var b strings.Builder
-	b.WriteString(`
-Each alert names the service and, if it is known, the subscriber and the topic. It has one of two severities:
-
-- ` + "`critical`" + `: events or messages wait for somebody. Act now.
-- ` + "`warning`" + `: it can wait until the morning.
-`)
+	b.WriteString(introduction)
 	for _, p := range panels {
 		if p.alert != "" {
-			fmt.Fprintf(&b, "\n### %s\n\nSeverity: `%s`. %s\n\n**Affected:** %s\n%s\n", p.alert, p.severity, p.happened, p.affected, p.list())
+			fmt.Fprintf(&b, "\n## %s\n\n**Severity:** %s\n\n%s\n\n**Affected:** %s\n%s\n", p.alert, p.severity, p.happened, p.affected, p.list())
 		}
 	}
-	return b.String() + "\n"
+	return b.String()
 }

@@ -38,9 +38,7 @@ const retention = 30 * 24 * time.Hour
 
 func TestFilesAreGenerated(t *testing.T) {
 	t.Parallel()
-	files, err := generate("..")
-	require.NoError(t, err)
-	for name, want := range files {
+	for name, want := range generate("..") {
 		got, err := os.ReadFile(name)
 		require.NoError(t, err)
 		require.Equal(t, want, string(got), "%s is old; run: cd metrics && go generate", name)

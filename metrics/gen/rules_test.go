@@ -27,7 +27,7 @@ var rules = map[string]struct {
 }{
 	"IdempotencyDeadLetter": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
-		summary: "shop: shipping gave up an event from topic orders",
+		summary: "shop: shipping failed to process an event from topic orders",
 		fires: []scenario{
 			{"FirstEventOfATopicFails", "13m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="failed"}`:    "_x10 1x20",
@@ -126,7 +126,7 @@ var rules = map[string]struct {
 	},
 	"IdempotencyConflict": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
-		summary: "shop: shipping refused an event from topic orders, because another event has its ID",
+		summary: "shop: shipping refused an event from topic orders, because another event has the same event ID",
 		fires: []scenario{
 			{"FirstEventOfAnInstanceConflicts", "11m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="conflict"}`: "_x10 1x20",
