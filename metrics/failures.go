@@ -22,7 +22,7 @@ const (
 	maxWrappers = 100
 )
 
-var failuresHealed = gauge("failures_healed", "1 if all events that this process gave up in the last 15 minutes were processed after all, else 0.", "subscriber", "topic")
+var failuresHealed = gauge("failures_healed", "1 if all events that failed in this process in the last 15 minutes have been processed since, else 0.", "subscriber", "topic")
 
 // failures has the events of one origin that were given up lately. An outer Retry or a redelivery may still process them.
 type failures struct {

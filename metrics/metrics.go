@@ -1,13 +1,3 @@
-// Package metrics exports what becomes of events, and what is stored, to Prometheus.
-//
-//	m := metrics.New(store, retention)
-//	prometheus.MustRegister(m)
-//	idem, err := idempotency.New(store, idempotency.WithRetention(retention), idempotency.WithObserver(m.Observe))
-//
-// Give the metrics a store on a pool of their own, with two connections. On the consumers' pool, a scrape waits for messages
-// in flight. If the store has a table of package parking, the metrics include its events.
-//
-// The folder contains a dashboard for Grafana and alerts for Prometheus. They come from the same list as the guide "Operate".
 package metrics
 
 //go:generate go run ./gen
@@ -24,7 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Store is the part of [idempotency.Operator] that the metrics read.
+// Store is the part of [idempotency.Operator] that the metrics read. The stores in packages postgres and sqlstore implement it.
 type Store interface {
 	Stats(ctx context.Context) ([]idempotency.SubscriberStats, error)
 	OpenCalls(ctx context.Context, name string, olderThan time.Duration, limit int) ([]idempotency.CallRecord, error)
@@ -40,7 +30,8 @@ const (
 	maxCalls       = 1000
 )
 
-// Metrics is a [prometheus.Collector]. It is safe for concurrent use.
+// Metrics is a [prometheus.Collector]. It counts the attempts that [Metrics.Observe] gets, and reads the other figures from the store.
+// It is safe for concurrent use.
 type Metrics struct {
 	store     Store
 	retention time.Duration
@@ -65,8 +56,10 @@ type Metrics struct {
 
 var _ prometheus.Collector = (*Metrics)(nil)
 
-// New returns metrics of the store, for which you call Register. retention is that of [idempotency.WithRetention], or 0 if
-// claims are kept forever. If it differs between subscribers, pass the longest.
+// New returns the metrics of a store. Register them with Prometheus, and pass [Metrics.Observe] to [idempotency.WithObserver].
+//
+// retention is the duration that you pass to [idempotency.WithRetention], or 0 if you keep claims forever. The alerts compare the age
+// of claims and duplicates with it. If your subscribers have different retentions, pass the longest.
 func New(store Store, retention time.Duration) *Metrics {
 	ages := []float64{1, 60, 3600, 86400, 7 * 86400, 30 * 86400, 365 * 86400}
 	// An alert needs bucket bounds that match the retention.
@@ -115,7 +108,10 @@ type waitingEvent struct {
 	isUnavailable bool
 }
 
-// Observe counts a result. Pass it to [idempotency.WithObserver].
+// Observe counts an attempt to process a message. Pass it to [idempotency.WithObserver].
+//
+// The label outcome is the name of the [idempotency.Outcome]. If the event was parked and is not a conflict, the label is "parked"
+// instead. So a parked event does not count as a dead letter.
 func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	s := m.seriesOf(origin{r.Key.SubscriberID, r.Topic})
 	switch {
@@ -189,11 +185,11 @@ func gauge(name, help string, labels ...string) *prometheus.Desc {
 
 var (
 	oldestWaiting     = gauge("oldest_waiting_timestamp_seconds", "When this process got the oldest message that it retries, or whose handler has run for a minute.", "subscriber")
-	unavailableEvents = gauge("unavailable_events", "Events that this process holds because another service is unavailable.", "subscriber")
+	unavailableEvents = gauge("unavailable_events", "Events that are held in this process because another service is unavailable.", "subscriber")
 	claims            = gauge("claims", "Stored claims. Large numbers are estimates.", "subscriber")
 	oldestClaim       = gauge("oldest_claim_timestamp_seconds", "When the oldest claim was made.", "subscriber")
 	oldestUnpublished = gauge("oldest_unpublished_timestamp_seconds", "When the oldest event whose produced messages are still stored was claimed.", "subscriber")
-	uncertainCalls    = gauge("uncertain_calls", "Calls that may have been executed or not, up to 1,000.")
+	uncertainCalls    = gauge("uncertain_calls", "Calls that got no answer and may have been executed, up to 1,000.")
 	retention         = gauge("retention_seconds", "How long claims are kept.")
 	storeUp           = gauge("store_up", "1 if the database answered within 5 seconds, else 0.")
 )
@@ -213,7 +209,8 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements [prometheus.Collector]. It reads the database at most every 5 seconds, and for at most 5 seconds.
+// Collect implements [prometheus.Collector]. It reads the database at most once in 5 seconds, and reuses the result in between.
+// If the database returns an error or does not answer within 5 seconds, idempotency_store_up is 0. The counters are still exported.
 func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.attempts.Collect(ch)
 	m.phases.Collect(ch)

@@ -10,10 +10,10 @@ import (
 )
 
 var (
-	parkedEvents  = gauge("parked_events", "Parked events, by what they wait for: retry, service, person or key.", "name", "waits_for")
+	parkedEvents  = gauge("parked_events", "Parked events, by what they wait for: a retry, a service, a person, or an earlier event with the same ordering key.", "name", "waits_for")
 	parkedBytes   = gauge("parked_bytes", "Size of the parked messages.", "name")
 	oldestParked  = gauge("oldest_parked_timestamp_seconds", "When the oldest parked event was parked.", "name")
-	parkingServed = gauge("parking_served", "1 if a subscriber with this name ran in the last minute, else 0.", "name")
+	parkingServed = gauge("parking_served", "1 if a subscriber with this subscriber ID ran in the last minute, else 0.", "name")
 	parkingFull   = gauge("parking_full", "1 if a limit kept a message from being parked in the last minute, else 0.", "name")
 )
 

@@ -1,10 +1,3 @@
-// Package otel traces messages with OpenTelemetry. Each delivery gets a span. The span continues the producer's trace, and
-// the messages that the handler returns carry it on. Only those that are published after a crash do not.
-//
-//	router.AddMiddleware(otel.Middleware) // before all other middleware
-//	idem, err := idempotency.New(store, idempotency.WithObserver(otel.Observe))
-//
-// To export the metrics of package metrics with OpenTelemetry, use its Prometheus bridge.
 package otel
 
 import (
@@ -24,8 +17,22 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Middleware traces each delivery with the global tracer provider and propagator. Add it before all other middleware, so that
-// the span includes their retries.
+// Middleware starts a span for each delivery, with the global tracer provider and propagator. Add it before all other middleware, so
+// that the span includes their retries.
+//
+// The span continues the trace in the message's metadata, and Middleware adds the trace to the messages that the handler returns.
+// If such a message is published from the database after a crash, it has no trace, because it was stored before the trace was added.
+//
+// The span's name is "process" and the topic. It has these attributes, of which most follow OpenTelemetry's conventions for messaging:
+//
+//	messaging.system               "watermill"
+//	messaging.operation.name       "process"
+//	messaging.operation.type       "process"
+//	messaging.destination.name     the topic
+//	messaging.message.id           the UUID of the message
+//	messaging.consumer.group.name  the name of the handler
+//	watermill.handler.name         the name of the handler
+//	error.type                     the Go type of the error, if there is one
 func Middleware(next message.HandlerFunc) message.HandlerFunc {
 	tracer := otel.Tracer("github.com/watermill-idempotency/idempotency/otel")
 	return func(msg *message.Message) ([]*message.Message, error) {
@@ -88,10 +95,24 @@ func inject(ctx context.Context, msg *message.Message) {
 	msg.Metadata = metadata
 }
 
-// Observe adds the event ID and the outcome to the span of [Middleware], and an event for each retry. Pass it to
-// [idempotency.WithObserver]. To export metrics as well, call both functions in one of your own.
+// Observe adds the result of a delivery to the span of [Middleware]. Pass it to [idempotency.WithObserver]. It sets these attributes:
 //
-// The span of a failed event gets the status Error, even if PoisonQueue or parking hides the error.
+//	idempotency.event_id       the event ID
+//	idempotency.subscriber_id  the subscriber ID
+//	idempotency.outcome        the name of the idempotency.Outcome, such as "processed" or "duplicate"
+//	idempotency.parked         whether the event was parked
+//	idempotency.attempt        the number of the last attempt, from 1
+//	idempotency.batch_size     the number of events in the transaction, only for batch handlers
+//
+// Each attempt that is retried adds a span event with the name "retry". The span of a failed event gets the status Error, even if
+// PoisonQueue or parking hides the error from the router.
+//
+// The middleware takes one observer. If you also use package metrics, call both from one function:
+//
+//	idempotency.WithObserver(func(ctx context.Context, r idempotency.Result) {
+//		m.Observe(ctx, r)
+//		otel.Observe(ctx, r)
+//	})
 func Observe(ctx context.Context, r idempotency.Result) {
 	span := trace.SpanFromContext(ctx)
 	if r.Outcome == idempotency.Retried {

@@ -1,0 +1,14 @@
+// Package otel adds an OpenTelemetry span to each delivery of a message. You need it only if you use tracing and want to see there whether
+// an event was processed, skipped as a duplicate, retried or parked. It is a module of its own, so that other services do not depend on
+// OpenTelemetry.
+//
+//	router.AddMiddleware(otel.Middleware) // before all other middleware
+//	idem, err := idempotency.New(store, idempotency.WithObserver(otel.Observe))
+//
+// [Middleware] starts the span, and [Observe] adds the event ID and the outcome to it. The span continues the producer's trace, and the
+// messages that the handler returns carry the trace to their consumers.
+//
+// The package uses OpenTelemetry's global tracer provider and propagator. By default, these do nothing, so set both when your service starts.
+//
+// This package exports no metrics. To export those of package metrics with OpenTelemetry, use OpenTelemetry's Prometheus bridge.
+package otel
