@@ -43,7 +43,12 @@ func main() {
 	check(err)
 	dir, err := os.MkdirTemp("", "idempotency")
 	check(err)
-	fmt.Printf("page:    http://%[1]s/idempotency/\nmetrics: http://%[1]s/metrics\nOrder O-48220 is parked. Click Retry to repair it.\nCtrl-C ends the demo.\n", listener.Addr())
+	fmt.Printf(`Open the operator page: http://%[1]s/idempotency/
+Order O-48220 has failed and waits for you there. Click Retry to process it.
+
+The metrics are at http://%[1]s/metrics
+Press Ctrl-C to stop.
+`, listener.Addr())
 	check(errors.Join(run(ctx, listener, filepath.Join(dir, "shop.db")), os.RemoveAll(dir)))
 }
 

@@ -21,6 +21,6 @@ func TestLabelIsCreatedOnce(t *testing.T) {
 		require.NoError(s, err)
 		store, err := sqlstore.Open(s.Context(), db, sqlstore.SQLite())
 		require.NoError(s, err)
-		return s.Handle(store, createLabel(store.DB()))
+		return s.Handle(store, createLabel(store.DB(), func(string, ...any) {}))
 	}, message.NewMessage("1", []byte("O-104")))
 }

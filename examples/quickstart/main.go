@@ -10,7 +10,6 @@ import (
 	"io"
 	"log"
 	"os"
-	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -30,87 +29,122 @@ func main() {
 }
 
 func compare(out io.Writer) error {
-	without, err := ship(false)
-	if err != nil {
+	without, with := &shop{out: out}, &shop{out: out, isIdempotent: true}
+	fmt.Fprintln(out, "Without the middleware:")
+	if err := without.run(); err != nil {
 		return err
 	}
-	with, err := ship(true)
-	if err != nil {
+	fmt.Fprintln(out, "\nWith the middleware:")
+	if err := with.run(); err != nil {
 		return err
 	}
+	fmt.Fprintf(out, "\nAfter %d orders, with one crash each:\n\n", orders)
 	fmt.Fprintln(out, "            without   with the middleware")
 	fmt.Fprintf(out, "orders      %7d   %19d\n", orders, orders)
-	fmt.Fprintf(out, "deliveries  %7d   %19d\n", without.deliveries.Load(), with.deliveries.Load())
+	fmt.Fprintf(out, "deliveries  %7d   %19d\n", without.deliveries, with.deliveries)
 	fmt.Fprintf(out, "labels      %7d   %19d\n", without.labels, with.labels)
+	fmt.Fprintln(out, "\nTo open the operator page, run: make operate")
 	return nil
 }
 
-type counts struct {
-	deliveries atomic.Int64
-	labels     int
+// shop needs no mutex, because the broker delivers one message at a time.
+type shop struct {
+	out                io.Writer
+	isIdempotent       bool
+	deliveries, labels int
 }
 
-// ship publishes the orders, creates their labels and counts.
-func ship(isIdempotent bool) (c *counts, err error) {
+// run publishes the orders, and creates a shipping label for each.
+func (s *shop) run() (err error) {
 	ctx := context.Background()
 	db, err := sql.Open("sqlite", ":memory:")
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	db.SetMaxOpenConns(1) // each connection has an in-memory database of its own
 	if _, err := db.ExecContext(ctx, "create table label (order_id text not null)"); err != nil {
-		return nil, err
+		return err
 	}
 	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	idem, err := idempotency.New(store)
+	idem, err := idempotency.New(store, idempotency.WithObserver(s.observe))
 	if err != nil {
-		return nil, err
+		return err
 	}
 
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if isIdempotent {
+	if s.isIdempotent {
 		idem.Install(router)
 	}
-	c = &counts{}
-	router.AddMiddleware(c.crashBeforeFirstAck)
-	router.AddConsumerHandler("create-label", "orders", broker, createLabel(store.DB()))
+	router.AddMiddleware(s.crashBeforeFirstAck)
+	router.AddConsumerHandler("create-label", "orders", broker, createLabel(store.DB(), s.say))
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(ctx) }()
 	<-router.Running()
 	defer func() { err = errors.Join(err, router.Close(), <-stopped) }()
 
 	for i := range orders {
-		order := message.NewMessage(watermill.NewUUID(), fmt.Append(nil, "O-", i))
+		order := message.NewMessage(watermill.NewUUID(), fmt.Append(nil, "O-", i+1))
 		if err := broker.Publish("orders", order); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return c, db.QueryRowContext(ctx, "select count(*) from label").Scan(&c.labels)
+	return db.QueryRowContext(ctx, "select count(*) from label").Scan(&s.labels)
 }
 
-func createLabel(db *sql.DB) message.NoPublishHandlerFunc {
+// createLabel is an ordinary handler, and the same in both runs. Without the middleware, its statement commits at once. With the
+// middleware, it joins the transaction in the message's context.
+func createLabel(db *sql.DB, say func(format string, args ...any)) message.NoPublishHandlerFunc {
 	return func(msg *message.Message) error {
-		_, err := db.ExecContext(msg.Context(), "insert into label (order_id) values (?)", string(msg.Payload))
+		var label int
+		err := db.QueryRowContext(msg.Context(), "insert into label (order_id) values (?) returning rowid", string(msg.Payload)).Scan(&label)
+		if err == nil {
+			say("The handler creates label %d for order %s.", label, msg.Payload)
+		}
 		return err
 	}
 }
 
-// crashBeforeFirstAck fails after the handler has committed, so that the broker redelivers the event. To the broker, a crash
+// observe gets the result of each delivery from the middleware.
+func (s *shop) observe(_ context.Context, r idempotency.Result) {
+	if r.Outcome == idempotency.Processed {
+		s.say("The middleware commits the label together with a claim, which is a row with the event ID.")
+	}
+	if r.Outcome == idempotency.Duplicate {
+		s.say("The middleware finds the claim and skips the duplicate. The handler does not run.")
+	}
+}
+
+// crashBeforeFirstAck returns an error after the handler has committed, so that the broker redelivers the event. To the broker, a crash
 // looks the same.
-func (c *counts) crashBeforeFirstAck(next message.HandlerFunc) message.HandlerFunc {
+func (s *shop) crashBeforeFirstAck(next message.HandlerFunc) message.HandlerFunc {
+	isDelivered := make(map[string]bool)
 	return func(msg *message.Message) ([]*message.Message, error) {
-		produced, err := next(msg)
-		if c.deliveries.Add(1)%2 == 1 {
-			return nil, errors.New("crash")
+		s.deliveries++
+		if isDelivered[msg.UUID] {
+			s.say("The broker got no ack, so it redelivers order %s.", msg.Payload)
+			return next(msg)
 		}
-		return produced, err
+		isDelivered[msg.UUID] = true
+		s.say("The broker delivers order %s.", msg.Payload)
+		if _, err := next(msg); err != nil {
+			return nil, err
+		}
+		s.say("The label is committed, but the consumer crashes before the ack.")
+		return nil, errors.New("crash")
+	}
+}
+
+// say prints a step if it belongs to the first order, which has the first two deliveries.
+func (s *shop) say(format string, args ...any) {
+	if s.deliveries <= 2 {
+		fmt.Fprintf(s.out, "  "+format+"\n", args...)
 	}
 }
