@@ -6,21 +6,60 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 )
 
-// AddBatchHandler is router.AddConsumerHandler for a function that writes several events with a few statements. Call it before
-// router.Run, on a router that has [Middleware.Install]. The guide docs/guides/batches.md has a whole example.
+// AddBatchHandler is router.AddConsumerHandler for a function that writes several events with a few statements. You need it only if a
+// handler does so little for each event that transactions take most of its time, as in a counter. Call it before router.Run, on a
+// router that has [Middleware.Install]. The guide docs/guides/batches.md has a whole example.
 //
 // handle gets only new events, in one transaction with their claims. The context of each message leads to that transaction, and the
-// messages are acked after its commit.
+// messages are acked after its commit. handle must be safe for concurrent use.
 //
-// The events that arrive while one batch runs form the next, up to 1,000 events or 4 MiB. So a lone event does not wait, and batches
-// need a subscriber that delivers many events at once, such as kafkamessage.Parallel. If the subscriber keeps the order of keys, a
-// batch has at most one event of each key.
+// Batches need a subscriber that delivers many events at once, such as kafkamessage.Parallel or amqpmessage.ParallelByKey. These two
+// keep events with the same ordering key in order, so a batch has at most one event of each ordering key.
 //
-// If a batch fails, it is rolled back, and handle gets each of its events alone. Only then do retries, parking and dead letters apply,
-// so a bad event takes no others with it. handle must be safe for concurrent use.
+// # Size and timing
+//
+// The events that arrive while one batch runs form the next. So there is no timer, a lone event does not wait, and batches grow with
+// the load. A batch has at most as many events as you let the subscriber deliver at once. It never exceeds 1,000 events or 4 MiB.
+//
+// At Read Committed, the next batch begins while the last one commits, and a third gathers in the meantime. So batches use two
+// connections, and about three times the subscriber's number of events are in flight. If a batch takes more than a second, the next
+// one starts beside it, because the first may hang.
+//
+// # If a batch fails
+//
+// The batch is rolled back and logged, and handle gets each of its events alone. The failed batch uses up no retry. Only an event that
+// fails alone is retried, parked or dead-lettered, so a bad event takes no others with it. The single events all run at once, so limit
+// the size of the pool.
+//
+// The exception is a handler that executes COMMIT itself and then fails. All its events fail at once, because another attempt would
+// repeat its writes.
+//
+// Duplicates and events that wait behind a parked one do not fail a batch. It goes on without them.
+//
+// # The events share one transaction
+//
+// The events of a batch have the same now(), the same locks, and the same settings of SET LOCAL. They also share the time limit of
+// Watermill's Timeout middleware. If your driver prepares a connection from the context, it sees only the context of the first event.
+//
+// Each message keeps its own context, with its values, its trace and its [KeyFromContext]. Any of these contexts works for
+// [AfterCommit], whose functions run before any message of the batch is acked.
 //
 // Middleware and observers still see single messages. A batch bypasses only middleware that a router plugin adds after Install,
 // because that runs inside the transaction.
+//
+// # When no batch forms
+//
+// In these cases, handle gets its events one by one, and one log line says why:
+//
+//   - The subscriber delivers one message at a time. watermill-amqp does that, and watermill-kafka does it for each partition.
+//   - All events have the same ordering key, or none.
+//   - The handler was added after router.Run, or it has [Middleware.Middleware] in place of Install.
+//   - Your store wraps another and does not implement [BatchStore] itself.
+//   - The pool of package postgres has PrepareConn or BeforeAcquire, which may set the tenant of one event.
+//   - The store comes from package shards or has sqlstore.WithShardKey, so the events may belong to different databases.
+//
+// The retry of a parked event always runs alone, because it is likely to fail again. If handle uses [Call.Once], each batch fails,
+// because no call is made inside a transaction. The events then run alone, and each call is made once.
 func AddBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	h := batch.NewHandler(name, handle)
 	added := router.AddConsumerHandler(name, topic, subscriber, h.HandleAlone)

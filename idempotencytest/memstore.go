@@ -1,5 +1,3 @@
-// Package idempotencytest helps to test services that use package idempotency. [Run] crashes a service at every statement to
-// find mistakes in its handlers. [MemStore] replaces the database in tests of other things.
 package idempotencytest
 
 import (

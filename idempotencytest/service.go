@@ -54,8 +54,8 @@ type Service struct {
 }
 
 // Handle returns a router with one handler under the middleware. The handler is a [message.HandlerFunc] or a
-// [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for
-// [idempotency.AddBatchHandler]. A service that has a function for its router needs no Handle.
+// [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for [idempotency.AddBatchHandler]. If
+// your service has a function that builds its router, call that instead, so that the test covers your real setup.
 func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempotency.Option) *message.Router {
 	s.Helper()
 	idem, err := idempotency.New(store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, opts...)...)
@@ -87,8 +87,11 @@ func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempoten
 // Cleanup registers a function that runs when this start of the service ends, such as pool.Close.
 func (s *Service) Cleanup(fn func()) { s.cleanups = append(s.cleanups, fn) }
 
-// Effect records an effect outside of the database, such as a mail. Call it from the fake that stands for the other service.
-// Effects with the same key count once, as at a payment provider that takes idempotency keys. An empty key is never the same.
+// Effect records an effect outside of the database, such as an email. Call it from the fake that replaces the other service. If a
+// crash repeats an effect, the test fails.
+//
+// If the other service accepts idempotency keys, pass the one that it got as key. Effects with the same idempotency key count once, as
+// at a payment provider. Otherwise, pass "", and each call counts.
 func (s *Service) Effect(key, effect string) {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
@@ -99,7 +102,8 @@ func (s *Service) Effect(key, effect string) {
 	s.run.effects = append(s.run.effects, effect)
 }
 
-// Effects returns what [Service.Effect] has recorded, for fakes of services that one can ask.
+// Effects returns what [Service.Effect] has recorded. Use it in a fake that must answer lookups, such as those of
+// [idempotency.Call.Find].
 func (s *Service) Effects() []string {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()

@@ -15,14 +15,19 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// DB stands for the pool in repositories. It has the pool's methods for statements and fits the DBTX that sqlc generates.
+// DB replaces the pool in your repositories, so that their statements join the handler's transaction. It has the pool's methods for
+// statements and fits the DBTX that sqlc generates. It is safe for concurrent use.
 //
-// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the
-// level of [WithIsolation]. With any other context, DB uses the pool. After the handler has returned, its
-// context leads to an error that wraps [idempotency.ErrTxEnded]. The guide docs/guides/repositories.md lists the differences from
-// the pool. The transactions of a message share their locks, so do not run them in parallel. DB is safe for concurrent use.
+// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the level of
+// [WithIsolation]. All savepoints of a message share their locks, so do not run them in parallel. After the handler has returned, a
+// statement with its context fails with [idempotency.ErrTxEnded]. The manual lists all differences from the pool in
+// docs/limits.md#storedb.
 //
-// If a handler passes another context, the middleware logs that once. To work outside the transaction on purpose, use the pool.
+// With any other context, DB uses the pool. If a handler passes such a context, the middleware logs that once, because a retry would
+// repeat the statement. To work outside the transaction on purpose, use the pool itself.
+//
+// To save round trips, Begin and Commit may send nothing in a handler. If the connection is lost, the next statement or the event's
+// commit notices that, and the handler runs again.
 type DB struct{ pool *pgxpool.Pool }
 
 // DB returns what repositories use instead of the pool:

@@ -20,6 +20,9 @@ import (
 //
 // If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
 // up after half of the time that ctx has left. See [RequireLatest].
+//
+// Only one instance migrates at a time, and it delays the events of the others by half a second at most. The role's timeouts do not
+// end a migration. If a migration is interrupted, the next start completes it.
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	err := access(pool)(func(db *sql.DB) error {
 		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))

@@ -14,7 +14,8 @@ const slowClaim = time.Second
 // subscriber gives the message's slot to another one. With true, the function waits until the message has a slot or is recalled.
 type slotKey = struct{ IdempotencySlot bool }
 
-// Claim implements [idempotency.Store]. While a message waits for its shard, it leaves its slot in the subscriber to others.
+// Claim implements [idempotency.Store]. If the claim fails or takes a second, a parallel subscriber may run another message in the
+// meantime.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	needSlot, hasSlots := ctx.Value(slotKey{}).(func(bool))
 	// A nested handler must keep the slot, because the messages that would take it may wait for its caller's locks.

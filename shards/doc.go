@@ -1,17 +1,30 @@
-// Package shards makes one store of several databases, for example one for each tenant. Each event belongs to one of them, with its
-// claim, the handler's writes and the messages that the handler returns.
+// Package shards combines several databases into one store. You need it only if one handler writes to different databases, for example
+// because each tenant has its own.
 //
-// If a database is down, kafkamessage.Parallel and amqpmessage.ParallelByKey go on with the events of the others, as far as they can
-// read ahead. With [NewLazy], the service also starts. The package never moves data between databases.
-//
-// The event ID says which shard an event belongs to:
+// A claim protects only writes in its own database. So each event belongs to one database, called its shard, and the event ID says
+// which:
 //
 //	store, err := shards.New(map[string]shards.Shard{"acme": acme, "globex": globex}, func(id string) string {
 //		tenant, _, _ := strings.Cut(id, "/")
 //		return tenant
 //	})
-//	idem, err := idempotency.New(store, idempotency.WithKey(tenantAndID))
+//	idem, err := idempotency.New(store, idempotency.WithKey(func(msg *message.Message) (string, error) {
+//		return msg.Metadata.Get("tenant") + "/" + msg.UUID, nil
+//	}))
 //	idem.Install(router)
 //
-// Handlers get the transaction from [idempotency.TxFromContext], or use the DB of their shard.
+// acme and globex are stores of package postgres or sqlstore. A handler gets the transaction of its event's shard from
+// [idempotency.TxFromContext], or uses the DB of that shard's store.
+//
+// The package never moves data between databases. It works with neither package parking nor batches. The guide docs/guides/shards.md
+// says how to move a tenant.
+//
+// # If a database is down
+//
+// The middleware holds the events of that shard until it is back. The same happens to events of an unknown shard, because the next
+// deployment may add it. With [NewLazy], the service can also start while a database is down.
+//
+// kafkamessage.Parallel and amqpmessage.ParallelByKey go on with the events of other shards. An event whose claim fails or takes a
+// second no longer counts among the events that they run at once. A handler that is already running still counts. The held events stay
+// unacked, so other shards go on only as far as the subscriber can read ahead.
 package shards

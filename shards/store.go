@@ -29,10 +29,12 @@ type Store struct {
 
 var _ Shard = (*Store)(nil)
 
-// New returns a store that consists of the shards, which have names. shard returns the name for an event ID and for the key of an
-// [idempotency.Call]. It must always return the same: an event that moves to another shard counts as new.
+// New returns a store that consists of the given shards, by their names.
 //
-// If the name is unknown, the middleware holds the message and logs the name. Lookups find nothing.
+// The function shard returns the name of the shard for an event ID, and for the operation key of an [idempotency.Call]. Its result for
+// an ID must never change, because an event that moves to another shard counts as new. So do not choose shards by a hash.
+//
+// If shard returns an unknown name, the middleware holds the message and logs the name. Lookups of such an ID find nothing.
 func New(shards map[string]Shard, shard func(id string) string) (*Store, error) {
 	s, err := newStore(slices.Collect(maps.Keys(shards)), nil, shard)
 	for _, name := range s.names {

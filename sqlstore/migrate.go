@@ -13,6 +13,8 @@ import (
 //
 // If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
 // up after half of the time that ctx has left. See [RequireLatest].
+//
+// If a migration is interrupted, the next start completes it. On PostgreSQL, the notes on Migrate of package postgres apply.
 func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	if err := migrations.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: Migrate: %w", err)

@@ -1,13 +1,3 @@
-// Package storetest checks implementations of [idempotency.Store]. Call [Run] from a test of your store:
-//
-//	func TestStore(t *testing.T) {
-//		storetest.Run(t, func(t *testing.T) storetest.Backend {
-//			store := … // empty, for this test alone
-//			return storetest.Backend{Store: store, Write: …, Effects: …}
-//		})
-//	}
-//
-// If a minor version adds a test that your store fails, the store broke the contract before.
 package storetest
 
 import (
@@ -22,10 +12,10 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Backend is a store under test, with what the suite needs to look behind it and to break it. Leave a function nil if the
-// engine lacks the feature; its tests are then skipped.
+// Backend is the store under test, with functions that let the suite write in its transactions, read the result and cause failures.
+// If your database lacks a feature, leave that optional function nil, and the suite skips its tests.
 type Backend struct {
-	// Store is empty and can hold 15 transactions at once. The suite skips the tests of [idempotency.Operator],
+	// Store is empty and allows 15 transactions at once. The suite skips the tests of [idempotency.Operator],
 	// [idempotency.CallLedger], [idempotency.FailureLog] and [idempotency.BatchStore] unless the store implements them.
 	Store idempotency.Store
 	// Write records an effect in a transaction that [idempotency.Tx.Raw] returned. Required.
@@ -35,7 +25,7 @@ type Backend struct {
 
 	// Abort makes the transaction fail in the way of a statement whose error the handler ignores.
 	Abort func(ctx context.Context, tx any) error
-	// EndByHand are the ways in which a handler can end the transaction behind the store's back.
+	// EndByHand names the ways in which a handler can end the transaction without the store, such as executing COMMIT.
 	EndByHand map[string]func(ctx context.Context, tx any) error
 	// Disconnect breaks the connection under the transaction.
 	Disconnect func(ctx context.Context, tx any) error
@@ -57,7 +47,8 @@ type test struct {
 	run  func(t *testing.T, s *suite)
 }
 
-// Run runs the suite. It calls open once for each test.
+// Run runs the suite as subtests of t. It calls open once for each test, and the tests run in parallel. So open must return a store
+// that shares no claims with the others.
 func Run(t *testing.T, open func(t *testing.T) Backend) {
 	t.Helper()
 	for _, group := range []struct {

@@ -3,7 +3,7 @@ package limits
 
 import "time"
 
-// These are the limits of a key, in bytes. The root package documents them.
+// These are the limits of IDs, in bytes. The root package documents them.
 const (
 	MaxSubscriberIDLength = 255
 	MaxEventIDLength      = 1024

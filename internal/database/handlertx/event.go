@@ -1,5 +1,5 @@
 // Package handlertx guards the transaction of an event while its handler uses it. A [Session] remembers the errors of statements. An
-// [Event] adds savepoints, so that code that was written for a pool can run in it; see docs/guides/repositories.md.
+// [Event] adds savepoints, so that code that was written for a pool can run in it; see docs/limits.md#storedb.
 package handlertx
 
 import (

@@ -1,4 +1,23 @@
 // Package queries lets operators find, count and delete claims.
+//
+// # Rows that each call reads
+//
+// No call of a store may read more rows as claims or answered calls pile up. Package costtest checks these bounds, including those of
+// packages claims, ledger and failurelog:
+//
+//   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only the rows with their IDs.
+//   - Find reads a few rows for each subscriber.
+//   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate has added their index.
+//   - Purge reads the expired claims and the subscriber's failures.
+//   - SaveFailure and Failed read the failures, of which a subscriber keeps 1,000.
+//   - Unpublished reads all unpublished messages.
+//   - Activity reads up to 120 claims for each part of the period.
+//   - Stats reads all unpublished messages, and up to 20,000 claims for each subscriber.
+//
+// If the statistics say that a table is empty, PostgreSQL and MariaDB may scan it until they renew them. So ANALYZE should follow an
+// import of claims.
+//
+// No statement waits for the handler of another event. SQLite is the exception, because one transaction writes at a time.
 package queries
 
 import (
