@@ -11,7 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 )
 
-// Some providers accept keys of up to 36 characters.
+// Some providers accept idempotency keys of up to 36 characters.
 func ExampleShortKey() {
 	fmt.Println(idempotency.ShortKey("payment.capture/8f14e45f-ceea-467f-a83f-2f9d4e3c1b6a"))
 	// Output: f3d9dd66-0c56-83b3-b217-b89f8fb27c38

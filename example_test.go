@@ -14,7 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 )
 
-// A router whose broker delivers an event three times. In a service, postgres.New or sqlstore.New makes the store, and
+// A router whose broker delivers an event three times. In a service, postgres.Open or sqlstore.Open makes the store, and
 // handlers get a pgx.Tx or *sql.Tx instead of a *idempotencytest.MemTx.
 func Example() {
 	store := idempotencytest.NewMemStore()
@@ -59,8 +59,8 @@ func deliver(store idempotency.Store, handler message.HandlerFunc, opts ...idemp
 	return idem.Middleware(handler)(message.NewMessage("order-7-placed", []byte("order 7")))
 }
 
-// A handler that returns messages. The router publishes them after the commit. Here nobody has, so the duplicate returns
-// them again.
+// A handler that returns messages. The router publishes them after the commit. This example has no router, so they stay
+// unpublished, and the duplicate returns them again.
 func ExampleHandler() {
 	store := idempotencytest.NewMemStore()
 	createLabel := idempotency.Handler(func(_ context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
@@ -99,7 +99,7 @@ func ExampleTxFromContext() {
 	// Output: [label for order 7] <nil>
 }
 
-// The key of the event is a stable idempotency key for a call to another service.
+// The subscriber ID and the event ID together make a stable idempotency key for a call to another service.
 func ExampleKeyFromContext() {
 	_, _ = deliver(idempotencytest.NewMemStore(), func(msg *message.Message) ([]*message.Message, error) {
 		key, _ := idempotency.KeyFromContext(msg.Context())
@@ -109,7 +109,7 @@ func ExampleKeyFromContext() {
 	// Output: Idempotency-Key: shipping/order-7-placed
 }
 
-// Code between the handler and the middleware may hide an error, but not a mark.
+// The handler returns nil, but the middleware still rolls back and returns the cause.
 func ExampleMarkRollback() {
 	_, err := deliver(idempotencytest.NewMemStore(), func(msg *message.Message) ([]*message.Message, error) {
 		return nil, idempotency.MarkRollback(msg.Context(), errors.New("out of paper"))

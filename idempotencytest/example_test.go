@@ -1,0 +1,33 @@
+package idempotencytest_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+)
+
+// A unit test delivers an event twice, without a database or a router. To test a service with its real database, see the example of Run.
+func Example() {
+	store := idempotencytest.NewMemStore()
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	createLabel := idem.Middleware(idempotency.Handler(
+		func(_ context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
+			return nil, tx.Write("label for " + string(msg.Payload))
+		}))
+
+	for range 2 {
+		if _, err := createLabel(message.NewMessage("1", []byte("O-104"))); err != nil {
+			log.Fatal(err)
+		}
+	}
+	fmt.Println(store.Effects())
+	// Output: [label for O-104]
+}

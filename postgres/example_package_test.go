@@ -1,0 +1,59 @@
+package postgres_test //nolint:testableexamples // It needs a server, so TestExample runs it.
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+// The broker delivers an event three times, and the handler inserts one row. Set DATABASE_URL to an empty database, such as
+// postgres://postgres:secret@localhost/shop. The program prints "labels: 1".
+func Example() {
+	check := func(err error) {
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+	ctx := context.Background()
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	check(err)
+	defer pool.Close()
+	_, err = pool.Exec(ctx, "create table if not exists label (order_id text)")
+	check(err)
+
+	store, err := postgres.Open(ctx, pool)
+	check(err)
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label"))
+	check(err)
+
+	pubSub := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+	router := message.NewDefaultRouter(nil)
+	idem.Install(router)
+	router.AddConsumerHandler("create-label", "orders", pubSub, func(msg *message.Message) error {
+		// With the message's context, store.DB() joins the transaction that contains the claim.
+		_, err := store.DB().Exec(msg.Context(), "insert into label (order_id) values ($1)", string(msg.Payload))
+		return err
+	})
+	go func() { check(router.Run(ctx)) }()
+	<-router.Running()
+
+	for range 3 {
+		event := message.NewMessage(watermill.NewUUID(), []byte("O-104"))
+		event.Metadata.Set(idempotency.EventIDMetadata, "order-placed/O-104")
+		check(pubSub.Publish("orders", event))
+	}
+	check(router.Close())
+
+	var labels int
+	check(pool.QueryRow(ctx, "select count(*) from label").Scan(&labels))
+	fmt.Println("labels:", labels)
+}

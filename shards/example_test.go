@@ -1,0 +1,52 @@
+package shards_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"strings"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/shards"
+)
+
+// Two tenants have a database each, and the event of one is delivered twice. In a service, postgres.Open or sqlstore.Open makes the
+// shards, and idem.Install adds the middleware to a router.
+func Example() {
+	acme, globex := idempotencytest.NewMemStore(), idempotencytest.NewMemStore()
+	store, err := shards.New(map[string]shards.Shard{"acme": acme, "globex": globex}, func(eventID string) string {
+		tenant, _, _ := strings.Cut(eventID, "/")
+		return tenant
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label"),
+		idempotency.WithKey(func(msg *message.Message) (string, error) {
+			return msg.Metadata.Get("tenant") + "/" + msg.UUID, nil
+		}))
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// The handler gets a transaction in the database of the event's tenant.
+	createLabel := idem.Middleware(idempotency.Handler(
+		func(_ context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
+			return nil, tx.Write("label for " + string(msg.Payload))
+		}))
+	for _, event := range []struct{ tenant, order string }{{"acme", "O-1"}, {"globex", "O-2"}, {"acme", "O-1"}} {
+		msg := message.NewMessage("order-placed-"+event.order, []byte(event.order))
+		msg.Metadata.Set("tenant", event.tenant)
+		if _, err := createLabel(msg); err != nil {
+			log.Fatal(err)
+		}
+	}
+	fmt.Println("acme:", acme.Effects())
+	fmt.Println("globex:", globex.Effects())
+	// Output:
+	// acme: [label for O-1]
+	// globex: [label for O-2]
+}

@@ -1,0 +1,8 @@
+package storetest_test
+
+import "testing"
+
+func TestExample(t *testing.T) {
+	t.Parallel()
+	testStore(t)
+}
