@@ -1,4 +1,4 @@
-package sqlstore_test //nolint:testableexamples // It needs a server, so TestExample runs it.
+package sqlstore_test
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 
 // The broker delivers an event three times, and the handler inserts one row. Set DATABASE_URL to an empty database, such as
 // postgres://postgres:secret@localhost/shop. The program prints "labels: 1".
-func Example() {
+func Example() { //nolint:testableexamples // It needs a server, so TestExample runs it.
 	check := func(err error) {
 		if err != nil {
 			log.Fatal(err)
