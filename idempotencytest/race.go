@@ -124,7 +124,7 @@ func (r race) explain(st statement) string {
 	if r.isNamed {
 		return fmt.Sprintf("the other event came before %q; the whole handler is one transaction, so the two events did not see each other's writes; "+
 			`let both first lock a row that they share, such as the order, with "for update" (on MySQL at Read Committed), or use Serializable; `+
-			"see docs/guides/install.md#the-whole-handler-becomes-one-transaction", st.short())
+			"see docs/guides/one-transaction.md", st.short())
 	}
 	return fmt.Sprintf("another event came before %q and changed what the handler had read; "+
 		`lock the row with "for update", or let the database calculate`, st.short())

@@ -151,7 +151,7 @@ func TestFullLotHoldsMessagesWhileRetriesMakeRoom(t *testing.T) {
 
 			held := in.ship.offer("a3")
 
-			s.log.Await(t, "messages wait for room in the parking lot")
+			s.log.Await(t, "messages wait for room to park more events")
 			s.awaitParked(parking.Retrying, parking.Behind)
 
 			s.isFixed.Store(true)

@@ -274,7 +274,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("1"))
 
-		require.ErrorContains(t, err, "take the key from the message")
+		require.ErrorContains(t, err, "take the operation key from the message")
 		require.Len(t, s.charges, 1)
 	})
 
@@ -293,7 +293,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("1"))
 
-		require.ErrorContains(t, err, "take the key from the message")
+		require.ErrorContains(t, err, "take the operation key from the message")
 		require.Len(t, s.charges, 1)
 	})
 
@@ -313,7 +313,7 @@ func TestCall(t *testing.T) {
 				return nil, err
 			})(order("1"))
 
-			require.ErrorContains(t, err, "take the key from the message")
+			require.ErrorContains(t, err, "take the operation key from the message")
 			require.Len(t, s.charges, 1)
 		})
 	}
@@ -347,7 +347,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("2"))
 
-		require.ErrorContains(t, err, `call "capture/P-1": the key was used before with another request`)
+		require.ErrorContains(t, err, `call "capture/P-1": the operation key was used before with another request`)
 		require.Equal(t, idempotency.Refused, s.outcomes()[1])
 	})
 
@@ -362,7 +362,7 @@ func TestCall(t *testing.T) {
 			return nil, err
 		})(order("1"))
 
-		require.ErrorContains(t, err, `call "capture/O-1": the key was used before with another request`)
+		require.ErrorContains(t, err, `call "capture/O-1": the operation key was used before with another request`)
 	})
 }
 
@@ -762,7 +762,7 @@ func TestOnce(t *testing.T) {
 				return nil, record(msg.Context(), "unpaid")
 			})(order("1"))
 
-			require.ErrorContains(t, err, "the key is invalid")
+			require.ErrorContains(t, err, "the operation key is invalid")
 			require.Empty(t, s.store.Effects())
 			require.Empty(t, s.charges)
 		}

@@ -127,7 +127,7 @@ func TestHold(t *testing.T) {
 
 		require.NoError(t, err)
 		require.False(t, msg.Ack(), "it is nacked")
-		require.Equal(t, "error: messages wait for a correct setup: wrong setup: no router names this handler; use WithSubscriberID", b.logs.All()[0])
+		require.Equal(t, "error: messages wait for a correct setup: wrong setup: the handler has no subscriber ID, because it runs without a router; use WithSubscriberID", b.logs.All()[0])
 	})
 
 	inBubble(t, "LogsAMistakeDuringAnOutage", func(t *testing.T) {

@@ -82,7 +82,7 @@ func LastOneShips(t *testing.T, d Database) {
 	t.Run("broken", func(t *testing.T) {
 		t.Parallel()
 		finding := Find(t, d.Server, Steps{Database: d, Ship: Ship}.Start, paid)
-		RequireParts(t, finding, NeitherOrder, "- purchase: id=1 shipped=", `before "COMMIT"`, "one transaction", "for update", "docs/guides/install.md")
+		RequireParts(t, finding, NeitherOrder, "- purchase: id=1 shipped=", `before "COMMIT"`, "one transaction", "for update", "docs/guides/one-transaction.md")
 	})
 	for name, c := range map[string]struct {
 		level   sql.IsolationLevel

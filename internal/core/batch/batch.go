@@ -142,6 +142,6 @@ func (r *Runner) logFailure(h *Handler, first *Member, events int, err error) {
 			r.Logger.Error(oneByOne+"the store cannot claim a batch", err, fields)
 		}
 	case err != nil && !errors.Is(err, fault.ErrHalfDone):
-		r.Logger.Info("idempotency: batch failed; its events go on alone", fields.Add(watermill.LogFields{"events": events, "err": err.Error()}))
+		r.Logger.Info("idempotency: batch failed; its events run again one by one", fields.Add(watermill.LogFields{"events": events, "err": err.Error()}))
 	}
 }

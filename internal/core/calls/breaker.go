@@ -9,7 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-var errPaused = errors.New("not made yet, because several in a row got no answer; check the other service")
+var errPaused = errors.New("not made yet, because several calls in a row got no answer; check the other service")
 
 // breakers pause new calls to a service that leaves one after another uncertain, because a person has to settle each.
 type breakers struct {

@@ -23,9 +23,9 @@ var (
 	// ErrMakeCall ends a run of the handler that has asked for a new call.
 	ErrMakeCall     = errors.New("return this error; the middleware makes the call and runs the handler again")
 	errUnderWay     = errors.New("an earlier attempt or another delivery may still be making it")
-	errOtherRequest = fault.Refusal("the key was used before with another request, which LookupCall returns")
+	errOtherRequest = fault.Refusal("the operation key was used before with another request, which LookupCall returns")
 	errUnused       = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
-	errNewKey       = fault.Refusal("the handler asked for the same call with a new key each time it ran; take the key from the message")
+	errNewKey       = fault.Refusal("the handler asked for the same call with a new operation key each time it ran; take the operation key from the message")
 )
 
 // ID converts to the root package's CallID.

@@ -153,7 +153,7 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 		d.logLost(err)
 	case times > 0:
 		// The router does not log the error of a publisher whose context was cancelled.
-		fields["hint"] = "it came back; add PoisonQueue after middleware that cancels contexts, and check its publisher"
+		fields["hint"] = "the failed event was redelivered; add PoisonQueue after middleware that cancels contexts, and check its publisher"
 		fallthrough
 	default:
 		d.Logger.Error("idempotency: event failed; a dead-letter queue should take it", err, fields)

@@ -39,7 +39,7 @@ const (
 	AService      Reason = "an unavailable service"
 	CorrectSetup  Reason = "a correct setup"
 	APublisher    Reason = "a publisher"
-	RoomToPark    Reason = "room in the parking lot"
+	RoomToPark    Reason = "room to park more events"
 )
 
 // The root package exports and documents these errors.
@@ -67,7 +67,7 @@ var ErrHalfDone = Refusal("the handler committed part of its work and then faile
 var ErrRepeated = errors.New("the handler failed and ran again in one transaction; use Install, or put middleware.Retry outside of this middleware")
 
 // ErrSharedName means that a parked event came back to another subscriber.
-var ErrSharedName = errors.New("another handler got its parked event; give each its own name in parking, or restore the subscriber ID")
+var ErrSharedName = errors.New("a handler with another subscriber ID got its parked event; give each handler its own name in parking.Lot, or restore the old subscriber ID")
 
 // shortError is an error with a long text.
 type shortError struct{ error }

@@ -197,7 +197,7 @@ func (c *Context) RunAfterCommit(ctx context.Context, logger watermill.LoggerAda
 	defer cancel()
 	for _, fn := range functions {
 		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {
-			logger.Error("idempotency: function of AfterCommit failed; the commit stands", err, info().Fields())
+			logger.Error("idempotency: function of AfterCommit failed; the event stays committed", err, info().Fields())
 		}
 	}
 }

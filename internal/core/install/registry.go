@@ -64,7 +64,7 @@ func (r *roster) register(m *Installer, handler, owner string, tag parked.Tag) (
 		if owner != "" && first != owner {
 			return nil, fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
 				"give each its own with WithSubscriberID, or name both in one Install if they are one subscriber; "+
-				"with parking.Subscriber, give each its own name there", fault.ErrSetup, first, owner, id)
+				"with parking.Subscriber, give each its own subscriber ID there", fault.ErrSetup, first, owner, id)
 		}
 	}
 	// A handler that has stopped can be added again with another ID.

@@ -252,7 +252,7 @@ func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error 
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w: the event counts as processed; forget it before a replay: %w", idempotency.ErrTxEnded, err)
+		return fmt.Errorf("%w: the event counts as processed; delete its claim with Forget before a replay: %w", idempotency.ErrTxEnded, err)
 	}
 	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
 }

@@ -113,7 +113,7 @@ func Args(c idempotency.Claim) []any {
 	return []any{c.SubscriberID, c.EventID, c.Topic, tables.Nullable(c.Fingerprint)}
 }
 
-var errPurged = errors.New("the claim was purged in this moment")
+var errPurged = errors.New("the claim was purged while it was being read")
 
 // Explain returns why an event is neither new nor has a record.
 func Explain(record *idempotency.Record, err error) error {

@@ -119,7 +119,7 @@ func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string,
 		return err
 	})
 	if err != nil {
-		return nil, tables.Describe("leave signs of life", err)
+		return nil, tables.Describe("record that this instance retries parked events", err)
 	}
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(free, name) }), nil
 }
@@ -150,7 +150,7 @@ func (p *Table) checkTotals(ctx context.Context, name string) error {
 	if err != nil || !isWrong {
 		return err
 	}
-	slog.WarnContext(ctx, "idempotency: parked events were deleted with SQL, so their keys go on; prefer discard, which also skips redeliveries", "name", name)
+	slog.WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries", "name", name)
 	return p.inTurn(ctx, name, repeatable, func(t turn) error { return t.recount(ctx) })
 }
 
