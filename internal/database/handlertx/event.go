@@ -1,5 +1,5 @@
 // Package handlertx guards the transaction of an event while its handler uses it. A [Session] remembers the errors of statements. An
-// [Event] adds savepoints, so that code that was written for a pool can run in it; see docs/guides/repositories.md.
+// [Event] adds savepoints, so that code that was written for a pool can run in it; see docs/limits.md#storedb.
 package handlertx
 
 import (
@@ -252,7 +252,7 @@ func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error 
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w: the event counts as processed; forget it before a replay: %w", idempotency.ErrTxEnded, err)
+		return fmt.Errorf("%w: the event counts as processed; delete its claim with Forget before a replay: %w", idempotency.ErrTxEnded, err)
 	}
 	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
 }
