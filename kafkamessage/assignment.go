@@ -139,7 +139,7 @@ func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
 	}
 	if len(attempt.key) == 0 {
 		a.warnKeyless.Do(func() {
-			a.logger.Info("kafkamessage: events without a key are processed one by one; set keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
+			a.logger.Info("kafkamessage: events without an ordering key are processed one by one; set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
 	a.start(a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))
@@ -160,7 +160,7 @@ func (a *assignment) settle(r result) (next *event) {
 }
 
 const (
-	waits  = "kafkamessage: an event still fails or runs; events with other keys go on"
+	waits  = "kafkamessage: an event still fails or runs; events with other ordering keys go on"
 	stands = "kafkamessage: the partition stands still behind an event that fails or runs; let a PoisonQueue take events that fail"
 )
 

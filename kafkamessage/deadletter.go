@@ -26,9 +26,18 @@ const (
 	topicHeader = "kafka_topic"
 )
 
-// DeadLetterMarshaler is the Marshaler for the publisher of a PoisonQueue or a Requeuer. It publishes the event that [Parallel] has
-// consumed, with the same key, undecoded value and headers. It adds the message's metadata, and the headers kafka_key, kafka_topic,
-// kafka_partition and kafka_offset. It ignores the message's payload, so do not use it for other messages.
+// DeadLetterMarshaler is the Marshaler for the publisher of a PoisonQueue or a Requeuer. It publishes the record that
+// [Parallel] has consumed, with the same record key, undecoded value and headers. With another marshaler, a replayed event may
+// be unreadable or reach another partition. DeadLetterMarshaler ignores the message's payload, so do not use it for other
+// messages.
+//
+// It adds the message's metadata as headers. The headers kafka_topic, kafka_partition, kafka_offset and kafka_key say where the
+// event came from, and the last one is percent-encoded. A dead letter is therefore larger than its event, so give its topic a
+// higher max.message.bytes.
+//
+// If the event could not be decoded, the header idempotency_unreadable contains the error. When you replay such a dead letter,
+// Parallel removes that header and decodes the event again. Other marshalers store the headers of such an event with the prefix
+// "kafka_unreadable.", which Parallel removes in a replay.
 type DeadLetterMarshaler struct{}
 
 // Marshal implements kafka.Marshaler. If the message's context is not from [Parallel], it works like kafka.DefaultMarshaler.

@@ -14,8 +14,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// ErrMalformed means that an event can never be decoded. If the error of an Unmarshaler wraps it, [Parallel] does not try again,
-// and the event becomes a dead letter at once.
+// ErrMalformed means that an event can never be decoded. Wrap it in the error of your Unmarshaler, so that [Parallel] does not
+// try again. The event is then parked or becomes a dead letter at once, and does not delay later events.
 var ErrMalformed = errors.New("malformed event")
 
 var errPanic = errors.New("the Unmarshaler panicked")

@@ -1,4 +1,5 @@
-// Package kafkamessage processes several events of a Kafka partition at once, and keeps events with the same key in order.
+// Package kafkamessage has a Kafka subscriber that processes several events of a partition at once, and keeps related events in
+// order. You need it only if you consume from Kafka. Use it in place of kafka.NewSubscriber of watermill-kafka version 3:
 //
 //	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 //		Brokers:       brokers,
@@ -6,11 +7,16 @@
 //		ConsumerGroup: "shipping",
 //	}, 16, logger)
 //
-// Use it in place of kafka.NewSubscriber of watermill-kafka version 3, whose subscriber gives a handler one event of a partition
-// at a time. That subscriber can also lose events, and one failing or slow handler stops its whole consumer group in a rebalance.
-// [Parallel] does neither, so it is the better choice even for one event at a time.
+// Handlers then get up to 16 events at once. The key of the Kafka record is the ordering key, so events that share it are
+// processed one after the other. A new consumer group begins with the oldest event of the topic. [Parallel] describes the
+// settings, the limits and what happens in a rebalance.
 //
-// Handlers must be idempotent. After a crash or a rebalance, Kafka redelivers events that the handler has processed.
+// The subscriber of watermill-kafka gives a handler one event of a partition at a time. It can lose events, and in a rebalance
+// one failing or slow handler stops its whole consumer group. Parallel has neither fault, so it is the better choice even for
+// one event at a time.
 //
-// It is a module of its own, so that services on other brokers do not need Kafka.
+// After a crash or a rebalance, Kafka redelivers events that the handler has already processed. Install the middleware of
+// package idempotency to skip them.
+//
+// The package is a module of its own, so that services on other brokers do not download a Kafka client.
 package kafkamessage
