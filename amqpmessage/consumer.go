@@ -154,7 +154,7 @@ func (c *consumer) hold(delivery amqp091.Delivery) {
 	case c.prefetch > 1:
 	case c.isInDanger(delivery):
 		c.warning.Do(func() {
-			c.logger.Error("Fetching one message at a time to save the others; another crash changes their order",
+			c.logger.Error("Fetching one message at a time, so that the others do not reach the delivery limit; another crash changes their order",
 				fmt.Errorf("a message had %d failed deliveries; find out why the service stops", failures(delivery)), c.fields)
 		})
 	case !c.isSingleActive() || time.Since(c.narrowed) < c.standbyPause*9/10:

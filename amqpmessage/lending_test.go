@@ -41,6 +41,6 @@ func TestSingleActiveConsumerKeepsItsWindow(t *testing.T) {
 
 	needSlot(s.next(), false)
 
-	s.awaitLog("A few keys stop the whole queue")
+	s.awaitLog("A few ordering keys stop the whole queue")
 	q.awaitReady(6)
 }

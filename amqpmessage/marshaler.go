@@ -24,8 +24,9 @@ import (
 // In the other direction, metadata becomes headers and properties. Headers that describe a delivery are left out, so that dead
 // letters can be published again. To set other properties, such as a priority, wrap the Marshaler.
 //
-// The headers must fit into one AMQP frame. If an error text that Watermill adds, such as the reason of a PoisonQueue, is too long
-// for that, the Marshaler shortens it. It never shortens your own metadata.
+// RabbitMQ closes the connection if the headers of a message do not fit into one AMQP frame. Marshal therefore refuses metadata
+// of more than 127 KiB by default. Watermill adds error texts to the metadata, such as the reason of a PoisonQueue. If one is
+// too long, Marshal shortens it, so that the message can be published. It never shortens your own metadata.
 type Marshaler struct {
 	// FrameMax is the frame_max of RabbitMQ and of all its clients, in bytes. It limits the headers. The default is 131072.
 	FrameMax int

@@ -9,12 +9,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// Parallel returns a subscriber that gives a handler n messages at once. A subscription of watermill-amqp waits for each ack,
-// whatever its prefetch count is. So this one subscribes n times.
+// Parallel wraps a subscriber of watermill-amqp, so that a handler gets n messages at once, in any order. Prefer
+// [ParallelByKey], which is faster and keeps related messages in order.
 //
-// The handler gets messages out of order; [ParallelByKey] keeps the order of each key, and is faster. A pool of database
-// connections needs one for each message, and one more. If the queue allows one consumer only, the handler gets one message at a
-// time.
+// A subscription of watermill-amqp waits for each ack, whatever its prefetch count is, so Parallel subscribes n times. If the
+// queue allows only one active consumer, the handler still gets one message at a time. Your database pool needs a connection
+// for each running message, and one more.
 func Parallel(subscriber message.Subscriber, n int) (message.Subscriber, error) {
 	if subscriber == nil {
 		return nil, errors.New("amqpmessage: Parallel: the subscriber is nil")

@@ -23,8 +23,8 @@ const (
 	rereadPause = 500 * time.Millisecond
 )
 
-// ErrMalformed marks a message that no further attempt can read. If the error of your marshaler wraps it, [ParallelByKey] does not
-// let later messages wait for that one.
+// ErrMalformed means that a message can never be decoded. Wrap it in the error of your marshaler, so that [ParallelByKey] gives
+// up at once and later messages do not wait.
 var ErrMalformed = errors.New("malformed message")
 
 // read passes a delivery on to the handler. If the marshaler fails, messages that may have the same key wait for it.
@@ -71,7 +71,7 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 func (s *subscription) decode(delivery amqp091.Delivery) (_ *message.Message, key string, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("%w: the marshaler or the key function panicked: %v", ErrMalformed, cause)
+			err = fmt.Errorf("%w: the marshaler or the ordering key function panicked: %v", ErrMalformed, cause)
 		}
 	}()
 	msg, err := s.config.Marshaler.Unmarshal(delivery)

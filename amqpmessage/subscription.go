@@ -121,7 +121,7 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 				}
 			} else if c.isFull() && s.handling.keys()-lenders < s.n && time.Since(logged) > time.Minute {
 				logged = time.Now()
-				s.logger.Error("A few keys stop the whole queue",
+				s.logger.Error("A few ordering keys stop the whole queue",
 					fmt.Errorf("their messages fill the prefetch limit of %d; find the message that hangs or fails", c.window()), s.fields)
 			}
 		}

@@ -7,9 +7,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// AllowUnrouted wraps a publisher from [NewPublisher] for events that may have no subscriber. If no queue takes a message of one of
-// the topics, RabbitMQ drops it, and Publish succeeds. Without topics, that applies to all, so do not use the result for dead
-// letters. The returned publisher is safe for concurrent use, and its Close closes the wrapped one.
+// AllowUnrouted wraps a publisher from [NewPublisher] for events that may have no subscriber. If no queue takes a message of
+// one of the topics, RabbitMQ drops it, and Publish succeeds.
+//
+// If you name no topics, that applies to all. Never give such a publisher to a PoisonQueue, because dead letters could be lost.
+//
+// The returned publisher is safe for concurrent use, and its Close closes the wrapped one.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {
 	return &lenient{publisher, slices.Clone(topics)}
 }

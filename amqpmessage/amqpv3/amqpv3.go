@@ -1,9 +1,3 @@
-// Package amqpv3 has the constructors of package amqpmessage for the configuration of watermill-amqp version 3.
-//
-//	config := amqp.NewDurableTopicConfig(url, "events", "shipping")
-//	config.Marshaler = amqpmessage.Marshaler{}
-//	publisher, err := amqpv3.NewPublisher(config)
-//	subscriber, err := amqpv3.ParallelByKey(config, 10, orderID, logger)
 package amqpv3
 
 import (
@@ -23,8 +17,11 @@ func NewPublisher(config amqp.Config) (message.Publisher, error) {
 	return amqpmessage.NewPublisher(convert(config))
 }
 
-// ParallelByKey is [amqpmessage.ParallelByKey] for version 3. It binds queues as that version does. [amqp.IsMessageRedelivered]
-// reports whether RabbitMQ has delivered a message before, which a retry after a nack does not change.
+// ParallelByKey is [amqpmessage.ParallelByKey] for version 3. It binds queues as that version does.
+//
+// [amqp.IsMessageRedelivered] reports whether RabbitMQ has delivered a message before. A retry after a nack does not count,
+// because the message stays in the subscriber. With [amqpmessage.Marshaler], a dead letter that you have sent back does not
+// count either.
 func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string, logger watermill.LoggerAdapter) (*amqpmessage.Subscriber, error) {
 	return amqpmessage.ParallelByKey(convert(config), n, key, logger)
 }

@@ -1,0 +1,76 @@
+package amqpv3_test //nolint:testableexamples // The example needs RabbitMQ, so TestExample checks its output.
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log"
+	"os"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-amqp/v3/pkg/amqp"
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/amqpmessage/amqpv3"
+)
+
+// The events of two orders are processed at once, and those of each order stay in order.
+//
+// Set IDEMPOTENCY_AMQP_URL to an address such as amqp://guest:guest@localhost. The example declares the queues example-orders and
+// example-orders.dead, unless EXAMPLE_TOPIC has another name. It prints:
+//
+//	map[order-1:[placed paid] order-2:[placed paid]]
+func Example() {
+	topic := cmp.Or(os.Getenv("EXAMPLE_TOPIC"), "example-orders")
+	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
+	config.Queue.Arguments = amqp091.Table{
+		"x-queue-type":              "quorum",
+		"x-single-active-consumer":  true, // keeps the order while old and new instances overlap
+		"x-dead-letter-exchange":    "",
+		"x-dead-letter-routing-key": topic + ".dead",
+	}
+	config.Marshaler = amqpmessage.Marshaler{}
+
+	publisher, err := amqpv3.NewPublisher(config)
+	check(err)
+	orderID := func(msg *message.Message) string { return msg.Metadata.Get("order_id") }
+	subscriber, err := amqpv3.ParallelByKey(config, 10, orderID, watermill.NewSlogLogger(nil))
+	check(err)
+	check(subscriber.SubscribeInitialize(topic + ".dead"))
+
+	router := message.NewDefaultRouter(nil)
+	// A real service calls Install of the idempotency middleware here, because RabbitMQ can redeliver an event.
+	processed := make(chan *message.Message, 4)
+	router.AddConsumerHandler("ship", topic, subscriber, func(msg *message.Message) error {
+		processed <- msg
+		return nil
+	})
+	go func() { check(router.Run(context.Background())) }()
+	<-router.Running()
+
+	for _, status := range []string{"placed", "paid"} {
+		for _, order := range []string{"order-1", "order-2"} {
+			msg := message.NewMessage(watermill.NewUUID(), []byte(status))
+			msg.Metadata.Set("order_id", order)
+			check(publisher.Publish(topic, msg))
+		}
+	}
+
+	history := map[string][]string{}
+	for range 4 {
+		msg := <-processed
+		order := msg.Metadata.Get("order_id")
+		history[order] = append(history[order], string(msg.Payload))
+	}
+	check(router.Close())
+	check(publisher.Close())
+	fmt.Println(history)
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
