@@ -41,7 +41,7 @@ type keyed struct {
 }
 
 func (f *forwarder) forwardByKey(ctx context.Context) {
-	f.broker.text = "outbox cannot publish a message, and its key waits until an instance can; " +
+	f.broker.text = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
 		"repair the broker, or dead-letter the message in the publisher of Forward"
 	k := &keyed{
 		forwarder: f, index: index{queues: map[uint64]*queue{}}, seed: maphash.MakeSeed(), wake: make(chan struct{}, 1),
@@ -151,7 +151,7 @@ func (k *keyed) keyOf(s stored) uint64 {
 	defer func() {
 		if r := recover(); r != nil && !k.hasKeyPanicked {
 			k.hasKeyPanicked = true
-			k.logger.Error("idempotency: the function of outbox.WithKey panicked, so such messages share one key; repair it",
+			k.logger.Error("idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it",
 				fmt.Errorf("message %s: %v\n%s", msg.UUID, r, debug.Stack()), watermill.LogFields{"table": k.table})
 		}
 	}()

@@ -69,11 +69,20 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 	return version != "" && version[0] <= '9', err
 }
 
-// Migrate creates the table of the outbox. Call it at every start, in any number of instances. If the table exists,
-// a role without the privilege to create is enough.
+// Migrate creates the table of the outbox. Call it at every start, in any number of instances. If the table exists, the role
+// needs no privilege to create tables.
 //
-// On MySQL and MariaDB, Migrate alters the table once, so that its dumps can be restored. If it cannot, it logs a warning through
-// log/slog, and the outbox works.
+// # Dumps on MySQL and MariaDB
+//
+// MySQL refuses to restore what mariadb-dump writes for a generated column. Migrate therefore alters the table once, and makes
+// its column size a plain one. Handlers cannot publish while the server copies the table, so Migrate skips that step in these
+// cases:
+//
+//   - More than 1,000 messages or 32 MiB are waiting.
+//   - Other transactions, such as a backup, use the table for 5 seconds.
+//   - The user lacks the privilege ALTER, or MySQL is older than 8.0.13.
+//
+// It then logs a warning through log/slog, and tries again at its next call. The outbox works without the step.
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)
@@ -94,8 +103,11 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	return nil
 }
 
-// New returns the outbox. It fails with [idempotency.ErrSetup] if handlers would fail later, for example because nobody has
-// run [Migrate]. The role needs to select, insert, update and delete. The pool stays yours to close.
+// New returns the outbox in db, which is a pool on PostgreSQL, MySQL or MariaDB. For a pgx pool, use stdlib.OpenDBFromPool. The
+// outbox never closes db.
+//
+// The role needs to select, insert, update and delete. New stores a message and rolls it back, so that a mistake shows at the
+// start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if nobody has run [Migrate].
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)

@@ -13,17 +13,26 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
+// errNoTx replaces the advice of the root package, because the usual mistake here is a new message that has no context yet.
+var errNoTx = fmt.Errorf("%w; call msg.SetContext with the handler's context or with outbox.InTx, and check that the handler has the middleware",
+	idempotency.ErrNoTx)
+
 type txKey struct{}
 
-// InTx returns a context for messages that are published outside of handlers. Publish stores them in tx, which is a [pgx.Tx]
-// or a [*sql.Tx]. Commit it yourself.
+// InTx returns a context for messages that you publish outside of handlers, for example in an HTTP endpoint. Pass it to your
+// bus, or to the message's SetContext. [Outbox.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
+// commit tx yourself.
 func InTx(ctx context.Context, tx any) context.Context { return context.WithValue(ctx, txKey{}, tx) }
 
 func txFrom(ctx context.Context) (any, error) {
 	if tx := ctx.Value(txKey{}); tx != nil {
 		return tx, nil
 	}
-	return idempotency.TxFromContext[any](ctx)
+	tx, err := idempotency.TxFromContext[any](ctx)
+	if errors.Is(err, idempotency.ErrNoTx) {
+		return nil, errNoTx
+	}
+	return tx, err
 }
 
 // An insert has up to maxInsert messages with up to maxInsertBytes, or one that is larger.
@@ -32,14 +41,27 @@ const (
 	maxInsertBytes = 1 << 20
 )
 
-// Publish stores the messages in the transaction that their context leads to. Messages without a UUID get one.
+// Publish stores the messages in the transaction that it finds in their context. Messages without a UUID get one. Return the
+// error from your handler, so that the transaction rolls back.
 //
-// Return its error from the handler, so that the transaction rolls back. The error wraps [idempotency.ErrNoTx] if the context
-// leads to no transaction.
+// A CQRS bus gives the message the context that you pass to it. If you make the message yourself, call its SetContext with the
+// handler's context, or with that of [InTx]. If the context has no transaction, the error wraps [idempotency.ErrNoTx].
 //
-// A transaction of another database stores the messages there. Unless this process forwards that database, Publish logs an error
-// through log/slog. If the database has another name on PostgreSQL and its outbox was never used, Publish fails with
-// [idempotency.ErrSetup].
+// On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
+//
+// # Several databases
+//
+// With package shards, the transaction may belong to another database than the outbox. Publish then stores the messages in the
+// transaction's database, so one bus can serve all shards if their schemas have the same name. Somebody must forward that
+// database. If this process does not, Publish logs an error once through log/slog. On MySQL, this check adds a round trip to
+// each insert.
+//
+// There are two exceptions:
+//
+//   - If the transaction is in another database of the same MySQL server, Publish stores the messages in the outbox's own
+//     database.
+//   - If it is in a PostgreSQL database of another name whose outbox was never used, nobody would forward the messages. Publish
+//     then fails with [idempotency.ErrSetup], and the middleware holds the event.
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil

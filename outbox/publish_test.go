@@ -87,7 +87,9 @@ func TestPublishNeedsATransaction(t *testing.T) {
 		return nil
 	}))
 
-	require.ErrorIs(t, s.Publish("labels", label(t.Context(), "")), idempotency.ErrNoTx)
+	withoutContext := s.Publish("labels", message.NewMessage("1", nil))
+	require.ErrorIs(t, withoutContext, idempotency.ErrNoTx)
+	require.ErrorContains(t, withoutContext, "call msg.SetContext with the handler's context or with outbox.InTx")
 	require.ErrorIs(t, s.Publish("labels", late), idempotency.ErrTxEnded)
 	require.Zero(t, s.waiting(t))
 }

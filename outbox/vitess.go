@@ -21,8 +21,12 @@ const (
 
 type shardKey struct{}
 
-// OnShard returns a context for messages that are published outside of handlers, in a keyspace of Vitess with shards. The key is the
-// value that the rows of the transaction are sharded by. In a handler, messages have the shard key of the event.
+// OnShard adds a shard key to the context of [InTx]. You need it only outside of handlers, in a keyspace of Vitess that has
+// shards. The shard key is the value by which the rows of your transaction are sharded. In a handler, messages get the shard
+// key of the event.
+//
+// Each message is stored on the shard of its transaction. A sequence of Vitess keeps the messages in order, even when a shard
+// is split. So publishing needs that shard and the sequence, and [Outbox.Forward] waits while any shard is down.
 func OnShard(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, shardKey{}, key)
 }

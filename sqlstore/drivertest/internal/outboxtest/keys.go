@@ -38,7 +38,7 @@ func testKeyHoldsUpNoOther(t *testing.T, db *sql.DB) {
 	ForwardWith(t, box, to, log.Logger())
 
 	require.Equal(t, []string{"a1", "a2"}, to.UUIDs(t, 2))
-	log.Await(t, "its key waits")
+	log.Await(t, "its ordering key waits")
 	Publish(t, db, box, "a3")
 	require.Equal(t, "a3", to.Next(t).UUID)
 	repair()
