@@ -22,10 +22,11 @@ type Breaker struct {
 	lastCall time.Time
 }
 
-// Do returns the result of call. ctx is the message's context or made from it.
+// Do runs call and returns its error. Pass the message's context, or one that is derived from it.
 //
-// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns an error that wraps the last one. Only probes
-// and one other call a second get through, until one of them has another result.
+// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns an error that wraps the last one. The
+// event is then parked at once. Do still lets one call a second through, and the retries with which parking probes the service.
+// When one of these calls has another result, Do runs all calls again.
 func (b *Breaker) Do(ctx context.Context, call func() error) error {
 	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
 	isProbe := ok && t.isProbe

@@ -1,41 +1,25 @@
-// Package parking keeps events that failed in the service's database, and gives them to their handler again later. Later events with
-// the same ordering key wait behind them, and all others go on.
+// Package parking stores events that fail in your database, and retries them from there. Without it or a dead-letter queue, a
+// broken event is redelivered again and again, and blocks the events behind it. You need parking only if you have no
+// dead-letter queue, want automatic retries, or must keep later events from overtaking a failed one.
 //
-// Wrap the subscriber of each handler. The name is the handler's subscriber ID, and the store is that of the middleware:
+// Wrap the subscriber of each handler. The first argument is the subscriber ID, the lasting name under which the handler's
+// claims and parked events are stored:
 //
 //	store, err := postgres.Open(ctx, pool)
 //	idem, err := idempotency.New(store)
 //	idem.Install(router)
 //	router.AddConsumerHandler("ship", "orders", parking.Subscriber("shipping.ship", subscriber), ship)
 //
-// Kafka and amqpmessage.ParallelByKey supply the ordering key. With other subscribers, set [WithKey] or [WithoutOrder].
+// By default, the middleware first retries a failed event three times within a second. Then the event is parked, which means
+// that it is stored in the database and acked. Any instance retries it from there, with backoff, for about two and a half days.
+// After that, it stays in the database until you retry or discard it. [Subscriber] describes the retries in full.
 //
-// # Errors
+// Later events with the same ordering key are parked behind the failed one, and follow in their order when it succeeds. All
+// other events go on. Kafka and amqpmessage.ParallelByKey supply the ordering key. With other subscribers, set [WithKey] or
+// [WithoutOrder], or one failed event blocks all others.
 //
-// The handler's error decides when a parked event runs again:
-//   - After a plain error, any instance retries it with backoff. After the last retry it waits for a person, see [WithRetries]. A
-//     starting instance tries it once more, because the new release may have fixed the bug.
-//   - After [idempotency.Unavailable], it waits without a limit. About one event a second probes the service, and the others follow
-//     when that succeeds. [idempotency.UnavailableService] keeps several services apart. A [Breaker] spares the service the first call
-//     of each new event.
-//   - After [idempotency.Permanent], it waits for a person at once.
+// The broker shows no lag for a parked event, so add an alert on the age of the oldest one from package metrics. To see, retry
+// or discard parked events, use the page of package operator, the command idempotency, or [Table].
 //
-// A message that is unreadable, has no ID, is too old or conflicts with a processed event waits for a person. Its key goes on.
-// A retry does not decode a message again, so publish an unreadable one again and discard it.
-//
-// Errors of outer middleware are not parked, so keep a PoisonQueue if there can be any. Otherwise the broker redelivers the
-// message without a pause. An event that kills the process at its first delivery is not parked either.
-//
-// # Retries
-//
-// A retry passes all middleware with the message as it first arrived, and makes one attempt. Of the subscriber's context, it has the
-// values of kafka.MessageKeyFromCtx and the like. Retries share the subscriber's capacity with the broker's messages, so they
-// need no further connections. If the subscriber delivers one message at a time, the handler still gets one at a time.
-//
-// # Operation
-//
-// The broker shows no lag for a parked event. Package operator and the command show it, and let a person retry or discard it.
-// Package metrics has the age of the oldest one, for an alert.
-//
-// An instance without parking lets events overtake parked ones. If that matters, stop such instances before you start others.
+// Parking needs a store of package postgres or sqlstore. It does not work with package shards.
 package parking

@@ -1,51 +1,89 @@
-package parking_test
+package parking_test //nolint:testableexamples // The example needs PostgreSQL, so TestExample checks its output.
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log"
+	"os"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// A failed order waits with the later events of its customer.
-func ExampleSubscriber() { //nolint:testableexamples // It needs a database.
-	// The service has these already.
-	var (
-		idem       *idempotency.Middleware
-		router     *message.Router
-		subscriber message.Subscriber
-		ship       message.NoPublishHandlerFunc
-	)
-	idem.Install(router)
+// The first event of order 1 fails and is parked. Its second event waits behind it, while order 2 goes on. When the cause is
+// fixed, a retry processes both in their order.
+//
+// Set IDEMPOTENCY_POSTGRES_URL to a database in which the example may create the library's tables. Beside its log, it prints:
+//
+//	processed: order-2 placed
+//	parked: order-1 retrying
+//	parked: order-1 behind
+//	processed: order-1 placed
+//	processed: order-1 paid
+func Example() {
+	ctx := context.Background()
+	pool, err := pgxpool.New(ctx, os.Getenv("IDEMPOTENCY_POSTGRES_URL"))
+	check(err)
+	defer pool.Close()
+	store, err := postgres.Open(ctx, pool)
+	check(err)
+	idem, err := idempotency.New(store)
+	check(err)
 
-	byCustomer := parking.WithKey(func(msg *message.Message) string { return msg.Metadata["customer"] })
-	router.AddConsumerHandler("ship", "orders", parking.Subscriber("shipping.ship", subscriber, byCustomer), ship)
-}
-
-// After a few failed calls, the handler returns without one, and its events are parked.
-func ExampleBreaker() {
-	var carrier parking.Breaker
-	calls := 0
+	var isFixed atomic.Bool
+	processed := make(chan string, 3)
+	orderID := func(msg *message.Message) string { return msg.Metadata.Get("order_id") }
 	ship := func(msg *message.Message) error {
-		return carrier.Do(msg.Context(), func() error {
-			calls++
-			return idempotency.Unavailable(errors.New("the carrier answers 503"))
+		if orderID(msg) == "order-1" && !isFixed.Load() {
+			return errors.New("unknown address")
+		}
+		return idempotency.AfterCommit(msg.Context(), func(context.Context) error {
+			processed <- orderID(msg) + " " + string(msg.Payload)
+			return nil
 		})
 	}
 
-	waiting := 0
-	for range 100 {
-		if errors.Is(ship(message.NewMessage(watermill.NewUUID(), nil)), idempotency.ErrUnavailable) {
-			waiting++
-		}
+	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+	router := message.NewDefaultRouter(nil)
+	idem.Install(router)
+	router.AddConsumerHandler("ship", "orders", parking.Subscriber("example.ship", broker, parking.WithKey(orderID)), ship)
+	go func() { check(router.Run(ctx)) }()
+	<-router.Running()
+
+	publish := func(order, status string) {
+		msg := message.NewMessage(watermill.NewUUID(), []byte(status))
+		msg.Metadata.Set("order_id", order)
+		check(broker.Publish("orders", msg))
 	}
-	fmt.Println("events that wait:", waiting)
-	fmt.Println("fewer than 10 calls:", calls < 10)
-	// Output:
-	// events that wait: 100
-	// fewer than 10 calls: true
+	publish("order-1", "placed")
+	publish("order-1", "paid")
+	publish("order-2", "placed")
+	fmt.Println("processed:", <-processed)
+
+	table, err := parking.TableOf(store)
+	check(err)
+	events, err := table.List(ctx, parking.Query{SubscriberID: "example.ship"})
+	check(err)
+	for _, event := range events {
+		fmt.Println("parked:", event.Key, event.State)
+	}
+
+	isFixed.Store(true)
+	fmt.Println("processed:", <-processed)
+	fmt.Println("processed:", <-processed)
+	check(router.Close())
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
 }

@@ -12,8 +12,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// Lot is the long form of [Subscriber]. Its names are not subscriber IDs, so you need it if one subscriber has several handlers, or if
-// you use the middleware without Install. It is safe for concurrent use.
+// Lot is an older way to turn parking on. It stores parked events under a name of your choice, where the function [Subscriber]
+// uses the subscriber ID. You need it only if several handlers share one subscriber ID, or if you use the middleware without
+// Install. It is safe for concurrent use.
+//
+// If your name differs from the subscriber ID, switch to the function Subscriber only while no event is parked, and stop the
+// old instances first.
 type Lot struct {
 	config
 	table parked.Table
@@ -21,8 +25,8 @@ type Lot struct {
 	subscribed *sync.Map
 }
 
-// New returns a lot on the middleware's store, which must be of package postgres or sqlstore. The error names all mistakes in the
-// options, or says that the tables are missing. New starts nothing.
+// New returns a [Lot]. Pass the store of the middleware, which must come from package postgres or sqlstore. The error names all
+// mistakes in the options, or says that the tables are missing. New starts no goroutine.
 func New(ctx context.Context, store idempotency.Store, opts ...Option) (*Lot, error) {
 	l, err := newLot(ctx, &parked.Host{Store: store, Subscribed: &sync.Map{}}, opts)
 	if err != nil {

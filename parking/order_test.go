@@ -114,7 +114,7 @@ func TestEventWaitsForAPersonAfterItsLastRetry(t *testing.T) {
 			require.Equal(t, want.attempts, first.Attempts)
 			await.Value(t, int64(want.attempts), parked.Load)
 			require.EqualValues(t, want.runs, runs.Load())
-			s.log.Await(t, "level=ERROR", "parked for a person")
+			s.log.Await(t, "level=ERROR", "parked until you retry or discard it")
 
 			s.isFixed.Store(true)
 			s.retry(first)

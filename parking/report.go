@@ -15,7 +15,7 @@ import (
 var parkedTexts = map[parked.State]string{
 	parked.Retrying:    "idempotency: event failed and is parked for a retry",
 	parked.Unavailable: "idempotency: event is parked until another service is back",
-	parked.Stuck:       "idempotency: event failed and is parked for a person; retry or discard it",
+	parked.Stuck:       "idempotency: event failed and is parked until you retry or discard it",
 }
 
 // report logs an event that has just been parked. Its first failure is an error, and so is its last.
@@ -41,12 +41,12 @@ func (t *ticket) reportKey() {
 	case key == noKey:
 		reason = "their ordering key is empty"
 	case t.sub.key == nil && t.notes.Kafka != nil && len(t.notes.Kafka.Key) == 0:
-		reason = "their Kafka records have no key, so all of " + key + " waits"
+		reason = "their Kafka records have no ordering key, so all of " + key + " waits"
 	case t.sameKeys >= manySameKeys:
 		reason = fmt.Sprintf("the last %d messages all had the ordering key %.100q", t.sameKeys, key)
 	default:
 		return
 	}
-	t.sub.log.error("parking: unrelated events may wait behind a failed one; give them their own keys with parking.WithKey, or set parking.WithoutOrder",
+	t.sub.log.error("parking: unrelated events may wait behind a failed one; give them ordering keys with parking.WithKey, or set parking.WithoutOrder",
 		errors.New(reason))
 }

@@ -25,7 +25,7 @@ func TestFirstFailuresAreErrorsWithABoundOnTheirRate(t *testing.T) {
 	t.Parallel()
 	for text, err := range map[string]error{
 		"parked for a retry":      errBroken,
-		"parked for a person":     idempotency.Permanent(errBroken),
+		"parked until you retry":  idempotency.Permanent(errBroken),
 		"another service is back": idempotency.Unavailable(errBroken),
 	} {
 		t.Run(text, func(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 // This file follows a parked event from its lease to its deletion.
 
 var (
-	errBypassed = errors.New("the message was settled before it reached the idempotency middleware; " +
+	errBypassed = errors.New("the message was acked or nacked before it reached the idempotency middleware; " +
 		"install that on the handler, and check outer middleware")
 	errReturned  = errors.New("the retry was not completed; see the log for errors of outer middleware, the publisher or the database")
 	errAbandoned = errors.New("several retries in a row never ended, so this event may crash the process; look for fatal errors or a lack of memory")

@@ -53,13 +53,13 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 		s.share.leave()
 		return nil, err
 	}
-	s.log.logger.Info("parking: subscribed; keys stay in order only if all instances of the handler park under this name", nil)
+	s.log.logger.Info("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
 	// The subscriptions of a router start one after the other, so they need only one connection for this. If the table is busy, the
 	// poller makes up for it.
 	soon, cancel := context.WithTimeout(ctx, pollInterval)
 	defer cancel()
 	if err := s.table.Serve(soon, s.name); err != nil {
-		s.log.logger.Debug("parking: cannot leave the first sign of life", watermill.LogFields{"err": err.Error()})
+		s.log.logger.Debug("parking: cannot note in the table that the subscriber is running", watermill.LogFields{"err": err.Error()})
 	}
 	return received, nil
 }
@@ -107,7 +107,7 @@ func (s *subscription) keyOf(msg *message.Message, record *kafkaRecord) string {
 	if s.key != nil {
 		defer func() {
 			if r := recover(); r != nil {
-				s.log.error("parking: the function of WithKey panicked, so the event has the empty key; let it accept every message", fmt.Errorf("%v", r))
+				s.log.error("parking: the function of WithKey panicked, so the event has the empty ordering key; let it accept every message", fmt.Errorf("%v", r))
 			}
 		}()
 		return s.key(msg)
@@ -130,6 +130,6 @@ func (s *subscription) logBypass(ctx context.Context, msg *message.Message, t *t
 	case <-msg.Nacked():
 	}
 	if !wait.IsClosed(t.begun) && ctx.Err() == nil {
-		s.log.error("parking: a message cannot be parked, so its key may go on without it", errBypassed)
+		s.log.error("parking: a message cannot be parked, so later events may overtake it", errBypassed)
 	}
 }

@@ -14,7 +14,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
-// Table lets operators see, retry and discard the parked events of a store. It is safe for concurrent use.
+// Table lets you list, retry and discard the parked events of a store from your own code. The operator page does the same in a
+// browser. A Table is safe for concurrent use.
+//
+// In its methods and their results, a name is the subscriber ID that was passed to [Subscriber], or the name that was passed to
+// [Lot.Subscriber].
 //
 // While the table does not exist or the role may not read it, the errors of all methods wrap [errors.ErrUnsupported].
 type Table struct {
@@ -31,13 +35,14 @@ func TableOf(store any) (*Table, error) {
 	return &Table{table}, nil
 }
 
-// Stats describes each name that has parked events or a running subscriber, ordered by name.
+// Stats returns the numbers of each handler that has parked events or is running with parking, ordered by [Stats.Name].
 func (t *Table) Stats(ctx context.Context) ([]Stats, error) {
 	stats, err := t.table.Stats(ctx)
 	return convert(stats, func(s parked.Stats) Stats { return Stats(s) }), err
 }
 
-// Groups returns up to limit groups, and at most 1,000. Those that wait for a person come first, then the largest.
+// Groups returns the parked events grouped by their errors. It returns up to limit groups, and at most 1,000. Groups with
+// [Stuck] events come first, then the largest.
 func (t *Table) Groups(ctx context.Context, limit int) ([]Group, error) {
 	groups, err := t.table.Groups(ctx, limit)
 	return convert(groups, func(g parked.Group) Group { return Group(g) }), err
@@ -49,13 +54,15 @@ func (t *Table) List(ctx context.Context, q Query) ([]Event, error) {
 	return convert(events, func(s parked.Summary) Event { return Event(s) }), err
 }
 
-// Content returns the message of an event, or nil if it is no longer parked. UUID, metadata and payload each have at most maxBytes.
+// Content returns the message of an event, or nil if it is no longer parked. UUID, metadata and payload are each cut to
+// maxBytes.
 func (t *Table) Content(ctx context.Context, id int64, maxBytes int) (*Content, error) {
 	content, err := t.table.Content(ctx, id, maxBytes)
 	return (*Content)(content), err
 }
 
-// Retry makes events due and returns their number, even with an error. It skips events that are [Behind] others.
+// Retry schedules the events with these values of [Event.ID] for a retry now. A running instance then delivers them. It skips
+// events that are [Behind] others. It returns how many events it has scheduled, even after an error.
 func (t *Table) Retry(ctx context.Context, ids ...int64) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{IDs: ids})
 }
@@ -65,17 +72,22 @@ func (t *Table) RetryGroup(ctx context.Context, token string) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{Token: token})
 }
 
-// RetryAll is [Table.Retry] for all events of a name, whatever their errors. It leaves out events whose handler has committed a
-// part of its work. Their retry would be skipped as a duplicate before anybody has repaired them.
+// RetryAll is [Table.Retry] for all events of a handler, whatever their errors. name is the handler's subscriber ID, or its
+// name in a [Lot].
+//
+// RetryAll leaves out events whose handler failed after it had committed a part of its work. They have a claim, so their retry
+// would be skipped as a duplicate before anybody has completed that work.
 func (t *Table) RetryAll(ctx context.Context, name string) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{Name: name})
 }
 
-// Discard deletes events and returns their number, even with an error. The events behind them go on. It waits for running attempts,
-// and does not count events that were processed after all.
+// Discard deletes the events with these values of [Event.ID], so the events behind them go on. It returns how many events it
+// has deleted, even after an error. If a retry of an event is running, Discard waits for it, and does not count the event if
+// that retry succeeds.
 //
-// Each event gets a claim, so that a redelivery is skipped. If another parked message has the same event ID, the claim is left
-// to that one. A redelivered conflict or message without an ID is parked again.
+// Discard writes a claim for each event, so that a redelivery is skipped as a duplicate. It writes none if another parked
+// message has the same event ID, because that message may still be processed. A conflict or a message without an event ID is
+// parked again if it is redelivered.
 func (t *Table) Discard(ctx context.Context, ids ...int64) (int64, error) {
 	return t.table.Discard(ctx, parked.Selection{IDs: ids})
 }
@@ -85,7 +97,8 @@ func (t *Table) DiscardGroup(ctx context.Context, token string) (int64, error) {
 	return t.table.Discard(ctx, parked.Selection{Token: token})
 }
 
-// IsDiscarded reports whether [Table.Discard] wrote the claim. Its topic then begins with "(discarded) ".
+// IsDiscarded reports whether a claim belongs to an event that was discarded with [Table.Discard] instead of being processed.
+// The topic of such a claim begins with "(discarded) ".
 func IsDiscarded(record *idempotency.Record) bool {
 	return record != nil && strings.HasPrefix(record.Topic, parked.DiscardedPrefix)
 }
@@ -94,35 +107,38 @@ func IsDiscarded(record *idempotency.Record) bool {
 type State = parked.State
 
 const (
-	// Retrying waits for its next attempt.
+	// Retrying means that the event waits for its next retry.
 	Retrying State = parked.Retrying
-	// Unavailable waits for another service.
+	// Unavailable means that the event waits until another service is back.
 	Unavailable State = parked.Unavailable
-	// Stuck waits for a person.
+	// Stuck means that no retry follows. The event stays parked until you retry or discard it.
 	Stuck State = parked.Stuck
-	// Behind waits for an earlier event with its key.
+	// Behind means that the event waits for an earlier one with the same ordering key.
 	Behind State = parked.Behind
 )
 
-// Stats describes the parked events of one name. All times in this package come from the database's clock.
+// Stats describes the parked events of one handler. All times in this package come from the database's clock.
 type Stats struct {
+	// Name is the subscriber ID, or the name in a [Lot].
 	Name          string
 	Events, Bytes int64
 	// These count the events in each [State].
 	Retrying, Unavailable, Stuck, Behind int64
 	// Oldest is when the oldest event was parked, and OldestStuck is the same for [Stuck] events. They are zero without such events.
 	Oldest, OldestStuck time.Time
-	// ServedAt is the last sign of life of a subscriber with this name.
+	// ServedAt is when an instance of the handler last noted in the database that it is running. Instances do so every 10
+	// seconds.
 	ServedAt time.Time
-	// IsServed reports whether there was a sign of life in the last minute, and IsFull whether a limit kept a message out in that time.
+	// IsServed reports whether ServedAt is within the last minute. IsFull reports whether a limit kept a message from being
+	// parked in that time.
 	IsServed, IsFull bool
 }
 
-// Group is the events of one name whose errors left them in the same [State]. The errors differ only in IDs and numbers, or name the
-// same unavailable service. Events that are [Behind] others belong to no group.
+// Group describes the parked events of one handler that failed in the same way and have the same [State]. Their errors differ
+// only in IDs and numbers, or name the same unavailable service. Events that are [Behind] others belong to no group.
 type Group struct {
-	// ID is the same for all such errors. Token stands for the events that are counted here, without those that join the group later.
-	// Both are safe in URLs and shells.
+	// Name is that of [Stats]. ID is the same for all such errors. Token selects the events that are counted here, and none
+	// that join the group later, so that you act only on what you have seen. ID and Token are safe in URLs and shells.
 	Name, ID, Token string
 	// Error is that of the oldest event. It is empty for events that have only waited for others, and are now due.
 	Error string
@@ -137,12 +153,13 @@ type Group struct {
 // Query selects the events that match all fields that are not zero.
 type Query struct {
 	ID int64
-	// Group is a [Group.ID].
+	// Name is that of [Stats], and Group is a [Group.ID].
 	Name, Group, EventID string
 	SubscriberID         string
-	// Search is a part of the event ID, key, error, name or subscriber ID, or a whole [Group.ID]. Case matters.
+	// Search is a part of the event ID, ordering key, error, name or subscriber ID, or a whole [Group.ID]. Case matters.
 	Search string
-	// SameKeyAs selects the event with this ID and those that wait in line with it.
+	// SameKeyAs selects the event with this [Event.ID], and the events that wait in one line with it because of their ordering
+	// key.
 	SameKeyAs int64
 	// After selects greater IDs, for the next page or for the events behind SameKeyAs.
 	After int64
@@ -150,20 +167,24 @@ type Query struct {
 	Limit int
 }
 
-// Event describes a parked event. Its texts may hold any bytes, and are cut after 4,096.
+// Event describes a parked event. Its strings may contain any bytes, and are cut after 4,096.
 type Event struct {
+	// ID identifies the row in the table. It is not the event ID.
 	ID int64
-	// EventID is empty if the message has no valid one.
+	// Name is that of [Stats]. EventID is empty if the message has no valid one.
 	Name, SubscriberID, EventID string
-	Topic, Key                  string
-	State                       State
-	// IsRunning reports whether an instance has taken the event. IsAside reports whether its key goes on without it, as after a conflict.
+	// Key is the ordering key.
+	Topic, Key string
+	State      State
+	// IsRunning reports whether an instance is retrying the event. IsAside reports whether later events with its ordering key
+	// go on without it, as they do after a conflict.
 	IsRunning, IsAside bool
 	// Error is the last error, and Group its [Group.ID].
 	Error, Group string
 	// Attempts counts the failed attempts.
 	Attempts int
-	// Behind counts the later events of the key if this is its first. Bytes is the stored size of the message.
+	// Behind counts the events that wait for this one, if it is the first of its ordering key. Bytes is the stored size of the
+	// message.
 	Behind, Bytes int64
 	// FailedAt is zero without an error. DueAt is zero for events that are [Stuck] or [Behind].
 	ParkedAt, FailedAt, DueAt time.Time

@@ -15,10 +15,10 @@ import (
 )
 
 // ErrBehind ends an attempt before its handler.
-var ErrBehind = errors.New("an earlier event with the same key is parked")
+var ErrBehind = errors.New("an earlier event with the same ordering key is parked")
 
 // ErrAskAgain comes from [Parker.Park] if the event should have another attempt at once, because its key may be open by now.
-var ErrAskAgain = errors.New("the key may be open by now")
+var ErrAskAgain = errors.New("the ordering key may have no parked events by now")
 
 // Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
 type Parker struct {
@@ -106,7 +106,7 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	retry := p.ticket.Retry()
 	switch {
 	case !p.gate.IsAnswered:
-		return fmt.Errorf("%w: the middleware and the parking lot have different stores; give both the same one", fault.ErrSetup)
+		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
 		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", fault.ErrConflict)
