@@ -147,7 +147,7 @@ func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error 
 			return err
 		}
 	}
-	if err := t.total.plus(a.size).check("the name", usage{limits.Events, limits.Bytes}); err != nil {
+	if err := t.total.plus(a.size).check("the handler", usage{limits.Events, limits.Bytes}); err != nil {
 		return err
 	}
 	first, err := t.findRow(ctx, t.readFirst, a.line, 0)
@@ -157,7 +157,7 @@ func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error 
 	lineTotal := a.size
 	if first != nil {
 		total := first.lineTotal.plus(a.size)
-		if err := total.check("the key", usage{limits.KeyEvents, limits.KeyBytes}); err != nil {
+		if err := total.check("the ordering key", usage{limits.KeyEvents, limits.KeyBytes}); err != nil {
 			return err
 		}
 		if err := t.lead(ctx, first, total); err != nil {
