@@ -1,5 +1,6 @@
 // Package kafkamessage has a Kafka subscriber that processes several events of a partition at once, and keeps related events in
-// order. You need it only if you consume from Kafka. Use it in place of kafka.NewSubscriber of watermill-kafka version 3:
+// order. It is optional, and you need it if one event of a partition at a time is too slow. Use it in place of kafka.NewSubscriber
+// of watermill-kafka version 3:
 //
 //	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 //		Brokers:       brokers,
@@ -11,9 +12,8 @@
 // processed one after the other. A new consumer group begins with the oldest event of the topic. [Parallel] describes the
 // settings, the limits and what happens in a rebalance.
 //
-// The subscriber of watermill-kafka gives a handler one event of a partition at a time. It can lose events, and in a rebalance
-// one failing or slow handler stops its whole consumer group. Parallel has neither fault, so it is the better choice even for
-// one event at a time.
+// Parallel also avoids two faults of watermill-kafka's subscriber, so it helps even with one event at a time. That subscriber skips
+// events with its default offset, and in a rebalance one failing or slow handler stops its whole consumer group.
 //
 // After a crash or a rebalance, Kafka redelivers events that the handler has already processed. Install the middleware of
 // package idempotency to skip them.

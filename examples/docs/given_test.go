@@ -87,6 +87,7 @@ var (
 	handle     message.NoPublishHandlerFunc
 	payload    []byte
 	url        string
+	brokers    []string
 	order      Order
 	labels     interface {
 		Create(ctx context.Context, orderID string) error
@@ -249,7 +250,7 @@ func TestRebuildInPlace(t *testing.T) {
 	pool := newPool(t, "create table order_total (order_id text)")
 	store, err := postgres.New(t.Context(), pool)
 	require.NoError(t, err)
-	idem, err := idempotency.New(store, idempotency.WithSubscriberID("order-totals"))
+	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.order-totals"))
 	require.NoError(t, err)
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
 		_, err := store.DB().Exec(msg.Context(), "insert into order_total values ($1)", msg.UUID)

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -49,10 +48,10 @@ func TestLinksHaveTheTitlesOfTheirTargets(t *testing.T) {
 			switch {
 			case path.Ext(target) != ".md", target == "README.md" && anchor == "":
 			case target == glossary && terms[anchor] != "":
-				assert.NotEmpty(t, titleAt(string(linked), anchor), "%s has the link %s", name, match[0])
-				assert.Regexp(t, `(?i)^(`+terms[anchor]+`)$`, label, name)
+				require.NotEmpty(t, titleAt(string(linked), anchor), "%s has the link %s", name, match[0])
+				require.Regexp(t, `(?i)^(`+terms[anchor]+`)$`, label, name)
 			default:
-				assert.Equal(t, titleAt(string(linked), anchor), strings.ToLower(label), "%s has the link %s", name, match[0])
+				require.Equal(t, titleAt(string(linked), anchor), strings.ToLower(label), "%s has the link %s", name, match[0])
 			}
 		}
 	}
@@ -78,7 +77,7 @@ func TestFirstUseOfEachTermIsALink(t *testing.T) {
 		for _, spellings := range terms {
 			if at := regexp.MustCompile(`(?i)\b(` + spellings + `)\b`).FindStringIndex(text); at != nil {
 				before := text[:at[0]]
-				assert.Greater(t, strings.LastIndex(before, "["), strings.LastIndex(before, "]"), "%s must link its first %q to %s", name, text[at[0]:at[1]], glossary)
+				require.Greater(t, strings.LastIndex(before, "["), strings.LastIndex(before, "]"), "%s must link its first %q to %s", name, text[at[0]:at[1]], glossary)
 			}
 		}
 	}
@@ -89,7 +88,7 @@ func TestEachKeyHasAKind(t *testing.T) {
 	key := regexp.MustCompile(`(?i)(\w+)\W+keys?\b`)
 	for name, text := range prose(t) {
 		for _, match := range key.FindAllStringSubmatch(text, -1) {
-			assert.Regexp(t, `(?i)^(ordering|shard|operation|idempotency|record|primary|unique)$`, match[1], "%s must say which key %q means", name, match[0])
+			require.Regexp(t, `(?i)^(ordering|shard|operation|idempotency|record|primary|unique)$`, match[1], "%s must say which key %q means", name, match[0])
 		}
 	}
 }
@@ -98,7 +97,7 @@ func TestGuidesHaveAtMostThreeTraps(t *testing.T) {
 	t.Parallel()
 	for name, text := range pages(t) {
 		_, traps, _ := strings.Cut(text, "\n## Traps\n")
-		assert.LessOrEqual(t, strings.Count(traps, "\n- "), 3, "move the rarest traps of %s to docs/limits.md", name)
+		require.LessOrEqual(t, strings.Count(traps, "\n- "), 3, "move the rarest traps of %s to docs/limits.md", name)
 	}
 }
 
