@@ -167,7 +167,7 @@ func (c *command) status(ctx context.Context) error {
 	}
 	table := newTable(c.out, "SUBSCRIBER", "CLAIMS", "LAST EVENT")
 	for _, sub := range s.Subscribers {
-		table.row(visible(sub.SubscriberID), amount(sub.Claims), ago(sub.Newest))
+		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), ago(sub.Newest))
 	}
 	err := table.Flush()
 	fmt.Fprintln(c.out, "\n"+s.Elsewhere())

@@ -287,7 +287,7 @@ func write(w http.ResponseWriter, code int, v view) {
 // parsePage returns a template that passes all payloads through show.
 func parsePage(show func(limit int, text []byte) string) *template.Template {
 	return template.Must(template.New("page").Funcs(template.FuncMap{
-		"ago": ago, "amount": amount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
+		"ago": ago, "amount": amount, "claimCount": claimCount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
 		"visible": visible, "name": eventName, "summary": summary, "headers": headers, "moreErrors": moreErrors,
 		"conflict": func() string { return parkedConflict },
 		"payload":  func(text []byte) string { return show(maxPayload, text) },

@@ -41,6 +41,18 @@ func TestStatusHasAllPages(t *testing.T) {
 	require.Len(t, items, 20+20+15+4*20)
 }
 
+func TestEstimatedNumberOfClaimsIsMarked(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.Exec(t, `insert into idempotency_claim select 'many', i, now() - i * interval '1 second', 'orders' from generate_series(1, 2000) i`)
+	s.Exec(t, `insert into idempotency_claim select 'few', i, now() - i * interval '1 second', 'orders' from generate_series(1, 999) i`)
+
+	_, body := request(t, http.MethodGet, s.URL, nil)
+
+	require.Regexp(t, `<td>~\d,\d{3}</td>`, body)
+	require.Contains(t, body, "<td>999</td>")
+}
+
 // lockedStore returns a store whose statements on the claims wait for a lock until their context ends.
 func lockedStore(t *testing.T) *postgres.Store {
 	t.Helper()

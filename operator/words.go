@@ -98,6 +98,14 @@ func amount(n int64) string {
 	return text
 }
 
+// claimCount marks the numbers that a store may have estimated, so that a low one does not look like lost events.
+func claimCount(n int64) string {
+	if n < 1000 {
+		return amount(n)
+	}
+	return "~" + amount(n)
+}
+
 func plural[N int | int64](n N, noun string) string {
 	if n == 1 {
 		return "1 " + noun
