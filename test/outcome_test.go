@@ -165,7 +165,7 @@ func TestHandlerErrors(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Retried, idempotency.Retried, idempotency.Failed}, b.outcomes())
 		require.Equal(t, []string{
 			"info: handler failed; retrying", "info: handler failed; retrying", "info: handler failed; retrying",
-			"error: event failed; a dead-letter queue should take it: " + errPaper.Error(),
+			"error: event failed; a dead-letter queue takes it, or else the broker redelivers it: " + errPaper.Error(),
 		}, b.logs.All())
 	})
 

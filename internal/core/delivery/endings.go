@@ -153,10 +153,10 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 		d.logLost(err)
 	case times > 0:
 		// The router does not log the error of a publisher whose context was cancelled.
-		fields["hint"] = "the failed event was redelivered; add PoisonQueue after middleware that cancels contexts, and check its publisher"
+		fields["hint"] = "the event keeps coming back; add parking or a PoisonQueue, or if you have one, add it after Timeout and check its publisher"
 		fallthrough
 	default:
-		d.Logger.Error("idempotency: event failed; a dead-letter queue should take it", err, fields)
+		d.Logger.Error("idempotency: event failed; a dead-letter queue takes it, or else the broker redelivers it", err, fields)
 	}
 	d.result.MayExit = func() bool { return d.arrival.MayExit(d.Ctx) }
 	d.report(outcomeOf(kind, err), err)
