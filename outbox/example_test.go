@@ -20,14 +20,14 @@ import (
 
 // A handler publishes through the outbox. Its event is delivered twice, but only one message is stored and forwarded.
 //
-// Set IDEMPOTENCY_POSTGRES_URL to a database in which the example may create the library's tables. It prints:
+// Set DATABASE_URL to a database in which the example may create the library's tables. It prints:
 //
 //	stored messages: 1
 //	the broker got: label for order-7
 func Example() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	pool, err := pgxpool.New(ctx, os.Getenv("IDEMPOTENCY_POSTGRES_URL"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	defer pool.Close()
 	store, err := postgres.Open(ctx, pool)

@@ -21,7 +21,7 @@ import (
 // The first event of order 1 fails and is parked. Its second event waits behind it, while order 2 goes on. When the cause is
 // fixed, a retry processes both in their order.
 //
-// Set IDEMPOTENCY_POSTGRES_URL to a database in which the example may create the library's tables. Beside its log, it prints:
+// Set DATABASE_URL to a database in which the example may create the library's tables. Beside its log, it prints:
 //
 //	processed: order-2 placed
 //	parked: order-1 retrying
@@ -30,7 +30,7 @@ import (
 //	processed: order-1 paid
 func Example() {
 	ctx := context.Background()
-	pool, err := pgxpool.New(ctx, os.Getenv("IDEMPOTENCY_POSTGRES_URL"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	check(err)
 	defer pool.Close()
 	store, err := postgres.Open(ctx, pool)

@@ -53,7 +53,7 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 		s.share.leave()
 		return nil, err
 	}
-	s.log.logger.Info("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
+	s.log.logger.Debug("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
 	// The subscriptions of a router start one after the other, so they need only one connection for this. If the table is busy, the
 	// poller makes up for it.
 	soon, cancel := context.WithTimeout(ctx, pollInterval)
