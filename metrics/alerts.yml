@@ -86,7 +86,7 @@ groups:
         Affected: The message is held instead. It blocks the messages behind it at the broker, even those with other ordering keys. None of them is lost.
 
         1. Open the operator page. Fix the cause of the largest group of parked events, and retry that group to make room.
-        2. If that takes long or a message is too large, raise the limit that the log names. See "Parking" in the manual.
+        2. If that takes long or a message is too large, raise `parking.WithLimit` or `parking.WithKeyLimit`, as the log says. See "Options" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkingfull
   - alert: IdempotencyConflict
     expr: |-

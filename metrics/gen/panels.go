@@ -154,7 +154,7 @@ var panels = []panel{
 		affected: "The message is held instead. It blocks the messages behind it at the broker, even those with other ordering keys. None of them is lost.",
 		steps: []string{
 			"Open the operator page. Fix the cause of the largest group of parked events, and retry that group to make room.",
-			"If that takes long or a message is too large, raise the limit that the log names. See [Parking](guides/parking.md).",
+			"If that takes long or a message is too large, raise `parking.WithLimit` or `parking.WithKeyLimit`, as the log says. See [Options](options.md).",
 		},
 	}, {
 		title: "Same event ID, different content", unit: "short",
