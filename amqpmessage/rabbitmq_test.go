@@ -3,7 +3,6 @@ package amqpmessage_test
 import (
 	"context"
 	"crypto/rand"
-	"os"
 	"strings"
 	"testing"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/amqpmessage/internal/rabbitmqtest"
 )
 
 // queue is a queue in RabbitMQ with a client that does not use Watermill.
@@ -29,13 +29,7 @@ type queue struct {
 
 func newQueue(t *testing.T, arguments amqp091.Table) *queue {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs RabbitMQ: not run with -short")
-	}
-	url := os.Getenv("IDEMPOTENCY_AMQP_URL")
-	if url == "" {
-		t.Fatal("IDEMPOTENCY_AMQP_URL is not set; run: make services && . .services/env")
-	}
+	url := rabbitmqtest.URL(t)
 	conn, err := amqp091.DialConfig(url, amqp091.Config{Dial: amqp091.DefaultDial(patience)})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })

@@ -10,8 +10,7 @@ import (
 )
 
 func TestExample(t *testing.T) {
-	t.Setenv("DATABASE_URL", pgtest.URL(t))
-	t.Setenv("PGOPTIONS", "-c search_path="+pgtest.Schema(t))
+	pgtest.ForExample(t)
 
 	require.Equal(t, "stored messages: 1\nthe broker got: label for order-7\n", logtest.Stdout(t, Example))
 }

@@ -211,16 +211,13 @@ func newRouter(t *testing.T, store idempotency.Store) (*message.Router, *gochann
 // publish runs the router until it has acked the events or commands.
 func publish(t *testing.T, router *message.Router, broker *gochannel.GoChannel, events ...any) {
 	t.Helper()
-	stopped := make(chan error, 1)
-	go func() { stopped <- router.Run(context.WithoutCancel(t.Context())) }()
-	<-router.Running()
+	run(t, router)
 	for _, event := range events {
 		msg, err := cqrs.JSONMarshaler{}.Marshal(event)
 		require.NoError(t, err)
 		require.NoError(t, broker.Publish("orders", msg))
 	}
 	require.NoError(t, router.Close())
-	require.NoError(t, <-stopped)
 }
 
 func TestRebuildCountsEachEventOnce(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 const glossary = "docs/how-it-works.md"
 
 var (
-	link    = regexp.MustCompile(`(!?)\[([^\]]*)\]\(([^):#]*)(?:#([^)]*))?\)`)
+	link    = regexp.MustCompile(`\[([^\]]*)\]\(([^):#]*)(?:#([^)]*))?\)`)
 	heading = regexp.MustCompile(`(?m)^#+ (.+)$`)
 	anyCode = regexp.MustCompile("(?ms)^```.*?^```$")
 
@@ -38,8 +38,8 @@ func TestLinksHaveTheTitlesOfTheirTargets(t *testing.T) {
 	t.Parallel()
 	for name, text := range pages(t) {
 		for _, match := range link.FindAllStringSubmatch(anyCode.ReplaceAllString(text, ""), -1) {
-			label, target, anchor := strings.Join(strings.Fields(match[2]), " "), path.Join(path.Dir(name), match[3]), match[4]
-			if match[3] == "" {
+			label, target, anchor := strings.Join(strings.Fields(match[1]), " "), path.Join(path.Dir(name), match[2]), match[3]
+			if match[2] == "" {
 				target = name
 			}
 			linked, err := os.ReadFile(filepath.Join(root, target))
