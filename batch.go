@@ -18,8 +18,9 @@ import (
 //
 // # Size and timing
 //
-// The events that arrive while one batch runs form the next. So there is no timer, a lone event does not wait, and batches grow with
-// the load. A batch has at most as many events as you let the subscriber deliver at once. It never exceeds 1,000 events or 4 MiB.
+// While one batch runs, the middleware collects new events for the next one. It uses no timer, so a single event starts at once, and
+// batches grow with the load. A batch has at most as many events as you let the subscriber deliver at once.
+// It never exceeds 1,000 events or 4 MiB.
 //
 // At Read Committed, the next batch begins while the last one commits, and a third gathers in the meantime. So batches use two
 // connections, and about three times the subscriber's number of events are in flight. If a batch takes more than a second, the next

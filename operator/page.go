@@ -62,7 +62,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
 // only in the memory of a consumer.
 //
-// Below the lists, a chart shows how many events each subscriber processed in the last 14 days, with a bar for every 6 hours.
+// Below the lists, each subscriber has a chart of the events that it processed in the last 14 days. One bar covers 6 hours.
 // If a query takes longer than 3 seconds, the page names the missing part and shows the others. So one locked table does not hide
 // the rest.
 //

@@ -54,8 +54,8 @@ func (t *Table) List(ctx context.Context, q Query) ([]Event, error) {
 	return convert(events, func(s parked.Summary) Event { return Event(s) }), err
 }
 
-// Content returns the message of an event, or nil if it is no longer parked. UUID, metadata and payload are each cut to
-// maxBytes.
+// Content returns the stored message of a parked event. It returns nil if the event has been processed or discarded meanwhile.
+// The UUID, the metadata and the payload are each truncated to maxBytes.
 func (t *Table) Content(ctx context.Context, id int64, maxBytes int) (*Content, error) {
 	content, err := t.table.Content(ctx, id, maxBytes)
 	return (*Content)(content), err
