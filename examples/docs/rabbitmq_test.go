@@ -1,0 +1,118 @@
+//go:build docs
+
+package docs
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+)
+
+func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
+	t.Parallel()
+	url, topic := servers.Address(t, servers.RabbitMQ), "orders-"+watermill.NewShortUUID()
+	t.Cleanup(func() { deleteQueues(t, topic, topic+".dead") })
+	s := brokertest.NewService(t, 2)
+	publisher, subscriber, err := connectRabbitMQ(url, topic, s.Logger)
+	require.NoError(t, err)
+	require.NoError(t, subscriber.(message.SubscribeInitializer).SubscribeInitialize(topic))
+	require.NoError(t, publisher.Publish(topic, message.NewMessage("1", []byte("O-1"))))
+	crashUntilDeadLetter(t, topic, topic+".dead")
+	require.NoError(t, publisher.Publish(topic, message.NewMessage("2", []byte("O-2"))))
+	crash(t, topic)
+
+	s.Handle("label", topic, subscriber)
+	s.Start(publisher, topic+".dead")
+
+	require.Equal(t, []string{"O-2"}, s.Await("label", 1))
+}
+
+func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
+	t.Parallel()
+	url, id := servers.Address(t, servers.RabbitMQ), watermill.NewShortUUID()
+	topic, label, mail := "orders-"+id, "label-"+id, "mail-"+id
+	s := brokertest.NewService(t, 3)
+	for _, handler := range []string{label, mail} {
+		t.Cleanup(func() { deleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
+		subscriber, err := amqp.NewSubscriber(configFor(url, handler), s.Logger)
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(subscriber.SubscribeInitialize(topic), subscriber.SubscribeInitialize(handler+".dead")))
+		s.Handle(handler, topic, subscriber)
+	}
+	publisher, err := amqpmessage.NewPublisher(configFor(url, ""))
+	require.NoError(t, err)
+	require.NoError(t, publisher.Publish(topic, message.NewMessage("1", []byte("O-1"))))
+	crashUntilDeadLetter(t, topic+"_"+label, label+".dead_"+label)
+
+	s.Start(publisher, mail+".dead")
+	for _, order := range []string{"O-2", "O-2", brokertest.Broken, "O-3"} {
+		require.NoError(t, publisher.Publish(topic, message.NewMessage(order, []byte(order))))
+	}
+
+	require.Equal(t, []string{"O-2", "O-3"}, s.Await(label, 2))
+	require.Equal(t, []string{"O-1", "O-2", "O-3"}, s.Await(mail, 3))
+	// The service has one PoisonQueue, which took the broken event from both handlers.
+	await.Value(t, 2, func() int { return readyIn(t, mail+".dead_"+mail) })
+	require.Equal(t, 1, readyIn(t, label+".dead_"+label))
+}
+
+// crashUntilDeadLetter crashes on the only message of a queue until RabbitMQ has moved it to the dead-letter queue.
+func crashUntilDeadLetter(t *testing.T, queue, deadLetters string) {
+	t.Helper()
+	await.True(t, func() bool {
+		if readyIn(t, queue) > 0 {
+			crash(t, queue)
+		}
+		return readyIn(t, deadLetters) == 1
+	}, "%s did not get the message", deadLetters)
+}
+
+// crash receives a message and closes the connection without an ack.
+func crash(t *testing.T, queue string) {
+	t.Helper()
+	withChannel(t, func(channel *amqp091.Channel) {
+		deliveries, err := channel.Consume(queue, "", false, false, false, false, nil)
+		require.NoError(t, err)
+		await.Receive(t, deliveries)
+	})
+}
+
+func readyIn(t *testing.T, queue string) (messages int) {
+	t.Helper()
+	withChannel(t, func(channel *amqp091.Channel) {
+		state, err := channel.QueueDeclarePassive(queue, true, false, false, false, nil)
+		require.NoError(t, err)
+		messages = state.Messages
+	})
+	return messages
+}
+
+func deleteQueues(t *testing.T, queues ...string) {
+	t.Helper()
+	withChannel(t, func(channel *amqp091.Channel) {
+		for _, queue := range queues {
+			_, err := channel.QueueDelete(queue, false, false, false)
+			require.NoError(t, err)
+		}
+	})
+}
+
+func withChannel(t *testing.T, use func(*amqp091.Channel)) {
+	t.Helper()
+	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+	channel, err := conn.Channel()
+	require.NoError(t, err)
+	use(channel)
+}
