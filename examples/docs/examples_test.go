@@ -28,10 +28,12 @@ func TestGuidesShowTheCodeOfExamples(t *testing.T) {
 func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	t.Parallel()
 	table := regexp.MustCompile(`(?s)amqp091\.Table\{.*?\}`)
-	arguments := func(code string) []string { return strings.Fields(table.FindString(code)) }
+	arguments := func(code string) []string {
+		return strings.Fields(strings.ReplaceAll(table.FindString(code), `topic + ".dead"`, `"orders.dead"`))
+	}
 	example, err := os.ReadFile(filepath.Join(root, "examples/amqp/main.go"))
 	require.NoError(t, err)
-	want := arguments(strings.ReplaceAll(string(example), `topic + ".dead"`, `"orders.dead"`))
+	want := arguments(string(example))
 
 	require.NotEmpty(t, want)
 	for _, page := range []string{"docs/guides/rabbitmq.md", "docs/guides/service.md"} {
