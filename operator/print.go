@@ -193,20 +193,25 @@ func (c *command) print(value any) error {
 	return err
 }
 
-// table prints its heading with the first row.
+// table collects rows, and prints them below a blank line and its heading.
 type table struct {
-	*tabwriter.Writer
-	heading []string
+	out     io.Writer
+	heading string
+	rows    []string
 }
 
 func newTable(out io.Writer, heading ...string) *table {
-	return &table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), heading}
+	return &table{out: out, heading: strings.Join(heading, "\t")}
 }
 
-func (t *table) row(cells ...string) {
-	if t.heading != nil {
-		fmt.Fprintln(t, "\n"+strings.Join(t.heading, "\t"))
-		t.heading = nil
+func (t *table) row(cells ...string) { t.rows = append(t.rows, strings.Join(cells, "\t")) }
+
+// Flush prints the table, unless it has no rows.
+func (t *table) Flush() error {
+	if len(t.rows) == 0 {
+		return nil
 	}
-	fmt.Fprintln(t, strings.Join(cells, "\t"))
+	aligned := tabwriter.NewWriter(t.out, 0, 0, 2, ' ', 0)
+	_, err := fmt.Fprintf(aligned, "\n%s\n%s\n", t.heading, strings.Join(t.rows, "\n"))
+	return errors.Join(err, aligned.Flush())
 }

@@ -53,6 +53,26 @@ func TestEstimatedNumberOfClaimsIsMarked(t *testing.T) {
 	require.Contains(t, body, "<td>999</td>")
 }
 
+func TestCommandSeparatesItsTables(t *testing.T) {
+	t.Parallel()
+
+	out := newSite(t).run(t, "status")
+
+	for _, heading := range []string{"UNCERTAIN CALL", "UNPUBLISHED EVENT", "SUBSCRIBER"} {
+		require.Regexp(t, `.\n\n`+heading, out)
+	}
+}
+
+func TestRecentCallIsFoundBeforeItIsListed(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+
+	s.Exec(t, `update idempotency_call set begun_at = now()`)
+
+	require.NotContains(t, s.get(t, ""), "payment.capture")
+	require.Contains(t, s.get(t, "?event=payment.capture/O-1"), "?do=not-executed")
+}
+
 // lockedStore returns a store whose statements on the claims wait for a lock until their context ends.
 func lockedStore(t *testing.T) *postgres.Store {
 	t.Helper()
