@@ -99,7 +99,7 @@ func (p *poller) serve(ctx context.Context, backlogs []parked.Backlog, round int
 		case slices.Contains(names, b.Name):
 			withEvents = append(withEvents, b.Name)
 		case !b.IsServed:
-			p.log.error(fmt.Sprintf("parking: no subscriber serves %q; start a handler with that subscriber ID or Lot name, or discard its events", b.Name),
+			p.log.error(fmt.Sprintf("parking: no subscriber serves %q; start the handler that parked its events, or discard them", b.Name),
 				fmt.Errorf("parked events: %d", b.Events))
 		}
 	}
