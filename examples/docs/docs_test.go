@@ -21,9 +21,9 @@ import (
 	"testing"
 	"time"
 
-	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
@@ -91,26 +91,15 @@ func TestService(t *testing.T) {
 		"DATABASE_URL=" + pgtest.URL(t) + "&pool_max_conns=15&search_path=" + schema,
 		"AMQP_URL=" + servers.Address(t, servers.RabbitMQ),
 	}
-	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
-	require.NoError(t, err)
-	defer func() { require.NoError(t, conn.Close()) }()
-	channel, err := conn.Channel()
-	require.NoError(t, err)
-	defer func() {
-		for _, queue := range []string{".orders", ".orders.dead", ".labels"} {
-			_, err := channel.QueueDelete(schema+queue, false, false, false)
-			require.NoError(t, err)
-		}
-	}()
+	defer brokertest.DeleteQueues(t, schema+".orders", schema+".orders.dead", schema+".labels")
 	pool := pgtest.Pool(t, 1)
 	// The program prints before it commits. If it stopped too early, its next run would print or publish again.
 	awaitPublished := func(want int) {
 		await.True(t, func() bool {
-			labels, err := channel.QueueDeclarePassive(schema+".labels", true, false, false, false, nil)
-			require.NoError(t, err)
+			labels := brokertest.ReadyInQueue(t, schema+".labels")
 			var unpublished int
 			require.NoError(t, pool.QueryRow(t.Context(), "select count(*) from "+schema+".idempotency_produced_message").Scan(&unpublished))
-			return labels.Messages == want && unpublished == 0
+			return labels == want && unpublished == 0
 		}, "the program has not published %d labels", want)
 	}
 

@@ -21,7 +21,7 @@ import (
 func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
 	t.Parallel()
 	url, topic := servers.Address(t, servers.RabbitMQ), "orders-"+watermill.NewShortUUID()
-	t.Cleanup(func() { deleteQueues(t, topic, topic+".dead") })
+	t.Cleanup(func() { brokertest.DeleteQueues(t, topic, topic+".dead") })
 	s := brokertest.NewService(t, 2)
 	publisher, subscriber, err := connectRabbitMQ(url, topic, s.Logger)
 	require.NoError(t, err)
@@ -43,7 +43,7 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	topic, label, mail := "orders-"+id, "label-"+id, "mail-"+id
 	s := brokertest.NewService(t, 3)
 	for _, handler := range []string{label, mail} {
-		t.Cleanup(func() { deleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
+		t.Cleanup(func() { brokertest.DeleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
 		subscriber, err := amqp.NewSubscriber(configFor(url, handler), s.Logger)
 		require.NoError(t, err)
 		require.NoError(t, errors.Join(subscriber.SubscribeInitialize(topic), subscriber.SubscribeInitialize(handler+".dead")))
@@ -62,57 +62,27 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	require.Equal(t, []string{"O-2", "O-3"}, s.Await(label, 2))
 	require.Equal(t, []string{"O-1", "O-2", "O-3"}, s.Await(mail, 3))
 	// The service has one PoisonQueue, which took the broken event from both handlers.
-	await.Value(t, 2, func() int { return readyIn(t, mail+".dead_"+mail) })
-	require.Equal(t, 1, readyIn(t, label+".dead_"+label))
+	await.Value(t, 2, func() int { return brokertest.ReadyInQueue(t, mail+".dead_"+mail) })
+	require.Equal(t, 1, brokertest.ReadyInQueue(t, label+".dead_"+label))
 }
 
 // crashUntilDeadLetter crashes on the only message of a queue until RabbitMQ has moved it to the dead-letter queue.
 func crashUntilDeadLetter(t *testing.T, queue, deadLetters string) {
 	t.Helper()
 	await.True(t, func() bool {
-		if readyIn(t, queue) > 0 {
+		if brokertest.ReadyInQueue(t, queue) > 0 {
 			crash(t, queue)
 		}
-		return readyIn(t, deadLetters) == 1
+		return brokertest.ReadyInQueue(t, deadLetters) == 1
 	}, "%s did not get the message", deadLetters)
 }
 
 // crash receives a message and closes the connection without an ack.
 func crash(t *testing.T, queue string) {
 	t.Helper()
-	withChannel(t, func(channel *amqp091.Channel) {
+	brokertest.WithChannel(t, func(channel *amqp091.Channel) {
 		deliveries, err := channel.Consume(queue, "", false, false, false, false, nil)
 		require.NoError(t, err)
 		await.Receive(t, deliveries)
 	})
-}
-
-func readyIn(t *testing.T, queue string) (messages int) {
-	t.Helper()
-	withChannel(t, func(channel *amqp091.Channel) {
-		state, err := channel.QueueDeclarePassive(queue, true, false, false, false, nil)
-		require.NoError(t, err)
-		messages = state.Messages
-	})
-	return messages
-}
-
-func deleteQueues(t *testing.T, queues ...string) {
-	t.Helper()
-	withChannel(t, func(channel *amqp091.Channel) {
-		for _, queue := range queues {
-			_, err := channel.QueueDelete(queue, false, false, false)
-			require.NoError(t, err)
-		}
-	})
-}
-
-func withChannel(t *testing.T, use func(*amqp091.Channel)) {
-	t.Helper()
-	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
-	require.NoError(t, err)
-	defer func() { require.NoError(t, conn.Close()) }()
-	channel, err := conn.Channel()
-	require.NoError(t, err)
-	use(channel)
 }

@@ -1,0 +1,43 @@
+package brokertest
+
+import (
+	"testing"
+
+	amqp091 "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+)
+
+// ReadyInQueue returns the number of messages in a RabbitMQ queue that no consumer has received.
+func ReadyInQueue(t *testing.T, queue string) (messages int) {
+	t.Helper()
+	WithChannel(t, func(channel *amqp091.Channel) {
+		state, err := channel.QueueDeclarePassive(queue, true, false, false, false, nil)
+		require.NoError(t, err)
+		messages = state.Messages
+	})
+	return messages
+}
+
+// DeleteQueues deletes queues of RabbitMQ, with their messages.
+func DeleteQueues(t *testing.T, queues ...string) {
+	t.Helper()
+	WithChannel(t, func(channel *amqp091.Channel) {
+		for _, queue := range queues {
+			_, err := channel.QueueDelete(queue, false, false, false)
+			require.NoError(t, err)
+		}
+	})
+}
+
+// WithChannel calls use with a channel to RabbitMQ, and then closes its connection.
+func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
+	t.Helper()
+	conn, err := amqp091.Dial(servers.Address(t, servers.RabbitMQ))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+	channel, err := conn.Channel()
+	require.NoError(t, err)
+	use(channel)
+}
