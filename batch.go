@@ -62,7 +62,7 @@ import (
 // The retry of a parked event always runs alone, because it is likely to fail again. If handle uses [Call.Once], each batch fails,
 // because no call is made inside a transaction. The events then run alone, and each call is made once.
 func AddBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
-	h := batch.NewHandler(name, handle)
+	h := batch.NewHandler(name, handle, router.Logger())
 	added := router.AddConsumerHandler(name, topic, subscriber, h.HandleAlone)
 	added.AddMiddleware(h.Middleware)
 	return added

@@ -26,10 +26,13 @@ func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	}
 }
 
-func logPublisherSettings(config amqp.Config) {
+func logPublisherSettings(config amqp.Config, logger watermill.LoggerAdapter) {
+	if logger == nil {
+		logger = watermill.NewSlogLoggerWithLevelMapping(nil, map[slog.Level]slog.Level{slog.LevelInfo: slog.LevelWarn})
+	}
 	ignore := func(isSet bool, setting, instead string) {
 		if isSet {
-			slog.Warn("amqpmessage: NewPublisher ignores a setting", "setting", setting, "instead", instead)
+			logger.Info("amqpmessage: NewPublisher ignores a setting", watermill.LogFields{"setting": setting, "instead": instead})
 		}
 	}
 	ignore(config.Publish.Transactional, "Publish.Transactional", "RabbitMQ confirms each message on its own")

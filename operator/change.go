@@ -201,12 +201,15 @@ func isSameGroup(token, other string) bool {
 	return len(a) == len(b) && a[0] == b[0] && a[len(a)-1] == b[len(b)-1]
 }
 
-func log(ctx context.Context, user, action, of, id string, c *change, err error) {
+func log(ctx context.Context, s Store, user, action, of, id string, c *change, err error) {
 	level := slog.LevelInfo
 	if err != nil {
 		level = slog.LevelError
 	}
 	args := []any{"user", user, "action", action, "of", of, "id", id, "error", err}
+	if actions[action].takes != takesCall {
+		args = append(args, "subscriber", of)
+	}
 	if c != nil && c.NeedsAnswer {
 		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
 	}
@@ -216,7 +219,7 @@ func log(ctx context.Context, user, action, of, id string, c *change, err error)
 	if c != nil && c.isForMany() {
 		args = append(args, "events", c.events, "token", c.token)
 	}
-	slog.Log(ctx, level, "idempotency: operator made a change", args...)
+	loggerOf(s).Log(ctx, level, "idempotency: operator made a change", args...)
 }
 
 // difference says how the fields of an answer differ from those of an example. Both are JSON.

@@ -60,8 +60,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //	retry-all shipping.create-label
 //	discard-parked shipping.create-label order-placed/O-104
 //
-// Before a change, Run describes it and waits for the line "yes" on in. It logs each change to slog.Default(), with the name of the
-// operating system's user.
+// Before a change, Run describes it and waits for the line "yes" on in. It logs each change with the name of the operating
+// system's user; see [WithLogger].
 //
 // Run returns an error if it did not do what you asked. If status cannot read a part of the data, it prints the other parts and then
 // returns an error.
@@ -247,7 +247,7 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 	err = change.run(ctx, c.store, seen, seen != "")
 	// An error may come after a part of a group was changed.
 	if err == nil || change.events > 0 {
-		log(ctx, userName(), change.Name, change.Of, change.ID, change, nil)
+		log(ctx, c.store, userName(), change.Name, change.Of, change.ID, change, nil)
 		fmt.Fprintln(c.out, change.notice(change.events))
 	}
 	return err

@@ -2,8 +2,13 @@ package operator
 
 import (
 	"context"
+	"log/slog"
+
+	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // Store is the database that the page and the command read and change. The stores in packages postgres and sqlstore implement it.
@@ -18,4 +23,24 @@ import (
 type Store interface {
 	idempotency.Operator
 	DeleteProduced(ctx context.Context, keys []idempotency.Key) error
+}
+
+// WithLogger returns the store for a [Handler] or [Run] that logs changes to l. The default is slog.Default().
+//
+//	page := operator.Handler(operator.WithLogger(store, logger), authorise)
+func WithLogger(store Store, l watermill.LoggerAdapter) Store { return &loggedStore{store, l} }
+
+type loggedStore struct {
+	Store
+	logger watermill.LoggerAdapter
+}
+
+// Unwrap leads to the optional interfaces of the store.
+func (s *loggedStore) Unwrap() idempotency.Operator { return s.Store }
+
+func loggerOf(store Store) *slog.Logger {
+	if s, ok := stores.Find[*loggedStore](store); ok {
+		return logs.To(s.logger)
+	}
+	return logs.To(nil)
 }

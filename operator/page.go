@@ -46,7 +46,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // it like your other internal pages. It works on a phone, with a keyboard and without JavaScript.
 //
 // If authorise is nil, the page is read-only. Otherwise, the users whom it accepts can make changes, and only they see the payloads and
-// metadata of parked events. The page logs each change to slog.Default() with the name of the user. If the change is to the answer of
+// metadata of parked events. The page logs each change with the name of the user; see [WithLogger]. If the change is to the answer of
 // a call, the line contains the old and the new answer.
 //
 // # The overview
@@ -196,7 +196,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if err == nil {
 			err = v.Confirm.run(ctx, h.store, r.PostFormValue("seen"), r.PostFormValue("anyway") != "")
 		}
-		log(ctx, user, name, of, id, v.Confirm, err)
+		log(ctx, h.store, user, name, of, id, v.Confirm, err)
 		// The redirect keeps a reload from repeating the change.
 		if err == nil {
 			w.Header().Set("Location", "?"+v.Confirm.result().Encode())

@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -39,7 +40,7 @@ const (
 )
 
 // Forward sends the stored messages to the broker, and deletes them from the table. It runs until ctx is done, so call it in a
-// goroutine, in every instance of the service. If logger is nil, it logs through the default logger of log/slog.
+// goroutine, in every instance of the service. If logger is nil, it uses that of [WithLogger].
 //
 // All messages of the outbox go to the one publisher. For a second publisher, make a second outbox with [WithName].
 //
@@ -93,7 +94,7 @@ const (
 // ends the message's context and returns. The next instance then publishes that message again.
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
 	if logger == nil {
-		logger = watermill.NewSlogLogger(nil)
+		logger = watermill.NewSlogLogger(logs.To(o.logger))
 	}
 	ctx = outsideHandler(ctx)
 	f := &forwarder{

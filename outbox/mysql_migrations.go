@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"log/slog"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
@@ -56,7 +55,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 		return err
 	}
 	if err := m.makeSizePlain(ctx, db); err != nil {
-		slog.WarnContext(ctx, "idempotency: MySQL may refuse a dump of the outbox; run outbox.Migrate again, or execute the statement",
+		c.log().WarnContext(ctx, "idempotency: MySQL may refuse a dump of the outbox; run outbox.Migrate again, or execute the statement",
 			"statement", m.text(plainSize), "err", err)
 	}
 	return nil

@@ -2,11 +2,14 @@ package outbox
 
 import (
 	"fmt"
+	"log/slog"
 	"regexp"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // Option configures [New] and [Migrate]. Give the same options to both.
@@ -16,7 +19,13 @@ type config struct {
 	schema, name string
 	// key is a pointer, so that released types stay comparable.
 	key *func(topic string, msg *message.Message) string
+	// logger is nil for the default.
+	logger watermill.LoggerAdapter
 }
+
+// WithLogger sets the logger. The default is slog.Default(). Watermill's loggers have no level for warnings, so l gets those as Info.
+// In a handler, [Outbox.Publish] uses the middleware's logger.
+func WithLogger(l watermill.LoggerAdapter) Option { return func(c *config) { c.logger = l } }
 
 // WithSchema names the schema of the table on PostgreSQL, or its database on MySQL. The default is the first schema of the search
 // path at the time of the call, or the database in the pool's address.
@@ -85,6 +94,8 @@ func newConfig(opts []Option) (c config, err error) {
 	}
 	return c, err
 }
+
+func (c config) log() *slog.Logger { return logs.To(c.logger) }
 
 // table returns the table's name, with the outbox's name in the middle. At the end, names such as "lease" and "pkey" would
 // collide with parts of another outbox.

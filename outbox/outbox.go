@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -24,6 +25,8 @@ type Outbox struct {
 	checked *sync.Map
 	// key is nil if all messages have one order.
 	key *func(topic string, msg *message.Message) string
+	// logger is nil for the default.
+	logger watermill.LoggerAdapter
 }
 
 var _ message.Publisher = (*Outbox)(nil)
@@ -82,7 +85,7 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 //   - Other transactions, such as a backup, use the table for 5 seconds.
 //   - The user lacks the privilege ALTER, or MySQL is older than 8.0.13.
 //
-// It then logs a warning through log/slog, and tries again at its next call. The outbox works without the step.
+// It then logs a warning, and tries again at its next call. The outbox works without the step.
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)
@@ -119,7 +122,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	if is {
 		open = openMySQL
 	}
-	o := &Outbox{checked: new(sync.Map), db: db, key: c.key}
+	o := &Outbox{checked: new(sync.Map), db: db, key: c.key, logger: c.logger}
 	if err == nil {
 		o.dialect, o.table, err = open(ctx, db, c)
 	}

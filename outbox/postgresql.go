@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"time"
 
@@ -36,20 +35,20 @@ const createQuery = `create table {table} (
 	create index on {table} ("offset")`
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
-	return migrations.MigrateTable(ctx, db, c.schema, c.table(), 0, func(schema string) []string {
+	return migrations.MigrateTable(ctx, db, c.log(), c.schema, c.table(), 0, func(schema string) []string {
 		return []string{postgreSQL{table: schema + c.table()}.text(createQuery)}
 	})
 }
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
-	schema, err := migrations.Find(ctx, db, c.schema, c.table())
+	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.table())
 	p := postgreSQL{table: schema + c.table()}
 	var lacksLease bool
 	if err == nil {
 		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
 	}
 	if lacksLease {
-		slog.ErrorContext(ctx, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table", "table", p.table)
+		c.log().ErrorContext(ctx, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table", "table", p.table)
 		return unleased{p}, p.table, err
 	}
 	return p, p.table, err

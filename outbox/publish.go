@@ -53,7 +53,7 @@ const (
 //
 // With package shards, the transaction may belong to another database than the outbox. Publish then stores the messages in the
 // transaction's database, so one bus can serve all shards if their schemas have the same name. Somebody must forward that
-// database. If this process does not, Publish logs an error once through log/slog. On MySQL, this check adds a round trip to
+// database. If this process does not, Publish logs an error once. On MySQL, this check adds a round trip to
 // each insert.
 //
 // There are two exceptions:

@@ -5,13 +5,14 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // place distinguishes tables of the same name. It may change with a restart or a failover of the server.
@@ -58,12 +59,16 @@ func (o *Outbox) checkPlace(ctx context.Context, p place) {
 	if _, isChecked := o.checked.LoadOrStore(p, true); isChecked {
 		return
 	}
+	logger := o.logger
+	if handler := handlerctx.From(ctx); handler != nil {
+		logger = handler.Logger.With(handler.Fields())
+	}
 	// The caller may hold the last connection of the pool.
 	go func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(outsideHandler(ctx)), time.Minute)
 		defer cancel()
 		if isCovered, err := o.isCovered(ctx, p); !isCovered {
-			slog.ErrorContext(ctx, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database",
+			logs.To(logger).ErrorContext(ctx, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database",
 				"table", o.table, "database", p.database, "server", p.server, "err", err)
 		}
 	}()

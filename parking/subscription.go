@@ -38,7 +38,7 @@ type subscription struct {
 func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 	return &subscription{
 		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message), pace: newPace(),
-		log: newSparseLog(l.logger.With(watermill.LogFields{"name": s.name, "topic": topic})),
+		log: newSparseLog(l.logger.With(watermill.LogFields{"subscriber": s.name, "name": s.name, "topic": topic})),
 	}
 }
 

@@ -17,6 +17,11 @@ func NewPublisher(config amqp.Config) (message.Publisher, error) {
 	return amqpmessage.NewPublisher(convert(config))
 }
 
+// NewPublisherWithLogger is [amqpmessage.NewPublisherWithLogger] for version 3.
+func NewPublisherWithLogger(config amqp.Config, logger watermill.LoggerAdapter) (message.Publisher, error) {
+	return amqpmessage.NewPublisherWithLogger(convert(config), logger)
+}
+
 // ParallelByKey is [amqpmessage.ParallelByKey] for version 3. It binds queues as that version does.
 //
 // [amqp.IsMessageRedelivered] reports whether RabbitMQ has delivered a message before. A retry after a nack does not count,

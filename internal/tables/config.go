@@ -3,11 +3,14 @@ package tables
 import (
 	"database/sql"
 	"fmt"
+	"log/slog"
 	"slices"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // Config is what users choose. It has pointers to functions and maps, so that released types stay comparable.
@@ -17,10 +20,15 @@ type Config struct {
 	ForOperators  bool
 	RequireLatest bool
 	ShardKey      *func(msg *message.Message) string
+	// Logger is nil for the default.
+	Logger watermill.LoggerAdapter
 
 	levels     *map[string]sql.IsolationLevel
 	hasEmptyID bool
 }
+
+// Log returns the logger for lines of the start.
+func (c *Config) Log() *slog.Logger { return logs.To(c.Logger) }
 
 // NameLevel is the option WithIsolation.
 func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {

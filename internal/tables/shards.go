@@ -111,7 +111,7 @@ func (t *Tables) AllShards() *Tables {
 
 // at returns the tables of one target of vtgate. They must insert nothing, because no vindex would place the rows.
 func (t *Tables) at(target string) *Tables {
-	return &Tables{Dialect: t.Dialect, Schema: t.Schema, Access: t.Access, target: target}
+	return &Tables{Dialect: t.Dialect, Schema: t.Schema, Access: t.Access, Logger: t.Logger, target: target}
 }
 
 // onTarget runs do while the session leads to the target, if there is one. After an error, the caller must discard the connection.

@@ -131,7 +131,7 @@ func (r *Runner) end(h *Handler, b *batch, members []*Member) {
 	if members[0].slot == nil {
 		advice = "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	}
-	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": h.name})
+	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": h.name, "subscriber": members[0].Claim.SubscriberID})
 }
 
 // logFailure logs no error, because no event has failed yet. If they all succeed alone, only this line shows why the handler is slow.

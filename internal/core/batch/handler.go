@@ -2,14 +2,15 @@ package batch
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // oneByOne begins each log line that says why a handler gets no batches.
@@ -19,6 +20,8 @@ const oneByOne = "idempotency: the batch handler gets its events one by one; "
 type Handler struct {
 	name   string
 	handle func(msgs []*message.Message) error
+	// routerLogger gets the line about a missing middleware. It is nil for the default.
+	routerLogger watermill.LoggerAdapter
 
 	queue queue
 	// isUnsupported reports whether the store has refused to claim batches.
@@ -27,22 +30,30 @@ type Handler struct {
 }
 
 // NewHandler returns a handler that has no events yet.
-func NewHandler(name string, handle func(msgs []*message.Message) error) *Handler {
-	return &Handler{name: name, handle: handle}
+func NewHandler(name string, handle func(msgs []*message.Message) error, routerLogger watermill.LoggerAdapter) *Handler {
+	// A router without a logger must not hide that its handler is unprotected.
+	if routerLogger == (watermill.NopLogger{}) {
+		routerLogger = nil
+	}
+	return &Handler{name: name, handle: handle, routerLogger: routerLogger}
 }
 
 // HandleAlone is the router's handler. It gets the events that no batch has settled.
 func (h *Handler) HandleAlone(msg *message.Message) error {
 	if ctx := msg.Context(); !inbound.ArrivalOf(msg).HasTriedBatch.Load() {
-		h.logWiring.Do(func() {
-			text := oneByOne + "add it before router.Run, and use Install in place of Middleware"
-			if !handlerctx.From(ctx).IsRunning() {
-				text = "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"
-			}
-			slog.ErrorContext(ctx, text, "handler", h.name)
-		})
+		h.logWiring.Do(func() { h.logWrongWiring(ctx) })
 	}
 	return h.handle([]*message.Message{msg})
+}
+
+func (h *Handler) logWrongWiring(ctx context.Context) {
+	if c := handlerctx.From(ctx); c.IsRunning() {
+		c.Logger.Error(oneByOne+"add it before router.Run, and use Install in place of Middleware", nil,
+			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
+		return
+	}
+	logs.To(h.routerLogger).ErrorContext(ctx, "idempotency: the batch handler has no middleware, so it may process an event twice; call Install",
+		"handler", h.name)
 }
 
 // Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does if the handler was

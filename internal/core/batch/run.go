@@ -44,7 +44,7 @@ func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest
 		return rest, nil
 	}
 	first := members[0]
-	ctx, onClaimed, cancel := first.Deadlines.AttemptContext()
+	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
 	defer cancel()
 	watch := &progress.Watch{Outages: r.Outages, Subject: first}
 	defer watch.StopWaiting()
@@ -87,7 +87,7 @@ func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest
 	// A function that one message registers may stand for all, so they run before any message is acked.
 	for _, m := range members {
 		if end.Err == nil {
-			m.result.Committed.RunAfterCommit(m.Deadlines.Ctx, r.Logger, m.Info)
+			m.result.Committed.RunAfterCommit(m.Deadlines.Ctx, m.Info)
 		}
 	}
 	return nil, end.Err
@@ -174,7 +174,9 @@ func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, mem
 	for i, m := range members {
 		e := &w.events[i]
 		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
-		e.ctx = handlerctx.Context{Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer}
+		e.ctx = handlerctx.Context{
+			Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer, Logger: r.Logger,
+		}
 		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It has the values of its own message, and ends with ctx.
 	}
 	return w

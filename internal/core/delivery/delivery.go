@@ -57,7 +57,7 @@ type Tracer interface {
 	inbound.SlowHandlers
 
 	// InstalledTwice is called if a message passes the middleware a second time.
-	InstalledTwice(handler string)
+	InstalledTwice(outer *handlerctx.Context)
 	// Identified is called when the event ID is known. plainID is that ID without a shard key.
 	Identified(info event.Info, msg *message.Message, plainID string)
 	// Handle must call run, which runs the handler in tx.
@@ -104,7 +104,7 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 	}
 	// A second claim of the event would wait for the first. If the handler calls another with a message of its own, that needs one.
 	if outer.IsRunning() && outer.Handler == d.handler && (outer.Msg == msg || outer.Key.EventID == d.eventID()) {
-		r.Tracer.InstalledTwice(d.handler)
+		r.Tracer.InstalledTwice(outer)
 		return next(msg)
 	}
 	if err := arrival.FinalError(d.eventID); err != nil {
@@ -211,7 +211,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	}
 
 	// The store begins a transaction and claims the event in it.
-	ctx, onClaimed, cancel := d.AttemptContext()
+	ctx, onClaimed, cancel := d.AttemptContext(d.claim.SubscriberID)
 	defer cancel()
 	var tx transaction.Tx
 	var record *event.Record
@@ -281,7 +281,7 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 		defer stop()
 	}
 	d.calls.BeginRun()
-	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer}
+	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer, Logger: d.Logger}
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
 	if d.doubt = end.Doubt; end.IsHalfDone {
 		d.calls.Abandon()

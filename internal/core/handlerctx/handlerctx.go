@@ -29,6 +29,8 @@ type Context struct {
 	Tx     any
 	Calls  *calls.Calls
 	Tracer Tracer
+	// Logger is the middleware's.
+	Logger watermill.LoggerAdapter
 
 	mu    sync.Mutex
 	ended bool
@@ -79,6 +81,11 @@ func (c *Context) Done() <-chan struct{} {
 		c.mu.Unlock()
 	}
 	return c.Context.Done()
+}
+
+// Fields returns the fields of a log line about this run.
+func (c *Context) Fields() watermill.LogFields {
+	return watermill.LogFields{"handler": c.Handler, "subscriber": c.Key.SubscriberID, "event_id": c.Key.EventID}
 }
 
 // Run calls the handler with c as the message's context. It also returns the cause of [MarkRollback], or nil.
@@ -188,7 +195,7 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 }
 
 // RunAfterCommit runs the functions of [AfterCommit] that have not run yet. The commit stands, whatever they return.
-func (c *Context) RunAfterCommit(ctx context.Context, logger watermill.LoggerAdapter, info func() event.Info) {
+func (c *Context) RunAfterCommit(ctx context.Context, info func() event.Info) {
 	functions := c.afterCommit
 	if c.afterCommit = nil; len(functions) == 0 {
 		return
@@ -197,7 +204,7 @@ func (c *Context) RunAfterCommit(ctx context.Context, logger watermill.LoggerAda
 	defer cancel()
 	for _, fn := range functions {
 		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {
-			logger.Error("idempotency: function of AfterCommit failed; the event stays committed", err, info().Fields())
+			c.Logger.Error("idempotency: function of AfterCommit failed; the event stays committed", err, info().Fields())
 		}
 	}
 }

@@ -20,7 +20,9 @@ type Deadlines struct {
 }
 
 // SlowHandlers learns of handlers that outlast the broker's deadline.
-type SlowHandlers interface{ SlowHandler(handler string) }
+type SlowHandlers interface {
+	SlowHandler(handler, subscriberID string)
+}
 
 // Deadlines returns contexts with the values of ctx.
 func (a *Arrival) Deadlines(ctx context.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
@@ -64,7 +66,7 @@ func (d *Deadlines) IsRecalled() bool {
 
 // AttemptContext returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
 // handler may take longer than that, because the redelivery waits for the claim and is a duplicate.
-func (d *Deadlines) AttemptContext() (ctx context.Context, onClaimed, cancel func()) {
+func (d *Deadlines) AttemptContext(subscriberID string) (ctx context.Context, onClaimed, cancel func()) {
 	ctx, onClaimed, cancel = d.Ctx, func() {}, func() {}
 	if d.arrival.Closing != nil {
 		handling, end := context.WithCancel(d.handlerCtx)
@@ -76,7 +78,7 @@ func (d *Deadlines) AttemptContext() (ctx context.Context, onClaimed, cancel fun
 		ctx, cancel = handling, func() { stop(); end() }
 		onClaimed = func() {
 			if stop() {
-				stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
+				stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling, subscriberID); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
 			}
 		}
 	}
@@ -95,7 +97,7 @@ func (d *Deadlines) Within(attempt context.Context) context.Context {
 }
 
 // outlastBroker waits until the handler has returned, the router closes or the handler has had the longest hold.
-func (d *Deadlines) outlastBroker(handling context.Context) {
+func (d *Deadlines) outlastBroker(handling context.Context, subscriberID string) {
 	if isRevoked(d.arrival.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
 		return
 	}
@@ -104,7 +106,7 @@ func (d *Deadlines) outlastBroker(handling context.Context) {
 	for {
 		select {
 		case <-grace:
-			d.slow.SlowHandler(message.HandlerNameFromCtx(handling))
+			d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
 		case <-handling.Done():
 			return
 		case <-d.arrival.Closing:

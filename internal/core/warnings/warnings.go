@@ -51,9 +51,9 @@ type handler struct {
 }
 
 // InstalledTwice logs a message that passes the middleware twice.
-func (l *Listener) InstalledTwice(handler string) {
+func (l *Listener) InstalledTwice(outer *handlerctx.Context) {
 	l.twice.Do(func() {
-		l.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", watermill.LogFields{"handler": handler})
+		l.Logger.Info("idempotency: middleware installed twice on this handler; using the outer one", outer.Fields())
 	})
 }
 
@@ -65,9 +65,10 @@ func (l *Listener) EarlyAck(info event.Info) {
 }
 
 // SlowHandler logs a handler that outlasts the broker's deadline.
-func (l *Listener) SlowHandler(handler string) {
+func (l *Listener) SlowHandler(handler, subscriberID string) {
 	l.slow.Do(func() {
-		l.Logger.Error("idempotency: handler takes longer than the broker waits for the ack, so events are redelivered; raise "+ackDeadline, nil, watermill.LogFields{"handler": handler})
+		l.Logger.Error("idempotency: handler takes longer than the broker waits for the ack, so events are redelivered; raise "+ackDeadline,
+			nil, watermill.LogFields{"handler": handler, "subscriber": subscriberID})
 	})
 }
 
@@ -76,7 +77,7 @@ func (l *Listener) TxTaken(s *handlerctx.Context) {
 	l.handler(s.Key.SubscriberID, s.Handler).retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
 			l.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
-				"remove it and use WithRetries", nil, watermill.LogFields{"handler": s.Handler})
+				"remove it and use WithRetries", nil, s.Fields())
 		}
 	})
 }

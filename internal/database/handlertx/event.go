@@ -8,12 +8,14 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -47,6 +49,7 @@ type Event struct {
 	levels *Levels
 	key    idempotency.Key
 	conn   Conn
+	logger watermill.LoggerAdapter
 	// isGuessed says that the subscriber has no named level.
 	isGuessed bool
 	snapshot  snapshot
@@ -226,7 +229,7 @@ func (e *Event) Settle(ctx context.Context) error {
 	// The handler has succeeded, so a claim that it has committed must stay.
 	e.mayHaveEnded.Store(false)
 	if e.hasDropped {
-		slog.ErrorContext(ctx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins",
+		logs.To(e.logger).ErrorContext(ctx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins",
 			"subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
 	}
 	return nil

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
@@ -35,8 +37,8 @@ func (l *Levels) NamedSubscribers() []string {
 func (l *Levels) NeedsChoice() bool { return l.hasOldSnapshots() && l.Named[""] == sql.LevelDefault }
 
 // NewEvent returns the state of an attempt whose transaction is about to begin on conn.
-func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn) *Event {
-	e := &Event{Session: s, Level: cmp.Or(l.Named[key.SubscriberID], l.Named[""]), levels: l, key: key, conn: conn}
+func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger watermill.LoggerAdapter) *Event {
+	e := &Event{Session: s, Level: cmp.Or(l.Named[key.SubscriberID], l.Named[""]), levels: l, key: key, conn: conn, logger: logger}
 	if e.isGuessed = e.Level == sql.LevelDefault; e.isGuessed {
 		e.Level = l.guess(key)
 	}

@@ -2,7 +2,6 @@ package claims
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"time"
 )
@@ -47,7 +46,7 @@ func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, query func(text
 		return
 	}
 	if h.hits++; h.hits == looksInARow {
-		slog.WarnContext(ctx, "idempotency: most events wait for the same rows, which slows down all events; "+
+		t.tables.Log(ctx).WarnContext(ctx, "idempotency: most events wait for the same rows, which slows down all events; "+
 			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once", "statement", statement, "waiting", waiting)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -63,7 +62,7 @@ func (t *Table) Exists(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	err := t.tables.Access(func(db *sql.DB) error {
-		version, err := migrations.Version(ctx, t.tables.Dialect, db, t.tables.Schema)
+		version, err := migrations.Version(ctx, t.tables, db)
 		if version >= migrations.FailuresVersion {
 			t.isKnown.Store(true)
 		}
@@ -123,7 +122,7 @@ func (t *Table) list(ctx context.Context, eventID string, limit int) (events []i
 	if err == nil {
 		// The list is right in any case, and its reader may lack the privilege to delete.
 		if err := t.deleteSettledFailures(ctx, eventID); err != nil {
-			slog.DebugContext(ctx, "idempotency: errors of processed events are still stored", "error", err)
+			t.tables.Log(ctx).DebugContext(ctx, "idempotency: errors of processed events are still stored", "error", err)
 		}
 	}
 	return events, tables.Describe("list failed events", err)

@@ -1,6 +1,7 @@
 package failurelog_test
 
 import (
+	"log/slog"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -56,7 +57,7 @@ func TestPrivilegesForFailures(t *testing.T) {
 	role := db.Schema + "_service"
 	db.Execute(t, "create role "+role)
 	defer func() { db.Execute(t, "reset role; drop owned by "+role+"; drop role "+role) }()
-	require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, db.Schema, "idempotency_claim", 3, func(schema string) []string { return migrations.Steps("postgresql", schema)[:3] }))
+	require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, slog.Default(), db.Schema, "idempotency_claim", 3, func(schema string) []string { return migrations.Steps("postgresql", schema)[:3] }))
 	db.Execute(t, `grant usage on schema {schema} to `+role+`;
 		grant select, insert, delete on {schema}.idempotency_claim, {schema}.idempotency_produced_message to `+role+`;
 		grant select, insert, update, delete on {schema}.idempotency_call to `+role)

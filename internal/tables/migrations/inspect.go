@@ -14,7 +14,7 @@ import (
 // Inspect finds the tables and their version. Its errors wrap [idempotency.ErrSetup] if claims would get lost. The caller adds the
 // access to the pool.
 func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
-	d, t := dialectOf(kind), &tables.Tables{}
+	d, t := dialectOf(kind, config.Log()), &tables.Tables{Logger: config.Logger}
 	if t.Sharding, err = findSharding(ctx, kind, db, config); err != nil {
 		return nil, 0, err
 	}
@@ -26,16 +26,16 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 		version, err = d.version(ctx, db, t.Schema)
 	}
 	if err == nil {
-		err = checkVersion(ctx, d, t.Schema, version)
+		err = checkVersion(ctx, config.Log(), d, t.Schema, version)
 	}
 	if _, hasPath := d.(postgreSQL); err == nil && hasPath && !config.ForOperators {
-		err = keepPlace(ctx, db, config.Schema, claimTable, t.Schema)
+		err = keepPlace(ctx, db, config.Log(), config.Schema, claimTable, t.Schema)
 	}
 	return t, version, err
 }
 
 // checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
-func checkVersion(ctx context.Context, d dialect, quoted string, version int) error {
+func checkVersion(ctx context.Context, log *slog.Logger, d dialect, quoted string, version int) error {
 	if version < oldestVersion {
 		return tooOld(d, quoted, version)
 	}
@@ -44,7 +44,7 @@ func checkVersion(ctx context.Context, d dialect, quoted string, version int) er
 		off = append(off, features[next])
 	}
 	if len(off) > 0 {
-		slog.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate",
+		log.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate",
 			"off", strings.Join(off, ", "), "schema", withoutDot(quoted), "version", version)
 	}
 	return nil

@@ -50,14 +50,14 @@ type dialect interface {
 	migrateParking(ctx context.Context, db *sql.DB, quoted string) error
 }
 
-func dialectOf(d tables.Dialect) dialect {
-	return tables.Choose[dialect](d, postgreSQL{}, mySQL{}, sqlite{})
+func dialectOf(d tables.Dialect, log *slog.Logger) dialect {
+	return tables.Choose[dialect](d, postgreSQL{log}, mySQL{}, sqlite{})
 }
 
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
 // them. So if the tables work as they are, it only logs its error.
 func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
-	d := dialectOf(kind)
+	d := dialectOf(kind, config.Log())
 	sharding, err := findSharding(ctx, kind, db, config)
 	if err != nil {
 		return err
@@ -87,13 +87,13 @@ func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	if err == nil || !tablesWork() {
 		return err
 	}
-	slog.ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner", "schema", withoutDot(quoted), "err", err)
+	config.Log().ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner", "schema", withoutDot(quoted), "err", err)
 	return nil
 }
 
 // MigrateParking creates the tables of parking beside the others.
 func MigrateParking(ctx context.Context, t *tables.Tables) error {
-	return t.Access(func(db *sql.DB) error { return dialectOf(t.Dialect).migrateParking(ctx, db, t.Schema) })
+	return t.Access(func(db *sql.DB) error { return dialectOf(t.Dialect, t.Log(ctx)).migrateParking(ctx, db, t.Schema) })
 }
 
 // Steps returns the migrations in a folder of this package, in order.
@@ -107,9 +107,9 @@ func Steps(folder, schema string) []string {
 	return steps
 }
 
-// Version returns the version of the tables in a quoted schema, with a dot. Without tables, it returns 0.
-func Version(ctx context.Context, d tables.Dialect, db *sql.DB, quoted string) (int, error) {
-	return dialectOf(d).version(ctx, db, quoted)
+// Version returns the version of the tables as it is now. Without tables, it returns 0.
+func Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, error) {
+	return dialectOf(t.Dialect, t.Log(ctx)).version(ctx, db, t.Schema)
 }
 
 func withoutDot(quoted string) string { return strings.TrimSuffix(quoted, ".") }

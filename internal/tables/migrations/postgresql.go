@@ -13,32 +13,32 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
-type postgreSQL struct{}
+type postgreSQL struct{ log *slog.Logger }
 
 func (postgreSQL) latest() int { return FailuresVersion }
 
 // migrate implements [dialect].
 func (d postgreSQL) migrate(ctx context.Context, db *sql.DB, schema string) error {
-	return MigrateTable(ctx, db, schema, claimTable, d.latest(), func(schema string) []string { return Steps("postgresql", schema) })
+	return MigrateTable(ctx, db, d.log, schema, claimTable, d.latest(), func(schema string) []string { return Steps("postgresql", schema) })
 }
 
-func (postgreSQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
+func (d postgreSQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
 	var name string
 	if err := db.QueryRowContext(ctx, "select (parse_ident($1))[1]", withoutDot(schema)).Scan(&name); err != nil {
 		return err
 	}
-	return MigrateTable(ctx, db, name, "idempotency_parked", 0, func(schema string) []string { return Steps("parking/postgresql", schema) })
+	return MigrateTable(ctx, db, d.log, name, "idempotency_parked", 0, func(schema string) []string { return Steps("parking/postgresql", schema) })
 }
 
 // MigrateTable brings a table to a version, or creates it. Tables of other packages have version 0. steps gets the quoted schema,
 // with a dot.
-func MigrateTable(ctx context.Context, db *sql.DB, schema, table string, version int, steps func(schema string) []string) error {
+func MigrateTable(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string, version int, steps func(schema string) []string) error {
 	p, err := choose(ctx, db, schema, table)
 	if err != nil {
 		return err
 	}
 	if p.hidden != "" {
-		slog.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
+		log.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
 			"table", table, "new", p.name, "hidden", p.hidden)
 	}
 	for {

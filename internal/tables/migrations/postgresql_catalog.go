@@ -11,8 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-func (postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened tables.Dialect, quoted, identity string, err error) {
-	t, err := find(ctx, db, schema, claimTable)
+func (d postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened tables.Dialect, quoted, identity string, err error) {
+	t, err := find(ctx, db, d.log, schema, claimTable)
 	if err != nil {
 		return nil, "", "", err
 	}
@@ -41,18 +41,18 @@ const versionInComment = "substring(obj_description(c.oid, 'pg_class') from 'sch
 
 // Find returns the quoted schema, with a dot, of a table that [MigrateTable] has made. Its errors wrap [idempotency.ErrSetup] if
 // rows would get lost.
-func Find(ctx context.Context, db *sql.DB, schema, table string) (quoted string, err error) {
-	t, err := find(ctx, db, schema, table)
+func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string) (quoted string, err error) {
+	t, err := find(ctx, db, log, schema, table)
 	if err == nil && !t.exists {
 		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, t.schema, table)
 	}
 	if err == nil {
-		err = keepPlace(ctx, db, schema, table, t.schema)
+		err = keepPlace(ctx, db, log, schema, table, t.schema)
 	}
 	return t.schema, err
 }
 
-func find(ctx context.Context, db *sql.DB, schema, table string) (state, error) {
+func find(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string) (state, error) {
 	p, err := choose(ctx, db, schema, table)
 	if err != nil {
 		return state{}, err
@@ -72,7 +72,7 @@ func find(ctx context.Context, db *sql.DB, schema, table string) (state, error) 
 	}
 	// A policy with a condition may be correct, so the service starts.
 	if err := checkRowSecurity(ctx, db, t.schema, table); err != nil {
-		slog.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
+		log.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
 	}
 	return t, nil
 }

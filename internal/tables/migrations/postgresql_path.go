@@ -106,12 +106,12 @@ func readPath(ctx context.Context, db *sql.DB, table string) (path []candidate, 
 }
 
 // keepPlace lets later starts find the table after an awaited schema has appeared.
-func keepPlace(ctx context.Context, db *sql.DB, schema, table, quoted string) error {
+func keepPlace(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table, quoted string) error {
 	p, err := choose(ctx, db, schema, table)
 	if err != nil || len(p.awaited) == 0 {
 		return err
 	}
-	log := slog.With("table", quoted+table, "skipped", strings.Join(p.awaited, ", "))
+	log = log.With("table", quoted+table, "skipped", strings.Join(p.awaited, ", "))
 	if err := p.note(ctx, db, quoted+table); err != nil {
 		log.ErrorContext(ctx, "idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema", "err", err)
 	} else {

@@ -28,10 +28,10 @@ func TestSearchPath(t *testing.T) {
 		require.NoError(t, migrations.Migrate(t.Context(), tables.PostgreSQL{}, db.DB, tables.Config{}))
 		store, err := db.Open(t)
 		require.NoError(t, err)
-		require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, "", "idempotency_outbox", 0, func(schema string) []string {
+		require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, logs.Slog(), "", "idempotency_outbox", 0, func(schema string) []string {
 			return []string{"create table " + schema + `idempotency_outbox ("offset" int)`}
 		}))
-		outbox, err := migrations.Find(t.Context(), db.DB, "", "idempotency_outbox")
+		outbox, err := migrations.Find(t.Context(), db.DB, logs.Slog(), "", "idempotency_outbox")
 		require.NoError(t, err)
 		require.Equal(t, store.Tables.Schema, outbox)
 		return strings.TrimSuffix(outbox, ".")

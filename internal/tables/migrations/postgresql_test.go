@@ -243,7 +243,7 @@ func TestRollingDeployment(t *testing.T) {
 
 // migrateFurther migrates as a later release would, which has more steps.
 func migrateFurther(ctx context.Context, db tablestest.DB, more ...string) error {
-	return migrations.MigrateTable(ctx, db.DB, db.Schema, claimTable, migrations.FailuresVersion+len(more), func(schema string) []string {
+	return migrations.MigrateTable(ctx, db.DB, logs.Slog(), db.Schema, claimTable, migrations.FailuresVersion+len(more), func(schema string) []string {
 		steps := migrations.Steps("postgresql", schema)
 		for _, step := range more {
 			steps = append(steps, fmt.Sprintf("%s;\ncomment on table %s is 'schema version %d'", step, schema+claimTable, len(steps)+1))

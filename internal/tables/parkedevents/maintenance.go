@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -39,7 +38,7 @@ func (p *Table) MigrateIfAllowed(ctx context.Context, config tables.Config) erro
 	if err == nil || config.RequireLatest {
 		return tables.Describe("create the tables of parking", err)
 	}
-	slog.WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run idempotency migrate as the owner of the other tables",
+	p.tables.Log(ctx).WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run idempotency migrate as the owner of the other tables",
 		"schema", strings.TrimSuffix(p.tables.Schema, "."), "err", err)
 	return nil
 }
@@ -150,7 +149,8 @@ func (p *Table) checkTotals(ctx context.Context, name string) error {
 	if err != nil || !isWrong {
 		return err
 	}
-	slog.WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries", "name", name)
+	p.tables.Log(ctx).WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries",
+		"name", name, "subscriber", name)
 	return p.inTurn(ctx, name, repeatable, func(t turn) error { return t.recount(ctx) })
 }
 

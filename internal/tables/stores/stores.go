@@ -60,7 +60,7 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 		if err := p.Claims.Rehearse(ctx, t.On(conn), config.ForOperators); err != nil || t.IsEmbedded() || t.On(conn).IsVitess() {
 			return err
 		}
-		return warnIfUnfamiliar(ctx, conn)
+		return warnIfUnfamiliar(ctx, conn, config.Log())
 	})
 	if err == nil {
 		p.Levels, err = p.Claims.Levels(ctx, named)
@@ -87,11 +87,11 @@ func (p Parts) Operator() idempotency.Operator {
 	}{p.Queries, others{p.Calls, p.Failures}}
 }
 
-func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn) error {
+func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn, log *slog.Logger) error {
 	var version string
 	err := conn.QueryRowContext(ctx, "select version()").Scan(&version)
 	if err == nil && !familiar.MatchString(version) {
-		slog.WarnContext(ctx, "idempotency: database server was never tested with this library; run the tests of docs/versions.md on it", "version", version)
+		log.WarnContext(ctx, "idempotency: database server was never tested with this library; run the tests of docs/versions.md on it", "version", version)
 	}
 	return err
 }
