@@ -3,10 +3,9 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
@@ -55,7 +54,7 @@ func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
 // outsideHandler returns a context that leads to no message. Otherwise, the DB of a store would execute the outbox's COMMIT in the
 // message's transaction.
 func outsideHandler(ctx context.Context) context.Context {
-	if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrNoTx) {
+	if handlerctx.From(ctx) == nil {
 		return ctx
 	}
 	return withoutValues{ctx}

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -24,7 +24,8 @@ import (
 // docs/limits.md#storedb.
 //
 // With any other context, DB uses the pool. If a handler passes such a context, the middleware logs that once, because a retry would
-// repeat the statement. To work outside the transaction on purpose, use the pool itself.
+// repeat the statement. It does the same for a write from the handler of a store on another pool. To work outside the transaction on
+// purpose, use the pool itself or [idempotency.WithUnprotectedWrites].
 //
 // To save round trips, Begin and Commit may send nothing in a handler. If the connection is lost, the next statement or the event's
 // commit notices that, and the handler runs again.
@@ -44,27 +45,18 @@ type querier interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// querierFor returns where a statement belongs. A message of another database does not concern this pool.
+// querierFor returns where a statement belongs.
 func (db *DB) querierFor(ctx context.Context) querier {
-	message, err := idempotency.TxFromContext[handlerTx](ctx)
-	switch {
-	case errors.Is(err, idempotency.ErrTxEnded):
+	owner := txOwner{db.pool}
+	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
+	if errors.Is(err, idempotency.ErrTxEnded) {
 		return joined{eventTx: &tx{Event: &handlertx.Event{Session: handlertx.Refusing(err)}}}
-	case err != nil || message.eventTx.store.pool != db.pool:
-		if _, hasMessage := idempotency.KeyFromContext(ctx); !hasMessage {
-			unjoined.Note(txOwner{db.pool})
-		}
-		return db.pool
 	}
+	if !isOwn {
+		return pooled{on: db.pool, owner: owner, handler: handlerctx.From(ctx)}
+	}
+	message, _ := raw.(handlerTx)
 	return joined{Tx: message.Tx, eventTx: message.eventTx}
-}
-
-// txOwner is an [unjoined.Pool].
-type txOwner struct{ pool *pgxpool.Pool }
-
-func (o txOwner) Owns(raw any) bool {
-	message, ok := raw.(handlerTx)
-	return ok && message.eventTx.store.pool == o.pool
 }
 
 // Exec executes a statement.
@@ -98,10 +90,11 @@ func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.BeginTx(ctx
 
 // BeginTx is Begin with options. In a message's transaction, only IsoLevel and AccessMode count.
 func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err error) {
-	j, isJoined := db.querierFor(ctx).(joined)
-	if !isJoined {
-		return db.pool.BeginTx(ctx, options)
+	q := db.querierFor(ctx)
+	if p, isPooled := q.(pooled); isPooled {
+		return p.beginTx(ctx, options)
 	}
+	j, _ := q.(joined)
 	// In pgx, the end of a context does not roll a transaction back.
 	j.source.Savepoint, err = j.eventTx.Begin(context.WithoutCancel(ctx),
 		sql.TxOptions{Isolation: tables.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})

@@ -131,11 +131,7 @@ func (j joined) CopyFrom(ctx context.Context, table pgx.Identifier, columns []st
 }
 
 func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.BatchResults) {
-	texts := make([]string, batch.Len())
-	for i, query := range batch.QueuedQueries {
-		texts[i] = query.SQL
-	}
-	err := j.run(ctx, strings.Join(texts, "\n;"), func() (err error) {
+	err := j.run(ctx, textOf(batch), func() (err error) {
 		results, err = readBatch(ctx, j.eventTx.Event, j.Tx, batch)
 		return err
 	})
@@ -153,4 +149,12 @@ func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgcon
 		return err
 	})
 	return statement, err
+}
+
+func textOf(batch *pgx.Batch) string {
+	texts := make([]string, batch.Len())
+	for i, query := range batch.QueuedQueries {
+		texts[i] = query.SQL
+	}
+	return strings.Join(texts, "\n;")
 }

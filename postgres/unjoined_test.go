@@ -7,6 +7,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -63,4 +64,43 @@ func TestStatementWithoutContext(t *testing.T) {
 		require.Len(t, log.With("without the message's context", "subscriber="+name, "postgres/db_test.go:"), 1, name)
 	}
 	require.Empty(t, log.With("without the message's context", "subscriber=correct"))
+}
+
+func TestEachMethodReportsAWriteToAnotherStore(t *testing.T) {
+	t.Parallel()
+	b, other := open(t, pgtest.Config(t, 2)), open(t, pgtest.Config(t, 2))
+	db, insert := other.DB(), "insert into "+other.schema+".effect values ('label') returning name"
+
+	for name, write := range map[string]func(ctx context.Context) error{
+		"QueryRow": func(ctx context.Context) error { return db.QueryRow(ctx, insert).Scan(nil) },
+		"Query": func(ctx context.Context) error {
+			rows, _ := db.Query(ctx, insert)
+			_, err := pgx.CollectRows(rows, pgx.RowTo[string])
+			return err
+		},
+		"CopyFrom": func(ctx context.Context) error {
+			_, err := db.CopyFrom(ctx, pgx.Identifier{other.schema, "effect"}, []string{"name"}, pgx.CopyFromRows([][]any{{"label"}}))
+			return err
+		},
+		"SendBatch": func(ctx context.Context) error {
+			batch := &pgx.Batch{}
+			batch.Queue("select 1")
+			batch.Queue(insert)
+			return db.SendBatch(ctx, batch).Close()
+		},
+		"Savepoint": func(ctx context.Context) error {
+			return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+				return pgx.BeginFunc(ctx, tx, func(savepoint pgx.Tx) error { return savepoint.QueryRow(ctx, insert).Scan(nil) })
+			})
+		},
+	} {
+		log := &logtest.Log{}
+		idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID(name), idempotency.WithLogger(log.Logger()))
+		require.NoError(t, err)
+
+		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return nil, write(msg.Context()) })(message.NewMessage("1", nil))
+
+		require.NoError(t, err, name)
+		require.Len(t, log.With("DB of another store", "postgres/unjoined_test.go:"), 1, name)
+	}
 }

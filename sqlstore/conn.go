@@ -1,15 +1,17 @@
 package sqlstore
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"log/slog"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
@@ -40,31 +42,23 @@ func (c *conn) join(ctx context.Context) error {
 	case c.own == nil && c.eventTx == nil:
 		c.eventTx = eventTx
 		return err
-	case eventTx == nil || eventTx == c.eventTx:
-		return nil
-	case c.eventTx != nil:
+	case eventTx != nil && c.eventTx != nil && eventTx != c.eventTx:
 		return errOtherEvent
 	}
-	c.store.warnUnjoined.Do(func() {
-		slog.ErrorContext(ctx,
-			"idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; get a new one in each handler",
-			"subscriber", eventTx.key.SubscriberID)
-	})
 	return nil
 }
 
-// txOf returns the transaction of the message that ctx belongs to, or nil. A message of another database does not concern this pool.
-func (s *Store) txOf(ctx context.Context) (*tx, error) {
-	handlerTx, _ := idempotency.TxFromContext[*sql.Tx](ctx)
-	found, _ := handlerTxs.Load(handlerTx)
-	if eventTx, ok := found.(*tx); ok && eventTx.store.db == s.db {
-		return eventTx, nil
-	}
-	// The handler may have returned in the meantime, and its goroutine must not write on the pool.
-	if _, err := idempotency.TxFromContext[*sql.Tx](ctx); errors.Is(err, idempotency.ErrTxEnded) {
+// txOf returns the transaction of the message that ctx belongs to, or nil if that is not on the store's pool.
+func (s *Store) txOf(ctx context.Context) (eventTx *tx, err error) {
+	_, _, err = handlerctx.Tx(ctx, func(raw any) bool {
+		eventTx = txOwner{s}.find(raw)
+		return eventTx != nil
+	})
+	// The goroutine of a handler that has returned must not write on the pool.
+	if errors.Is(err, idempotency.ErrTxEnded) {
 		return nil, err
 	}
-	return nil, nil
+	return eventTx, nil
 }
 
 // run executes a statement where it belongs. execute reports whether it found or changed no row.
@@ -75,6 +69,7 @@ func (c *conn) run(ctx context.Context, text string, args []any, execute func(on
 	if c.eventTx != nil {
 		return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.eventTx.conn.Conn) })
 	}
+	c.notePooled(ctx, text)
 	if c.ownTx != nil {
 		_, err := execute(c.ownTx)
 		return err
@@ -91,9 +86,6 @@ func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err er
 	if c.own != nil {
 		return use(c.own)
 	}
-	if _, hasMessage := idempotency.KeyFromContext(ctx); !hasMessage {
-		unjoined.Note(txOwner{c.store.db})
-	}
 	for range c.store.db.Stats().Idle + 1 {
 		if c.own, err = c.store.db.Conn(ctx); err != nil {
 			return err
@@ -106,14 +98,24 @@ func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err er
 	return err
 }
 
-// txOwner is an [unjoined.Pool].
-type txOwner struct{ pool *sql.DB }
+// notePooled lets the middleware report a handler's statement on the pool. Those of a transaction often have no context of their own.
+func (c *conn) notePooled(ctx context.Context, text string) (isInHandler bool) {
+	return unjoined.Note(cmp.Or(handlerctx.From(ctx), handlerctx.From(c.openedWith)), txOwner{c.store}, text)
+}
 
-func (o txOwner) Owns(raw any) bool {
+// txOwner is an [unjoined.Pool].
+type txOwner struct{ store *Store }
+
+func (o txOwner) Syntax() sqltext.Syntax { return o.store.levels.Syntax }
+func (o txOwner) Owns(raw any) bool      { return o.find(raw) != nil }
+
+func (o txOwner) find(raw any) *tx {
 	handlerTx, _ := raw.(*sql.Tx)
 	found, _ := handlerTxs.Load(handlerTx)
-	eventTx, ok := found.(*tx)
-	return ok && eventTx.store.db == o.pool
+	if eventTx, ok := found.(*tx); ok && eventTx.store.db == o.store.db {
+		return eventTx
+	}
+	return nil
 }
 
 // ExecContext implements [driver.ExecerContext].
@@ -127,7 +129,7 @@ func (c *conn) QueryContext(ctx context.Context, text string, args []driver.Name
 }
 
 // BeginTx implements [driver.ConnBeginTx].
-func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (_ driver.Tx, err error) {
+func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, error) {
 	if c.source.IsDirect {
 		return refused{}, nil
 	}
@@ -136,11 +138,7 @@ func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (_ driver.Tx, er
 	}
 	options := sql.TxOptions{Isolation: sql.IsolationLevel(o.Isolation), ReadOnly: o.ReadOnly}
 	if c.eventTx == nil {
-		err = c.onPool(ctx, func(on *sql.Conn) error {
-			c.ownTx, err = on.BeginTx(ctx, &options)
-			return err
-		})
-		return poolTx{c.ownTx, c}, err
+		return c.beginOnPool(ctx, options)
 	}
 	s, err := c.eventTx.Begin(ctx, options)
 	if err != nil {
@@ -149,6 +147,22 @@ func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (_ driver.Tx, er
 	outer := c.source
 	c.source.Savepoint = s
 	return savepoint{s, c, outer}, nil
+}
+
+func (c *conn) beginOnPool(ctx context.Context, options sql.TxOptions) (driver.Tx, error) {
+	isInHandler := c.notePooled(ctx, "begin")
+	err := c.onPool(ctx, func(on *sql.Conn) (err error) {
+		c.ownTx, err = on.BeginTx(ctx, &options)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	t := poolTx{tx: c.ownTx, conn: c}
+	if !isInHandler && !options.ReadOnly {
+		t.noteEnd = unjoined.NoteTx(ctx)
+	}
+	return t, nil
 }
 
 // Begin implements [driver.Conn].
@@ -162,20 +176,29 @@ type refused struct{}
 func (refused) Commit() error   { return handlertx.ErrRefused }
 func (refused) Rollback() error { return handlertx.ErrRefused }
 
-// poolTx is a [driver.Tx] outside of a handler.
+// poolTx is a [driver.Tx] outside of a message's transaction.
 type poolTx struct {
 	tx   *sql.Tx
 	conn *conn
+	// noteEnd is nil unless other middleware may keep the transaction open around a handler.
+	noteEnd func()
 }
 
 func (t poolTx) Commit() error {
-	t.conn.ownTx = nil
+	t.end()
 	return t.tx.Commit()
 }
 
 func (t poolTx) Rollback() error {
-	t.conn.ownTx = nil
+	t.end()
 	return t.tx.Rollback()
+}
+
+func (t poolTx) end() {
+	t.conn.ownTx = nil
+	if t.noteEnd != nil {
+		t.noteEnd()
+	}
 }
 
 // savepoint is a [driver.Tx] in a message's transaction.

@@ -138,14 +138,14 @@ func TestEventsOneByOne(t *testing.T) {
 		},
 	} {
 		inBubble(t, "BecauseOfTheWiring/"+name, func(t *testing.T) {
-			b, logs, handler := newBatching(t), logtest.Default(), fmt.Sprintf("%s-%p", name, t)
-			wire(t, b, handler)
+			b := newBatching(t)
+			wire(t, b, "count")
 
 			b.together(orders("a", "b")...)
 
 			require.Equal(t, []string{"lone", "a", "b"}, b.called())
 			require.Len(t, b.mem.Effects(), 3)
-			require.Len(t, logs.With(oneByOne, handler), 1)
+			require.Len(t, b.logs.With(oneByOne), 1)
 		})
 	}
 

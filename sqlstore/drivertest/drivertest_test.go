@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/unprotectedtest"
 )
 
 var drivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
@@ -40,4 +41,9 @@ func TestParking(t *testing.T) {
 func TestOutbox(t *testing.T) {
 	t.Parallel()
 	outboxtest.Run(t, drivers.Only("PostgreSQL"))
+}
+
+func TestUnprotectedWrites(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
 }

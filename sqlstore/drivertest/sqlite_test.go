@@ -30,8 +30,8 @@ func TestDurability(t *testing.T) {
 }
 
 func TestKeptConn(t *testing.T) {
-	// The log line has no name that sets it apart from those of parallel tests.
-	s, log := dbtest.Modernc.Open(t), logtest.Default()
+	t.Parallel()
+	s, log := dbtest.Modernc.Open(t), &logtest.Log{}
 	keep := func() *sql.Conn {
 		conn, err := s.DB().Conn(t.Context())
 		require.NoError(t, err)
@@ -39,16 +39,17 @@ func TestKeptConn(t *testing.T) {
 		return conn
 	}
 	const line = "first used without the message's context"
-	before, conn := len(log.With(line)), keep()
+	conn := keep()
 	statement := dbtest.WriteLabel
-	deliver := s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error { return dbtest.ErrorOf(conn.ExecContext(ctx, statement)) })
+	deliver := s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error { return dbtest.ErrorOf(conn.ExecContext(ctx, statement)) },
+		idempotency.WithLogger(log.Logger()))
 
 	require.NoError(t, deliver("1"))
 	require.ErrorIs(t, deliver("2"), idempotency.ErrTxEnded)
-	require.Len(t, log.With(line), before)
+	require.Empty(t, log.With(line))
 
 	conn, statement = keep(), "select * from own"
 	require.NoError(t, dbtest.ErrorOf(conn.ExecContext(t.Context(), "create temp table own (n integer)")))
 	require.NoError(t, errors.Join(deliver("3"), deliver("4")))
-	require.Len(t, log.With(line), before+1)
+	require.Len(t, log.With(line), 1)
 }

@@ -40,10 +40,27 @@ type Context struct {
 	runs        []run
 }
 
-// Tracer learns that a handler has asked for its transaction. It runs on the handler's goroutine.
+// Tracer learns what a handler does with its transaction. It runs on the handler's goroutine.
 type Tracer interface {
+	// TxTaken is called when the handler gets the transaction for its statements.
 	TxTaken(c *Context)
+	// TxUsed is called when the handler relies on the transaction in another way, for example through [AfterCommit].
+	TxUsed(c *Context)
+	// TxMissed is called before a statement of the handler runs outside of the transaction.
+	TxMissed(c *Context, miss Miss)
 }
+
+// Miss is the reason why a statement on a store's DB ran outside of the handler's transaction.
+type Miss uint8
+
+const (
+	// NoContext means that the statement did not get the handler's context.
+	NoContext Miss = iota
+	// KeptConn means that its connection or transaction was taken from the pool with another context.
+	KeptConn
+	// OtherStore means that it wrote through the DB of a store on another pool.
+	OtherStore
+)
 
 type contextKey struct{}
 
@@ -62,6 +79,7 @@ func (c *Context) Value(key any) any {
 	if value == nil || !compat.IsWatermillSQL(key) {
 		return value
 	}
+	c.Tracer.TxUsed(c)
 	value, err := compat.ReplaceTx(value, c.Tx)
 	if err != nil {
 		_ = MarkRollback(c, err)
@@ -160,13 +178,15 @@ func (c *Context) Enter(handler *byte, msg *message.Message) error {
 	return nil
 }
 
-// Tx returns the transaction of the running handler.
-func Tx(ctx context.Context) (tx any, err error) {
+// Tx returns the transaction of the running handler, and the result of isWanted for it. A transaction that the caller does not want
+// does not count as used.
+func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err error) {
 	err = whileRunning(ctx, func(c *Context) {
-		tx = c.Tx
-		c.Tracer.TxTaken(c)
+		if tx, ok = c.Tx, isWanted(c.Tx); ok {
+			c.Tracer.TxTaken(c)
+		}
 	})
-	return tx, err
+	return tx, ok, err
 }
 
 // MarkRollback makes the attempt fail. The first cause wins.
@@ -181,6 +201,7 @@ func MarkRollback(ctx context.Context, cause error) error {
 // Ask returns the answer to a call. Without one, it returns nil and ends the attempt.
 func Ask(ctx context.Context, call *calls.Pending) (answer []byte, err error) {
 	err = whileRunning(ctx, func(c *Context) {
+		c.Tracer.TxUsed(c)
 		var cause error
 		if answer, cause = c.Calls.Ask(call, c.cause != nil); cause != nil {
 			c.cause = cause
@@ -191,7 +212,10 @@ func Ask(ctx context.Context, call *calls.Pending) (answer []byte, err error) {
 
 // AfterCommit registers a function for [Context.RunAfterCommit].
 func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
-	return whileRunning(ctx, func(c *Context) { c.afterCommit = append(c.afterCommit, fn) })
+	return whileRunning(ctx, func(c *Context) {
+		c.Tracer.TxUsed(c)
+		c.afterCommit = append(c.afterCommit, fn)
+	})
 }
 
 // RunAfterCommit runs the functions of [AfterCommit] that have not run yet. The commit stands, whatever they return.

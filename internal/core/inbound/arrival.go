@@ -86,11 +86,18 @@ func ArrivalOf(msg *message.Message) *Arrival {
 	if failed, ok := msg.Context().(deadLetterContext); ok {
 		msg.SetContext(failed.timed)
 	}
-	ctx := msg.Context()
+	if a := Received(msg.Context()); a != nil {
+		return a
+	}
+	return newArrival(msg)
+}
+
+// Received returns the arrival that [Receive] has recorded for the message that ctx belongs to, or nil.
+func Received(ctx context.Context) *Arrival {
 	a, ok := ctx.Value(arrivalKey{}).(*Arrival)
 	// An in-memory broker may pass on the context, and so the arrival, of the handler that published the message.
 	if !ok || message.HandlerNameFromCtx(a.Ctx) != message.HandlerNameFromCtx(ctx) {
-		return newArrival(msg)
+		return nil
 	}
 	return a
 }

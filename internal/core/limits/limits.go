@@ -102,6 +102,10 @@ const (
 // ManyFailures is how many events of a handler fail in a row before that looks like an outage. Broken events rarely come together.
 const ManyFailures = 10
 
+// ManyUnused is how many events a handler processes without using its transaction before that is logged. A correct handler may
+// ignore some events, and a trial by hand should still reach the number.
+const ManyUnused = 100
+
 // ManyDuplicates is how many duplicates in a row look like a replay of a whole topic. Brokers redeliver fewer after most crashes.
 const ManyDuplicates = 1000
 

@@ -71,7 +71,7 @@ func (t *Tracker) Recover(ctx context.Context, subscriberID string, pub message.
 func (r *recovery) run() (stop func()) {
 	ctx, abort := context.WithCancel(context.Background())
 	ticking, stopTicking := context.WithCancel(ctx)
-	pass, done := r.leftoversPass(ctx, r.publishLeftovers), make(chan struct{})
+	pass, done := r.leftoversPass(ctx, watermill.LogFields{"subscriber": r.source.subscriberID}, r.publishLeftovers), make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
@@ -93,14 +93,14 @@ func (r *recovery) run() (stop func()) {
 }
 
 // leftoversPass limits the time of a search for leftovers. Of a series of errors, it logs only the first.
-func (t *Tracker) leftoversPass(ctx context.Context, search func(ctx context.Context) error) func() {
+func (t *Tracker) leftoversPass(ctx context.Context, fields watermill.LogFields, search func(ctx context.Context) error) func() {
 	lastFailed := false
 	return func() {
 		limited, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
 		defer cancel()
 		err := fault.Guard(func() error { return search(limited) })
 		if err != nil && !lastFailed && ctx.Err() == nil {
-			t.Logger.Error("idempotency: search for unpublished messages failed; trying again each minute", err, nil)
+			t.Logger.Error("idempotency: search for unpublished messages failed; trying again each minute", err, fields)
 		}
 		lastFailed = err != nil
 	}
@@ -216,7 +216,7 @@ var errIdle = errors.New("their handler has received no event since the start; s
 
 // WatchIdle logs the leftovers of idle subscribers, once for each, until ctx ends.
 func (t *Tracker) WatchIdle(ctx context.Context, idle *Idle, subscriberIDs iter.Seq[string]) {
-	wait.Every(ctx, limits.LeftoversInterval, t.leftoversPass(ctx, func(ctx context.Context) (firstErr error) {
+	wait.Every(ctx, limits.LeftoversInterval, t.leftoversPass(ctx, nil, func(ctx context.Context) (firstErr error) {
 		for id := range subscriberIDs {
 			if _, isSettled := idle.settled.Load(id); isSettled || !idle.MayPublish.Load() {
 				continue

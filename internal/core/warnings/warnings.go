@@ -15,7 +15,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 // ackDeadline names the setting that users have to raise.
@@ -26,7 +25,10 @@ type Listener struct {
 	Logger    watermill.LoggerAdapter
 	Events    *event.Reader
 	HasOwnKey bool
+	// IsUnprotected reports whether a handler works outside of its transaction on purpose.
+	IsUnprotected func(handler string) bool
 
+	isAnyTxUsed                 atomic.Bool
 	busy, earlyAck, slow, twice sync.Once
 	// subscribers maps subscriber IDs to *subscriber.
 	subscribers sync.Map
@@ -34,10 +36,9 @@ type Listener struct {
 
 // subscriber keeps each warning to one log line.
 type subscriber struct {
-	hasLoggedContext, hasLoggedID, hasLoggedReplay atomic.Bool
+	hasLoggedID, hasLoggedReplay atomic.Bool
 	// duplicates counts those since the last event that was processed.
 	duplicates atomic.Int64
-	statements unjoined.Watcher
 	// handlers maps names to *handler.
 	handlers sync.Map
 }
@@ -48,6 +49,7 @@ type handler struct {
 	// failed has the IDs of the events that have failed with unmarked errors since the last success, so redeliveries do not count.
 	failed   sync.Map
 	failures atomic.Int32
+	writes   writes
 }
 
 // InstalledTwice logs a message that passes the middleware twice.
@@ -72,9 +74,11 @@ func (l *Listener) SlowHandler(handler, subscriberID string) {
 	})
 }
 
-// TxTaken logs a middleware.Retry inside of the transaction.
+// TxTaken notes the use, and logs a middleware.Retry inside of the transaction.
 func (l *Listener) TxTaken(s *handlerctx.Context) {
-	l.handler(s.Key.SubscriberID, s.Handler).retryCheck.Do(func() {
+	h := l.handler(s.Key.SubscriberID, s.Handler)
+	l.noteUse(h)
+	h.retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
 			l.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
 				"remove it and use WithRetries", nil, s.Fields())
@@ -82,24 +86,15 @@ func (l *Listener) TxTaken(s *handlerctx.Context) {
 	})
 }
 
-// Handle runs the handler, and logs if it runs a statement on the store's DB without its context.
-func (l *Listener) Handle(info event.Info, tx any, run func()) {
-	s := entry[subscriber](&l.subscribers, info.SubscriberID)
-	if s.hasLoggedContext.Load() {
-		run()
-		return
-	}
-	s.statements.Watch(tx, run, func(place string) {
-		if !s.hasLoggedContext.Swap(true) {
-			l.Logger.Error("idempotency: statement ran without the message's context, outside the event's transaction; "+
-				"pass msg.Context(), in GORM with db.WithContext", nil, info.Fields().Add(watermill.LogFields{"statement_at": place}))
-		}
-	})
+// Identified logs the mistakes that show before the claim.
+func (l *Listener) Identified(info event.Info, msg *message.Message, plainID string) {
+	l.checkOuterTx(msg.Context(), info)
+	l.checkID(info, msg, plainID)
 }
 
-// Identified logs if the key has passed over an ID of the message. Stored claims depend on the key, so only the user can
+// checkID logs if the key has passed over an ID of the message. Stored claims depend on the key, so only the user can
 // change it.
-func (l *Listener) Identified(info event.Info, msg *message.Message, plainID string) {
+func (l *Listener) checkID(info event.Info, msg *message.Message, plainID string) {
 	s := entry[subscriber](&l.subscribers, info.SubscriberID)
 	if s.hasLoggedID.Load() {
 		return
@@ -128,14 +123,16 @@ func (l *Listener) Listen(_ context.Context, r event.Result) {
 		})
 	}
 	if r.SubscriberID != "" {
-		l.countFailures(r)
+		h := l.handler(r.SubscriberID, r.Handler)
+		l.countUnused(h, r)
+		l.countFailures(h, r)
 		l.countDuplicates(r)
 	}
 }
 
 // countFailures logs once for each long series of failures, because that is how an unmarked outage looks.
-func (l *Listener) countFailures(r event.Result) {
-	switch h := l.handler(r.SubscriberID, r.Handler); {
+func (l *Listener) countFailures(h *handler, r event.Result) {
+	switch {
 	case r.Outcome == event.Processed && h.failures.Load() > 0:
 		h.failed.Clear()
 		h.failures.Store(0)

@@ -26,6 +26,8 @@ type Effects struct {
 	MayEnd bool
 	// MayWrite is false for queries and settings. MayCall says that they may call a function, which may still write.
 	MayWrite, MayCall bool
+	// Writes says that a statement is meant to change data. Unlike MayWrite, it is false in case of doubt.
+	Writes bool
 	// MayRead says that the text may read rows without locking them, and so from a snapshot.
 	MayRead bool
 	// SetsAutocommit says that later statements on the connection may no longer commit by themselves.
@@ -71,6 +73,7 @@ func (s Syntax) effects(text string, backslashEscapes bool) (e Effects) {
 		e.MayEnd = e.MayEnd || isOpaque || words.ends()
 		e.MayRead = e.MayRead || isOpaque || words.reads()
 		e.MayWrite = e.MayWrite || words.mayWrite()
+		e.Writes = e.Writes || words.writes()
 		e.SetsAutocommit = e.SetsAutocommit || words.is("set") && words.has("autocommit")
 		if words.is("savepoint", "release", "rollback") && !words.ends() {
 			e.Savepoints = append(e.Savepoints, Savepoint{words[0], strings.Trim(words[len(words)-1], quotes)})
@@ -137,4 +140,12 @@ func (s statement) mayWrite() bool {
 		return s.has("insert", "replace", "delete", "merge", "set")
 	}
 	return !s.is("select", "show", "set", "savepoint", "release", "rollback")
+}
+
+func (s statement) writes() bool {
+	if s.is("with") {
+		// The words "insert" and "replace" also name functions, and "update" may only lock.
+		return s.has("into", "delete") || (s.has("update") && s.has("set"))
+	}
+	return s.is("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call", "do", "create", "alter", "drop")
 }

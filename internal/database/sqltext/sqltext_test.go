@@ -64,6 +64,24 @@ func TestMayRead(t *testing.T) {
 	}
 }
 
+func TestWrites(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]bool{
+		"-- name: Grant :one\nINSERT INTO t values (1) returning n":  true,
+		"select 1; delete from t":                                    true,
+		"with u as (update t set n = 1 returning n) select * from u": true,
+		"with u as (select 1) insert into t table u":                 true,
+		"call p()": true,
+		"with u as (select replace(a, 'x', '') from t for update) table u": false,
+		"select 'insert' -- ; delete":                                      false,
+		"begin; values (1); table t; commit":                               false,
+		"explain select 1":                                                 false,
+		"declare c cursor for select 1; fetch c":                           false,
+	} {
+		require.Equal(t, want, sqltext.PostgreSQL.Effects(text).Writes, text)
+	}
+}
+
 func FuzzEffects(f *testing.F) {
 	f.Add("'; commit -- \\\n/*! $a$ [ `")
 	f.Fuzz(func(t *testing.T, text string) {

@@ -1,5 +1,5 @@
-// Package unjoined finds statements that a handler runs without its message's context. Only the goroutine's stack links such a
-// statement to the handler, so statements of other goroutines are never reported.
+// Package unjoined finds the statements of a message that a store's DB runs outside of the event's transaction. If one lacks the
+// message's context, only the goroutine's stack links it to the handler, so such statements of other goroutines are never reported.
 package unjoined
 
 import (
@@ -10,6 +10,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
 // maxDepth bounds the search of a stack. Repositories and ORMs add a few dozen calls.
@@ -26,10 +29,16 @@ const (
 type Pool interface {
 	// Owns reports whether the transaction that a handler got is from this pool.
 	Owns(tx any) bool
+	Syntax() sqltext.Syntax
 }
 
-// places has the file and line of the first statement on each pool.
-type places map[Pool]string
+// places has the file and line of the first read and the first write on each pool.
+type places map[use]string
+
+type use struct {
+	pool    Pool
+	isWrite bool
+}
 
 var (
 	// notes maps goroutines to their places, until their handlers return.
@@ -53,8 +62,9 @@ func mark(run func()) { run() }
 // Watcher watches the handlers of one subscriber. It is safe for concurrent use.
 type Watcher struct{ runs atomic.Int64 }
 
-// Watch runs a handler. If that has used the pool of tx instead of tx, Watch calls report with the file and line, even after a panic.
-func (w *Watcher) Watch(tx any, handler func(), report func(place string)) {
+// Watch runs a handler. If that has used the pool of tx or written to another without its context, Watch calls report with the file
+// and line, even after a panic.
+func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss, place string)) {
 	if w.runs.Add(1) <= thoroughRuns {
 		thorough.Add(1)
 		defer thorough.Add(-1)
@@ -66,36 +76,52 @@ func (w *Watcher) Watch(tx any, handler func(), report func(place string)) {
 		watched.Add(-1)
 		own := take()
 		put(outer)
-		for pool, place := range own {
-			if pool.Owns(tx) {
-				report(place)
+		for use, place := range own {
+			if use.pool.Owns(tx) {
+				report(handlerctx.NoContext, place)
+			} else if use.isWrite {
+				report(handlerctx.OtherStore, place)
 			}
 		}
 	}()
 	mark(handler)
 }
 
-// Note records a statement whose context belongs to no message, if a handler runs it.
-func Note(pool Pool) {
+// Note checks a statement that is about to run on a pool, and reports whether a handler runs it. handler is that of the statement's
+// context, or nil.
+func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
+	switch {
+	case !handler.IsRunning():
+		return noteByStack(pool, text)
+	case pool.Owns(handler.Tx):
+		handler.Tracer.TxMissed(handler, handlerctx.KeptConn)
+	case pool.Syntax().Effects(text).Writes:
+		handler.Tracer.TxMissed(handler, handlerctx.OtherStore)
+	}
+	return true
+}
+
+func noteByStack(pool Pool, text string) (isInHandler bool) {
 	if watched.Load() == 0 || thorough.Load() == 0 && toSkip.Add(-1) >= 0 {
-		return
+		return false
 	}
 	var buffer [maxDepth]uintptr
 	callers := buffer[:runtime.Callers(2, buffer[:])]
 	if !slices.Contains(callers, marker) {
 		// A fixed number could skip the same statement of a regular load each time.
 		toSkip.Store(rand.Int64N(maxSkipped)) //nolint:gosec // The number is not a secret.
-		return
+		return false
 	}
 	own := take()
 	if own == nil {
 		own = places{}
 	}
-	if own[pool] == "" {
+	if use := (use{pool, pool.Syntax().Effects(text).Writes}); own[use] == "" {
 		// The copy keeps the buffer off the heap for all other statements.
-		own[pool] = placeOf(slices.Clone(callers))
+		own[use] = placeOf(slices.Clone(callers))
 	}
 	put(own)
+	return true
 }
 
 func take() places {
@@ -127,6 +153,13 @@ func goroutine() string {
 // libraries are parts of the names of functions that only pass a context on.
 var libraries = []string{
 	"/idempotency/postgres.", "/idempotency/sqlstore.", "database/sql.", "/jackc/pgx/", "gorm.io/", "/jmoiron/sqlx.", "/uptrace/bun", "entgo.io/",
+	"/idempotency/outbox.", "/idempotency/internal/database/unjoined.", "/idempotency/internal/core/warnings.",
+}
+
+// Place returns the file and line of the user's code that has led to this call.
+func Place() string {
+	callers := make([]uintptr, maxDepth)
+	return placeOf(callers[:runtime.Callers(2, callers)])
 }
 
 func placeOf(callers []uintptr) string {

@@ -6,12 +6,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
 type pool struct{}
 
-func (pool) Owns(any) bool { return true }
+func (pool) Owns(any) bool          { return true }
+func (pool) Syntax() sqltext.Syntax { return sqltext.PostgreSQL }
 
 // seasoned returns a watcher that lets statements pass unchecked.
 func seasoned() *unjoined.Watcher {
@@ -31,7 +34,7 @@ func TestWatchBesideOtherStatements(t *testing.T) {
 				job.Go(func() { noteAt(0) })
 				job.Wait()
 				noteAt(0)
-			}, func(string) { n++ })
+			}, func(handlerctx.Miss, string) { n++ })
 		}
 		return n
 	}
@@ -62,7 +65,7 @@ func BenchmarkNote(b *testing.B) {
 
 func noteAt(depth int) {
 	if depth == 0 {
-		unjoined.Note(pool{})
+		unjoined.Note(nil, pool{}, "select 1")
 		return
 	}
 	noteAt(depth - 1)

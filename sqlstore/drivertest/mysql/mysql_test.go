@@ -18,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/pooltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/unprotectedtest"
 )
 
 var drivers = dbtest.Drivers{dbtest.MySQL, dbtest.MySQLMulti}
@@ -55,4 +56,9 @@ func TestORMs(t *testing.T) {
 		Name: dialect.MySQL, Insert: "insert into effect values (?)", Bun: mysqldialect.New(),
 		GORM: func(db *sql.DB) gorm.Dialector { return mysql.New(mysql.Config{Conn: db}) },
 	}, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestUnprotectedWrites(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.Run(t, dbtest.Drivers{dbtest.MySQL})
 }

@@ -30,9 +30,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/shardtest"
 )
 
-// pgxPool stands for the store of package postgres.
-var pgxPool = dbtest.Driver{Name: "PostgreSQL-pgxpool", SQLName: "pgx", Dialect: sqlstore.PostgreSQL()}
-
 // everywhere has the scenarios that need nothing but a store.
 var everywhere = map[string]func(t *testing.T, b backend){
 	"Duplicates":              testDuplicates,
@@ -44,7 +41,7 @@ var everywhere = map[string]func(t *testing.T, b backend){
 // Run runs each scenario with those of the drivers that it concerns. With pgx, it also runs them with package postgres.
 func Run(t *testing.T, drivers dbtest.Drivers) {
 	if slices.Contains(drivers, dbtest.PGX) {
-		drivers = append(slices.Clone(drivers), pgxPool)
+		drivers = append(slices.Clone(drivers), dbtest.PGXPool)
 	}
 	run := func(drivers dbtest.Drivers, name string, scenario func(t *testing.T, d dbtest.Driver)) {
 		drivers.Run(t, dbtest.Scenarios{name: func(t *testing.T, d dbtest.Driver) {
@@ -223,7 +220,7 @@ func testHotRow(level sql.IsolationLevel) func(t *testing.T, d dbtest.Driver) {
 		subject := d.Open(t)
 		subject.Backend = subject.With(t, sqlstore.WithIsolation(level))
 		b := onSQL(subject)
-		if d == pgxPool {
+		if d == dbtest.PGXPool {
 			b = onPgxpool(t, subject, pgtest.Config(t, 4), postgres.WithIsolation(pgx.TxIsoLevel(strings.ToLower(level.String()))))
 		}
 		b.Exec(t, "create table counter as select 0 as n")

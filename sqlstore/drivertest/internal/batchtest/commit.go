@@ -57,7 +57,7 @@ func openOnWire(t *testing.T, d dbtest.Driver) (b backend, cutCommit func(isAppl
 	if d.Is("PostgreSQL") {
 		wire := &pgtest.Wire{}
 		config := wire.Config(t, 4)
-		if d == pgxPool {
+		if d == dbtest.PGXPool {
 			return onPgxpool(t, s, config), wire.CutCommit
 		}
 		config.ConnConfig.RuntimeParams["search_path"] = s.Schema

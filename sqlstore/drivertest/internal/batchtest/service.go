@@ -37,7 +37,7 @@ type backend struct {
 
 func open(t *testing.T, d dbtest.Driver) backend {
 	t.Helper()
-	if d == pgxPool {
+	if d == dbtest.PGXPool {
 		return onPgxpool(t, d.Open(t), pgtest.Config(t, 4))
 	}
 	return onSQL(d.Open(t))

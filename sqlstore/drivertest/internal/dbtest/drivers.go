@@ -43,6 +43,9 @@ var (
 	Ncruces    = Driver{"SQLite-ncruces", "sqlite3", sqlstore.SQLite(), ""}
 )
 
+// PGXPool stands for the store of package postgres, in the scenarios that run with both stores.
+var PGXPool = Driver{"PostgreSQL-pgxpool", "pgx", sqlstore.PostgreSQL(), ""}
+
 // Is reports whether the driver's name contains one of the words.
 func (d Driver) Is(words string) bool { return containsAny(d.Name, words) }
 

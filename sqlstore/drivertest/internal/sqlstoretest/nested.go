@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -62,8 +61,8 @@ func testReadCommittedAfterSerializable(t *testing.T, d dbtest.Driver) {
 	low := func(s *script) { s.inTx(sql.LevelDefault, func() { note(s) }) }
 	var handler func(s *script)
 	var key idempotency.Key
-	log := logtest.Default()
-	deliver := s.Subscribe(t, scripted(func(s *script) { key, _ = idempotency.KeyFromContext(s.ctx); handler(s) }))
+	log := &logtest.Log{}
+	deliver := s.Subscribe(t, scripted(func(s *script) { key, _ = idempotency.KeyFromContext(s.ctx); handler(s) }), idempotency.WithLogger(log.Logger()))
 
 	for i, next := range []func(s *script){high, low, high, note} {
 		handler = next
@@ -222,37 +221,24 @@ func testConnOfARunningEvent(t *testing.T, d dbtest.Driver) {
 	dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 1})
 }
 
-// testLimitOnDB counts the log lines of all drivers together, because a line does not name its store.
-func testLimitOnDB(t *testing.T, drivers dbtest.Drivers) {
-	t.Parallel()
-	const line = "limits on store.DB() are ignored"
-	log := logtest.Default()
-	var lines atomic.Int64
-	lines.Store(int64(len(log.With(line))))
-	t.Cleanup(func() {
-		// After parallel subtests, FailNow would hide which test has failed.
-		if got := log.With(line); len(got) != int(lines.Load()) {
-			t.Errorf("want one line for each store, got %q", got)
-		}
-	})
-	drivers.Run(t, dbtest.Scenarios{"IsLifted": func(t *testing.T, d dbtest.Driver) {
-		s := d.Open(t)
-		lines.Add(1)
-		createConcert(t, s)
-		s.DB().SetMaxOpenConns(2)
-		deliver := s.Subscribe(t, scripted(func(s *script) { s.exec("update concert set seats = seats + 1"); s.exec(dbtest.WriteLabel) }))
+func testLimitOnDB(t *testing.T, d dbtest.Driver) {
+	s, log := d.Open(t), &logtest.Log{}
+	createConcert(t, s)
+	s.DB().SetMaxOpenConns(2)
+	deliver := s.Subscribe(t, scripted(func(s *script) { s.exec("update concert set seats = seats + 1"); s.exec(dbtest.WriteLabel) }),
+		idempotency.WithLogger(log.Logger()))
 
-		require.NoError(t, deliver("first"))
-		require.Zero(t, s.DB().Stats().MaxOpenConnections)
-		s.DB().SetMaxOpenConns(2)
-		var events sync.WaitGroup
-		for i := range 10 {
-			events.Go(func() { _ = deliver(fmt.Sprint(i)) })
-		}
-		events.Wait()
+	require.NoError(t, deliver("first"))
+	require.Zero(t, s.DB().Stats().MaxOpenConnections)
+	s.DB().SetMaxOpenConns(2)
+	var events sync.WaitGroup
+	for i := range 10 {
+		events.Go(func() { _ = deliver(fmt.Sprint(i)) })
+	}
+	events.Wait()
 
-		dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 11})
-	}})
+	dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 11})
+	require.Len(t, log.With("limits on store.DB() are ignored"), 1)
 }
 
 func testMySQLAutocommitOfAHandler(t *testing.T, d dbtest.Driver) {

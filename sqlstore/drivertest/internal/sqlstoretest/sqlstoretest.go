@@ -43,6 +43,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"LevelsOfSingleSubscribers": testLevelsOfSingleSubscribers,
 	})
 	drivers.Only("PostgreSQL MySQL-multi").Run(t, dbtest.Scenarios{
+		"LimitOnDB":                   testLimitOnDB,
 		"RunsOfThreeEvents":           testRunsOfThreeEvents,
 		"InvariantsAtTheirLevels":     testInvariantsAtTheirLevels,
 		"RetryLoopEndsAfterADeadlock": testRetryLoopEndsAfterADeadlock,
@@ -66,10 +67,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"MigrateWithoutTheIndexPrivilege":          testMigrateWithoutTheIndexPrivilege,
 		"MigrateLeavesTimeForTheStart":             testMigrateLeavesTimeForTheStart,
 	})
-
-	if drivers := drivers.Only("PostgreSQL MySQL-multi"); len(drivers) > 0 {
-		t.Run("LimitOnDB", func(t *testing.T) { testLimitOnDB(t, drivers) })
-	}
 }
 
 func testContract(t *testing.T, d dbtest.Driver) {

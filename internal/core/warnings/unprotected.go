@@ -1,0 +1,114 @@
+package warnings
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+)
+
+// This file reports writes that miss the event's transaction.
+
+const (
+	onPurpose = "; if this is intended, name the handler in idempotency.WithUnprotectedWrites"
+
+	outerTx = "idempotency: other middleware has a transaction open that commits after the claim, so a crash can lose the event; " +
+		"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
+	neverUsed = "idempotency: no handler has used the event's transaction, so a crash can repeat their writes; " +
+		"write through store.DB() in place of the pool"
+	notUsedYet = "idempotency: handler has not used the event's transaction yet; if it writes, let it use store.DB() in place of the pool"
+)
+
+var missTexts = [...]string{
+	handlerctx.NoContext: "idempotency: statement ran without the message's context, outside the event's transaction; " +
+		"pass msg.Context(), in GORM with db.WithContext",
+	handlerctx.KeptConn: "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
+		"get a new one in each handler",
+	handlerctx.OtherStore: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
+		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
+}
+
+// writes is what a [Listener] knows about the writes of one handler.
+type writes struct {
+	statements unjoined.Watcher
+	hasMissed  [len(missTexts)]atomic.Bool
+	hasOuterTx atomic.Bool
+	// isKnown reports whether the handler has used its transaction, or a log line has said why it does not.
+	isKnown atomic.Bool
+	// unknown counts the processed events until then.
+	unknown atomic.Int64
+}
+
+// Handle runs the handler, and logs if it runs a statement on a store's DB without its context.
+func (l *Listener) Handle(info event.Info, tx any, run func()) {
+	w := &l.handler(info.SubscriberID, info.Handler).writes
+	// The search for such statements is slow while a handler has them.
+	if w.hasMissed[handlerctx.NoContext].Load() || l.IsUnprotected(info.Handler) {
+		run()
+		return
+	}
+	w.statements.Watch(tx, run, func(miss handlerctx.Miss, place string) {
+		if w.isFirstMiss(miss) {
+			l.logMiss(miss, place, info.Fields())
+		}
+	})
+}
+
+// TxMissed logs a statement that ran on a pool, although it had the handler's context.
+func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
+	if !l.IsUnprotected(c.Handler) && l.handler(c.Key.SubscriberID, c.Handler).writes.isFirstMiss(miss) {
+		l.logMiss(miss, unjoined.Place(), c.Fields())
+	}
+}
+
+// TxUsed notes that the handler relies on its transaction.
+func (l *Listener) TxUsed(c *handlerctx.Context) { l.noteUse(l.handler(c.Key.SubscriberID, c.Handler)) }
+
+func (l *Listener) noteUse(h *handler) {
+	l.isAnyTxUsed.Store(true)
+	h.writes.isKnown.Store(true)
+}
+
+// isFirstMiss reports whether the caller must log a miss. An outer transaction causes misses too, and has its own line.
+func (w *writes) isFirstMiss(miss handlerctx.Miss) bool {
+	w.isKnown.Store(true)
+	return !w.hasMissed[miss].Swap(true) && !w.hasOuterTx.Load()
+}
+
+func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.LogFields) {
+	l.Logger.Error(missTexts[miss]+onPurpose, nil, fields.Add(watermill.LogFields{"statement_at": place}))
+}
+
+// checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.
+func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
+	if !unjoined.HasOpenTx(ctx) || l.IsUnprotected(info.Handler) {
+		return
+	}
+	w := &l.handler(info.SubscriberID, info.Handler).writes
+	w.isKnown.Store(true)
+	if !w.hasOuterTx.Swap(true) {
+		l.Logger.Error(outerTx+onPurpose, nil, info.Fields())
+	}
+}
+
+// countUnused logs a handler whose transactions have held nothing but claims. If other handlers use theirs, the service is probably
+// wired correctly, and this one only waits for a rare kind of event.
+func (l *Listener) countUnused(h *handler, r event.Result) {
+	if r.Produced > 0 {
+		l.noteUse(h)
+	}
+	if r.Outcome != event.Processed || h.writes.isKnown.Load() || h.writes.unknown.Add(1) != limits.ManyUnused || l.IsUnprotected(r.Handler) {
+		return
+	}
+	fields := watermill.LogFields{"handler": r.Handler, "subscriber": r.SubscriberID, "events": limits.ManyUnused}
+	if l.isAnyTxUsed.Load() {
+		l.Logger.Info(notUsedYet, fields)
+		return
+	}
+	l.Logger.Error(neverUsed+onPurpose, nil, fields)
+}
