@@ -2,8 +2,11 @@ package postgres_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
@@ -268,4 +271,47 @@ func TestDB(t *testing.T) {
 		require.NoError(t, b.deliver(t, func(ctx context.Context, tx pgx.Tx) error { return b.write(ctx, tx, "label") }))
 		b.requireEffects(t, map[string]int{"label": 1})
 	})
+}
+
+func TestHiddenRefusalOutlastsLaterCalls(t *testing.T) {
+	t.Parallel()
+	// Each call gets a transaction and a savepoint in it, which have both committed.
+	for name, later := range map[string]func(ctx context.Context, db *postgres.DB, tx, savepoint pgx.Tx) error{
+		"Rollback":             func(ctx context.Context, _ *postgres.DB, tx, _ pgx.Tx) error { return tx.Rollback(ctx) },
+		"RollbackOfASavepoint": func(ctx context.Context, _ *postgres.DB, _, savepoint pgx.Tx) error { return savepoint.Rollback(ctx) },
+		"StatementInTheEndedTx": func(ctx context.Context, _ *postgres.DB, tx, _ pgx.Tx) error {
+			return tx.QueryRow(ctx, "select 1").Scan(nil)
+		},
+		"CancelledStatement": func(ctx context.Context, db *postgres.DB, _, _ pgx.Tx) error {
+			ctx, cancel := context.WithCancel(ctx)
+			cancel()
+			_, err := db.Exec(ctx, "select 1")
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := open(t, pgtest.Config(t, 2))
+			_, err := b.pool.Exec(t.Context(), "alter table "+b.schema+".effect add constraint seat_is_free unique (name)")
+			require.NoError(t, err)
+			idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID("book"), idempotency.WithRetries(0), idempotency.WithLogger(watermill.NopLogger{}))
+			require.NoError(t, err)
+
+			_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+				ctx := msg.Context()
+				tx, err := b.DB().Begin(ctx)
+				require.NoError(t, err)
+				savepoint, err := tx.Begin(ctx)
+				require.NoError(t, err)
+				require.NoError(t, errors.Join(b.write(ctx, savepoint, "Exec"), savepoint.Commit(ctx), tx.Commit(ctx)))
+				require.ErrorContains(t, b.writeAll(ctx, b.DB()), "seat_is_free")
+				require.Error(t, later(ctx, b.DB(), tx, savepoint))
+				return nil, nil
+			})(message.NewMessage("1", nil))
+
+			require.ErrorIs(t, err, idempotency.ErrPermanent)
+			require.ErrorContains(t, err, "seat_is_free")
+			b.requireEffects(t, map[string]int{})
+		})
+	}
 }

@@ -33,8 +33,9 @@ type Session struct {
 	mu sync.Mutex
 	// refusal is what all further statements return.
 	refusal error
-	// failure is the error of the last statement that failed.
-	failure error
+	// failure is the error of the last statement that failed. isAborted says that it is PostgreSQL's, and that no call has succeeded since.
+	failure   error
+	isAborted bool
 	// goneBecause is the error that led to errGone.
 	goneBecause error
 	restart     error
@@ -60,15 +61,21 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	}
 	err := statement()
 	s.NoteClosing(err)
-	if err != nil {
-		s.hazards++
+	if err == nil {
+		s.isAborted = false
+		return nil
 	}
+	s.hazards++
 	// InFailedTransaction only follows another error, and must not hide it.
-	if err != nil && !s.isAftermath(err) {
-		s.failure = err
-		s.expired = s.expired || ctx.Err() != nil
-		s.note(err)
+	if s.isAftermath(err) {
+		return err
 	}
+	// A call that never reaches the server, such as a deferred Rollback after Commit, must not hide why the transaction is aborted.
+	if isFromServer := drivers.PostgreSQLState(err) != ""; isFromServer || !s.isAborted {
+		s.failure, s.isAborted = err, isFromServer
+	}
+	s.expired = s.expired || ctx.Err() != nil
+	s.note(err)
 	return err
 }
 
