@@ -188,7 +188,7 @@ groups:
           count by (cluster, namespace, subscriber) (count by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds)) == 1
       ) - on (cluster, namespace, job) group_left () max by (cluster, namespace, job) (max_over_time(idempotency_retention_seconds[3h])), 0) > 3 * 3600
       and min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds)
-        == min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h)
+        - min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h) <= 3 * 3600
       unless sum by (cluster, namespace, job, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0
     for: 0m
     labels:
@@ -196,14 +196,15 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago"
       description: |-
-        Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and none of them has been deleted for 3 hours.
+        Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and the deletion has not gained on them in 3 hours.
 
         Affected: No event is affected, but the table of claims keeps growing.
 
         1. Search the log of the service for `purge failed`. The line says why the database refuses to delete them.
-        2. Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.
-        3. If the subscriber no longer runs, delete its claims with `store.Purge`. See "Delete old claims" in the manual.
-        4. If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.
+        2. If the log has `purge is still deleting`, claims expire faster than the database deletes them. Check the load of its disk and its processors.
+        3. Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.
+        4. If the subscriber no longer runs, delete its claims with `store.Purge`. See "Delete old claims" in the manual.
+        5. If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencynotpurged
   - alert: IdempotencyRetentionTooShort
     expr: |-

@@ -1,7 +1,9 @@
 package idempotency_test
 
 import (
+	"context"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
 func TestRetention(t *testing.T) {
@@ -219,3 +223,61 @@ func TestEventTime(t *testing.T) {
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
+
+// backlogStore only counts its expired claims, and deletes a fixed number of them in a minute.
+type backlogStore struct {
+	*idempotencytest.MemStore
+	perMinute int64
+	expired   atomic.Int64
+}
+
+func (s *backlogStore) Purge(ctx context.Context, _ string, _ time.Duration) (deleted int64, err error) {
+	for s.expired.Load() > 0 {
+		select {
+		case <-ctx.Done():
+			return deleted, ctx.Err()
+		case <-time.After(time.Minute - time.Millisecond):
+			s.expired.Add(-s.perMinute)
+			deleted += s.perMinute
+		}
+	}
+	return deleted, nil
+}
+
+func TestPurgeOfABacklog(t *testing.T) {
+	t.Parallel()
+	// runDay lets 100 claims expire in each minute of a day.
+	runDay := func(t *testing.T, deletedPerMinute int64) (left int64, log *logtest.Log) {
+		store, log := &backlogStore{MemStore: idempotencytest.NewMemStore(), perMinute: deletedPerMinute}, &logtest.Log{}
+		idem, err := idempotency.New(store, subscriber, idempotency.WithRetention(time.Hour), idempotency.WithLogger(log.Brief()))
+		require.NoError(t, err)
+		for minute := range 24 * 60 {
+			store.expired.Add(100)
+			_, err := idem.Middleware(createLabel)(order(strconv.Itoa(minute)))
+			require.NoError(t, err)
+			wait(time.Minute)
+		}
+		defer wait(time.Hour)
+		return store.expired.Swap(0), log
+	}
+
+	inBubble(t, "KeepsUpIfItIsALittleFasterThanTheEvents", func(t *testing.T) {
+		left, log := runDay(t, 110)
+
+		require.Less(t, left, int64(60*100))
+		require.Empty(t, log.With("error:"))
+	})
+
+	inBubble(t, "NeitherRestsNorRunsTwiceIfItIsSlower", func(t *testing.T) {
+		left, log := runDay(t, 50)
+
+		require.InEpsilon(t, 24*60*50, left, 0.02)
+		require.NotEmpty(t, log.With("purge is still deleting"))
+	})
+
+	inBubble(t, "FailsOnceAnHourIfItHangs", func(t *testing.T) {
+		_, log := runDay(t, 0)
+
+		require.Len(t, log.With("purge failed"), 24)
+	})
+}

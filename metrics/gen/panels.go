@@ -54,9 +54,10 @@ const overdue = `time() - min by (` + serviceLabels + `, subscriber) (
     count by (cluster, namespace, subscriber) (count by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds)) == 1
 ) - on (` + serviceLabels + `) group_left () max by (` + serviceLabels + `) (max_over_time(idempotency_retention_seconds[3h]))`
 
-// isStuck leaves time for the first purge after a downtime, and for one that deletes millions of claims.
-const isStuck = `min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds)
-  == min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h)`
+// isNotCatchingUp finds an oldest claim whose age has not fallen in 3 hours. That leaves time for the first purge after a downtime, and
+// for one that deletes millions of claims.
+const isNotCatchingUp = `min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds)
+  - min by (` + serviceLabels + `, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h) <= 3 * 3600`
 
 // isSilent finds subscribers that keep their last claims on purpose, because their broker may be down.
 const isSilent = `sum by (` + serviceLabels + `, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`
@@ -234,12 +235,13 @@ var panels = []panel{
 		title: "Overdue claims", unit: "s",
 		query: `clamp_min(` + overdue + `, 0)`,
 		about: "How much older the oldest claim is than the retention.",
-		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isStuck + "\nunless " + isSilent, period: "0m", severity: "warning",
+		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isNotCatchingUp + "\nunless " + isSilent, period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago",
-		happened: "Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and none of them has been deleted for 3 hours.",
+		happened: "Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and the deletion has not gained on them in 3 hours.",
 		affected: "No event is affected, but the table of claims keeps growing.",
 		steps: []string{
 			"Search the log of the service for `purge failed`. The line says why the database refuses to delete them.",
+			"If the log has `purge is still deleting`, claims expire faster than the database deletes them. Check the load of its disk and its processors.",
 			"Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.",
 			"If the subscriber no longer runs, delete its claims with `store.Purge`. See [Delete old claims](guides/retention.md).",
 			"If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.",

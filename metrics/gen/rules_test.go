@@ -201,6 +201,10 @@ var rules = map[string]struct {
 		labels:  map[string]string{"subscriber": "shipping"},
 		summary: "shop: old claims of shipping should have been deleted 1d 4h 0m 0s ago",
 		fires: []scenario{
+			{"ClaimsExpireFasterThanTheyAreDeleted", "4h", map[string]string{
+				`idempotency_oldest_claim_timestamp_seconds{job="shop", subscriber="shipping"}`: "-186000+55x300",
+				`idempotency_retention_seconds{job="shop"}`:                                     "86400x300",
+			}},
 			{"NobodyDeletesClaims", "4h", map[string]string{
 				`idempotency_oldest_claim_timestamp_seconds{job="shop", subscriber="shipping"}`: "-172800x300",
 				`idempotency_retention_seconds{job="shop"}`:                                     "86400x300",

@@ -56,31 +56,48 @@ func (*Retention) Flush() error { return nil }
 // purgeIfDue starts a purge if its schedule says so. The purge goes on while the router closes, for processes with a short life.
 func (r *Retention) purgeIfDue(subscriberID string, isDelivery bool) {
 	schedule, _ := r.purges.LoadOrStore(subscriberID, &purgeSchedule{})
-	deliveredAt, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // Nothing else is stored.
-	if !isDue {
-		return
+	deliveredAt, next, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // Nothing else is stored.
+	if isDue {
+		go r.purgeUntil(next, subscriberID, deliveredAt)
 	}
-	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), limits.BackgroundTimeout)
-		defer cancel()
-		if err := fault.Guard(func() error { return r.purge(ctx, subscriberID, deliveredAt) }); err != nil {
-			r.Logger.Error("idempotency: purge failed; the next one follows in an hour", err, watermill.LogFields{"subscriber": subscriberID})
+}
+
+// purgeUntil goes on for as long as it deletes claims, or until the next purge takes over. The time limit only ends one that hangs.
+func (r *Retention) purgeUntil(next time.Time, subscriberID string, deliveredAt time.Time) {
+	fields := watermill.LogFields{"subscriber": subscriberID}
+	for time.Now().Before(next) {
+		var deleted int64
+		// A driver can notice the deadline before the context does, so only the clock shows whether it has passed.
+		deadline := time.Now().Add(limits.BackgroundTimeout)
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		err := fault.Guard(func() (err error) {
+			deleted, err = r.purge(ctx, subscriberID, deliveredAt)
+			return err
+		})
+		cancel()
+		if err == nil {
+			return
 		}
-	}()
+		if deleted == 0 || time.Now().Before(deadline) {
+			r.Logger.Error("idempotency: purge failed; the next one follows in an hour", err, fields)
+			return
+		}
+		r.Logger.Info("idempotency: purge is still deleting old claims", fields.Add(watermill.LogFields{"deleted": deleted, "err": err.Error()}))
+	}
+	r.purgeIfDue(subscriberID, false)
 }
 
 // purge deletes old claims of a subscriber. After an outage of the service or the broker, events are redelivered whose acks were
 // lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
-func (r *Retention) purge(ctx context.Context, subscriberID string, deliveredAt time.Time) error {
+func (r *Retention) purge(ctx context.Context, subscriberID string, deliveredAt time.Time) (deleted int64, err error) {
 	olderThan := r.Period
 	if !r.hasRunBetween(ctx, subscriberID) {
 		if deliveredAt.IsZero() {
-			return nil
+			return 0, nil
 		}
 		olderThan = max(olderThan, time.Since(deliveredAt)+olderThan/3)
 	}
-	_, err := r.Store.Purge(ctx, subscriberID, olderThan)
-	return err
+	return r.Store.Purge(ctx, subscriberID, olderThan)
 }
 
 // purgeSchedule knows when a subscriber's next purge is due, and when its broker has worked.
@@ -91,8 +108,8 @@ type purgeSchedule struct {
 	recent, settled time.Time
 }
 
-// advance returns the time of the settled delivery, if there is one. It reports whether the caller must purge.
-func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue bool) {
+// advance returns the time of the settled delivery, if there is one, and that of the next purge. It reports whether the caller must purge.
+func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt, next time.Time, isDue bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// Round drops the monotonic clock, which stands still on a suspended host while claims grow older.
@@ -105,13 +122,13 @@ func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt time.Time, isDue b
 	}
 	switch {
 	case now.Before(s.due):
-		return s.settled, false
+		return s.settled, s.due, false
 	case s.due.IsZero():
 		s.due = now.Add(limits.FirstPurge)
 	default:
 		s.due = now.Add(limits.PurgeInterval)
 	}
-	return s.settled, true
+	return s.settled, s.due, true
 }
 
 // hasRunBetween reports whether any instance processed events of the subscriber in the middle third of the retention. If so, older
