@@ -33,6 +33,18 @@ func TestEachSettingIsHonouredOrLogged(t *testing.T) { //nolint:paralleltest // 
 	audit(t, amqp3.NewDurableQueueConfig("amqp://unused"), amqpv3.NewPublisher, amqpv3.ParallelByKey)
 }
 
+func TestPublisherLogsToTheGivenLogger(t *testing.T) {
+	t.Parallel()
+	var log logText
+	config := amqp3.NewDurableQueueConfig("amqp://unused")
+	config.Publish.Immediate = true
+
+	_, err := amqpv3.NewPublisherWithLogger(config, watermill.NewSlogLogger(log.logger()))
+
+	require.NoError(t, err)
+	require.Contains(t, log.String(), "setting=Publish.Immediate")
+}
+
 func audit[C any](t *testing.T, config C, publisher func(C) (message.Publisher, error),
 	subscriber func(C, int, func(*message.Message) string, watermill.LoggerAdapter) (*amqpmessage.Subscriber, error),
 ) {

@@ -3,6 +3,7 @@ package operator_test
 import (
 	"bytes"
 	"context"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 type site struct{ *operatortest.Site }
@@ -119,4 +121,22 @@ func TestPageLogsChanges(t *testing.T) { //nolint:paralleltest // Parallel tests
 	require.Contains(t, body, "there is nothing to change")
 
 	require.Contains(t, strings.Join(log.All()[before:], ""), "user=ann action=forget of=shipping id=order/1 error=<nil>")
+}
+
+func TestWithLogger(t *testing.T) {
+	t.Parallel()
+	log := &logtest.Log{}
+	store := operator.WithLogger(newSite(t).Store, log.Logger())
+	page := operator.Handler(store, func(*http.Request) (string, bool) { return "ann", true })
+
+	for range 2 {
+		page.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/"+forget, nil))
+	}
+	require.NoError(t, operator.Run(t.Context(), store, []string{"forget", "--yes", "billing", "order/1"}, nil, io.Discard))
+
+	require.Len(t, log.With("level=INFO", "user=ann", "of=shipping", "subscriber=shipping"), 1)
+	require.Len(t, log.With("level=ERROR", "nothing to change"), 1)
+	require.Len(t, log.With("level=INFO", "subscriber=billing"), 1)
+	_, err := parking.TableOf(store)
+	require.NoError(t, err)
 }

@@ -82,6 +82,16 @@ func TestPublishInAnotherDatabase(t *testing.T) {
 		require.Contains(t, log.Await(t, s.schema), "database="+config.ConnConfig.Database)
 		require.Equal(t, 2, other.waiting(t))
 
+		// In a handler, the line goes to the middleware's logger.
+		own := &logtest.Log{}
+		idem, err := idempotency.New(s.store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(own.Logger()))
+		require.NoError(t, err)
+		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			return nil, other.Publish("labels", label(msg.Context(), ""))
+		})(message.NewMessage("1", nil))
+		require.NoError(t, err)
+		own.Await(t, "another database", "subscriber=shipping")
+
 		// This process forwards it.
 		other.forward(t, newBroker())
 		other.requireAllForwarded(t)

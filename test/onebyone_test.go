@@ -116,6 +116,17 @@ func TestEventsOneByOne(t *testing.T) {
 		require.Len(t, logs.With("may process an event twice", handler), 1)
 	})
 
+	inBubble(t, "WithoutMiddlewareAreLoggedByTheRouterIfItHasALogger", func(t *testing.T) {
+		b := newBatching(t)
+		b.Router = message.NewDefaultRouter(b.logs.Logger())
+		b.add("count")
+		b.start(t)
+
+		b.together(order("a"))
+
+		require.Len(t, b.logs.With("level=ERROR", "may process an event twice", "handler=count"), 1)
+	})
+
 	for name, wire := range map[string]func(t *testing.T, b *batching, handler string){
 		"AddedAfterRun": func(t *testing.T, b *batching, handler string) {
 			b.middleware(t, b.store).Install(b.Router)
