@@ -100,7 +100,8 @@ func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err er
 
 // notePooled lets the middleware report a handler's statement on the pool. Those of a transaction often have no context of their own.
 func (c *conn) notePooled(ctx context.Context, text string) (isInHandler bool) {
-	return unjoined.Note(cmp.Or(handlerctx.From(ctx), handlerctx.From(c.openedWith)), txOwner{c.store}, text)
+	handler := cmp.Or(handlerctx.From(ctx), handlerctx.From(c.openedWith)) //nolint:contextcheck // It only reads a value.
+	return unjoined.Note(handler, txOwner{c.store}, text)
 }
 
 // txOwner is an [unjoined.Pool].

@@ -96,7 +96,7 @@ func ArrivalOf(msg *message.Message) *Arrival {
 func Received(ctx context.Context) *Arrival {
 	a, ok := ctx.Value(arrivalKey{}).(*Arrival)
 	// An in-memory broker may pass on the context, and so the arrival, of the handler that published the message.
-	if !ok || message.HandlerNameFromCtx(a.Ctx) != message.HandlerNameFromCtx(ctx) {
+	if !ok || message.HandlerNameFromCtx(a.Ctx) != message.HandlerNameFromCtx(ctx) { //nolint:contextcheck // It only compares values.
 		return nil
 	}
 	return a

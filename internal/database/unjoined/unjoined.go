@@ -62,8 +62,8 @@ func mark(run func()) { run() }
 // Watcher watches the handlers of one subscriber. It is safe for concurrent use.
 type Watcher struct{ runs atomic.Int64 }
 
-// Watch runs a handler. If that has used the pool of tx or written to another without its context, Watch calls report with the file
-// and line, even after a panic.
+// Watch runs a handler. It calls report for a statement without a context that has used the pool of tx, or written to another pool.
+// It does so even after a panic, and passes the file and line.
 func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss, place string)) {
 	if w.runs.Add(1) <= thoroughRuns {
 		thorough.Add(1)
