@@ -78,9 +78,17 @@ func TestFailedBatch(t *testing.T) {
 			kept = msgs[1].Context() //nolint:fatcontext // It is only kept.
 			return msgs[len(msgs)].Context().Err()
 		})
+		var atRollback error
+		b.store.wrap = func(tx idempotency.Tx) idempotency.Tx {
+			return hookedTx{Tx: tx, rollback: func(ctx context.Context) error {
+				_, atRollback = idempotency.TxFromContext[any](kept) //nolint:contextcheck // It stands for a goroutine of the handler.
+				return tx.Rollback(ctx)
+			}}
+		}
 
 		b.together(orders("a", "b")...)
 
+		require.ErrorIs(t, atRollback, idempotency.ErrTxEnded)
 		require.ErrorIs(t, idempotency.MarkRollback(kept, nil), idempotency.ErrTxEnded)
 	})
 

@@ -67,8 +67,6 @@ func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest
 	}
 
 	w := r.newWork(ctx, h, tx, members)
-	// After a panic, the handler has not ended its contexts.
-	defer func() { _ = w.end() }()
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
 	if tx.IsReadCommitted() {
 		w.beforeCommit = letNextBegin
@@ -187,6 +185,8 @@ func (*work) Admit() error { return nil }
 
 // Handle implements [transaction.Work].
 func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err error) {
+	// After a panic, the contexts must end before the rollback. Otherwise, a goroutine of the handler could write on the pool.
+	defer func() { _ = w.end() }()
 	msgs := make([]*message.Message, len(w.events))
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
