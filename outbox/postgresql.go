@@ -45,6 +45,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table
 	p := postgreSQL{table: schema + c.table()}
 	var lacksLease bool
 	if err == nil {
+		migrations.CheckCitus(ctx, db, c.log(), p.table)
 		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
 	}
 	if lacksLease {

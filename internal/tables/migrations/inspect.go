@@ -28,7 +28,8 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	if err == nil {
 		err = checkVersion(ctx, config.Log(), d, t.Schema, version)
 	}
-	if _, hasPath := d.(postgreSQL); err == nil && hasPath && !config.ForOperators {
+	if _, isPostgreSQL := d.(postgreSQL); err == nil && isPostgreSQL && !config.ForOperators {
+		CheckCitus(ctx, db, config.Log(), t.Schema+claimTable)
 		err = keepPlace(ctx, db, config.Log(), config.Schema, claimTable, t.Schema)
 	}
 	return t, version, err
