@@ -196,6 +196,32 @@ func TestDebeziumRefusesOtherRecords(t *testing.T) {
 	}
 }
 
+func TestDebeziumNamesMissingFields(t *testing.T) {
+	t.Parallel()
+	const insert = `"op":"c","after":{"id":1}`
+	for _, test := range []struct{ fields, want string }{
+		{insert, `lacks "source.connector", "source.name";`},
+		{insert + `,"source":"web"`, `lacks "source.connector", "source.name";`},
+		{`"op":"d","before":{"id":1},"source":null`, `lacks "source.connector", "source.name";`},
+		{`"op":"t","source":{"table":"seat"}`, `lacks "source.connector", "source.name";`},
+		{insert + `,"source":{"name":"cinema","lsn":7}`, `lacks "source.connector";`},
+		{insert + `,"source":{"connector":"postgresql","name":7,"lsn":7}`, `lacks "source.name";`},
+		{insert + `,"source":{"connector":"postgresql"}`, `lacks "source.name" and lacks its position in "source.lsn";`},
+		{insert + `,"source":{"connector":"cassandra"}`, `lacks "source.name" and comes from connector "cassandra";`},
+		{insert + `,"source":{"connector":"mysql","name":"cinema","pos":4,"row":0}`, `in "source.server_id", "source.file";`},
+		{insert + `,"source":{"connector":"mysql","name":"cinema","server_id":1,"file":"log.1"}`, `in "source.pos", "source.row";`},
+		{`"op":"r","source":{"connector":"mysql","name":"cinema"}`, `in "ts_ms";`},
+		{`"id":1,"op":"c","source":"web"`, "ExtractNewRecordState"},
+	} {
+		for _, payload := range []string{"{" + test.fields + "}", `{"schema":{},"payload":{` + test.fields + "}}"} {
+			err := setupDebezium(t).deliver(withMetadata(payload))
+
+			require.ErrorIs(t, err, idempotency.ErrMissingKey, payload)
+			require.ErrorContains(t, err, test.want, payload)
+		}
+	}
+}
+
 func TestDebeziumAndOtherOptions(t *testing.T) {
 	t.Parallel()
 

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -32,6 +33,11 @@ func DebeziumKey(msg *message.Message) (string, error) {
 	}
 	if !json.Valid(msg.Payload) || mayBeStructured(msg.Payload) {
 		return "", fmt.Errorf("%w: the record is not in Debezium's JSON; set value.converter to org.apache.kafka.connect.json.JsonConverter", fault.ErrMissingKey)
+	}
+	for _, c := range envelopes(msg.Payload) {
+		if c.resemblesChange() {
+			return "", c.refusal()
+		}
 	}
 	return "", fmt.Errorf("%w: the record is not a change, and lacks the outbox router's header %q; "+
 		"remove transforms such as ExtractNewRecordState, and subscribe to no heartbeat, transaction or schema topic", fault.ErrMissingKey, outboxHeader)
@@ -89,13 +95,7 @@ func (d *digits) UnmarshalJSON(text []byte) error {
 
 // parseChange reads an envelope of any connector, with or without its schema.
 func parseChange(payload []byte) (_ change, ok bool) {
-	var record struct {
-		change
-		Payload change
-	}
-	// Broken JSON sets no field. A field of another type stays empty, so that the changes of other connectors are recognised.
-	_ = json.Unmarshal(payload, &record)
-	for _, c := range []change{record.change, record.Payload} {
+	for _, c := range envelopes(payload) {
 		if c.Op != "" && c.Source.Connector != "" && c.Source.Name != "" {
 			return c, true
 		}
@@ -103,13 +103,29 @@ func parseChange(payload []byte) (_ change, ok bool) {
 	return change{}, false
 }
 
+// envelopes reads the payload as a record without a schema, and as one with a schema.
+func envelopes(payload []byte) [2]change {
+	var record struct {
+		change
+		Payload change
+	}
+	// Broken JSON sets no field. A field of another type stays empty, so that the changes of other connectors are recognised.
+	_ = json.Unmarshal(payload, &record)
+	return [2]change{record.change, record.Payload}
+}
+
+// resemblesChange reports whether the record has more of an envelope than "op", which a flattened row may have as a column.
+func (c *change) resemblesChange() bool {
+	return c.Op != "" && (c.Before != nil || c.After != nil || c.Source != change{}.Source)
+}
+
 // id returns the event ID. Claims hold it, so it must never change.
 func (c *change) id() (string, error) {
-	position, err := c.position()
-	if err != nil {
+	if err := c.refusal(); err != nil {
 		return "", err
 	}
-	s := c.Source
+	_, parts := c.position()
+	s, position := c.Source, strings.Join(parts, ":")
 	// The rows count, because all rows of a COPY have one position.
 	whole, err := json.Marshal([]any{s.Name, s.DB, s.Schema, s.Table, position, c.Op, c.Before, c.After, c.Message})
 	if err != nil {
@@ -121,24 +137,50 @@ func (c *change) id() (string, error) {
 	return fmt.Sprintf("%.200s/%x", strings.Join([]string{s.Name, strings.Join(table, "."), position, c.Op}, "/"), hash[:12]), nil
 }
 
-// position returns the place of the change in the database's log.
-func (c *change) position() (string, error) {
-	var parts []string
+// refusal returns why the change can have no event ID, or nil. It names each missing field.
+func (c *change) refusal() error {
+	s := c.Source
+	var problems []string
+	if fields := missing([]string{"source.connector", "source.name"}, []string{s.Connector, s.Name}); fields != "" {
+		problems = append(problems, "lacks "+fields)
+	}
+	if s.Connector != "" && s.Connector != "postgresql" && s.Connector != "mysql" {
+		problems = append(problems, fmt.Sprintf("comes from connector %.32q", s.Connector))
+		return fmt.Errorf("%w: WithDebezium supports PostgreSQL and MySQL, but the change %s; use WithKey", fault.ErrMissingKey, strings.Join(problems, " and "))
+	}
+	if fields := missing(c.position()); fields != "" {
+		problems = append(problems, "lacks its position in "+fields)
+	}
+	if problems == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: the change %s; send Debezium's whole envelope, or use WithKey", fault.ErrMissingKey, strings.Join(problems, " and "))
+}
+
+// position returns the fields that hold the place of the change in the database's log. Without a connector, they may be unknown.
+func (c *change) position() (names, values []string) {
 	switch s := c.Source; {
-	case s.Connector != "postgresql" && s.Connector != "mysql":
-		return "", fmt.Errorf("%w: WithDebezium supports PostgreSQL and MySQL, but the change comes from connector %.32q; use WithKey", fault.ErrMissingKey, s.Connector)
 	// A snapshot's row has no place in the log. Each reading counts as new, because the row may have returned to an earlier value.
 	case c.Op == "r":
-		parts = []string{string(cmp.Or(c.ReadNanos, c.ReadMillis))}
+		return []string{"ts_ms"}, []string{string(cmp.Or(c.ReadNanos, c.ReadMillis))}
 	case s.Connector == "postgresql":
-		parts = []string{string(s.LSN)}
-	default:
+		return []string{"source.lsn"}, []string{string(s.LSN)}
+	case s.Connector == "mysql":
 		// In a compressed transaction, all statements have one position. transaction.total_order cannot replace it, because that
 		// may differ in a re-send.
-		parts = []string{string(s.ServerID), s.File, string(s.Pos), string(s.Row)}
+		return []string{"source.server_id", "source.file", "source.pos", "source.row"},
+			[]string{string(s.ServerID), s.File, string(s.Pos), string(s.Row)}
 	}
-	if slices.Contains(parts, "") {
-		return "", fmt.Errorf(`%w: the change lacks its position; remove transforms that alter "source" or "ts_ms"`, fault.ErrMissingKey)
+	return nil, nil
+}
+
+// missing lists the names whose values are empty.
+func missing(names, values []string) string {
+	var empty []string
+	for i, value := range values {
+		if value == "" {
+			empty = append(empty, strconv.Quote(names[i]))
+		}
 	}
-	return strings.Join(parts, ":"), nil
+	return strings.Join(empty, ", ")
 }
