@@ -107,7 +107,11 @@ func replay(t *testing.T, topic string, records []debeziumtest.Record) (isConsum
 	require.NoError(t, err)
 	var last int64
 	for _, record := range records {
-		_, last, err = producer.SendMessage(&sarama.ProducerMessage{Topic: topic, Key: sarama.ByteEncoder(record.Key), Value: sarama.ByteEncoder(record.Value)})
+		msg := &sarama.ProducerMessage{Topic: topic, Key: sarama.ByteEncoder(record.Key), Value: sarama.ByteEncoder(record.Value)}
+		for name, value := range record.Headers {
+			msg.Headers = append(msg.Headers, sarama.RecordHeader{Key: []byte(name), Value: []byte(value)})
+		}
+		_, last, err = producer.SendMessage(msg)
 		require.NoError(t, err)
 	}
 	require.NoError(t, producer.Close())
