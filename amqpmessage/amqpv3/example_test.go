@@ -38,7 +38,14 @@ func Example() {
 	orderID := func(msg *message.Message) string { return msg.Metadata.Get("order_id") }
 	subscriber, err := amqpv3.ParallelByKey(config, 10, orderID, watermill.NewSlogLogger(nil))
 	check(err)
-	check(subscriber.SubscribeInitialize(topic + ".dead"))
+
+	// Each look at a dead letter counts as a delivery. With a limit of -1, RabbitMQ 3 deletes it after the first.
+	deadConfig := config
+	deadConfig.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
+	deadLetters, err := amqp.NewSubscriber(deadConfig, watermill.NopLogger{})
+	check(err)
+	check(deadLetters.SubscribeInitialize(topic + ".dead"))
+	check(deadLetters.Close())
 
 	router := message.NewDefaultRouter(nil)
 	// A real service calls Install of the idempotency middleware here, because RabbitMQ can redeliver an event.

@@ -35,5 +35,20 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	if err != nil {
 		return nil, nil, err
 	}
-	return publisher, subscriber, errors.Join(subscriber.SubscribeInitialize(topic), subscriber.SubscribeInitialize(topic+".dead"))
+	return publisher, subscriber, errors.Join(declareQueue(forDeadLetters(config), topic+".dead"), subscriber.SubscribeInitialize(topic))
+}
+
+// forDeadLetters returns the configuration of a queue that keeps its messages, however often you look at them.
+func forDeadLetters(config amqp.Config) amqp.Config {
+	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000} // -1 means 0 on RabbitMQ 3
+	return config
+}
+
+func declareQueue(config amqp.Config, topic string) error {
+	subscriber, err := amqp.NewSubscriber(config, watermill.NopLogger{})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = subscriber.Close() }()
+	return subscriber.SubscribeInitialize(topic)
 }

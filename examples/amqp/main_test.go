@@ -10,6 +10,7 @@ import (
 func TestRabbitMQ(t *testing.T) {
 	t.Parallel()
 	topic := brokertest.Run(t, servers.RabbitMQ, connect)
+	brokertest.CheckKeepsDeadLetters(t, topic+".dead")
 	brokertest.DeleteQueues(t, topic, topic+".dead")
 }
 

@@ -21,6 +21,7 @@ import (
 	"testing"
 	"time"
 
+	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
@@ -91,7 +92,7 @@ func TestService(t *testing.T) {
 		"DATABASE_URL=" + pgtest.URL(t) + "&pool_max_conns=15&search_path=" + schema,
 		"AMQP_URL=" + servers.Address(t, servers.RabbitMQ),
 	}
-	defer brokertest.DeleteQueues(t, schema+".orders", schema+".orders.dead", schema+".labels")
+	defer brokertest.DeleteQueues(t, schema+".orders", schema+".orders.dead", schema+".labels", schema+".labels.dead")
 	pool := pgtest.Pool(t, 1)
 	// The program prints before it commits. If it stopped too early, its next run would print or publish again.
 	awaitPublished := func(want int) {
@@ -111,6 +112,15 @@ func TestService(t *testing.T) {
 	require.Equal(t, "label for order O-106", await.Receive(t, lines))
 	awaitPublished(3)
 	stop()
+
+	brokertest.CheckKeepsDeadLetters(t, schema+".orders.dead")
+	// A label among the dead letters of orders would be replayed as an order.
+	brokertest.WithChannel(t, func(channel *amqp091.Channel) {
+		labels, err := channel.Consume(schema+".labels", "", false, false, false, false, nil)
+		require.NoError(t, err)
+		require.NoError(t, await.Receive(t, labels).Reject(false))
+		brokertest.LookOften(t, schema+".labels.dead")
+	})
 }
 
 // build builds the program of a page. The result starts it with variables and arguments, and returns what it prints until it is stopped.

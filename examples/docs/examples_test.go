@@ -24,12 +24,13 @@ func TestGuidesShowTheCodeOfExamples(t *testing.T) {
 	}
 }
 
-// The example's test runs these arguments through a rolling deployment.
+// The example's test runs these arguments through a rolling deployment, and looks at dead letters on each version of RabbitMQ.
 func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	t.Parallel()
 	table := regexp.MustCompile(`(?s)amqp091\.Table\{.*?\}`)
 	arguments := func(code string) []string {
-		return strings.Fields(strings.ReplaceAll(table.FindString(code), `topic + ".dead"`, `"orders.dead"`))
+		code = strings.ReplaceAll(code, "\n//", "\n")
+		return strings.Fields(strings.ReplaceAll(strings.Join(table.FindAllString(code, 2), " "), `topic + ".dead"`, `"orders.dead"`))
 	}
 	example, err := os.ReadFile(filepath.Join(root, "examples/amqp/main.go"))
 	require.NoError(t, err)
@@ -39,4 +40,5 @@ func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	for _, page := range []string{"docs/guides/rabbitmq.md", "docs/guides/service.md"} {
 		require.Equal(t, want, arguments(pages(t)[page]), page)
 	}
+	require.Equal(t, want, arguments(sources(t, "amqpmessage/doc.go")[0]))
 }

@@ -3,7 +3,6 @@
 package docs
 
 import (
-	"errors"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -35,6 +34,15 @@ func TestRabbitMQLosesNoEventInACrash(t *testing.T) {
 	s.Start(publisher, topic+".dead")
 
 	require.Equal(t, []string{"O-2"}, s.Await("label", 1))
+
+	brokertest.LookOften(t, topic+".dead")
+	config := amqp.NewDurableQueueConfig(url)
+	config.Marshaler = amqpmessage.Marshaler{}
+	deadLetters, err := amqp.NewSubscriber(forDeadLetters(config), s.Logger)
+	require.NoError(t, err)
+	startReplay(t, deadLetters, topic+".dead", topic, publisher)
+
+	require.Equal(t, []string{"O-2", "O-1"}, s.Await("label", 2))
 }
 
 func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
@@ -46,7 +54,7 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 		t.Cleanup(func() { brokertest.DeleteQueues(t, topic+"_"+handler, handler+".dead_"+handler) })
 		subscriber, err := amqp.NewSubscriber(configFor(url, handler), s.Logger)
 		require.NoError(t, err)
-		require.NoError(t, errors.Join(subscriber.SubscribeInitialize(topic), subscriber.SubscribeInitialize(handler+".dead")))
+		require.NoError(t, declareQueues(url, topic, handler))
 		s.Handle(handler, topic, subscriber)
 	}
 	publisher, err := amqpmessage.NewPublisher(configFor(url, ""))
@@ -64,6 +72,23 @@ func TestRabbitMQHandlersHaveTheirOwnEventsAndDeadLetters(t *testing.T) {
 	// The service has one PoisonQueue, which took the broken event from both handlers.
 	await.Value(t, 2, func() int { return brokertest.ReadyInQueue(t, mail+".dead_"+mail) })
 	require.Equal(t, 1, brokertest.ReadyInQueue(t, label+".dead_"+label))
+
+	brokertest.LookOften(t, label+".dead_"+label)
+	deadLetters, err := amqp.NewSubscriber(forDeadLetters(configFor(url, label)), s.Logger)
+	require.NoError(t, err)
+	startReplay(t, deadLetters, label+".dead", topic, publisher)
+
+	require.Equal(t, []string{"O-2", "O-3", "O-1"}, s.Await(label, 3))
+	require.NoError(t, publisher.Publish(topic, message.NewMessage("4", []byte("O-4"))))
+	require.Equal(t, []string{"O-1", "O-2", "O-3", "O-4"}, s.Await(mail, 4))
+}
+
+// startReplay replays dead letters until the test ends.
+func startReplay(t *testing.T, deadLetters message.Subscriber, from, to string, publisher message.Publisher) {
+	t.Helper()
+	stopped := make(chan error, 1)
+	go func() { stopped <- replayDeadLetters(t.Context(), deadLetters, from, to, publisher) }()
+	t.Cleanup(func() { require.NoError(t, <-stopped) })
 }
 
 // crashUntilDeadLetter crashes on the only message of a queue until RabbitMQ has moved it to the dead-letter queue.

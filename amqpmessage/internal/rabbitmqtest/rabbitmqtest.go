@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -26,6 +27,7 @@ func URL(t *testing.T) string {
 }
 
 // RunExample runs an example on queues of its own, and returns what it prints. It replaces os.Stdout, so the test must not be parallel.
+// It checks that the example has declared a queue that keeps its dead letters.
 func RunExample(t *testing.T, example func()) string {
 	t.Helper()
 	conn, err := amqp091.Dial(URL(t))
@@ -50,5 +52,24 @@ func RunExample(t *testing.T, example func()) string {
 	require.NoError(t, file.Close())
 	text, err := os.ReadFile(file.Name())
 	require.NoError(t, err)
+	checkKeepsDeadLetters(t, conn, topic+".dead")
 	return string(text)
+}
+
+// checkKeepsDeadLetters looks at a message more often than RabbitMQ's default limit allows.
+func checkKeepsDeadLetters(t *testing.T, conn *amqp091.Connection, queue string) {
+	t.Helper()
+	for looks := range 25 {
+		channel, err := conn.Channel()
+		require.NoError(t, err)
+		if looks == 0 {
+			require.NoError(t, channel.PublishWithContext(t.Context(), "", queue, true, false, amqp091.Publishing{}))
+		}
+		require.Eventually(t, func() (found bool) {
+			_, found, err = channel.Get(queue, false)
+			return found || err != nil
+		}, 2*time.Minute, time.Millisecond, "%s is empty after %d looks", queue, looks)
+		require.NoError(t, err)
+		require.NoError(t, channel.Close())
+	}
 }

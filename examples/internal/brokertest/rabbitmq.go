@@ -6,6 +6,7 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -40,4 +41,28 @@ func WithChannel(t *testing.T, use func(*amqp091.Channel)) {
 	channel, err := conn.Channel()
 	require.NoError(t, err)
 	use(channel)
+}
+
+// CheckKeepsDeadLetters puts a message into an empty queue, and looks at it more often than RabbitMQ's default limit allows.
+func CheckKeepsDeadLetters(t *testing.T, queue string) {
+	t.Helper()
+	WithChannel(t, func(channel *amqp091.Channel) {
+		require.NoError(t, channel.PublishWithContext(t.Context(), "", queue, true, false, amqp091.Publishing{}))
+		await.Value(t, 1, func() int { return ReadyInQueue(t, queue) })
+	})
+	LookOften(t, queue)
+}
+
+// LookOften gets a message 25 times, and closes the connection without an ack each time.
+func LookOften(t *testing.T, queue string) {
+	t.Helper()
+	for looks := range 25 {
+		WithChannel(t, func(channel *amqp091.Channel) {
+			await.True(t, func() bool {
+				_, found, err := channel.Get(queue, false)
+				require.NoError(t, err)
+				return found
+			}, "%s is empty after %d looks", queue, looks)
+		})
+	}
 }
