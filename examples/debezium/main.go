@@ -60,7 +60,7 @@ func run(topic string) error {
 }
 
 // subscribe keeps the order of each partition, even if a change fails. Changes of different rows can depend on each other, as when
-// a guest gives up one seat and books another.
+// a guest gives up one seat and books another. So do not follow the advice in parking's log to choose finer ordering keys.
 func subscribe(brokers []string, group string, logger watermill.LoggerAdapter) (message.Subscriber, error) {
 	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{Brokers: brokers, Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: group}, 1, logger)
 	if err != nil {
@@ -206,6 +206,7 @@ func truncate(ctx context.Context, tx pgx.Tx, c change) error {
 	}
 	_, err := tx.Exec(ctx, `
 		with noted as (insert into seat_truncated values (@log, @position, @read_at)),
+			unused as (delete from seat_moving where lsn < @position),
 			forgotten as (delete from seat_written where not `+isLater+`)
 		delete from seat_copy where not exists (select from seat_written where id = seat_copy.id and `+isLater+`)`, c.place())
 	return err
