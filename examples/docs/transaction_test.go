@@ -118,6 +118,9 @@ func TestEachCommandGetsOneTrueReply(t *testing.T) {
 		case 2:
 			_, err = store.DB().Exec(ctx, "do $$ begin raise deadlock_detected; end $$")
 			return err
+		case 3:
+			_, err = store.DB().Exec(ctx, "do $$ begin raise serialization_failure; end $$")
+			return err
 		}
 		if _, err = store.DB().Exec(ctx, "insert into account values ($1)", c.Name); err == nil && c.Name == "half" {
 			err = errors.New("the second step is refused")
