@@ -26,6 +26,10 @@ func TestPaymentsAreCapturedOnce(t *testing.T) {
 			http.Error(w, "out of memory", http.StatusInternalServerError)
 			return
 		}
+		if key == "payment.capture/O-106" {
+			http.Error(w, `{"error": {"code": "card_declined"}}`, http.StatusPaymentRequired)
+			return
+		}
 		if key == "payment.capture/O-105" {
 			w.WriteHeader(http.StatusPaymentRequired)
 			_ = json.NewEncoder(w).Encode(Receipt{Declined: "expired"})
@@ -43,9 +47,10 @@ func TestPaymentsAreCapturedOnce(t *testing.T) {
 	require.NoError(t, process("placed", `{"id": "O-104"}`))
 	require.NoError(t, process("confirmed", `{"id": "O-104"}`))
 	require.NoError(t, process("expired", `{"id": "O-105"}`))
+	require.NoError(t, process("refused", `{"id": "O-106"}`))
 
-	require.Equal(t, map[string]int{"payment.capture/O-104": 2, "payment.capture/O-105": 2}, charges)
-	require.Equal(t, "paid: charge for payment.capture/O-104, declined: ",
+	require.Equal(t, map[string]int{"payment.capture/O-104": 2, "payment.capture/O-105": 2, "payment.capture/O-106": 2}, charges)
+	require.Equal(t, "paid: charge for payment.capture/O-104, declined: , declined: ",
 		query(t, pool, "select string_agg(status || ': ' || charge, ', ' order by id) from payment"))
 	require.Equal(t, "0", query(t, pool, `select count(*)::text from idempotency_call c left join payment p on p.id = c.key
 		where c.name = 'payment.capture' and p.id is null`))
