@@ -9,7 +9,11 @@
 //		return tenant
 //	})
 //	idem, err := idempotency.New(store, idempotency.WithKey(func(msg *message.Message) (string, error) {
-//		return msg.Metadata.Get("tenant") + "/" + msg.UUID, nil
+//		tenant, id := msg.Metadata.Get("tenant"), cmp.Or(msg.Metadata.Get(idempotency.EventIDMetadata), msg.UUID)
+//		if tenant == "" || id == "" {
+//			return "", idempotency.ErrMissingKey
+//		}
+//		return tenant + "/" + id, nil
 //	}))
 //	idem.Install(router)
 //

@@ -1,6 +1,7 @@
 package shards_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log"
@@ -26,7 +27,11 @@ func Example() {
 	}
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label"),
 		idempotency.WithKey(func(msg *message.Message) (string, error) {
-			return msg.Metadata.Get("tenant") + "/" + msg.UUID, nil
+			tenant, id := msg.Metadata.Get("tenant"), cmp.Or(msg.Metadata.Get(idempotency.EventIDMetadata), msg.UUID)
+			if tenant == "" || id == "" {
+				return "", idempotency.ErrMissingKey
+			}
+			return tenant + "/" + id, nil
 		}))
 	if err != nil {
 		log.Fatal(err)

@@ -1,0 +1,33 @@
+package availability_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+func TestGuideMakesTheStandbySynchronous(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../../docs/guides/availability.md")
+	require.NoError(t, err)
+	_, recipe, _ := strings.Cut(string(page), "```sql\n")
+	recipe, _, _ = strings.Cut(recipe, "```")
+	primary := availabilitytest.NewServer(t, "127.0.0.1")
+	primary.NewStandby(t)
+	conn := availabilitytest.Connect(t, primary.Config(t))
+
+	// The standby of the test has another name.
+	for statement := range strings.Lines(strings.ReplaceAll(recipe, "db2", "*")) {
+		primary.Exec(t, statement)
+	}
+
+	await.Value(t, 1, func() (n int) {
+		require.NoError(t, conn.QueryRow(t.Context(), "select count(*) from pg_stat_replication where sync_state = 'quorum'").Scan(&n))
+		return n
+	})
+}
