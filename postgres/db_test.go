@@ -282,6 +282,9 @@ func TestHiddenRefusalOutlastsLaterCalls(t *testing.T) {
 		"StatementInTheEndedTx": func(ctx context.Context, _ *postgres.DB, tx, _ pgx.Tx) error {
 			return tx.QueryRow(ctx, "select 1").Scan(nil)
 		},
+		"RollbackAfterACallThatSucceeds": func(ctx context.Context, db *postgres.DB, tx, _ pgx.Tx) error {
+			return errors.Join(db.SendBatch(ctx, &pgx.Batch{}).Close(), tx.Rollback(ctx))
+		},
 		"CancelledStatement": func(ctx context.Context, db *postgres.DB, _, _ pgx.Tx) error {
 			ctx, cancel := context.WithCancel(ctx)
 			cancel()

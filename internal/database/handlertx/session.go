@@ -71,7 +71,7 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 		return err
 	}
 	// A call that never reaches the server, such as a deferred Rollback after Commit, must not hide why the transaction is aborted.
-	if isFromServer := drivers.PostgreSQLState(err) != ""; isFromServer || !s.isAborted {
+	if isFromServer := drivers.PostgreSQLState(err) != ""; isFromServer || (!s.isAborted && !errors.Is(err, sql.ErrTxDone)) {
 		s.failure, s.isAborted = err, isFromServer
 	}
 	s.expired = s.expired || ctx.Err() != nil
