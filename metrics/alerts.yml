@@ -196,12 +196,12 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago"
       description: |-
-        Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and the deletion has not gained on them in 3 hours.
+        Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and that backlog has not shrunk in 3 hours.
 
         Affected: No event is affected, but the table of claims keeps growing.
 
         1. Search the log of the service for `purge failed`. The line says why the database refuses to delete them.
-        2. If the log has `purge is still deleting`, claims expire faster than the database deletes them. Check the load of its disk and its processors.
+        2. If the log has `purge is still deleting`, the database deletes claims too slowly, so check its load. With `shards`, the field `err` names the database that is slow or does not answer.
         3. Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.
         4. If the subscriber no longer runs, delete its claims with `store.Purge`. See "Delete old claims" in the manual.
         5. If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.

@@ -237,11 +237,11 @@ var panels = []panel{
 		about: "How much older the oldest claim is than the retention.",
 		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isNotCatchingUp + "\nunless " + isSilent, period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago",
-		happened: "Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and the deletion has not gained on them in 3 hours.",
+		happened: "Each instance should delete old claims once an hour. This subscriber has claims that are older than the retention, and that backlog has not shrunk in 3 hours.",
 		affected: "No event is affected, but the table of claims keeps growing.",
 		steps: []string{
 			"Search the log of the service for `purge failed`. The line says why the database refuses to delete them.",
-			"If the log has `purge is still deleting`, claims expire faster than the database deletes them. Check the load of its disk and its processors.",
+			"If the log has `purge is still deleting`, the database deletes claims too slowly, so check its load. With `shards`, the field `err` names the database that is slow or does not answer.",
 			"Check that `WithRetention` is set, and that you pass the same retention to `metrics.New`.",
 			"If the subscriber no longer runs, delete its claims with `store.Purge`. See [Delete old claims](guides/retention.md).",
 			"If `IdempotencyUnpublished` fires for this subscriber, resolve that first. The claim of an event is not deleted while the event has unpublished messages.",

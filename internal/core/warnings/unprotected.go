@@ -2,6 +2,7 @@ package warnings
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -14,9 +15,9 @@ import (
 
 // This file reports writes that miss the event's transaction.
 
-const (
-	onPurpose = "; if this is intended, name the handler in idempotency.WithUnprotectedWrites"
+var errUnprotected = errors.New("writes are not protected; if that is intended, name the handler in idempotency.WithUnprotectedWrites")
 
+const (
 	outerTx = "idempotency: other middleware has a transaction open that commits after the claim, so a crash can lose the event; " +
 		"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
 	neverUsed = "idempotency: no handler has used the event's transaction, so a crash can repeat their writes; " +
@@ -28,7 +29,7 @@ var missTexts = [...]string{
 	handlerctx.NoContext: "idempotency: statement ran without the message's context, outside the event's transaction; " +
 		"pass msg.Context(), in GORM with db.WithContext",
 	handlerctx.KeptConn: "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
-		"get a new one in each handler",
+		"get a new one in each handler, with msg.Context()",
 	handlerctx.OtherStore: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
 		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
 }
@@ -77,11 +78,15 @@ func (l *Listener) noteUse(h *handler) {
 // isFirstMiss reports whether the caller must log a miss. An outer transaction causes misses too, and has its own line.
 func (w *writes) isFirstMiss(miss handlerctx.Miss) bool {
 	w.isKnown.Store(true)
+	// A transaction that a handler begins without its context misses in both ways.
+	if miss == handlerctx.KeptConn {
+		miss = handlerctx.NoContext
+	}
 	return !w.hasMissed[miss].Swap(true) && !w.hasOuterTx.Load()
 }
 
 func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.LogFields) {
-	l.Logger.Error(missTexts[miss]+onPurpose, nil, fields.Add(watermill.LogFields{"statement_at": place}))
+	l.Logger.Error(missTexts[miss], errUnprotected, fields.Add(watermill.LogFields{"statement_at": place}))
 }
 
 // checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.
@@ -92,7 +97,7 @@ func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 	w := &l.handler(info.SubscriberID, info.Handler).writes
 	w.isKnown.Store(true)
 	if !w.hasOuterTx.Swap(true) {
-		l.Logger.Error(outerTx+onPurpose, nil, info.Fields())
+		l.Logger.Error(outerTx, errUnprotected, info.Fields())
 	}
 }
 
@@ -110,5 +115,5 @@ func (l *Listener) countUnused(h *handler, r event.Result) {
 		l.Logger.Info(notUsedYet, fields)
 		return
 	}
-	l.Logger.Error(neverUsed+onPurpose, nil, fields)
+	l.Logger.Error(neverUsed, errUnprotected, fields)
 }

@@ -26,7 +26,8 @@ type Effects struct {
 	MayEnd bool
 	// MayWrite is false for queries and settings. MayCall says that they may call a function, which may still write.
 	MayWrite, MayCall bool
-	// Writes says that a statement is meant to change data. Unlike MayWrite, it is false in case of doubt.
+	// Writes says that a statement is meant to change rows. Unlike MayWrite, it leaves out unknown verbs and DDL, which a
+	// reader may need for a temporary table.
 	Writes bool
 	// MayRead says that the text may read rows without locking them, and so from a snapshot.
 	MayRead bool
@@ -147,5 +148,5 @@ func (s statement) writes() bool {
 		// The words "insert" and "replace" also name functions, and "update" may only lock.
 		return s.has("into", "delete") || (s.has("update") && s.has("set"))
 	}
-	return s.is("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call", "do", "create", "alter", "drop")
+	return s.is("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call", "do")
 }

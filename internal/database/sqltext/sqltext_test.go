@@ -75,6 +75,7 @@ func TestWrites(t *testing.T) {
 		"with u as (select replace(a, 'x', '') from t for update) table u": false,
 		"select 'insert' -- ; delete":                                      false,
 		"begin; values (1); table t; commit":                               false,
+		"create temp table t as select 1; drop table t":                    false,
 		"explain select 1":                                                 false,
 		"declare c cursor for select 1; fetch c":                           false,
 	} {

@@ -32,6 +32,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"UsesWithoutAStatement": testUsesWithoutAStatement,
 		"TransactionMiddleware": testTransactionMiddleware,
 		"TxOfAnotherMessage":    testTxOfAnotherMessage,
+		"TxWithoutContext":      testTxWithoutContext,
 		"OnPurpose":             testOnPurpose,
 	})
 }
@@ -247,6 +248,19 @@ func testShards(t *testing.T, d dbtest.Driver) {
 
 	s.requireReport("wrong", "DB of another store")
 	require.Len(t, s.log.All(), 1)
+}
+
+func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
+	db, unrelated := open(t, d), t.Context()
+	s := newService(t, db.store)
+	s.add("label", func(ctx context.Context) error {
+		return db.inTx(unrelated, func(exec execFunc) error { return exec(ctx, dbtest.WriteLabel) })
+	})
+	s.start()
+
+	s.send("label", 2)
+
+	s.requireReport("label", "without the message's context")
 }
 
 func testOnPurpose(t *testing.T, d dbtest.Driver) {
