@@ -153,9 +153,10 @@ func testHarmlessTransactions(t *testing.T, d dbtest.Driver) {
 			return next(msg)
 		}
 	})
-	s.AddHandler("label", "label", s.broker, "labels", s.broker, db.transactional(func(msg *message.Message) ([]*message.Message, error) {
+	wrapped := db.transactional(func(msg *message.Message) ([]*message.Message, error) {
 		return nil, writeInManagedTx(msg.Context())
-	}))
+	})
+	s.AddConsumerHandler("label", "label", s.broker, func(msg *message.Message) error { return dbtest.ErrorOf(wrapped(msg)) })
 	s.start()
 
 	s.send("label", 2)
