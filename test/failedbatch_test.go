@@ -81,7 +81,7 @@ func TestFailedBatch(t *testing.T) {
 		var atRollback error
 		b.store.wrap = func(tx idempotency.Tx) idempotency.Tx {
 			return hookedTx{Tx: tx, rollback: func(ctx context.Context) error {
-				_, atRollback = idempotency.TxFromContext[any](kept) //nolint:contextcheck // It stands for a goroutine of the handler.
+				_, atRollback = idempotency.TxFromContext[any](kept)
 				return tx.Rollback(ctx)
 			}}
 		}
