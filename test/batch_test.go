@@ -58,9 +58,9 @@ func TestBatch(t *testing.T) {
 
 		require.Equal(t, "ack ack nack ack ack", replies(msgs))
 		require.Equal(t, []string{"lone", "old", "reused", "next", "a", "b"}, b.mem.Effects())
-		require.ElementsMatch(t, []string{"processed in 2", "duplicate in 1"}, b.attempts("a"))
-		require.Equal(t, []string{"processed in 2", "duplicate in 4"}, b.attempts("old"))
-		require.Equal(t, []string{"processed in 2", "conflict in 4"}, b.attempts("reused"))
+		require.ElementsMatch(t, []string{"processed in 2", "duplicate in 5"}, b.attempts("a"))
+		require.Equal(t, []string{"processed in 2", "duplicate in 5"}, b.attempts("old"))
+		require.Equal(t, []string{"processed in 2", "conflict in 5"}, b.attempts("reused"))
 	})
 
 	inBubble(t, "GoesOnWithoutAnEventThatIsRefused", func(t *testing.T) {
@@ -307,7 +307,7 @@ func TestSlotsOfBatches(t *testing.T) {
 		require.Zero(t, s.count())
 		wait(step)
 		require.Equal(t, 2, s.count())
-		wait(step)
+		wait(2 * step)
 
 		require.Len(t, b.called(), 4)
 		require.Zero(t, s.count())

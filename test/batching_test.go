@@ -21,7 +21,7 @@ import (
 // step is how long each call of a batch handler takes, so that the next events gather meanwhile.
 const step = 10 * time.Millisecond
 
-const batchFailed = "info: batch failed; its events run again one by one"
+const batchFailed = "info: batch failed; its events run again in smaller ones"
 
 // batching is a router with a batch handler, which writes the event ID of each message.
 type batching struct {

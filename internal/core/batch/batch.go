@@ -3,16 +3,15 @@
 package batch
 
 import (
-	"errors"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -26,6 +25,8 @@ type Runner struct {
 	Logger  watermill.LoggerAdapter
 	Outages *progress.Outages
 	Tracer  Tracer
+	// MaxTransactions is how many events the store can have in transactions at once.
+	MaxTransactions int
 }
 
 // Tracer watches the handler for likely mistakes.
@@ -46,7 +47,27 @@ type Member struct {
 
 	slot   inbound.Slot
 	result Result
+	// failures counts toward [limits.MaxFailedParts].
+	failures int
+	verdict  verdict
+	// released is done when the batch no longer uses the member.
+	released sync.WaitGroup
+	// onAttempted lets the batch go on, if that waits for the member's own attempt.
+	onAttempted func()
 }
+
+// verdict is how a member leaves its batch.
+type verdict uint8
+
+const (
+	undecided verdict = iota
+	// finished means that the member has its result.
+	finished
+	// alone means that the member makes an attempt of its own.
+	alone
+	// onlyMember means that it has met no other event. Its attempt takes the place of the batch, while the next one gathers.
+	onlyMember
+)
 
 // Delivery has the methods that a delivery also offers to a transaction of its own.
 type Delivery interface {
@@ -57,13 +78,13 @@ type Delivery interface {
 	Prepare(produced []*message.Message) ([]*message.Message, error)
 }
 
-// Result is what a batch has found out about one event. Unless Committed, Duplicate or HalfDone is set, the event goes on alone.
+// Result is what a batch has found out about one event. Unless Committed, Duplicate or Err is set, the event goes on alone.
 type Result struct {
 	// Committed is the context in which the handler has processed the event.
 	Committed *handlerctx.Context
 	Duplicate *event.Record
-	// HalfDone is the error of a handler that has committed by itself and then failed. Another attempt would repeat its writes.
-	HalfDone error
+	// Err is the error of a handler that has committed by itself and then failed. Another attempt would repeat its writes.
+	Err error
 	// Doubt is nil unless COMMIT got no answer.
 	Doubt *transaction.Doubt
 
@@ -71,58 +92,64 @@ type Result struct {
 	Took event.Durations
 }
 
-// Try returns when the event's batch has ended. The caller must call leave after its attempt. An event that has met no other
-// runs alone, and the next batch gathers in the meantime.
-func (r *Runner) Try(h *Handler, m Member) (_ Result, leave func()) {
-	m.result, leave = Result{Size: 1}, func() {}
-	if !h.mayJoin(&m) {
-		return m.result, leave
+// Try returns when a batch has settled the event, or when the event may make an attempt of its own. The caller must call leave after that.
+func (r *Runner) Try(h *Handler, m *Member) (_ Result, leave func()) {
+	m.result, m.slot, m.onAttempted = Result{Size: 1}, inbound.SlotOf(m.Deadlines.Ctx), func() {}
+	// A running handler may have published the message in memory. It may wait for the message, and hold what a batch needs.
+	hasTried := m.Arrival.HasTriedBatch.Swap(true)
+	if handlerctx.From(m.Deadlines.Ctx).IsRunning() {
+		return m.result, m.onAttempted
 	}
-	m.slot = inbound.SlotOf(m.Deadlines.Ctx)
-	b, isFirst := h.queue.join(&m)
+	// An event that has failed or was parked is likely to break a batch.
+	if !hasTried && !m.Parker.IsRetry() && !h.isUnsupported.Load() {
+		r.join(h, m)
+	}
+	if m.result.Committed != nil || m.result.Err != nil {
+		return m.result, m.onAttempted
+	}
+	// The batch may have admitted the event, but parking must judge it by its own attempt.
+	m.Parker.NewAttempt()
+	if m.result.Duplicate != nil || m.verdict == onlyMember {
+		return m.result, m.onAttempted
+	}
+	m.slot.TakeBack()
+	done := r.awaitRoom(h, m)
+	return m.result, func() { done(); m.onAttempted() }
+}
+
+// join returns when the member has a verdict.
+func (r *Runner) join(h *Handler, m *Member) {
+	m.released.Add(1)
+	b, isFirst := h.queue.join(m)
 	if isFirst {
 		probeOf(m.Deadlines.Ctx).await(&h.queue, b)
 		members := h.queue.begin(b)
 		if len(members) == 1 {
-			return m.result, func() { r.end(h, b, members) }
+			m.verdict, m.onAttempted = onlyMember, func() { r.end(h, b, members) }
+			return
 		}
-		r.lead(h, b, members)
+		go r.lead(h, b, members)
 	}
-	<-b.done
-	if m.result.Committed == nil && m.result.HalfDone == nil {
-		// The batch may have admitted the event, but parking must judge it by its own attempt.
-		m.Parker.NewAttempt()
-		if m.result.Duplicate == nil {
-			m.slot.TakeBack()
-		}
-	}
-	return m.result, leave
+	m.released.Wait()
 }
 
-// mayJoin keeps out an event that has been in a batch or was parked, because it is likely to break another. It also keeps out a message
-// that a running handler has published in memory. That handler may wait for it and hold what the batch needs.
-func (h *Handler) mayJoin(m *Member) bool {
-	return !m.Arrival.HasTriedBatch.Swap(true) && !m.Parker.IsRetry() && !handlerctx.From(m.Deadlines.Ctx).IsRunning() && !h.isUnsupported.Load()
-}
-
-// lead runs a batch to its end.
-func (r *Runner) lead(h *Handler, b *batch, members []*Member) {
-	defer r.end(h, b, members)
-	// The batch has a goroutine of its own, so that a handler's runtime.Goexit ends no delivery.
-	var running sync.WaitGroup
-	err := errors.New("the handler left by runtime.Goexit")
-	running.Go(func() { err = fault.Guard(func() error { return r.run(h, members, b.letNextBegin) }) })
-	// If the members kept their slots, the next batch could only gather the rest, and each would have half of the subscriber's n.
-	for _, m := range members {
-		if b.mayLend {
-			m.slot.Lend()
-		}
+// awaitRoom bounds the single attempts of a handler. It has hundreds of events at once, and batches and other handlers would queue behind
+// them for a connection.
+func (r *Runner) awaitRoom(h *Handler, m *Member) (done func()) {
+	// Without batches, the handler is an ordinary one, whose events may wait for different databases.
+	if h.isUnsupported.Load() {
+		return func() {}
 	}
-	running.Wait()
-	r.logFailure(h, members[0], len(members), err)
+	h.makeSingles.Do(func() { h.singles = make(chan struct{}, min(max(r.MaxTransactions-1, 1), limits.MaxSingleAttempts)) })
+	select {
+	case h.singles <- struct{}{}:
+		return func() { <-h.singles }
+	case <-m.Deadlines.Ctx.Done():
+		return func() {}
+	}
 }
 
-// end wakes the members, and logs once if batches do not form.
+// end wakes the next batch, and logs once if batches do not form.
 func (r *Runner) end(h *Handler, b *batch, members []*Member) {
 	if areKeptApart := h.queue.end(b, len(members)); !areKeptApart {
 		return
@@ -132,16 +159,4 @@ func (r *Runner) end(h *Handler, b *batch, members []*Member) {
 		advice = "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	}
 	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": h.name, "subscriber": members[0].Claim.SubscriberID})
-}
-
-// logFailure logs no error, because no event has failed yet. If they all succeed alone, only this line shows why the handler is slow.
-func (r *Runner) logFailure(h *Handler, first *Member, events int, err error) {
-	switch fields := (watermill.LogFields{"handler": h.name, "subscriber": first.Claim.SubscriberID}); {
-	case errors.As(err, new(unsupportedError)):
-		if !h.isUnsupported.Swap(true) {
-			r.Logger.Error(oneByOne+"the store cannot claim a batch", err, fields)
-		}
-	case err != nil && !errors.Is(err, fault.ErrHalfDone):
-		r.Logger.Info("idempotency: batch failed; its events run again one by one", fields.Add(watermill.LogFields{"events": events, "err": err.Error()}))
-	}
 }

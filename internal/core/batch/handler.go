@@ -24,6 +24,9 @@ type Handler struct {
 	routerLogger watermill.LoggerAdapter
 
 	queue queue
+	// singles has an element for each attempt that runs outside of the queue.
+	singles     chan struct{}
+	makeSingles sync.Once
 	// isUnsupported reports whether the store has refused to claim batches.
 	isUnsupported atomic.Bool
 	logWiring     sync.Once

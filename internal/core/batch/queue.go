@@ -2,6 +2,7 @@ package batch
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -20,7 +21,7 @@ type queue struct {
 	lone    loneEvents
 }
 
-// batch is begun by its first member. The others wait until it is done.
+// batch is begun by its first member.
 type batch struct {
 	// members and previous are nil once the batch has begun.
 	members  []*Member
@@ -31,11 +32,14 @@ type batch struct {
 	// hasWaited reports whether another batch was running when the first member joined.
 	hasWaited bool
 	// mayLend reports whether the members may give their slots to further messages.
-	mayLend bool
+	mayLend   bool
+	hasFailed bool
+	// hasProgressed shows the next batch that this one does not hang.
+	hasProgressed atomic.Bool
 
 	// These channels are closed in this order. letNextBegin closes the second.
-	begun, nextMayBegin, done chan struct{}
-	letNextBegin              func()
+	begun, nextMayBegin chan struct{}
+	letNextBegin        func()
 }
 
 // join adds an event to the last batch, or to a new one if that is full or has begun.
@@ -51,7 +55,7 @@ func (q *queue) join(m *Member) (b *batch, isFirst bool) {
 }
 
 func (q *queue) add() *batch {
-	b := &batch{previous: q.last, hasWaited: q.running > 0, begun: make(chan struct{}), nextMayBegin: make(chan struct{}), done: make(chan struct{})}
+	b := &batch{previous: q.last, hasWaited: q.running > 0, begun: make(chan struct{}), nextMayBegin: make(chan struct{})}
 	b.letNextBegin = sync.OnceFunc(func() { close(b.nextMayBegin) })
 	q.last = b
 	return b
@@ -62,7 +66,11 @@ func (q *queue) begin(b *batch) (members []*Member) {
 	if b.previous != nil {
 		// If the patience began earlier, all batches of a long queue would lose it at the same moment.
 		<-b.previous.begun
-		wait.ClosesWithin(b.previous.nextMayBegin, limits.BatchPatience)
+		for !wait.ClosesWithin(b.previous.nextMayBegin, limits.BatchPatience) {
+			if !b.previous.hasProgressed.Swap(false) {
+				break
+			}
+		}
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -73,13 +81,12 @@ func (q *queue) begin(b *batch) (members []*Member) {
 	return members
 }
 
-// end wakes the members and the next batch. It returns the result of [loneEvents.count].
+// end wakes the next batch. It returns the result of [loneEvents.count].
 func (q *queue) end(b *batch, events int) (areKeptApart bool) {
 	q.mu.Lock()
 	q.running--
 	areKeptApart = q.lone.count(b, events)
 	q.mu.Unlock()
-	close(b.done)
 	// The scheduler prefers the goroutine that was woken last, and the database is idle until that one runs.
 	b.letNextBegin()
 	return areKeptApart

@@ -5,45 +5,59 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // unsupportedError says that the store refuses all batches. An error of the handler may wrap [errors.ErrUnsupported] as well.
 type unsupportedError struct{ error }
 
+// round is the members of one transaction, in their order.
+type round struct {
+	members []*Member
+	// fresh has those that the handler gets. The others are duplicates, or copies of a fresh one.
+	fresh []*Member
+}
+
 // run claims the events and calls the handler. If some events must leave, it begins again with the others.
 func (r *Runner) run(h *Handler, members []*Member, letNextBegin func()) (err error) {
-	// A second copy of an event goes on alone after the batch, and is a duplicate or a conflict then.
-	seen := make(map[string]bool, len(members))
-	members = without(members, func(m *Member) bool {
-		isCopy := seen[m.Claim.EventID]
-		seen[m.Claim.EventID] = true
-		return isCopy
-	})
 	defer r.Turns.Take(members[0].Claim.SubscriberID)()
-	for len(members) > 0 && err == nil {
-		members, err = r.round(h, members, letNextBegin)
+	for ; len(members) > 0 && err == nil; members = without(members, hasVerdict) {
+		if next := newRound(members); len(next.fresh) > 0 {
+			err = r.transact(h, next, letNextBegin)
+		} else {
+			next.finish()
+		}
 	}
 	return err
 }
 
-// round runs one transaction, within the time that the first event has. It returns fewer members if it has to begin again.
-func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest []*Member, err error) {
-	if rest = without(members, isRecalled); len(rest) < len(members) {
-		return rest, nil
+// newRound gives a verdict to the members that it leaves out.
+func newRound(members []*Member) *round {
+	next := &round{members: make([]*Member, 0, len(members)), fresh: make([]*Member, 0, len(members))}
+	originals := make(map[string]*Member, len(members))
+	for _, m := range members {
+		original := originals[m.Claim.EventID]
+		switch {
+		case isRecalled(m), original != nil && !bytes.Equal(original.Claim.Fingerprint, m.Claim.Fingerprint):
+			m.verdict = alone
+			continue
+		case original == nil && m.result.Duplicate == nil:
+			originals[m.Claim.EventID] = m
+			next.fresh = append(next.fresh, m)
+		}
+		next.members = append(next.members, m)
 	}
-	first := members[0]
+	return next
+}
+
+// transact runs one transaction, within the time that the first event has.
+func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err error) {
+	first := this.fresh[0]
 	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
 	defer cancel()
 	watch := &progress.Watch{Outages: r.Outages, Subject: first}
@@ -51,65 +65,84 @@ func (r *Runner) round(h *Handler, members []*Member, letNextBegin func()) (rest
 
 	var tx transaction.Tx
 	var records []*event.Record
-	watch.Measure(ctx, progress.TheClaim, nil, func() { tx, records, err = r.Store.ClaimBatch(withGates(ctx, members), claimsOf(members)) })
+	watch.Measure(ctx, progress.TheClaim, nil, func() { tx, records, err = r.Store.ClaimBatch(withGates(ctx, this.fresh), claimsOf(this.fresh)) })
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
-		return nil, unsupportedError{err}
+		return unsupportedError{err}
 	case err != nil:
-		return nil, err
+		return err
 	case tx == nil:
-		return withoutDuplicates(members, records, watch.Took)
+		return r.noteDuplicates(this.members, records, watch.Took)
+	case !this.admit(ctx, tx):
+		return nil
 	}
 
-	onClaimed()
-	if rest = admit(ctx, tx, members); len(rest) < len(members) {
-		return rest, nil
-	}
-
-	w := r.newWork(ctx, h, tx, members)
+	ctx = onClaimed()
+	w := r.newWork(ctx, h, tx, this.fresh)
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
 	if tx.IsReadCommitted() {
 		w.beforeCommit = letNextBegin
 	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
-	for i, m := range members {
+	for i, m := range this.fresh {
 		switch handler := &w.events[i].ctx; {
 		case end.Err == nil:
-			m.result = Result{Committed: handler, Size: len(members), Took: watch.Took}
+			m.result = Result{Committed: handler, Size: len(this.fresh), Took: watch.Took}
 		case end.IsHalfDone:
-			m.result = Result{HalfDone: end.Err, Size: len(members), Took: watch.Took}
+			m.verdict, m.result = finished, Result{Err: end.Err, Size: len(this.fresh), Took: watch.Took}
 		case end.Doubt != nil:
 			m.result.Doubt = end.Doubt.For(handler)
 		}
 	}
-	// A function that one message registers may stand for all, so they run before any message is acked.
-	for _, m := range members {
-		if end.Err == nil {
-			m.result.Committed.RunAfterCommit(m.Deadlines.Ctx, m.Info)
+	if end.Err != nil {
+		return end.Err
+	}
+	for _, m := range this.members {
+		if isCopy := m.result.Committed == nil && m.result.Duplicate == nil; isCopy {
+			m.result = Result{Duplicate: &event.Record{Claim: m.Claim, ClaimedAt: tx.ClaimedAt()}, Size: len(this.members)}
 		}
 	}
-	return nil, end.Err
+	this.finish()
+	return nil
 }
 
-// admit returns the members that the handler may get. If some may not, it rolls back, because tx holds their claims. The others stay
+// admit reports whether the handler may get all fresh members. If not, it rolls back, because tx holds their claims. The others stay
 // together, or one parked key would break each batch until a person had looked at it.
-func admit(ctx context.Context, tx transaction.Tx, members []*Member) (admitted []*Member) {
+func (r *round) admit(ctx context.Context, tx transaction.Tx) (areAdmitted bool) {
 	defer func() {
-		if len(admitted) < len(members) {
+		if !areAdmitted {
 			_ = transaction.Rollback(ctx, tx)
 		}
 	}()
-	return without(members, func(m *Member) bool { return isRecalled(m) || m.Admit() != nil })
+	for _, m := range r.fresh {
+		// The claim was free, so no earlier transaction has committed.
+		m.result.Doubt = nil
+		if isRecalled(m) || m.Admit() != nil {
+			m.verdict = alone
+		}
+	}
+	return !slices.ContainsFunc(r.fresh, hasVerdict)
+}
+
+// finish ends a round whose members all have a committed claim. A function of AfterCommit may stand for all of them, so the functions
+// run before any message is acked.
+func (r *round) finish() {
+	for _, m := range r.members {
+		m.verdict = finished
+		handler := m.result.Committed
+		if handler == nil && m.result.Doubt.Made(m.result.Duplicate) {
+			handler = m.result.Doubt.Handler
+		}
+		if handler != nil {
+			handler.RunAfterCommit(m.Deadlines.Ctx, m.Info)
+		}
+	}
 }
 
 // isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.
 func isRecalled(m *Member) bool { return m.Deadlines.Ctx.Err() != nil }
 
-func without(members []*Member, leaves func(m *Member) bool) []*Member {
-	return slices.DeleteFunc(slices.Clone(members), leaves)
-}
-
-// claimsOf sorts the claims, because instances that insert them in one order cannot deadlock.
+// claimsOf sorts the claims, because instances that inserted them in different orders would deadlock.
 func claimsOf(members []*Member) []event.Claim {
 	claims := make([]event.Claim, len(members))
 	for i, m := range members {
@@ -130,92 +163,16 @@ func withGates(ctx context.Context, members []*Member) context.Context {
 	return parked.WithGates(ctx, gates)
 }
 
-// withoutDuplicates gives the records to their members, and returns the others.
-func withoutDuplicates(members []*Member, records []*event.Record, took event.Durations) (rest []*Member, err error) {
+// noteDuplicates gives the records to their members.
+func (r *Runner) noteDuplicates(members []*Member, records []*event.Record, took event.Durations) error {
 	byID := make(map[string]*event.Record, len(records))
 	for _, record := range records {
 		byID[record.EventID] = record
 	}
+	err := errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
 	for _, m := range members {
-		if record := byID[m.Claim.EventID]; record != nil {
-			m.result = Result{Duplicate: record, Size: len(members), Took: took}
-		} else {
-			rest = append(rest, m)
-		}
-	}
-	if len(rest) == len(members) {
-		return nil, errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
-	}
-	return rest, nil
-}
-
-// work implements [transaction.Work]. The transaction runs the context of the first event, and work runs the others beside it.
-type work struct {
-	*Runner
-	handler *Handler
-	members []*Member
-	events  []handled
-	// beforeCommit lets the next batch begin while this one waits for the disk. It may be nil.
-	beforeCommit func()
-}
-
-// handled is an event as the handler gets it. The message is a copy, so nothing of a failed batch reaches the event's own attempt.
-type handled struct {
-	msg message.Message
-	ctx handlerctx.Context
-	// Call.Once finds no answer in calls. It fails the batch without a call, and works when the event is alone.
-	calls calls.Calls
-}
-
-func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, members []*Member) *work {
-	w, raw := &work{Runner: r, handler: h, members: members, events: make([]handled, len(members))}, tx.Raw()
-	for i, m := range members {
-		e := &w.events[i]
-		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
-		e.ctx = handlerctx.Context{
-			Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer, Logger: r.Logger,
-		}
-		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It has the values of its own message, and ends with ctx.
-	}
-	return w
-}
-
-// Admit implements [transaction.Work]. Each member has been admitted before.
-func (*work) Admit() error { return nil }
-
-// Handle implements [transaction.Work].
-func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err error) {
-	// After a panic, the contexts must end before the rollback. Otherwise, a goroutine of the handler could write on the pool.
-	defer func() { _ = w.end() }()
-	msgs := make([]*message.Message, len(w.events))
-	for i := range w.events {
-		msgs[i] = &w.events[i].msg
-	}
-	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
-		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
-	})
-	return nil, cmp.Or(err, w.end())
-}
-
-// Prepare implements [transaction.Work]. A batch returns no messages.
-func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
-	for _, m := range w.members {
-		if _, err := m.Prepare(nil); err != nil {
-			return nil, err
-		}
-	}
-	if w.beforeCommit != nil {
-		w.beforeCommit()
-	}
-	return nil, nil
-}
-
-// end cuts all contexts off from the transaction. It returns an error if the handler has asked through any of them for a rollback.
-func (w *work) end() (err error) {
-	for i := range w.events {
-		e := &w.events[i]
-		if err = cmp.Or(err, e.ctx.End()); err == nil && wait.IsClosed(e.msg.Nacked()) {
-			err = errors.New("the handler nacked a message")
+		if record := byID[m.Claim.EventID]; record != nil && m.result.Duplicate == nil {
+			m.result, err = Result{Duplicate: record, Doubt: m.result.Doubt, Size: len(members), Took: took}, nil
 		}
 	}
 	return err

@@ -192,7 +192,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		return nil, fault.Database, err
 	}
 	if h := batch.HandlerOf(d.msg.Context()); h != nil && d.Batches != nil {
-		got, leave := d.Batches.Try(h, batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker})
+		got, leave := d.Batches.Try(h, &batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker})
 		defer leave()
 		d.result.BatchSize, d.watch.Took, d.doubt = got.Size, got.Took, cmp.Or(got.Doubt, d.doubt)
 		switch {
@@ -201,8 +201,8 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		case got.Duplicate != nil:
 			messages, err = d.duplicate(got.Duplicate)
 			return messages, fault.Database, err
-		case got.HalfDone != nil:
-			return nil, fault.Handler, got.HalfDone
+		case got.Err != nil:
+			return nil, fault.Handler, got.Err
 		}
 	}
 	// A nested handler must not wait for the turn that its caller holds.
@@ -227,12 +227,11 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 
 	// The claim was free, so no earlier attempt has committed.
 	d.doubt = nil
-	onClaimed()
 	if err := d.history.Claimed(time.Now()); err != nil {
 		_ = transaction.Rollback(d.Ctx, tx)
 		return nil, fault.Handler, err
 	}
-	return d.transact(ctx, tx)
+	return d.transact(onClaimed(), tx)
 }
 
 func (d *delivery) eventID() string {

@@ -64,31 +64,62 @@ func (d *Deadlines) IsRecalled() bool {
 	return errors.Is(d.Ctx.Err(), context.Canceled) || d.Ctx.Err() != nil && d.arrival.outer != nil
 }
 
-// AttemptContext returns the context of an attempt. Until onClaimed is called, it ends when the broker wants the message back. The
-// handler may take longer than that, because the redelivery waits for the claim and is a duplicate.
-func (d *Deadlines) AttemptContext(subscriberID string) (ctx context.Context, onClaimed, cancel func()) {
-	ctx, onClaimed, cancel = d.Ctx, func() {}, func() {}
-	if d.arrival.Closing != nil {
-		handling, end := context.WithCancel(d.handlerCtx)
-		stop := context.AfterFunc(d.Ctx, end)
-		// AfterFunc runs in the background, so a quick claim could overtake it.
-		if d.Ctx.Err() != nil {
-			end()
+// AttemptContext returns the context of a claim, and onClaimed returns that of its handler. Each gets the whole timeout, so that
+// neither an outage nor the wait for a connection uses up the handler's time.
+func (d *Deadlines) AttemptContext(subscriberID string) (claiming context.Context, onClaimed func() context.Context, cancel func()) {
+	if d.arrival.outer == nil {
+		return d.withoutInstall()
+	}
+	ctx, outlast, end := d.untimed(subscriberID)
+	timeout := d.arrival.timeout
+	if timeout <= 0 {
+		return ctx, func() context.Context { outlast(); return ctx }, end
+	}
+	claiming, stopClaiming := context.WithTimeout(ctx, timeout)
+	stopHandling := func() {}
+	return claiming, func() (handling context.Context) {
+		outlast()
+		handling, stopHandling = context.WithTimeout(ctx, timeout)
+		return handling
+	}, func() { stopHandling(); stopClaiming(); end() }
+}
+
+// withoutInstall knows only the message's deadline, so it moves that by the time that the claim took.
+func (d *Deadlines) withoutInstall() (claiming context.Context, onClaimed func() context.Context, cancel func()) {
+	deadline, isTimed := d.Ctx.Deadline()
+	left, stop := time.Until(deadline), func() {}
+	return d.Ctx, func() context.Context {
+		if !isTimed || d.IsRecalled() {
+			return d.Ctx
 		}
-		ctx, cancel = handling, func() { stop(); end() }
-		onClaimed = func() {
-			if stop() {
-				stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling, subscriberID); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
+		handling, end := context.WithTimeout(context.WithoutCancel(d.Ctx), left)
+		detach := context.AfterFunc(d.Ctx, func() {
+			if d.IsRecalled() {
+				end()
 			}
+		})
+		stop = func() { detach(); end() }
+		return handling
+	}, func() { stop() }
+}
+
+// untimed returns a context that ends when the broker wants the message back, until outlast is called. The handler may take longer than
+// that, because the redelivery waits for the claim and is a duplicate.
+func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, cancel func()) {
+	if d.arrival.Closing == nil {
+		return d.Ctx, func() {}, func() {}
+	}
+	handling, end := context.WithCancel(d.handlerCtx)
+	stop := context.AfterFunc(d.Ctx, end)
+	// AfterFunc runs in the background, so a quick claim could overtake it.
+	if d.Ctx.Err() != nil {
+		end()
+	}
+	return handling, func() {
+		if stop() {
+			stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling, subscriberID); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
 		}
-	}
-	// Each attempt gets the whole timeout, so that an outage does not use it up.
-	if timeout := d.arrival.timeout; timeout > 0 {
-		timed, stop := context.WithTimeout(ctx, timeout)
-		end := cancel
-		ctx, cancel = timed, func() { stop(); end() }
-	}
-	return ctx, onClaimed, cancel
+	}, func() { stop(); end() }
 }
 
 // Within returns a context with the values of this message, for a handler that shares the attempt of another.

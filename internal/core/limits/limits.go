@@ -91,6 +91,11 @@ const (
 	MaxBatchBytes = 4 << 20
 	// BatchPatience is how long a batch waits for the one before it, which may hang. Healthy batches take much less.
 	BatchPatience = time.Second
+	// MaxFailedParts is in how many failed transactions an event may be before it goes on alone. Ten find one bad event in the largest
+	// batch. Each second that they took counts as one more, so that a search does not wait for a long timeout again and again.
+	MaxFailedParts = 12
+	// MaxSingleAttempts bounds the connections of a handler if its pool does not. PostgreSQL allows 100 by default.
+	MaxSingleAttempts = 32
 	// MaxLendingBatches is how many running batches make room for further messages. One commits while the next begins. Without a
 	// bound, a slow database would get another batch each second.
 	MaxLendingBatches = 2
