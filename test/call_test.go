@@ -529,6 +529,21 @@ func TestFailedCall(t *testing.T) {
 		require.Equal(t, []idempotency.Outcome{idempotency.Retried, idempotency.Processed}, s.outcomes())
 	})
 
+	inBubble(t, "IsNotMadeInTheRestOfItsTimeout", func(t *testing.T) {
+		s, began := openShop(t), time.Now()
+		s.ledger.begin = func() error {
+			if time.Since(began) < 5*time.Minute {
+				<-time.After(29 * time.Second)
+			}
+			return nil
+		}
+		s.answer = func(ctx context.Context, _ int) error { <-time.After(2 * time.Second); return ctx.Err() }
+
+		require.NoError(t, s.deliver("1", "P-1"))
+
+		require.Len(t, s.charges, 1)
+	})
+
 	inBubble(t, "MayPanic", func(t *testing.T) {
 		s := openShop(t)
 		s.answer = func(context.Context, int) error { panic("nil map") }

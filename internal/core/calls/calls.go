@@ -276,9 +276,9 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 func (c *Pending) run(ctx context.Context, fn func(ctx context.Context) ([]byte, error)) ([]byte, error) {
 	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), c.deadline)
 	defer cancel()
-	// If the process stood still past the deadline, others may be calling.
-	if ctx.Err() != nil {
-		return nil, fault.ErrNotExecuted
+	// Past the deadline, others may be calling. Shortly before it, a healthy call would end as uncertain.
+	if time.Until(c.deadline) < c.Timeout/2 {
+		return nil, fault.UnavailableService(c.Name, fmt.Errorf("%w: the wait for the database took most of its Timeout; check the size of the pool", fault.ErrNotExecuted))
 	}
 	return fn(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: func() { c.isSent.Store(true) }}))
 }
