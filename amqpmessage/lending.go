@@ -1,9 +1,17 @@
 package amqpmessage
 
-import "sync"
+import (
+	"context"
+	"sync"
+)
 
-// slotKey finds [slot.need] for batches and for package shards. The type is unnamed, because neither module imports the other.
-type slotKey = struct{ IdempotencySlot bool }
+// These context keys find [slot.need]. Their types are unnamed, because neither module imports the other.
+type (
+	// slotKey is for package shards.
+	slotKey = struct{ IdempotencySlot bool }
+	// batchSlotKey is for batches. Their loans are not counted, because further messages would only wait for the same database.
+	batchSlotKey = struct{ IdempotencyBatchSlot bool }
+)
 
 // lendersPerSlot bounds the messages that have lent their slot, for each one that handlers get at once.
 const lendersPerSlot = 100
@@ -13,27 +21,35 @@ const lendersPerSlot = 100
 type slot struct {
 	// take waits for a slot. It returns nil once the message's context has ended.
 	take func() (release func())
-	// countLenders gets 1 when the slot is lent, and -1 when that ends.
+	// countLenders gets 1 when the slot is lent to wait for a shard, and -1 when that ends.
 	countLenders func(change int64)
 
 	mu sync.Mutex
 	// release is nil while the slot is lent, and after the end.
 	release func()
 	isLent  bool
+	// counted is what the loan has added to the lenders.
+	counted int64
+}
+
+// offer returns a context in which the middleware finds the slot.
+func (s *slot) offer(ctx context.Context) context.Context {
+	ctx = context.WithValue(ctx, slotKey{}, func(isNeeded bool) { s.need(isNeeded, 1) })
+	return context.WithValue(ctx, batchSlotKey{}, func(isNeeded bool) { s.need(isNeeded, 0) })
 }
 
 // need lends the slot, or waits to get it back.
-func (s *slot) need(isNeeded bool) {
+func (s *slot) need(isNeeded bool, count int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case isNeeded && s.isLent:
-		s.countLenders(-1)
+		s.countLenders(-s.counted)
 		s.release, s.isLent = s.take(), false
 	case !isNeeded && s.release != nil:
 		s.release()
-		s.release, s.isLent = nil, true
-		s.countLenders(1)
+		s.release, s.isLent, s.counted = nil, true, count
+		s.countLenders(count)
 	}
 }
 
@@ -42,7 +58,7 @@ func (s *slot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isLent {
-		s.countLenders(-1)
+		s.countLenders(-s.counted)
 	} else if s.release != nil {
 		s.release()
 	}

@@ -44,3 +44,15 @@ func TestSingleActiveConsumerKeepsItsWindow(t *testing.T) {
 	s.awaitLog("A few ordering keys stop the whole queue")
 	q.awaitReady(6)
 }
+
+func TestSlowBatchKeepsTheWindow(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "classic"})
+	q.fill(slices.Repeat([]string{"waiting"}, 20)...)
+	s := q.subscribe(2)
+
+	s.next().Context().Value(struct{ IdempotencyBatchSlot bool }{}).(func(bool))(false)
+
+	s.awaitLog("A few ordering keys stop the whole queue")
+	q.awaitReady(12)
+}

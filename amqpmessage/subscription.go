@@ -43,7 +43,7 @@ type subscription struct {
 	own       chan struct{}
 	rereading lanes
 	handling  lanes
-	// lenders counts the messages that have lent their slot.
+	// lenders counts the messages that have lent their slot while they wait for their shard.
 	lenders atomic.Int64
 	// decoding protects the marshaler and the key function from concurrent calls.
 	decoding sync.Mutex
@@ -168,7 +168,7 @@ func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Me
 	}
 	defer place.end()
 	defer cancel()
-	msg.SetContext(context.WithValue(ctx, slotKey{}, place.need))
+	msg.SetContext(place.offer(ctx))
 	if ctx.Err() != nil || c.channel.IsClosed() {
 		return false
 	}

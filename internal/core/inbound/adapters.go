@@ -32,6 +32,10 @@ type Slot func(isNeeded bool)
 
 // SlotOf returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey.
 func SlotOf(ctx context.Context) Slot {
+	// Subscribers without the first key do not distinguish the loans of batches from those of package shards.
+	if slot, ok := ctx.Value(struct{ IdempotencyBatchSlot bool }{}).(func(bool)); ok {
+		return slot
+	}
 	slot, _ := ctx.Value(struct{ IdempotencySlot bool }{}).(func(bool))
 	return slot
 }
