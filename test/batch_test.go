@@ -126,6 +126,48 @@ func TestBatch(t *testing.T) {
 		require.ErrorIs(t, err, idempotency.ErrTxEnded)
 	})
 
+	for name, hanging := range map[string]int{"None": 0, "One": 1, "All": 200} {
+		inBubble(t, "ShortensAfterCommitOnlyOnceAFunctionHangs/"+name, func(t *testing.T) {
+			b := setupBatching(t)
+			var called, completed int
+			b.then = inBatches(func(msgs []*message.Message) (err error) {
+				for i, msg := range msgs {
+					err = errors.Join(err, idempotency.AfterCommit(msg.Context(), func(ctx context.Context) error {
+						if called++; i < hanging {
+							<-ctx.Done()
+						} else if <-time.After(200 * time.Millisecond); ctx.Err() == nil {
+							completed++
+						}
+						return ctx.Err()
+					}))
+				}
+				return err
+			})
+
+			msgs := b.together(orders(numbers(0, 200)...)...)
+
+			require.NotContains(t, replies(msgs), "n")
+			require.Equal(t, 200, called)
+			require.Equal(t, 200-hanging, completed)
+		})
+	}
+
+	inBubble(t, "DoesNotGoToAStoppedHandlerOfTheSameName", func(t *testing.T) {
+		b := newBatching(t)
+		b.middleware(t, b.store).Install(b.Router)
+		b.addConsumer("other", "others", createLabel)
+		old := idempotency.AddBatchHandler(b.Router, "count", "orders", make(eagerSubscriber), func([]*message.Message) error { return nil })
+		b.start(t)
+		old.Stop()
+		<-old.Stopped()
+		b.add("count")
+		require.NoError(t, b.RunHandlers(t.Context()))
+
+		b.together(orders("a", "b")...)
+
+		require.ElementsMatch(t, []string{"lone", "a", "b"}, b.mem.Effects())
+	})
+
 	inBubble(t, "IsBoundedInEventsAndBytes", func(t *testing.T) {
 		b := setupBatching(t)
 		var many []*message.Message
@@ -279,7 +321,7 @@ type slots struct {
 
 func (s *slots) give(msgs ...*message.Message) []*message.Message {
 	for _, msg := range msgs {
-		msg.SetContext(context.WithValue(context.Background(), struct{ IdempotencySlot bool }{}, func(isNeeded bool) {
+		msg.SetContext(context.WithValue(context.Background(), struct{ IdempotencyBatchSlot bool }{}, func(isNeeded bool) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if s.lent[msg.UUID] = true; isNeeded {

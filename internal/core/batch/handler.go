@@ -29,6 +29,7 @@ type Handler struct {
 	makeSingles sync.Once
 	// isUnsupported reports whether the store has refused to claim batches.
 	isUnsupported atomic.Bool
+	hasStarted    atomic.Bool
 	logWiring     sync.Once
 }
 
@@ -62,6 +63,10 @@ func (h *Handler) logWrongWiring(ctx context.Context) {
 // Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does if the handler was
 // added before Install took effect.
 func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
+	// The router keeps middleware under the handler's name, so it also applies this one to a successor with that name.
+	if h.hasStarted.Swap(true) {
+		return next
+	}
 	return func(msg *message.Message) ([]*message.Message, error) {
 		growStack(0)
 		// An outer Retry may call again.

@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -127,14 +129,16 @@ func (r *round) admit(ctx context.Context, tx transaction.Tx) (areAdmitted bool)
 // finish ends a round whose members all have a committed claim. A function of AfterCommit may stand for all of them, so the functions
 // run before any message is acked.
 func (r *round) finish() {
+	timeout := limits.CleanupTimeout
 	for _, m := range r.members {
 		m.verdict = finished
 		handler := m.result.Committed
 		if handler == nil && m.result.Doubt.Made(m.result.Duplicate) {
 			handler = m.result.Doubt.Handler
 		}
-		if handler != nil {
-			handler.RunAfterCommit(m.Deadlines.Ctx, m.Info)
+		// If all functions hang, they take less than three timeouts together. If only one does, the others have time enough.
+		if handler != nil && handler.RunAfterCommit(m.Deadlines.Ctx, timeout, m.Info) {
+			timeout = max(timeout/4, limits.CleanupTimeout/time.Duration(len(r.members)))
 		}
 	}
 }

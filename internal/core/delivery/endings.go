@@ -27,7 +27,7 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 	outcome := event.Duplicate
 	if committed != nil {
 		outcome = event.Processed
-		committed.RunAfterCommit(d.Ctx, d.Info)
+		committed.RunAfterCommit(d.Ctx, limits.CleanupTimeout, d.Info)
 	}
 	if len(messages) > 0 {
 		d.Produced.HandOver(d.source(), messages)

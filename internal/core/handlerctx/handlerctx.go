@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -15,7 +16,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Context is the context of one run of a handler.
@@ -218,17 +218,21 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 	})
 }
 
-// RunAfterCommit runs the functions of [AfterCommit] that have not run yet. The commit stands, whatever they return.
-func (c *Context) RunAfterCommit(ctx context.Context, info func() event.Info) {
+// RunAfterCommit runs the functions of [AfterCommit] that have not run yet, and reports whether they used up their time.
+// The commit stands, whatever they return.
+func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, info func() event.Info) (hasTimedOut bool) {
 	functions := c.afterCommit
 	if c.afterCommit = nil; len(functions) == 0 {
-		return
+		return false
 	}
-	ctx, cancel := wait.Detached(ctx)
+	deadline := time.Now().Add(timeout)
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 	defer cancel()
 	for _, fn := range functions {
 		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {
 			c.Logger.Error("idempotency: function of AfterCommit failed; the event stays committed", err, info().Fields())
 		}
 	}
+	// A socket with the same deadline may expire before ctx does.
+	return time.Until(deadline) <= 0
 }
