@@ -13,7 +13,7 @@ byte faults = FAULTS;
 #define FAULT	faults > 0 -> faults--
 
 #define ALL	7
-#define BAD	4	/* the handler fails if it gets this event */
+#define BAD	2	/* the handler fails if it gets this event */
 #define first(events)	((events) & 1 -> 1 : ((events) & 2 -> 2 : 4))
 #define last(events)	((events) & 4 -> 4 : ((events) & 2 -> 2 : 1))
 
@@ -57,22 +57,31 @@ active [2] proctype Instance()
 	byte mine;	/* delivered, and not yet settled */
 	byte events;	/* those of the transaction */
 	byte open;	/* those of them that are not yet claimed */
-	bit is_alone;	/* the batch has failed */
+	byte suspects;	/* one of these may have failed the batch */
+	bit is_alone;	/* the transaction is the ordinary attempt of one event */
 end_idle:
-	atomic { owed -> take(1); take(2); take(4); is_alone = 0 };
+	atomic { owed -> take(1); take(2); take(4) };
 
 	/* A transaction begins, after the one before it has ended. */
 begin:
 	atomic {
 		held[me] = 0;
+		suspects = suspects & mine;	/* if a half has committed, the other half is left */
+		is_alone = (suspects == first(suspects));
 		if
 		:: !mine -> events = 0; open = 0; goto end_idle
 		:: mine && FAULT; mine = 0; goto begin	/* a crash */
-		:: mine -> events = (is_alone -> first(mine) : mine)
+		:: mine && !suspects -> events = mine
+		:: suspects -> events = first(suspects)
+		:: suspects == ALL -> events = ALL - last(ALL)	/* half of three is one or two */
+		:: suspects -> events = first(mine); is_alone = 1	/* the event has been in too many failed transactions */
 		fi;
 		open = events;
 #ifdef ONLY_FIRST_CLAIMED
 		open = first(events);
+#endif
+#ifdef PART_WITHOUT_CLAIM
+		open = (suspects && !is_alone -> 0 : open);
 #endif
 #ifdef ALONE_WITHOUT_CLAIM
 		open = (is_alone -> 0 : open);
@@ -90,15 +99,22 @@ begin:
 	/* The handler and COMMIT. */
 	atomic {
 		if
-#ifdef BATCH_FAILURE_COUNTS
+#if defined(BATCH_FAILURE_COUNTS)
 		:: events & BAD ->
+#elif defined(LAST_SUSPECT_IS_BAD)
+		:: (events & BAD) && !is_alone -> goto failed
+		:: is_alone ->
 #else
-		:: (events & BAD) && events != BAD -> goto failed
-		:: events == BAD ->
+		:: (events & BAD) && !is_alone -> goto failed
+		:: (events & BAD) && is_alone ->
 #endif
 			assert(events == BAD);	/* a bad event takes no others with it */
 			dead = events; owed = owed & ~events; mine = mine & ~events
-		:: !(events & BAD) -> commit(); ack(events)
+		:: !(events & BAD) -> commit();
+#ifdef PART_ACKS_ALL
+			events = mine;
+#endif
+			ack(events)
 		:: !(events & BAD) && FAULT;
 			if
 			:: commit()	/* only the answer is lost */
@@ -124,7 +140,7 @@ duplicates:
 	};
 
 failed:
-	atomic { held[me] = 0; is_alone = 1; goto begin }
+	atomic { held[me] = 0; suspects = events; goto begin }
 }
 
 /* In the end, nobody waits for a claim, and each event is settled. */

@@ -16,6 +16,8 @@ sound=(
 	'call-mail      calls    -DMAIL                   -DSAFETY'
 	'standby        standby  -DFAULTS=4               -DSAFETY'
 	'batches        batches  -DFAULTS=3               -DSAFETY'
+	'ordered        ordered  -DFAULTS=3               -DSAFETY'
+	'ordered-parked ordered  -DFAULTS=3,-DPARKING     -DSAFETY'
 	'parking        parking  -DFAULTS=3               -DSAFETY'
 	'parking-full   parking  -DFAULTS=3,-DROOM=2      -DSAFETY'
 )
@@ -36,7 +38,13 @@ changes_with_keys=(REPEAT_FOREVER REPEAT_TO_THE_END FORGOTTEN_WITH_REPEATS KEY_O
 changes_of_standby=(DUPLICATE_BEFORE_STANDBY CANCELLED_AS_SUCCESS WAIT_ELSEWHERE)
 changes_of_batches=(
 	ONLY_FIRST_CLAIMED DUPLICATE_ACKS_ALL BATCH_UNKNOWN_AS_SUCCESS ALONE_WITHOUT_CLAIM BATCH_FAILURE_COUNTS CLAIMS_UNSORTED
+	PART_WITHOUT_CLAIM PART_ACKS_ALL LAST_SUSPECT_IS_BAD
 )
+changes_of_order=(
+	PARTS_IN_ANY_ORDER GAP_IN_BATCH NO_WAIT_FOR_COMMIT UNANSWERED_LETS_NEXT_GO DUPLICATE_SETTLES_EARLY COPY_SETTLES_EARLY
+	CONFLICT_RIDES_ALONG ALONE_OUT_OF_TURN NACK_SETTLES
+)
+changes_of_parked_order=(SETTLED_AFTER_CLAIM ANY_SETTLEMENT_WILL_DO)
 changes_of_parking=(
 	NO_GATE GATE_BEFORE_CLAIM ACK_BEFORE_PARKING ROW_NOT_DURABLE PARKED_WITHOUT_WAITING PARKED_DESPITE_CLAIM COPY_GOES_LAST
 	WRITERS_AT_ONCE ANY_ROW_IS_NEXT LEASE_AS_CLAIM DELETED_BEFORE_COMMIT ROW_ID_REUSED DISCARD_WITHOUT_CLAIM
@@ -82,6 +90,8 @@ trap 'rm -rf "$dir"' EXIT
 	for change in "${changes_with_keys[@]}"; do echo "$change calls -DKEYS,-D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_of_standby[@]}"; do echo "$change standby -D$change -DSAFETY,-DBFS"; done
 	for change in "${changes_of_batches[@]}"; do echo "$change batches -D$change -DSAFETY,-DBFS"; done
+	for change in "${changes_of_order[@]}"; do echo "$change ordered -D$change -DSAFETY,-DBFS,-O0"; done
+	for change in "${changes_of_parked_order[@]}"; do echo "$change ordered -DPARKING,-D$change -DSAFETY,-DBFS,-O0"; done
 	for change in "${changes_of_parking[@]}"; do echo "$change parking -D$change -DSAFETY,-DBFS,-O0"; done
 } | xargs -P "$(nproc)" -L 1 ./check.sh check "$dir"
 
@@ -110,7 +120,7 @@ row() {
 printf '%-24s %9s %8s  %s\n' '' states time verdict
 for run in "${sound[@]}"; do row "${run%% *}" holds; done
 for change in "${changes[@]}" "${changes_of_calls[@]}" "${changes_with_keys[@]}" "${changes_of_standby[@]}" \
-	"${changes_of_batches[@]}" "${changes_of_parking[@]}"; do
+	"${changes_of_batches[@]}" "${changes_of_order[@]}" "${changes_of_parked_order[@]}" "${changes_of_parking[@]}"; do
 	row "$change" refuted
 done
 
@@ -121,6 +131,7 @@ dead=$(
 	comm -12 <(unreached call-no-keys) <(unreached call-with-keys)
 	unreached standby
 	unreached batches
+	comm -12 <(unreached ordered) <(unreached ordered-parked)
 	unreached parking
 )
 if [ -n "$dead" ]; then
