@@ -14,7 +14,8 @@ import (
 // messages are acked after its commit. handle must be safe for concurrent use.
 //
 // Batches need a subscriber that delivers many events at once, such as kafkamessage.Parallel or amqpmessage.ParallelByKey. These two
-// keep events with the same ordering key in order, so a batch has at most one event of each ordering key.
+// keep events with the same ordering key in order, so a batch has at most one event of each ordering key. If ordering keys
+// repeat often, use [AddOrderedBatchHandler].
 //
 // # Size and timing
 //
@@ -28,9 +29,12 @@ import (
 //
 // # If a batch fails
 //
-// The batch is rolled back and logged, and handle gets each of its events alone. The failed batch uses up no retry. Only an event that
-// fails alone is retried, parked or dead-lettered, so a bad event takes no others with it. The single events all run at once, so limit
-// the size of the pool.
+// The batch is rolled back and logged. The middleware then tries half of it, and goes on halving until the bad event is alone. That
+// takes about 10 transactions for 256 events. They run one after another, and use up no retry. Only an event that fails alone is
+// retried, parked or dead-lettered, so a bad event takes no others with it.
+//
+// An event that has been in 12 failed transactions goes on alone. Each second that those took counts as one more. Such events run side
+// by side, but at most 32 at once, and they leave a connection to the next batch unless the pool has only one or two.
 //
 // The exception is a handler that executes COMMIT itself and then fails. All its events fail at once, because another attempt would
 // repeat its writes.
@@ -43,7 +47,8 @@ import (
 // Watermill's Timeout middleware. If your driver prepares a connection from the context, it sees only the context of the first event.
 //
 // Each message keeps its own context, with its values, its trace and its [KeyFromContext]. Any of these contexts works for
-// [AfterCommit], whose functions run before any message of the batch is acked.
+// [AfterCommit], whose functions run one after another, before any message of the batch is acked. Those of each message have 10
+// seconds. Each time that they use up their time, later messages get a quarter of it, down to an equal share of 10 seconds.
 //
 // Middleware and observers still see single messages. A batch bypasses only middleware that a router plugin adds after Install,
 // because that runs inside the transaction.
@@ -53,7 +58,7 @@ import (
 // In these cases, handle gets its events one by one, and one log line says why:
 //
 //   - The subscriber delivers one message at a time. watermill-amqp does that, and watermill-kafka does it for each partition.
-//   - All events have the same ordering key, or none.
+//   - All events have the same ordering key, or none, and you do not use AddOrderedBatchHandler.
 //   - The handler was added after router.Run, or it has [Middleware.Middleware] in place of Install.
 //   - Your store wraps another and does not implement [BatchStore] itself.
 //   - The pool of package postgres has PrepareConn or BeforeAcquire, which may set the tenant of one event.
@@ -62,7 +67,37 @@ import (
 // The retry of a parked event always runs alone, because it is likely to fail again. If handle uses [Call.Once], each batch fails,
 // because no call is made inside a transaction. The events then run alone, and each call is made once.
 func AddBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
+	return addBatches(router, name, topic, subscriber, batch.NewHandler(name, handle, router.Logger()))
+}
+
+// AddOrderedBatchHandler is [AddBatchHandler] for a function that can take several events with the same ordering key. They are in
+// their order in msgs, and handle must give the same result as if it applied them one by one. So batches stay large if a topic has
+// few ordering keys, a busy one, or none.
+//
+// No event takes effect, is parked or fails before the earlier ones of its ordering key are committed or acked.
+//
+// # Your other middleware
+//
+// kafkamessage.Parallel and amqpmessage.ParallelByKey deliver an event as soon as the previous one of its ordering key has joined a
+// batch. So your other middleware gets these events in order, but has several of them at once. If it rejects a message by itself, a
+// PoisonQueue may get that before the earlier events have committed. To avoid that, validate events in handle.
+//
+// If middleware replaces a message with a copy, the next event waits for the ack, as with AddBatchHandler. Middleware that splits a
+// message into several events must therefore pass on new messages.
+//
+// # If an event fails
+//
+// The later events of its ordering key wait in the middleware, and then join a batch again. That batch may have more events than the
+// subscriber delivers at once. If the failed event is nacked, or still has no ack a second after the middleware has returned its error,
+// the waiting events are nacked. The subscriber delivers them again by itself, so they use up no retry and no delivery limit.
+// Watermill's own metrics count these nacks, but observers and the log do not see them.
+func AddOrderedBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	h := batch.NewHandler(name, handle, router.Logger())
+	h.IsOrdered = true
+	return addBatches(router, name, topic, subscriber, h)
+}
+
+func addBatches(router *message.Router, name, topic string, subscriber message.Subscriber, h *batch.Handler) *message.Handler {
 	added := router.AddConsumerHandler(name, topic, subscriber, h.HandleAlone)
 	added.AddMiddleware(h.Middleware)
 	return added

@@ -7,27 +7,25 @@ type lanes struct {
 	sync.WaitGroup
 
 	mu sync.Mutex
-	// last has a channel for each key, which is closed when the key's last job is finished.
-	last map[string]chan struct{}
+	// last has the last job of each key.
+	last map[string]*place
 }
 
-func (l *lanes) enqueue(key string, job func()) {
+// enqueue starts the job at once. It must wait for its turn itself.
+func (l *lanes) enqueue(key string, job func(p *place)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.last == nil {
-		l.last = map[string]chan struct{}{}
+		l.last = map[string]*place{}
 	}
-	previous, finished := l.last[key], make(chan struct{})
-	l.last[key] = finished
+	p := newPlace(l.last[key])
+	l.last[key] = p
 	l.Go(func() {
-		if previous != nil {
-			<-previous
-		}
-		job()
-		close(finished)
+		job(p)
+		p.finish()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.last[key] == finished {
+		if l.last[key] == p {
 			delete(l.last, key)
 		}
 	})

@@ -37,7 +37,8 @@ func (s *subscription) read(ctx context.Context, c *consumer, delivery amqp091.D
 	}
 	received := time.Now()
 	s.noteWaiting(&delivery)
-	s.rereading.enqueue(s.headerKey(delivery), func() {
+	s.rereading.enqueue(s.headerKey(delivery), func(p *place) {
+		p.awaitEarlier()
 		if err == nil {
 			err = s.dispatch(ctx, c, delivery)
 		}
@@ -63,7 +64,7 @@ func (s *subscription) dispatch(ctx context.Context, c *consumer, delivery amqp0
 		sample := delivery
 		s.sample = &sample
 	}
-	s.handling.enqueue(key, func() { s.handle(context.WithValue(ctx, orderKey{}, key), c, delivery, msg) })
+	s.handling.enqueue(key, func(p *place) { s.handle(context.WithValue(ctx, orderKey{}, key), c, delivery, msg, p) })
 	return nil
 }
 

@@ -130,16 +130,21 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 
 // handle gives the message to the handler until it acks. Returning it to the queue would let later messages overtake it. After the
 // channel has closed, RabbitMQ redelivers the message.
-func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message) {
-	for ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg) {
-		pause(ctx, resendPause)
+func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, p *place) {
+	for t := p.awaitTurn(); ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg, t); t = p.awaitTurn() {
+		if !t.isPostponed.Load() {
+			p.hasFailed.Store(true)
+			p.awaitEarlier()
+			pause(ctx, resendPause)
+		}
 	}
 }
 
-// try reports whether RabbitMQ has the answer of the handler.  Messages that may be to blame for a crash run one at a time, in
+// try reports whether RabbitMQ has the answer of the handler. Messages that may be to blame for a crash run one at a time, in
 // random order. Half of the other keys go on before the next crash.
-func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message) bool {
+func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, t *turn) bool {
 	if failures(delivery) >= suspicious {
+		t.awaitEarlier()
 		pause(ctx, rand.N(resendPause)) //nolint:gosec // not a secret
 		s.suspect.Lock()
 		admitNext := sync.OnceFunc(s.suspect.Unlock)
@@ -147,28 +152,34 @@ func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.De
 		defer time.AfterFunc(maxSuspectTime, admitNext).Stop()
 	}
 	// Each attempt gets a copy, because handlers may change their message.
-	attempt := msg.Copy()
-	attempt.Payload = bytes.Clone(msg.Payload)
+	t.msg = msg.Copy()
+	t.msg.Payload = bytes.Clone(msg.Payload)
 	var isKept atomic.Bool
-	acked := s.attempt(context.WithValue(ctx, keepKey{}, func() { isKept.Store(true) }), c, attempt)
-	isFinal := acked || ctx.Err() == nil && s.config.Consume.NoRequeueOnNack && !isKept.Load()
-	if isFinal {
-		c.settle(delivery, acked)
+	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, t), keepKey{}, func() { isKept.Store(true) }), c, t.msg)
+	if !acked && (!s.config.Consume.NoRequeueOnNack || isKept.Load() || t.isPostponed.Load()) {
+		return false
 	}
-	return isFinal
+	// A rejected message must not become a dead letter before an earlier one.
+	if !acked {
+		if t.awaitEarlier(); ctx.Err() != nil {
+			return false
+		}
+	}
+	c.settle(delivery, acked)
+	return true
 }
 
 // attempt reports whether the handler has acked the message. It waits for a free slot.
 func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Message) (acked bool) {
 	ctx, cancel := context.WithCancel(ctx)
-	place := &slot{
+	own := &slot{
 		release:      s.takeSlot(ctx),
 		take:         func() func() { return s.takeSlot(ctx) },
 		countLenders: func(change int64) { s.lenders.Add(change) },
 	}
-	defer place.end()
+	defer own.end()
 	defer cancel()
-	msg.SetContext(place.offer(ctx))
+	msg.SetContext(own.offer(ctx))
 	if ctx.Err() != nil || c.channel.IsClosed() {
 		return false
 	}

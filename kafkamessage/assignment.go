@@ -27,6 +27,8 @@ type assignment struct {
 	share    *share
 	finished chan result
 	lent     chan struct{}
+	// invited gets the key of each event that invites the next.
+	invited chan string
 	// keyed is not nil while an event waits for the Unmarshaler to find its key.
 	keyed chan *event
 	// idleAt is the checkpoint's offset of a second ago.
@@ -55,7 +57,8 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 		share:  newShare(&m.slots, m.ticket),
 		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
 		// The channel has room for all results, because it has no reader after the session.
-		finished: make(chan result, events.limit+lendersPerSlot*m.n),
+		finished: make(chan result, events.limit+(lendersPerSlot+earlyPerSlot)*m.n),
+		invited:  make(chan string, m.n),
 		lent:     make(chan struct{}, 1),
 	}
 	if err := a.begin(); err != nil {
@@ -95,6 +98,8 @@ func (a *assignment) consume() error {
 		case e := <-a.keyed:
 			a.keyed = nil
 			a.start(a.events.add(e))
+		case key := <-a.invited:
+			a.start(a.events.next(key))
 		case <-a.lent:
 		case <-second.C:
 			a.share.review()
@@ -139,7 +144,8 @@ func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
 	}
 	if len(attempt.key) == 0 {
 		a.warnKeyless.Do(func() {
-			a.logger.Info("kafkamessage: events without an ordering key are processed one by one; set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
+			a.logger.Info("kafkamessage: events without an ordering key are processed one by one, except by AddOrderedBatchHandler; "+
+				"for other handlers, set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
 	a.start(a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))

@@ -20,6 +20,9 @@ const (
 	// waits for a slot.
 	maxPausing = 96
 
+	// earlyPerSlot bounds the invited events, for each one that handlers get at once. Three batches are under way at a time.
+	earlyPerSlot = 4
+
 	// maxUnfinished counts events from the first one that is not finished.
 	maxUnfinished = 10_000
 
@@ -38,8 +41,10 @@ type partition struct {
 	limit int
 	// lenders counts the events that have lent their slot, which raise the limit. Any goroutine may change it.
 	lenders atomic.Int64
-	// inProgress maps the key of each event in progress to the events that wait for it.
-	inProgress map[string][]*event
+	// inProgress has the keys of the events in progress.
+	inProgress map[string]*lane
+	// early counts the events in progress beyond one for each key.
+	early int
 	// waitingBytes is the size of the events that wait for their key.
 	waitingBytes int
 	// unfinished has all events from the first unfinished one on, in order. Their offsets may have gaps.
@@ -51,12 +56,20 @@ type partition struct {
 	checkpoint *checkpoint
 }
 
+// lane has the unfinished events of one key.
+type lane struct {
+	started int
+	waiting []*event
+	last    *place
+}
+
 type event struct {
 	// The message is nil once the event is finished.
 	*sarama.ConsumerMessage
 	key    string
 	offset int64
 	size   int
+	place  *place
 	// first serves the first attempt if the event is already decoded.
 	first *decoded
 }
@@ -67,7 +80,7 @@ func newPartition(n int, saved *checkpoint) *partition {
 	if n > 1 {
 		limit = n + min(3*n, maxPausing)
 	}
-	return &partition{n: n, limit: limit, checkpoint: saved, inProgress: make(map[string][]*event)}
+	return &partition{n: n, limit: limit, checkpoint: saved, inProgress: make(map[string]*lane)}
 }
 
 // hasRoom reports whether to add another event.
@@ -97,7 +110,7 @@ func (p *partition) skip(offset int64) bool {
 	return true
 }
 
-// add returns the event if it may start now. Otherwise, end returns it later.
+// add returns the event if it may start now. Otherwise, next returns it later.
 func (p *partition) add(e *event) *event {
 	e.offset, e.size = e.Offset, size(e)
 	if len(p.unfinished) == 0 {
@@ -106,33 +119,52 @@ func (p *partition) add(e *event) *event {
 	p.unfinished = append(p.unfinished, e)
 	p.last = e.offset
 	p.advance()
-	queue, isBusy := p.inProgress[e.key]
-	if !isBusy {
-		p.inProgress[e.key] = nil
+	l := p.inProgress[e.key]
+	if l == nil {
+		e.place = newPlace(nil)
+		p.inProgress[e.key] = &lane{started: 1, last: e.place}
 		p.startedBytes += e.size
 		return e
 	}
-	e.ConsumerMessage = detach(e.ConsumerMessage)
+	e.ConsumerMessage, e.place = detach(e.ConsumerMessage), newPlace(l.last)
 	p.waitingBytes += e.size
-	p.inProgress[e.key] = append(queue, e)
-	return nil
+	l.waiting, l.last = append(l.waiting, e), e.place
+	return p.next(e.key)
 }
 
-// end returns the next event with the same key, which may start now.
+// next returns the first event that waits with the key, if it may start now.
+func (p *partition) next(key string) *event {
+	l := p.inProgress[key]
+	if l == nil || len(l.waiting) == 0 {
+		return nil
+	}
+	e := l.waiting[0]
+	if l.started > 0 {
+		if isInvited := len(e.place.earlier.invitation) > 0; !isInvited || p.early >= earlyPerSlot*p.n || p.startedBytes >= maxStarted {
+			return nil
+		}
+		p.early++
+	}
+	l.started, l.waiting = l.started+1, l.waiting[1:]
+	p.waitingBytes -= e.size
+	p.startedBytes += e.size
+	return e
+}
+
+// end returns the next event with the same key, if it may start now.
 func (p *partition) end(e *event, succeeded bool) (next *event) {
 	p.startedBytes -= e.size
-	queue := p.inProgress[e.key]
-	if len(queue) == 0 {
+	l := p.inProgress[e.key]
+	if l.started--; l.started > 0 {
+		p.early--
+	} else if len(l.waiting) == 0 {
 		delete(p.inProgress, e.key)
-	} else {
-		next, p.inProgress[e.key] = queue[0], queue[1:]
-		p.waitingBytes -= next.size
-		p.startedBytes += next.size
 	}
+	next = p.next(e.key)
 	if !succeeded {
 		return next
 	}
-	e.ConsumerMessage, e.first = nil, nil
+	e.ConsumerMessage, e.first, e.place = nil, nil, nil
 	p.checkpoint.finish(e.offset)
 	for len(p.unfinished) > 0 && p.unfinished[0].ConsumerMessage == nil {
 		p.unfinished = p.unfinished[1:]
@@ -157,8 +189,8 @@ func (p *partition) advance() {
 
 // stop forgets the events that have not started.
 func (p *partition) stop() {
-	for key := range p.inProgress {
-		p.inProgress[key] = nil
+	for _, l := range p.inProgress {
+		l.waiting = nil
 	}
 }
 

@@ -58,7 +58,7 @@ func TestBatch(t *testing.T) {
 
 		require.Equal(t, "ack ack nack ack ack", replies(msgs))
 		require.Equal(t, []string{"lone", "old", "reused", "next", "a", "b"}, b.mem.Effects())
-		require.ElementsMatch(t, []string{"processed in 2", "duplicate in 5"}, b.attempts("a"))
+		require.ElementsMatch(t, []string{"processed in 2", "duplicate in 4"}, b.attempts("a"))
 		require.Equal(t, []string{"processed in 2", "duplicate in 5"}, b.attempts("old"))
 		require.Equal(t, []string{"processed in 2", "conflict in 5"}, b.attempts("reused"))
 	})

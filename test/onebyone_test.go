@@ -53,11 +53,11 @@ func TestEventsOneByOne(t *testing.T) {
 		reason   string
 	}{
 		"Subscriber":   {false, step, "its subscriber delivers too few at once"},
-		"OneKey":       {true, step, "give them different ordering keys"},
+		"OneKey":       {true, step, "use AddOrderedBatchHandler"},
 		"NotAtLowRate": {true, 10 * step, ""},
 	} {
 		inBubble(t, "BecauseTheyNeverMeet/"+name, func(t *testing.T) {
-			b, s := setupBatching(t), &slots{}
+			b, s := setupBatching(t), &slots{lent: make(map[string]bool)}
 
 			for i := range 350 {
 				msg := order(fmt.Sprint(i))

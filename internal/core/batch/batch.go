@@ -21,6 +21,7 @@ import (
 // Runner has what the batches of one middleware share. Its fields never change.
 type Runner struct {
 	Store   Store
+	Events  *event.Reader
 	Turns   *wait.Turns
 	Logger  watermill.LoggerAdapter
 	Outages *progress.Outages
@@ -46,14 +47,14 @@ type Member struct {
 	Parker    *parked.Parker
 
 	slot   inbound.Slot
+	place  *place
 	result Result
 	// failures counts toward [limits.MaxFailedParts].
 	failures int
 	verdict  verdict
 	// released is done when the batch no longer uses the member.
-	released sync.WaitGroup
-	// onAttempted lets the batch go on, if that waits for the member's own attempt.
-	onAttempted func()
+	released     sync.WaitGroup
+	afterAttempt []func()
 }
 
 // verdict is how a member leaves its batch.
@@ -65,6 +66,8 @@ const (
 	finished
 	// alone means that the member makes an attempt of its own.
 	alone
+	// blocked means that it waits for an earlier event of its ordering key, and then joins another batch.
+	blocked
 	// onlyMember means that it has met no other event. Its attempt takes the place of the batch, while the next one gathers.
 	onlyMember
 )
@@ -83,7 +86,7 @@ type Result struct {
 	// Committed is the context in which the handler has processed the event.
 	Committed *handlerctx.Context
 	Duplicate *event.Record
-	// Err is the error of a handler that has committed by itself and then failed. Another attempt would repeat its writes.
+	// Err rules out an attempt. Either the handler has committed by itself and then failed, or the event needs [Postpone].
 	Err error
 	// Doubt is nil unless COMMIT got no answer.
 	Doubt *transaction.Doubt
@@ -92,40 +95,59 @@ type Result struct {
 	Took event.Durations
 }
 
-// Try returns when a batch has settled the event, or when the event may make an attempt of its own. The caller must call leave after that.
-func (r *Runner) Try(h *Handler, m *Member) (_ Result, leave func()) {
-	m.result, m.slot, m.onAttempted = Result{Size: 1}, inbound.SlotOf(m.Deadlines.Ctx), func() {}
+// Try returns when a batch has settled the event, or when the event may make an attempt of its own. The caller must call
+// [Member.Attempted] in either case.
+func (r *Runner) Try(h *Handler, m *Member) Result {
+	ctx, hasTried := m.Deadlines.Ctx, m.Arrival.HasTriedBatch.Swap(true)
+	m.result, m.slot, m.place = Result{Size: 1}, inbound.SlotOf(ctx), placeOf(ctx)
 	// A running handler may have published the message in memory. It may wait for the message, and hold what a batch needs.
-	hasTried := m.Arrival.HasTriedBatch.Swap(true)
-	if handlerctx.From(m.Deadlines.Ctx).IsRunning() {
-		return m.result, m.onAttempted
+	if handlerctx.From(ctx).IsRunning() {
+		return m.result
 	}
 	// An event that has failed or was parked is likely to break a batch.
 	if !hasTried && !m.Parker.IsRetry() && !h.isUnsupported.Load() {
 		r.join(h, m)
+		for m.verdict == blocked && m.place.await(ctx, m.place.earlier.rejoined) {
+			r.join(h, m)
+		}
 	}
 	if m.result.Committed != nil || m.result.Err != nil {
-		return m.result, m.onAttempted
+		return m.result
+	}
+	if !m.place.await(ctx, nil) {
+		return Result{Err: errEarly}
 	}
 	// The batch may have admitted the event, but parking must judge it by its own attempt.
 	m.Parker.NewAttempt()
-	if m.result.Duplicate != nil || m.verdict == onlyMember {
-		return m.result, m.onAttempted
+	if m.result.Duplicate == nil {
+		m.slot.TakeBack()
+		r.awaitRoom(h, m)
 	}
-	m.slot.TakeBack()
-	done := r.awaitRoom(h, m)
-	return m.result, func() { done(); m.onAttempted() }
+	return m.result
+}
+
+// Attempted lets those go on who wait for the member's attempt. The outcome is empty after a failure.
+func (m *Member) Attempted(outcome event.Outcome) {
+	if outcome == event.Processed || outcome == event.Duplicate {
+		m.place.settle()
+	}
+	for _, do := range m.afterAttempt {
+		do()
+	}
 }
 
 // join returns when the member has a verdict.
 func (r *Runner) join(h *Handler, m *Member) {
+	isAgain := m.verdict == blocked
+	m.verdict = undecided
 	m.released.Add(1)
 	b, isFirst := h.queue.join(m)
+	m.place.joined(m.Msg, isAgain)
 	if isFirst {
 		probeOf(m.Deadlines.Ctx).await(&h.queue, b)
 		members := h.queue.begin(b)
-		if len(members) == 1 {
-			m.verdict, m.onAttempted = onlyMember, func() { r.end(h, b, members) }
+		if len(members) == 1 && m.place.isFirst() {
+			m.verdict, m.afterAttempt = onlyMember, []func(){func() { r.end(h, b, members) }}
 			return
 		}
 		go r.lead(h, b, members)
@@ -135,28 +157,22 @@ func (r *Runner) join(h *Handler, m *Member) {
 
 // awaitRoom bounds the single attempts of a handler. It has hundreds of events at once, and batches and other handlers would queue behind
 // them for a connection.
-func (r *Runner) awaitRoom(h *Handler, m *Member) (done func()) {
+func (r *Runner) awaitRoom(h *Handler, m *Member) {
 	// Without batches, the handler is an ordinary one, whose events may wait for different databases.
-	if h.isUnsupported.Load() {
-		return func() {}
+	if h.isUnsupported.Load() || m.verdict == onlyMember {
+		return
 	}
 	h.makeSingles.Do(func() { h.singles = make(chan struct{}, min(max(r.MaxTransactions-1, 1), limits.MaxSingleAttempts)) })
 	select {
 	case h.singles <- struct{}{}:
-		return func() { <-h.singles }
+		m.afterAttempt = append(m.afterAttempt, func() { <-h.singles })
 	case <-m.Deadlines.Ctx.Done():
-		return func() {}
 	}
 }
 
-// end wakes the next batch, and logs once if batches do not form.
+// end wakes the next batch, and logs once if batches stay small.
 func (r *Runner) end(h *Handler, b *batch, members []*Member) {
-	if areKeptApart := h.queue.end(b, len(members)); !areKeptApart {
-		return
+	if advice := h.queue.end(b, members); advice != "" {
+		r.Logger.Info(advice, watermill.LogFields{"handler": h.name, "subscriber": members[0].Claim.SubscriberID})
 	}
-	advice := "give them different ordering keys, and let the subscriber deliver many at once; see docs/guides/batches.md"
-	if members[0].slot == nil {
-		advice = "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
-	}
-	r.Logger.Info(oneByOne+advice, watermill.LogFields{"handler": h.name, "subscriber": members[0].Claim.SubscriberID})
 }

@@ -18,6 +18,9 @@ const oneByOne = "idempotency: the batch handler gets its events one by one; "
 
 // Handler is a function of AddBatchHandler, with the events that wait for it.
 type Handler struct {
+	// IsOrdered lets a batch have several events of one ordering key.
+	IsOrdered bool
+
 	name   string
 	handle func(msgs []*message.Message) error
 	// routerLogger gets the line about a missing middleware. It is nil for the default.
@@ -71,7 +74,11 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 		growStack(0)
 		// An outer Retry may call again.
 		if HandlerOf(msg.Context()) != h {
-			msg.SetContext(&handlerContext{msg.Context(), h})
+			c := &handlerContext{Context: msg.Context(), handler: h}
+			if h.IsOrdered {
+				c.place = newPlace(inbound.Received(c))
+			}
+			msg.SetContext(c)
 		}
 		return next(msg)
 	}
@@ -89,6 +96,7 @@ func growStack(i int) byte {
 type handlerContext struct {
 	context.Context //nolint:containedctx // It is a context itself.
 	handler         *Handler
+	place           *place
 }
 
 type handlerKey struct{}
@@ -103,9 +111,16 @@ func (c *handlerContext) Value(key any) any {
 
 // HandlerOf returns nil unless the message with that context is for a batch handler.
 func HandlerOf(ctx context.Context) *Handler {
+	if c := contextOf(ctx); c != nil {
+		return c.handler
+	}
+	return nil
+}
+
+func contextOf(ctx context.Context) *handlerContext {
 	// An in-memory broker may pass on the context of the handler that published the message.
 	if c, ok := ctx.Value(handlerKey{}).(*handlerContext); ok && inbound.IsSameArrival(c.Context, ctx) {
-		return c.handler
+		return c
 	}
 	return nil
 }

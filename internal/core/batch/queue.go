@@ -18,7 +18,7 @@ type queue struct {
 	last *batch
 	// running counts the batches that have begun and not ended.
 	running int
-	lone    loneEvents
+	small   smallBatches
 }
 
 // batch is begun by its first member.
@@ -81,15 +81,15 @@ func (q *queue) begin(b *batch) (members []*Member) {
 	return members
 }
 
-// end wakes the next batch. It returns the result of [loneEvents.count].
-func (q *queue) end(b *batch, events int) (areKeptApart bool) {
+// end wakes the next batch. It returns the result of [smallBatches.count].
+func (q *queue) end(b *batch, members []*Member) (advice string) {
 	q.mu.Lock()
 	q.running--
-	areKeptApart = q.lone.count(b, events)
+	advice = q.small.count(b, members)
 	q.mu.Unlock()
 	// The scheduler prefers the goroutine that was woken last, and the database is idle until that one runs.
 	b.letNextBegin()
-	return areKeptApart
+	return advice
 }
 
 func size(msg *message.Message) int {

@@ -22,7 +22,10 @@ type unsupportedError struct{ error }
 type round struct {
 	members []*Member
 	// fresh has those that the handler gets. The others are duplicates, or copies of a fresh one.
-	fresh []*Member
+	fresh  []*Member
+	commit *commit
+	// reliesOn has the commits under way that have earlier events of the members.
+	reliesOn []*commit
 }
 
 // run claims the events and calls the handler. If some events must leave, it begins again with the others.
@@ -31,7 +34,7 @@ func (r *Runner) run(h *Handler, members []*Member, letNextBegin func()) (err er
 	for ; len(members) > 0 && err == nil; members = without(members, hasVerdict) {
 		if next := newRound(members); len(next.fresh) > 0 {
 			err = r.transact(h, next, letNextBegin)
-		} else {
+		} else if next.awaitEarlier() {
 			next.finish()
 		}
 	}
@@ -40,13 +43,16 @@ func (r *Runner) run(h *Handler, members []*Member, letNextBegin func()) (err er
 
 // newRound gives a verdict to the members that it leaves out.
 func newRound(members []*Member) *round {
-	next := &round{members: make([]*Member, 0, len(members)), fresh: make([]*Member, 0, len(members))}
+	next := &round{members: make([]*Member, 0, len(members)), fresh: make([]*Member, 0, len(members)), commit: &commit{ended: make(chan struct{})}}
 	originals := make(map[string]*Member, len(members))
 	for _, m := range members {
 		original := originals[m.Claim.EventID]
 		switch {
 		case isRecalled(m), original != nil && !bytes.Equal(original.Claim.Fingerprint, m.Claim.Fingerprint):
 			m.verdict = alone
+			continue
+		case !m.place.enter(next):
+			m.verdict = blocked
 			continue
 		case original == nil && m.result.Duplicate == nil:
 			originals[m.Claim.EventID] = m
@@ -59,6 +65,7 @@ func newRound(members []*Member) *round {
 
 // transact runs one transaction, within the time that the first event has.
 func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err error) {
+	defer close(this.commit.ended)
 	first := this.fresh[0]
 	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
 	defer cancel()
@@ -83,7 +90,7 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 	w := r.newWork(ctx, h, tx, this.fresh)
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
 	if tx.IsReadCommitted() {
-		w.beforeCommit = letNextBegin
+		w.beforeCommit = func() { this.commit.isUnderWay.Store(true); letNextBegin() }
 	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
 	for i, m := range this.fresh {
@@ -116,6 +123,9 @@ func (r *round) admit(ctx context.Context, tx transaction.Tx) (areAdmitted bool)
 			_ = transaction.Rollback(ctx, tx)
 		}
 	}()
+	if !r.awaitEarlier() {
+		return false
+	}
 	for _, m := range r.fresh {
 		// The claim was free, so no earlier transaction has committed.
 		m.result.Doubt = nil
@@ -141,6 +151,10 @@ func (r *round) finish() {
 			timeout = max(timeout/4, limits.CleanupTimeout/time.Duration(len(r.members)))
 		}
 	}
+	for _, m := range r.members {
+		m.place.settle()
+	}
+	r.commit.hasSucceeded = true
 }
 
 // isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.
@@ -177,6 +191,10 @@ func (r *Runner) noteDuplicates(members []*Member, records []*event.Record, took
 	for _, m := range members {
 		if record := byID[m.Claim.EventID]; record != nil && m.result.Duplicate == nil {
 			m.result, err = Result{Duplicate: record, Doubt: m.result.Doubt, Size: len(members), Took: took}, nil
+			// A conflict fails in its own delivery, and later events of its ordering key wait for that.
+			if r.Events.CheckConflict(m.Msg, m.Claim.Fingerprint, record) != nil {
+				m.verdict = alone
+			}
 		}
 	}
 	return err

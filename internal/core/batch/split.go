@@ -55,7 +55,7 @@ func (b *batch) lendSlots(members []*Member) (await func()) {
 
 // tryPart gives each member a verdict, unless it returns an error.
 func (r *Runner) tryPart(h *Handler, part []*Member, letNextBegin func()) error {
-	if len(part) == 1 {
+	if len(part) == 1 && part[0].place.isFirst() {
 		part[0].verdict = alone
 		return nil
 	}
@@ -101,8 +101,8 @@ func (b *batch) release(members []*Member) (open []*Member) {
 			open = append(open, m)
 			continue
 		}
-		if m.verdict == alone {
-			m.onAttempted = func() { attempted <- struct{}{} }
+		if m.verdict == alone && m.place.isFirst() {
+			m.afterAttempt = []func(){func() { attempted <- struct{}{} }}
 			singles++
 		}
 		m.released.Done()

@@ -119,6 +119,7 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 	var cancel context.CancelFunc
 	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Tracer)
 	defer cancel()
+	defer batch.Leave(d.Ctx)
 	d.watch.Outages, d.watch.Subject = r.Outages, d
 	// A nested handler sees the ticket of its caller.
 	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
@@ -192,8 +193,9 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		return nil, fault.Database, err
 	}
 	if h := batch.HandlerOf(d.msg.Context()); h != nil && d.Batches != nil {
-		got, leave := d.Batches.Try(h, &batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker})
-		defer leave()
+		member := &batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker}
+		got := d.Batches.Try(h, member)
+		defer func() { member.Attempted(d.result.Outcome) }()
 		d.result.BatchSize, d.watch.Took, d.doubt = got.Size, got.Took, cmp.Or(got.Doubt, d.doubt)
 		switch {
 		case got.Committed != nil:

@@ -9,6 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -43,6 +44,9 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 
 // afterFailure does what the policy says. It waits for another attempt, or ends the delivery and returns the error for outer middleware.
 func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ error) {
+	if batch.Postpone(d.Ctx, err) {
+		return false, nil
+	}
 	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
 	d.result.IsDeadlock = d.result.IsDeadlock || isSlowDeadlock
 	took := d.watch.Took

@@ -3,6 +3,8 @@ package inbound
 import (
 	"context"
 	"errors"
+
+	"github.com/ThreeDotsLabs/watermill/message"
 )
 
 // Packages kafkamessage and amqpmessage do not import the root, so that their versions stay independent. This file has the contexts that they
@@ -53,4 +55,25 @@ func (s Slot) TakeBack() {
 	if s != nil {
 		go s(true)
 	}
+}
+
+// Line is a subscriber's queue of the messages with one ordering key, as one delivery sees it.
+type Line interface {
+	// Invite lets the subscriber deliver the next message before this one is acked. It does nothing unless msg is the subscriber's own.
+	Invite(msg *message.Message, token any)
+	// Token returns what the previous message has passed to Invite. It returns nil only if all earlier messages are finished.
+	Token() any
+	// Postpone says that the following nack is not a failure. The subscriber delivers the message again in its turn, without the broker.
+	Postpone()
+	// Length returns how many messages of the ordering key the subscriber has.
+	Length() int
+}
+
+// Line returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey. The arrival may be nil.
+func (a *Arrival) Line() Line {
+	if a == nil {
+		return nil
+	}
+	line, _ := a.Ctx.Value(struct{ IdempotencyLine bool }{}).(Line)
+	return line
 }

@@ -99,8 +99,10 @@ const (
 	// MaxLendingBatches is how many running batches make room for further messages. One commits while the next begins. Without a
 	// bound, a slow database would get another batch each second.
 	MaxLendingBatches = 2
-	// ManyAlone is how many events in a row keep a batch handler busy one by one, before that is logged. Events that arrive at random
-	// times would form a batch long before.
+	// SmallBatch is the size up to which the transaction costs about as much as its events.
+	SmallBatch = 32
+	// ManyAlone is how many lone events or small batches in a row keep a handler busy before that is logged. Events that arrive at
+	// random times would form a batch long before.
 	ManyAlone = 100
 )
 

@@ -1,0 +1,102 @@
+package kafkamessage
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// lineKey finds a [turn]. The type is unnamed, because this module and the middleware's do not import each other.
+type lineKey = struct{ IdempotencyLine bool }
+
+// place is the position of a message in the line of its ordering key. The message is delivered when all earlier ones have finished,
+// unless an ordered batch handler invites it before. The middleware keeps the order then.
+type place struct {
+	// earlier is nil once all earlier messages have finished.
+	earlier *place
+	// length counts the unfinished messages of the line.
+	length *atomic.Int64
+	// invitation has the token for the next message, until that takes it.
+	invitation chan any
+	finished   chan struct{}
+	// hasFailed keeps a message that fails again and again from inviting others each time.
+	hasFailed atomic.Bool
+}
+
+// newPlace takes nil for the first message of a line.
+func newPlace(earlier *place) *place {
+	p := &place{earlier: earlier, invitation: make(chan any, 1), finished: make(chan struct{})}
+	if earlier != nil {
+		p.length = earlier.length
+	} else {
+		p.length = new(atomic.Int64)
+	}
+	p.length.Add(1)
+	return p
+}
+
+// awaitTurn waits until the message may be delivered, or until ctx ends.
+func (p *place) awaitTurn(ctx context.Context) *turn {
+	t := &turn{place: p}
+	if p.earlier != nil {
+		select {
+		case t.token = <-p.earlier.invitation:
+		case <-p.earlier.finished:
+		case <-ctx.Done():
+		}
+	}
+	return t
+}
+
+// awaitEarlier waits until all earlier messages have finished, or until ctx ends. No message of the line may be delivered after that end.
+func (p *place) awaitEarlier(ctx context.Context) {
+	if p.earlier != nil {
+		select {
+		case <-p.earlier.finished:
+		case <-ctx.Done():
+		}
+		p.earlier = nil
+	}
+}
+
+// finish lets the next message go on.
+func (p *place) finish(ctx context.Context) {
+	p.awaitEarlier(ctx)
+	p.length.Add(-1)
+	close(p.finished)
+}
+
+// turn is one delivery of a message. The middleware calls its exported methods, and documents them as inbound.Line.
+type turn struct {
+	*place
+	msg   *message.Message
+	token any
+	// onInvite may be nil.
+	onInvite    func()
+	isPostponed atomic.Bool
+}
+
+// Token implements inbound.Line.
+func (t *turn) Token() any { return t.token }
+
+// Length implements inbound.Line.
+func (t *turn) Length() int { return int(t.length.Load()) }
+
+// Postpone implements inbound.Line.
+func (t *turn) Postpone() { t.isPostponed.Store(true) }
+
+// Invite implements inbound.Line.
+func (t *turn) Invite(msg *message.Message, token any) {
+	if msg != t.msg || t.hasFailed.Load() {
+		return
+	}
+	// If the token of an earlier turn is still there, the middleware postpones the next message once more.
+	select {
+	case t.invitation <- token:
+	default:
+	}
+	if t.onInvite != nil {
+		t.onInvite()
+	}
+}
