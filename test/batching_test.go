@@ -106,26 +106,28 @@ func (b *batching) middleware(t *testing.T, store idempotency.Store, opts ...ide
 }
 
 func (b *batching) add(name string) {
-	idempotency.AddBatchHandler(b.Router, name, "orders", b.in, func(msgs []*message.Message) error {
-		ids := eventIDs(msgs)
-		b.mu.Lock()
-		b.calls = append(b.calls, strings.Join(ids, " "))
-		b.mu.Unlock()
-		for i, msg := range msgs {
-			tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context())
-			if err != nil {
-				return err
-			}
-			if err := tx.Write(ids[i]); err != nil {
-				return err
-			}
+	idempotency.AddBatchHandler(b.Router, name, "orders", b.in, b.handle)
+}
+
+func (b *batching) handle(msgs []*message.Message) error {
+	ids := eventIDs(msgs)
+	b.mu.Lock()
+	b.calls = append(b.calls, strings.Join(ids, " "))
+	b.mu.Unlock()
+	for i, msg := range msgs {
+		tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context())
+		if err != nil {
+			return err
 		}
-		<-time.After(step)
-		if b.then == nil {
-			return nil
+		if err := tx.Write(ids[i]); err != nil {
+			return err
 		}
-		return b.then(msgs)
-	})
+	}
+	<-time.After(step)
+	if b.then == nil {
+		return nil
+	}
+	return b.then(msgs)
 }
 
 func eventIDs(msgs []*message.Message) []string {

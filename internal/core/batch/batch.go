@@ -106,15 +106,19 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	}
 	// An event that has failed or was parked is likely to break a batch.
 	if !hasTried && !m.Parker.IsRetry() && !h.isUnsupported.Load() {
-		r.join(h, m)
-		for m.verdict == blocked && m.place.await(ctx, m.place.earlier.rejoined) {
-			r.join(h, m)
+		r.join(h, m, func() { m.place.invite(m.Msg) })
+	}
+	for m.verdict == blocked {
+		fetchLater, ok := m.place.awaitRejoin(ctx)
+		if !ok {
+			return Result{Err: errEarly}
 		}
+		r.join(h, m, fetchLater)
 	}
 	if m.result.Committed != nil || m.result.Err != nil {
 		return m.result
 	}
-	if !m.place.await(ctx, nil) {
+	if !m.place.await(ctx) {
 		return Result{Err: errEarly}
 	}
 	// The batch may have admitted the event, but parking must judge it by its own attempt.
@@ -137,12 +141,11 @@ func (m *Member) Attempted(outcome event.Outcome) {
 }
 
 // join returns when the member has a verdict.
-func (r *Runner) join(h *Handler, m *Member) {
-	isAgain := m.verdict == blocked
+func (r *Runner) join(h *Handler, m *Member, onJoined func()) {
 	m.verdict = undecided
 	m.released.Add(1)
 	b, isFirst := h.queue.join(m)
-	m.place.joined(m.Msg, isAgain)
+	onJoined()
 	if isFirst {
 		probeOf(m.Deadlines.Ctx).await(&h.queue, b)
 		members := h.queue.begin(b)

@@ -27,7 +27,7 @@ var errEarly = errors.New("an earlier event with the same ordering key is not se
 func Postpone(ctx context.Context, err error) bool {
 	p := placeOf(ctx)
 	// The redelivery of a half-done event would be hidden as a duplicate.
-	if !errors.Is(err, errEarly) && p.await(ctx, nil) || errors.Is(err, fault.ErrHalfDone) {
+	if !errors.Is(err, errEarly) && p.await(ctx) || errors.Is(err, fault.ErrHalfDone) {
 		return false
 	}
 	p.line.Postpone()
@@ -64,8 +64,8 @@ type place struct {
 type link struct {
 	// commit is that of the last round that had the event.
 	commit atomic.Pointer[commit]
-	// rejoined gets an element when the event joins a further batch.
-	rejoined chan struct{}
+	// rejoined calls the next event into a further batch. The last event to follow closes the channel that they pass on.
+	rejoined chan chan struct{}
 	// ended is closed when the event is settled, or when the next one must not wait any longer.
 	ended     chan struct{}
 	endOnce   sync.Once
@@ -88,7 +88,7 @@ func newPlace(arrival *inbound.Arrival) *place {
 	if line == nil {
 		return nil
 	}
-	p := &place{line: line, arrival: arrival, own: &link{rejoined: make(chan struct{}, 1), ended: make(chan struct{})}}
+	p := &place{line: line, arrival: arrival, own: &link{rejoined: make(chan chan struct{}), ended: make(chan struct{})}}
 	if p.earlier, _ = line.Token().(*link); p.isFirst() {
 		p.own.isJammed = new(atomic.Bool)
 	} else {
@@ -108,17 +108,10 @@ func placeOf(ctx context.Context) *place {
 // isFirst reports whether all earlier events are settled.
 func (p *place) isFirst() bool { return p == nil || p.earlier == nil || p.earlier.isSettled.Load() }
 
-// joined lets the next event follow into the queue.
-func (p *place) joined(msg *message.Message, isAgain bool) {
-	switch {
-	case p == nil:
-	case isAgain:
-		select {
-		case p.own.rejoined <- struct{}{}:
-		default:
-		}
+// invite asks the subscriber for the next event.
+func (p *place) invite(msg *message.Message) {
 	// Middleware that has replaced the message may have further events in it, which must come first.
-	case msg == p.arrival.Msg && !p.own.isJammed.Load():
+	if p != nil && msg == p.arrival.Msg && !p.own.isJammed.Load() {
 		p.line.Invite(msg, p.own)
 	}
 }
@@ -141,20 +134,42 @@ func (p *place) enter(r *round) bool {
 	return true
 }
 
-// await waits until the event is the first or orElse has an element, and reports whether either has happened.
-func (p *place) await(ctx context.Context, orElse <-chan struct{}) bool {
-	if p.isFirst() {
-		return true
+// await waits until the event is the first. It returns false if the event must go back to the subscriber.
+func (p *place) await(ctx context.Context) bool {
+	if !p.isFirst() {
+		p.stepAside(ctx)
+		select {
+		case <-p.earlier.ended:
+		case <-ctx.Done():
+		}
 	}
-	p.own.isJammed.Store(true)
-	inbound.SlotOf(ctx).Lend()
+	return p.isFirst()
+}
+
+// awaitRejoin is await for a blocked event, which may also follow the earlier one into a further batch. Once it has joined, it calls
+// fetchLater, so that the batch does not begin without the events that wait behind it.
+func (p *place) awaitRejoin(ctx context.Context) (fetchLater func(), ok bool) {
+	p.stepAside(ctx)
+	allJoined := make(chan struct{})
 	select {
-	case <-orElse:
-		return true
+	case allJoined, ok = <-p.earlier.rejoined:
 	case <-p.earlier.ended:
 	case <-ctx.Done():
 	}
-	return p.isFirst()
+	return func() {
+		select {
+		case p.own.rejoined <- allJoined:
+			<-allJoined
+		default:
+			close(allJoined)
+		}
+	}, ok || p.isFirst()
+}
+
+// stepAside leaves the subscriber's capacity to other ordering keys.
+func (p *place) stepAside(ctx context.Context) {
+	p.own.isJammed.Store(true)
+	inbound.SlotOf(ctx).Lend()
 }
 
 // settle notes that the event and all before it have a committed claim or an ack.

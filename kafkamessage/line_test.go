@@ -1,0 +1,69 @@
+package kafkamessage_test
+
+import (
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+)
+
+func TestInvitedEventsComeEarlyAndFinishInOrder(t *testing.T) {
+	t.Parallel()
+	topic := newTopic(t, 1)
+	topic.publish(series(4, "a")...)
+	messages := topic.subscribe(topic.subscriber(8))
+	first := invite(receive(t, messages))
+	second := invite(receive(t, messages))
+	third := receive(t, messages)
+	require.Same(t, second, lineOf(third).Token())
+
+	lineOf(third).Invite(third.Copy(), "a copy invites nothing")
+	third.Ack()
+	lineOf(second).Postpone()
+	second.Nack()
+	first.Nack()
+
+	again := invite(receive(t, messages))
+	require.Equal(t, "a1", again.UUID)
+	topic.publish("z1")
+	require.Equal(t, []string{"z1"}, take(t, 1, messages), "an event that has failed invites no other")
+	require.Equal(t, 4, lineOf(again).Length())
+	again.Ack()
+	require.Equal(t, []string{"a2", "a4"}, take(t, 2, messages))
+	topic.awaitCommitted(5)
+}
+
+func TestInvitedEventsAreBounded(t *testing.T) {
+	t.Parallel()
+	topic := newTopic(t, 1)
+	topic.publish(series(20, "a")...)
+	messages := topic.subscribe(topic.subscriber(2))
+	first := invite(receive(t, messages))
+	for range 4 * 2 {
+		needSlot(invite(receive(t, messages)), false)
+	}
+
+	topic.publish("z1")
+
+	require.Equal(t, []string{"z1"}, take(t, 1, messages))
+	first.Ack()
+	require.Equal(t, []string{"a10"}, take(t, 1, messages))
+}
+
+// line is what the middleware knows of a subscriber's order.
+type line interface {
+	Invite(msg *message.Message, token any)
+	Token() any
+	Postpone()
+	Length() int
+}
+
+func lineOf(msg *message.Message) line {
+	return msg.Context().Value(struct{ IdempotencyLine bool }{}).(line)
+}
+
+// invite uses the message as its token.
+func invite(msg *message.Message) *message.Message {
+	lineOf(msg).Invite(msg, msg)
+	return msg
+}
