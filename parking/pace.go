@@ -20,14 +20,18 @@ type pace struct {
 
 func newPace() *pace { return &pace{passes: make(chan struct{})} }
 
-func (p *pace) note(isSuccess bool) {
+func (p *pace) note(isSuccess, wasPoolFull bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !isSuccess {
 		p.surplus = max(p.surplus-1, 0)
 		return
 	}
-	p.surplus, p.successes, p.lastSuccess = p.surplus+1, p.successes+1, time.Now()
+	// A further worker would only wait, and keep its event from other instances.
+	if !wasPoolFull {
+		p.surplus++
+	}
+	p.successes, p.lastSuccess = p.successes+1, time.Now()
 	if p.successes%successesPerPass == 0 {
 		offer(p.passes, struct{}{})
 	}
@@ -40,12 +44,12 @@ func (p *pace) reset() {
 	p.surplus = 0
 }
 
-// workers returns how many retries may run. They begin with a quarter of the capacity. Each success adds one, and each failure takes
-// one away. So a backlog gets the whole capacity, but events that keep failing slowly leave most of it to the broker.
-func (p *pace) workers(capacity int) int {
+// workers returns how many retries may run. They begin with a quarter of the capacity or the pool. Each success adds one, and each
+// failure takes one away. So a backlog gets the whole capacity, but events that keep failing slowly leave most of it to the broker.
+func (p *pace) workers(capacity, poolSize int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	least, most := max(capacity/4, minWorkers), max(capacity, minWorkers)
+	least, most := max(min(capacity, poolSize)/4, minWorkers), max(capacity, minWorkers)
 	p.surplus = min(p.surplus, most-least)
 	return least + p.surplus
 }

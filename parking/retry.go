@@ -58,7 +58,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 	state, isProcessed := t.outcome()
-	s.pace.note(isProcessed && isAcked)
+	s.pace.note(isProcessed && isAcked, t.wasPoolFull.Load())
 
 	s.log.use(closing, func(timed context.Context) (err error) {
 		switch {
@@ -71,7 +71,8 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 				nextLease = lease
 			}
 			next, err = s.table.Finish(timed, *t.retry, nextLease)
-		case ctx.Err() != nil:
+		// Without Install, an outer timeout can end the wait for a turn. That is not a failure of the event.
+		case ctx.Err() != nil, t.hasMissedTurn.Load():
 			err = s.table.Hold(timed, *t.retry, 0)
 		default:
 			err = s.parkAgain(timed, t, isAcked)

@@ -105,7 +105,7 @@ func (s *scheduler) room() int {
 	if s.isSuspectRunning {
 		return 0
 	}
-	return min(s.sub.pace.workers(s.sub.share.atOnce())-s.running, maxLeased)
+	return min(s.sub.pace.workers(s.sub.share.atOnce(), s.sub.table.Pool().Size)-s.running, maxLeased)
 }
 
 func (s *scheduler) startProbes(ctx context.Context, p *prober) {

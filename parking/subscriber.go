@@ -73,8 +73,12 @@ import (
 // 16 messages at once, the handler gets up to 16 events at once from both sources together. If sub delivers one message at a
 // time, the handler still gets one at a time.
 //
-// Retries begin with a quarter of that capacity. Each success lets one more run at once, and each failure takes one away. So a
-// healthy backlog gets the whole capacity, while events that keep failing leave most of it to the broker's messages.
+// Retries begin with a quarter of that capacity, or of the store's pool if that is smaller. Each success lets one more run at
+// once, and each failure takes one away. So a healthy backlog gets the whole capacity, while events that keep failing leave most
+// of it to the broker's messages.
+//
+// If the pool has three connections or more, the retries of all its handlers together leave one to the broker's messages. Waiting
+// for a connection uses up no retry.
 //
 // # Several instances and crashes
 //

@@ -27,8 +27,9 @@ type subscription struct {
 	out      chan *message.Message
 	log      *sparseLog
 
-	share *share
-	pace  *pace
+	share       *share
+	pace        *pace
+	connections connections
 
 	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
 	lastKey  string
@@ -69,6 +70,9 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 //nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
 	defer s.share.leave()
+	var leavePool func() bool
+	s.connections, leavePool = joinPool(s.table.Pool())
+	defer leavePool()
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
 	ctx, cancel := context.WithCancel(ctx)

@@ -27,6 +27,8 @@ type ticket struct {
 	// sameKeys counts the broker's messages in a row with this ordering key.
 	sameKeys   int
 	hasYielded atomic.Bool
+	// wasPoolFull and hasMissedTurn describe the last attempt of a retry.
+	wasPoolFull, hasMissedTurn atomic.Bool
 	// begun and ended are closed when the middleware first gets the message, and when it first returns.
 	begun, ended chan struct{}
 
@@ -71,8 +73,13 @@ func (t *ticket) Turn(ctx context.Context, subscriberID string) (done func(), er
 	// The subscriber that parked the event would never get it, or may have processed it already.
 	case t.retry != nil && t.retry.SubscriberID != subscriberID:
 		return func() {}, fmt.Errorf("subscriber %q: %w", t.retry.SubscriberID, fault.ErrSharedName)
+	case t.retry == nil:
+		return t.sub.share.take(ctx, false)
 	}
-	return t.sub.share.take(ctx, t.retry != nil)
+	done, wasFull, err := t.sub.connections.take(ctx, t.sub.share)
+	t.wasPoolFull.Store(wasFull)
+	t.hasMissedTurn.Store(err != nil)
+	return done, err
 }
 
 // Gate implements [parked.Ticket].

@@ -33,6 +33,8 @@ type Store interface {
 type Table interface {
 	Operator
 
+	// Pool describes the connections of the store.
+	Pool() Pool
 	// Migrate creates the table.
 	Migrate(ctx context.Context) error
 	// Check fails if consumers cannot use the table.
@@ -75,6 +77,13 @@ const (
 	// ServeTimeout is how long a sign of life counts.
 	ServeTimeout = time.Minute
 )
+
+// Pool is equal for all stores on one pool.
+type Pool struct {
+	ID any
+	// Size is how many events may have a connection at once.
+	Size int
+}
 
 // Name describes a name under which events are parked, or may be.
 type Name struct {

@@ -45,6 +45,9 @@ func New(t *tables.Tables, events conns.Limit) *Table {
 	return p
 }
 
+// Pool implements [parked.Table].
+func (p *Table) Pool() parked.Pool { return parked.Pool{ID: p.events, Size: cap(p.events)} }
+
 // Park implements [parked.Table].
 func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limits parked.Limits) error {
 	a := newArrival(e, f)
