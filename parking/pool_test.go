@@ -89,3 +89,30 @@ func TestWaitForAConnectionUsesUpNoRetryAndNoLease(t *testing.T) {
 		})
 	}
 }
+
+// Each transaction that locks the handler's row raises its revision.
+func TestBacklogDrainsInFewerTurnsThanItHasEvents(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		const backlog = 80
+		s := newShopOn(t, pgtest.Config(t, 6), parking.WithBackoff(time.Second, time.Second))
+		s.leaveDue(ownKeys("order", backlog)...)
+		s.exec("update %s.idempotency_parked set state = 'unavailable'")
+		s.exec("update %s.idempotency_parked_name set revision = 0")
+		s.atOnce = 16
+		// The pause after the commit lets the workers finish at the same time.
+		s.outer = append(s.outer, func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				defer wait.Sleep(t.Context(), 100*time.Millisecond)
+				return next(msg)
+			}
+		})
+
+		s.start(succeed)
+
+		s.awaitParked()
+		var turns int
+		require.NoError(t, s.pool.QueryRow(t.Context(), "select revision from idempotency_parked_name where name = 'ship'").Scan(&turns))
+		require.Less(t, turns, backlog)
+	})
+}

@@ -29,7 +29,7 @@ type scheduler struct {
 type prober struct {
 	// waitingAs is the state in which the events stay if they fail as before.
 	waitingAs parked.State
-	take      func(ctx context.Context, afterGroup string) (*parked.Leased, error)
+	take      func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error)
 
 	running, allowed int
 	// restUntil is when polls allow probes again.
@@ -42,8 +42,8 @@ type prober struct {
 
 func newScheduler(sub *subscription) *scheduler {
 	s := &scheduler{sub: sub, polled: make(chan parked.Backlog, 1), mustServe: make(chan struct{}, 1), finished: make(chan func())}
-	s.outage = prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
-		return sub.table.Probe(ctx, sub.name, afterGroup, lease)
+	s.outage = prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
+		return sub.table.Probe(ctx, sub.name, afterGroup, limit, lease)
 	}}
 	s.release.waitingAs = parked.Retrying
 	s.beginRelease()
@@ -54,8 +54,8 @@ func newScheduler(sub *subscription) *scheduler {
 func (s *scheduler) beginRelease() {
 	began := time.Now()
 	s.release.isDrained = false
-	s.release.take = func(ctx context.Context, afterGroup string) (*parked.Leased, error) {
-		return s.sub.table.ProbeRetrying(ctx, s.sub.name, afterGroup, time.Since(began), lease)
+	s.release.take = func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
+		return s.sub.table.ProbeRetrying(ctx, s.sub.name, afterGroup, limit, time.Since(began), lease)
 	}
 }
 
@@ -73,6 +73,7 @@ func (s *scheduler) run(ctx context.Context) {
 			s.sub.log.use(ctx, func(ctx context.Context) error { return s.sub.table.Serve(ctx, s.sub.name) })
 		case note := <-s.finished:
 			note()
+			s.noteOthers()
 			mayBeDue = true
 		case backlog := <-s.polled:
 			if hadEvents && backlog.Events == 0 {
@@ -100,6 +101,18 @@ func (s *scheduler) run(ctx context.Context) {
 	}
 }
 
+// noteOthers notes the results of all workers that have finished, so that one transaction takes events for all of them.
+func (s *scheduler) noteOthers() {
+	for {
+		select {
+		case note := <-s.finished:
+			note()
+		default:
+			return
+		}
+	}
+}
+
 // room returns how many more events may be taken.
 func (s *scheduler) room() int {
 	if s.isSuspectRunning {
@@ -110,25 +123,31 @@ func (s *scheduler) room() int {
 
 func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 	s.sub.log.use(ctx, func(timed context.Context) error {
-		for ; p.allowed > 0 && s.room() > 0; p.allowed-- {
-			e, err := p.take(timed, p.afterGroup)
-			if e == nil {
+		for room := s.room(); p.allowed > 0 && room > 0; room = s.room() {
+			events, err := p.take(timed, p.afterGroup, min(p.allowed, room))
+			if len(events) == 0 {
 				p.allowed, p.isDrained = 0, err == nil
 				return err
 			}
-			p.running, p.last = p.running+1, time.Now()
-			afterGroup := p.afterGroup
-			var state parked.State
-			s.start(e, func() { state = s.sub.probe(ctx, e) }, func() {
-				p.running--
-				if state == p.waitingAs || state == parked.Unavailable {
-					p.fail(e.Group, s.sub.share.atOnce() == 1)
-				} else {
-					p.afterGroup, p.allowed = afterGroup, min(p.allowed+probesPerSuccess, maxProbes)
-				}
-			})
+			for _, e := range events {
+				s.startProbe(ctx, p, &e)
+			}
 		}
 		return nil
+	})
+}
+
+func (s *scheduler) startProbe(ctx context.Context, p *prober, e *parked.Leased) {
+	p.allowed, p.running, p.last = p.allowed-1, p.running+1, time.Now()
+	afterGroup := p.afterGroup
+	var state parked.State
+	s.start(e, func() { state = s.sub.probe(ctx, e) }, func() {
+		p.running--
+		if state == p.waitingAs || state == parked.Unavailable {
+			p.fail(e.Group, s.sub.share.atOnce() == 1)
+		} else {
+			p.afterGroup, p.allowed = afterGroup, min(p.allowed+probesPerSuccess, maxProbes)
+		}
 	})
 }
 

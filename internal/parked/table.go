@@ -58,16 +58,17 @@ type Table interface {
 	// Lease takes up to limit events that are [Retrying] and due, the longest due first. Each is the first of its key. An event
 	// that [Leased.MayCrash] is only taken alone.
 	Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]Leased, error)
-	// Probe takes one event that is [Unavailable] and due, or returns nil. Groups take turns if afterGroup is the group of the last
-	// probe. Within a group, it takes the event that has been due the longest.
-	Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*Leased, error)
+	// Probe takes events of one group that are [Unavailable] and due, as Lease does. Groups take turns if afterGroup is the group of
+	// the last probe.
+	Probe(ctx context.Context, name, afterGroup string, limit int, lease time.Duration) ([]Leased, error)
 	// ProbeRetrying is Probe for events that are [Retrying], are not due yet, and have not failed within d.
-	ProbeRetrying(ctx context.Context, name, afterGroup string, d, lease time.Duration) (*Leased, error)
+	ProbeRetrying(ctx context.Context, name, afterGroup string, limit int, d, lease time.Duration) ([]Leased, error)
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 	// Reschedule saves another failure and ends the lease.
 	Reschedule(ctx context.Context, e Leased, f Failure) error
-	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it.
+	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it. Calls
+	// for one name may share a transaction.
 	Finish(ctx context.Context, e Leased, lease time.Duration) (next *Leased, err error)
 }
 

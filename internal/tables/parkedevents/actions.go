@@ -164,7 +164,8 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) (int64,
 	if err != nil {
 		return 0, err
 	}
-	return int64(len(rows)) - processed, t.removeAll(ctx, rows)
+	_, err = t.removeAll(ctx, rows)
+	return int64(len(rows)) - processed, err
 }
 
 // claimDiscarded waits for running attempts. It leaves the claim to a correction with the same event ID that stays parked.
@@ -209,9 +210,10 @@ func (t turn) countProcessed(ctx context.Context, rows []row) (n int64, err erro
 	return n, err
 }
 
-func (t turn) removeAll(ctx context.Context, rows []row) error {
+// removeAll returns the first row that is left of each line.
+func (t turn) removeAll(ctx context.Context, rows []row) (firsts map[string]*row, err error) {
 	if err := t.execOn(ctx, rows, "delete from {schema}idempotency_parked"); err != nil {
-		return err
+		return nil, err
 	}
 	var bytes int64
 	lines := make(map[string][]row)
@@ -219,10 +221,11 @@ func (t turn) removeAll(ctx context.Context, rows []row) error {
 		bytes += r.bytes
 		lines[r.line] = append(lines[r.line], r)
 	}
-	for _, gone := range lines {
-		if _, err := t.closeUp(ctx, gone...); err != nil {
-			return err
+	firsts = make(map[string]*row)
+	for line, gone := range lines {
+		if firsts[line], err = t.closeUp(ctx, gone...); err != nil {
+			return nil, err
 		}
 	}
-	return t.exec(ctx, t.addUsage, -len(rows), -bytes, t.name)
+	return firsts, t.exec(ctx, t.addUsage, -len(rows), -bytes, t.name)
 }

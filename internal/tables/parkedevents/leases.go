@@ -1,6 +1,7 @@
 package parkedevents
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"slices"
@@ -30,40 +31,44 @@ func (p *Table) Lease(ctx context.Context, name string, limit int, lease time.Du
 }
 
 // Probe implements [parked.Table].
-func (p *Table) Probe(ctx context.Context, name, afterGroup string, lease time.Duration) (*parked.Leased, error) {
-	return p.leaseFromNextGroup(ctx, name, afterGroup, lease, p.probe)
+func (p *Table) Probe(ctx context.Context, name, afterGroup string, limit int, lease time.Duration) ([]parked.Leased, error) {
+	return p.leaseFromNextGroup(ctx, name, afterGroup, lease, p.probe, limit)
 }
 
 // ProbeRetrying implements [parked.Table].
-func (p *Table) ProbeRetrying(ctx context.Context, name, afterGroup string, d, lease time.Duration) (*parked.Leased, error) {
-	return p.leaseFromNextGroup(ctx, name, afterGroup, lease, p.probeRetrying, d.Microseconds())
+func (p *Table) ProbeRetrying(ctx context.Context, name, afterGroup string, limit int, d, lease time.Duration) ([]parked.Leased, error) {
+	return p.leaseFromNextGroup(ctx, name, afterGroup, lease, p.probeRetrying, d.Microseconds(), limit)
 }
 
 // leaseFromNextGroup begins again with the first group if none follows afterGroup.
-func (p *Table) leaseFromNextGroup(ctx context.Context, name, afterGroup string, lease time.Duration, query string, args ...any) (*parked.Leased, error) {
+func (p *Table) leaseFromNextGroup(ctx context.Context, name, afterGroup string, lease time.Duration, query string, args ...any) ([]parked.Leased, error) {
 	events, err := p.leaseFound(ctx, name, lease, query, append([]any{name, afterGroup}, args...)...)
-	switch {
-	case len(events) > 0:
-		return &events[0], nil
-	case err != nil || afterGroup == "":
-		return nil, err
+	if len(events) > 0 || err != nil || afterGroup == "" {
+		return events, err
 	}
 	return p.leaseFromNextGroup(ctx, name, "", lease, query, args...)
 }
 
 // leaseFound takes the events that a query finds. It looks first, so that it writes nothing if there are none.
 func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration, query string, args ...any) (events []parked.Leased, err error) {
-	scan := func(rows *sql.Rows, e *parked.Leased) error { return rows.Scan(&e.ID, &e.Abandoned) }
+	scan := func(rows *sql.Rows, e *parked.Leased) error { return rows.Scan(&e.ID, &e.Abandoned, &e.Group) }
 	if events, err = gather(ctx, p, scan, query, args...); len(events) > 0 {
+		// The last argument is the limit. A search for more events than are due would read on while others wait for their turn.
+		args[len(args)-1] = len(events)
 		err = p.inTurn(ctx, name, repeatable, func(t turn) (err error) {
-			events, err = collect(ctx, t.conn, scan, query, args...)
+			if events, err = collect(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
+				return err
+			}
+			// Successful probes say nothing about the next group.
+			events = slices.DeleteFunc(events, func(e parked.Leased) bool { return e.Group != events[0].Group })
 			if i := slices.IndexFunc(events, parked.Leased.MayCrash); i >= 0 {
 				events = events[i : i+1]
 			}
-			for i := 0; i < len(events) && err == nil; i++ {
-				err = t.lease(ctx, events[i].ID, lease, &events[i])
+			taken := make([]*parked.Leased, len(events))
+			for i := range events {
+				taken[i] = &events[i]
 			}
-			return err
+			return t.lease(ctx, taken, lease)
 		})
 	}
 	if err != nil {
@@ -72,20 +77,46 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 	return events, nil
 }
 
-func (t turn) lease(ctx context.Context, id int64, d time.Duration, e *parked.Leased) error {
-	if err := t.exec(ctx, t.take, d.Microseconds(), id); err != nil {
-		return err
+// lease takes events of which only the IDs are known, and reads the rest.
+func (t turn) lease(ctx context.Context, events []*parked.Leased, d time.Duration) error {
+	atOnce := len(events)
+	// Several messages together could exceed the size that a tablet allows for a result.
+	if t.conn.IsVitess() {
+		atOnce = 1
 	}
+	for part := range slices.Chunk(events, atOnce) {
+		list, ids := listOf(part, func(e *parked.Leased) any { return e.ID })
+		where := " where id in " + list + " {bounded}"
+		take := t.expand("update {schema}idempotency_parked {byID} set held_until = {now} + ?, leases = leases + 1" + where)
+		if err := t.exec(ctx, take, append([]any{d.Microseconds()}, ids...)...); err != nil {
+			return err
+		}
+		scan := func(rows *sql.Rows, e *parked.Leased) error { return scanLeased(rows, e) }
+		found, err := collect(ctx, t.conn, scan, t.expand(selectLeased+" from {schema}idempotency_parked {byID}"+where), ids...)
+		if err != nil || len(found) < len(part) {
+			return cmp.Or(err, sql.ErrNoRows)
+		}
+		for _, e := range found {
+			*part[slices.Index(ids, any(e.ID))] = e
+		}
+	}
+	return nil
+}
+
+// scanLeased scans the columns of [selectLeased], and further ones into more.
+func scanLeased(rows *sql.Rows, e *parked.Leased, more ...any) error {
 	var uuid string
 	var metadata, payload []byte
 	var waited, dueIn int64
-	err := t.conn.Scan(ctx, t.readLeased, []any{id}, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures,
-		&e.Abandoned, &e.IsAside, &e.DespiteClaim, &waited, &dueIn,
-		tables.Bytes{To: &e.Fingerprint}, encodedText{&e.Topic}, encodedText{&e.Key}, encodedText{&uuid}, tables.Bytes{To: &e.Context}, tables.Bytes{To: &metadata}, tables.Bytes{To: &payload})
+	err := rows.Scan(append([]any{
+		&e.ID, &e.Name, &e.SubscriberID, &e.EventID, &e.Group, &e.Attempts, &e.Failures, &e.Abandoned, &e.IsAside, &e.DespiteClaim, &waited, &dueIn,
+		&tables.Bytes{To: &e.Fingerprint}, &encodedText{&e.Topic}, &encodedText{&e.Key}, &encodedText{&uuid},
+		&tables.Bytes{To: &e.Context}, &tables.Bytes{To: &metadata}, &tables.Bytes{To: &payload},
+	}, more...)...)
 	if err != nil {
 		return err
 	}
-	e.ID, e.Message = id, message.NewMessage(uuid, payload)
+	e.Message = message.NewMessage(uuid, payload)
 	e.Waited, e.DueIn = time.Duration(waited)*time.Microsecond, time.Duration(dueIn)*time.Microsecond
 	return tables.DecodeMetadata(metadata, e.Message.Metadata)
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,8 @@ type Table struct {
 	dialect dialect
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
 	events conns.Limit
+	// finishQueues maps each name to its [finishQueue].
+	finishQueues sync.Map
 	// besideMissed is when the gate last got no second connection.
 	besideMissed atomic.Pointer[time.Time]
 }
@@ -42,6 +45,9 @@ var _ parked.Table = (*Table)(nil)
 func New(t *tables.Tables, events conns.Limit) *Table {
 	p := &Table{tables: t, dialect: tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{}), events: events}
 	p.Statements = statements(p.expand)
+	if t.Dialect == (tables.PostgreSQL{}) {
+		p.finish = p.expand(finishOnPostgreSQL)
+	}
 	return p
 }
 
@@ -192,8 +198,8 @@ func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failur
 	f = storable(f)
 	group := groupOf(f)
 	return tables.Describe("reschedule a parked event", p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
-		r, err := t.rowOf(ctx, e)
-		if r == nil {
+		r, err := t.findRow(ctx, p.readRow, e.ID)
+		if !r.is(e) {
 			return err
 		}
 		if r.group != group {
@@ -210,38 +216,8 @@ func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failur
 	}))
 }
 
-// Finish implements [parked.Table].
-func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (next *parked.Leased, err error) {
-	err = p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
-		next = nil
-		r, err := t.rowOf(ctx, e)
-		if r == nil {
-			return err
-		}
-		if err := t.exec(ctx, p.remove, r.id); err != nil {
-			return err
-		}
-		if err := t.exec(ctx, p.addUsage, -1, -r.bytes, t.name); err != nil {
-			return err
-		}
-		first, err := t.closeUp(ctx, *r)
-		if err != nil || first == nil || lease <= 0 {
-			return err
-		}
-		next = &parked.Leased{}
-		return t.lease(ctx, first.id, lease, next)
-	})
-	if err != nil {
-		return nil, tables.Describe("delete a parked event", err)
-	}
-	return next, nil
-}
-
-// rowOf returns nil if the event is gone. After a failover or a crash, its ID may be another event's, or it may be behind another again.
-func (t turn) rowOf(ctx context.Context, e parked.Leased) (*row, error) {
-	r, err := t.findRow(ctx, t.readRow, e.ID)
-	if r == nil || r.eventHash != hashOf(e.Name, e.EventID) || r.state == parked.Behind {
-		return nil, err
-	}
-	return r, nil
+// is reports whether the row is still that of e. After a failover or a crash, the ID may be another event's, or e may be behind
+// another again.
+func (r *row) is(e parked.Leased) bool {
+	return r != nil && r.id == e.ID && r.eventHash == hashOf(e.Name, e.EventID) && r.state != parked.Behind
 }

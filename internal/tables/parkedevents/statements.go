@@ -10,9 +10,12 @@ type Statements struct {
 
 	holdClaim, dropClaim, takeTurn, addUsage, noteFull, noteServed string
 
-	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule, remove string
+	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule string
 
-	poll, due, probe, probeRetrying, take, hold, readLeased string
+	poll, due, probe, probeRetrying, hold string
+
+	// finish is empty unless the database can change several tables in one statement.
+	finish string
 
 	names, lastTopic, miscount, processed string
 }
@@ -22,7 +25,28 @@ const (
 	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
 	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
 		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
+	selectLeased = `select id, name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
+		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
 )
+
+// finishOnPostgreSQL takes the arguments of [turn.finishAtOnce]. It cannot take the turn as well, because it would not see the events
+// that were parked while it waited. The subquery hides the number of IDs, so that the server keeps one plan. The second condition on
+// p.id keeps a join from reading the whole index.
+const finishOnPostgreSQL = `with gone as (
+		delete from {schema}idempotency_parked g
+		where id = any((select $1::text::bigint[])::bigint[]) and event_hash || id = any($2::text::text[]) and state <> 'behind'
+		returning array_position($2::text::text[], event_hash || id) as asked, line_events, line_bytes, bytes,
+			(select id from {schema}idempotency_parked where g.line_events <> 1 and line = g.line and place > g.place order by place limit 1) as next_id
+	), promoted as (
+		update {schema}idempotency_parked p set line_events = g.line_events - 1, line_bytes = g.line_bytes - g.bytes, state = 'retrying',
+			due_at = {now}, joined = $5, held_until = (lease > 0)::int * ({now} + lease), leases = leases + (lease > 0)::int
+		from (select *, ($3::text::bigint[])[asked] as lease from gone) g
+		where p.id = next_id and p.id = any(array(select next_id from gone))
+		returning p.*, asked, lease
+	), totals as (
+		update {schema}idempotency_parked_name n set (events, bytes) = (select n.events - count(*), n.bytes - coalesce(sum(bytes), 0) from gone)
+		where name = $4
+	) ` + selectLeased + ", asked from promoted where lease > 0"
 
 // statements orders a line by place. If it were ordered by ID, a planner might walk the primary key to find a line's first row.
 func statements(expand func(text string) string) Statements {
@@ -51,19 +75,14 @@ func statements(expand func(text string) string) Statements {
 		setAside:  expand("update {schema}idempotency_parked set line = null, line_events = 1, line_bytes = bytes where id = ?"),
 		reschedule: expand(`update {schema}idempotency_parked set state = ?, error = ?, error_group = ?, joined = ?, attempts = ?, failures = ?,
 			despite_claim = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
-		remove: expand("delete from {schema}idempotency_parked where id = ?"),
 
 		poll: expand(`select name, events, served_at > {now} - ?, ` + isFirstDue("retrying") + `, ` + isFirstDue("unavailable") + `
 			from {schema}idempotency_parked_name n {bounded}`),
-		due: expand(`select id, leases from {schema}idempotency_parked {by due}
+		due: expand(`select id, leases, '' from {schema}idempotency_parked {by due}
 			where name = ? and state = 'retrying' and due_at <= {now} and held_until <= {now} order by due_at limit ?`),
 		probe:         expand(firstOfNextGroup("state = 'unavailable' and due_at <= {now}")),
 		probeRetrying: expand(firstOfNextGroup("state = 'retrying' and due_at > {now} and failed_at <= {now} - ?")),
-		take:          expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = leases + 1 where id = ?"),
 		hold:          expand("update {schema}idempotency_parked set held_until = {now} + ?, leases = case when ? then 0 else leases end where id = ? and held_until > 0"),
-		readLeased: expand(`select name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
-				due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}
-			from {schema}idempotency_parked where id = ? limit 1`),
 
 		names: expand(`select name,
 				coalesce((select subscriber_id from {schema}idempotency_parked p {by due} where p.name = n.name limit 1), ''),
@@ -88,8 +107,8 @@ func isFirstDue(state string) string {
 		where p.name = n.name and state = '` + state + `' {inIndexOrder due_at} limit 1)`
 }
 
-// firstOfNextGroup takes a name, a group and the arguments of the condition.
+// firstOfNextGroup takes a name, a group, the arguments of the condition and a limit.
 func firstOfNextGroup(condition string) string {
-	return `select id, leases from {schema}idempotency_parked {by group}
-		where name = ? and error_group > ? and ` + condition + ` and held_until <= {now} order by error_group, due_at limit 1`
+	return `select id, leases, error_group from {schema}idempotency_parked {by group}
+		where name = ? and error_group > ? and ` + condition + ` and held_until <= {now} order by error_group, due_at limit ?`
 }

@@ -46,14 +46,14 @@ func (y yard) probesRetrying() {
 	y.park(parked.Failure{State: parked.Retrying, Delay: time.Hour}, "a1", "a2")
 	y.park(retrying, "b1")
 	y.park(stuck, "c1")
-	probe := func(age time.Duration) *parked.Leased {
-		e, err := y.ProbeRetrying(y.ctx, y.name, "", age, time.Hour)
+	probe := func(age time.Duration) []parked.Leased {
+		e, err := y.ProbeRetrying(y.ctx, y.name, "", 9, age, time.Hour)
 		y.NoError(err)
 		return e
 	}
 
 	y.Nil(probe(time.Hour), "the event has failed since")
-	e := probe(0)
+	e := probe(0)[0]
 
 	y.Equal("a1", e.EventID)
 	y.InDelta(time.Hour, e.DueIn, float64(20*time.Minute))

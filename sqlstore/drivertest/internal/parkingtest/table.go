@@ -85,6 +85,8 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"Discards":             yard.discards,
 		"Searches":             yard.searches,
 		"DrainsWhileItFills":   yard.drainsWhileItFills,
+		"FinishesTogether":     yard.finishesTogether,
+		"SparesOtherWorkers":   func(y yard) { y.finishesBesideADamagedRow(exec) },
 		"ReleasesProcessed":    yard.releasesProcessed,
 		"MendsDeletionsBySQL":  func(y yard) { y.mendsDeletions(exec) },
 	} {
@@ -398,13 +400,14 @@ func (y yard) probesInTurn() {
 	y.take()
 
 	var group string
-	for range 6 {
-		e, err := y.Probe(y.ctx, y.name, group, time.Hour)
+	for _, c := range []struct{ limit, want int }{{1, 1}, {2, 2}, {9, 2}, {9, 1}} {
+		events, err := y.Probe(y.ctx, y.name, group, c.limit, time.Hour)
 		y.NoError(err)
-		y.NotEqual(group, e.Group)
-		group = e.Group
+		y.Len(events, c.want)
+		y.NotEqual(group, events[0].Group)
+		group = events[0].Group
 	}
-	e, err := y.Probe(y.ctx, y.name, group, time.Hour)
+	e, err := y.Probe(y.ctx, y.name, group, 1, time.Hour)
 	y.NoError(err)
 	y.Nil(e, "one event is not due, and all others are taken")
 }
