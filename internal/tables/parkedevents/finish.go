@@ -14,14 +14,6 @@ import (
 // maxFinished bounds the events that one turn deletes, because parking waits for it.
 const maxFinished = 32
 
-// finishQueue lets the workers of a name share a turn. If each waited for its own, it would hold a connection meanwhile, and the
-// row of the name would bound the rate of all instances.
-type finishQueue struct {
-	// leader has an element while a worker runs a transaction. The others offer it their events through waiting.
-	leader  chan struct{}
-	waiting chan *finishing
-}
-
 // finishing is one call of [Table.Finish].
 type finishing struct {
 	parked.Leased
@@ -31,15 +23,14 @@ type finishing struct {
 	done chan error
 }
 
-// Finish implements [parked.Table].
+// Finish implements [parked.Table]. Workers share a turn, or the row of their name would bound the rate of all instances.
 func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (*parked.Leased, error) {
-	known, _ := p.finishQueues.LoadOrStore(e.Name, finishQueue{make(chan struct{}, 1), make(chan *finishing)})
-	q := known.(finishQueue) //nolint:forcetypeassert // Nothing else is stored.
+	q := p.queueOf(e.Name)
 	f := &finishing{Leased: e, lease: max(lease, 0), done: make(chan error, 1)}
 	err := p.finishIn(ctx, q, f)
 	// The event or the context of another worker may have caused the error, so the second try shares nothing.
 	if err != nil && ctx.Err() == nil {
-		err = p.finishIn(ctx, finishQueue{leader: q.leader}, f)
+		err = p.finishIn(ctx, queue{leader: q.leader}, f)
 	}
 	if err != nil {
 		return nil, tables.Describe("delete a parked event", err)
@@ -48,7 +39,7 @@ func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration
 }
 
 // finishIn hands f to the leader, or becomes the leader.
-func (p *Table) finishIn(ctx context.Context, q finishQueue, f *finishing) error {
+func (p *Table) finishIn(ctx context.Context, q queue, f *finishing) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -79,7 +70,7 @@ func (p *Table) finishIn(ctx context.Context, q finishQueue, f *finishing) error
 	return err
 }
 
-func (q finishQueue) addWaiting(all []*finishing) []*finishing {
+func (q queue) addWaiting(all []*finishing) []*finishing {
 	for len(all) < maxFinished {
 		select {
 		case f := <-q.waiting:

@@ -33,8 +33,8 @@ type Table struct {
 	dialect dialect
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
 	events conns.Limit
-	// finishQueues maps each name to its [finishQueue].
-	finishQueues sync.Map
+	// queues maps each name to its [queue].
+	queues sync.Map
 	// besideMissed is when the gate last got no second connection.
 	besideMissed atomic.Pointer[time.Time]
 }
@@ -47,6 +47,7 @@ func New(t *tables.Tables, events conns.Limit) *Table {
 	p.Statements = statements(p.expand)
 	if t.Dialect == (tables.PostgreSQL{}) {
 		p.finish = p.expand(finishOnPostgreSQL)
+		p.insertAndCount = p.expand(countOnPostgreSQL) + p.insert
 	}
 	return p
 }
@@ -67,6 +68,13 @@ func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		if err != nil || isClaimed && !f.DespiteClaim {
 			declined = parked.ErrClaimed
 			return err
+		}
+		q := p.queueOf(e.Name)
+		select {
+		case q.parker <- struct{}{}:
+			defer func() { <-q.parker }()
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 		t, err := p.awaitTurn(ctx, conn, e.Name)
 		if err != nil {
@@ -163,21 +171,28 @@ func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error 
 	if err != nil {
 		return err
 	}
-	lineTotal := a.size
+	lineTotal, firstID := a.size, int64(0)
 	if first != nil {
 		total := first.lineTotal.plus(a.size)
 		if err := total.check("the ordering key", usage{limits.KeyEvents, limits.KeyBytes}); err != nil {
 			return err
 		}
-		if err := t.lead(ctx, first, total); err != nil {
+		if t.insertAndCount != "" && first.state != parked.Behind {
+			firstID = first.id
+		} else if err := t.lead(ctx, first, total); err != nil {
 			return err
 		}
 		a.State, lineTotal = parked.Behind, usage{}
 	}
-	err = t.exec(ctx, t.insert, a.Name, a.line, t.revision, lineTotal.events, lineTotal.bytes, a.size.bytes, a.eventHash, a.contentHash,
+	args := []any{
+		a.Name, a.line, t.revision, lineTotal.events, lineTotal.bytes, a.size.bytes, a.eventHash, a.contentHash,
 		string(a.State), a.group, t.revision, a.Attempts, a.Failures, a.DespiteClaim, a.Delay.Microseconds(), a.SubscriberID, a.EventID,
-		blob(a.Error), blob(a.Fingerprint), blob(a.Topic), blob(a.Key), blob(a.Message.UUID), blob(a.Context), a.metadata, blob(a.Message.Payload))
-	if err != nil {
+		blob(a.Error), blob(a.Fingerprint), blob(a.Topic), blob(a.Key), blob(a.Message.UUID), blob(a.Context), a.metadata, blob(a.Message.Payload),
+	}
+	if t.insertAndCount != "" {
+		return t.exec(ctx, t.insertAndCount, append(args, firstID)...)
+	}
+	if err := t.exec(ctx, t.insert, args...); err != nil {
 		return err
 	}
 	return t.exec(ctx, t.addUsage, 1, a.size.bytes, t.name)

@@ -14,8 +14,8 @@ type Statements struct {
 
 	poll, due, probe, probeRetrying, hold string
 
-	// finish is empty unless the database can change several tables in one statement.
-	finish string
+	// These are empty unless the database can change several tables in one statement.
+	insertAndCount, finish string
 
 	names, lastTopic, miscount, processed string
 }
@@ -28,6 +28,13 @@ const (
 	selectLeased = `select id, name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
 		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
 )
+
+// countOnPostgreSQL precedes the insert of an event, and shares its arguments. A further one is the ID of the line's first row, or 0.
+const countOnPostgreSQL = `with of_line as (
+		update {schema}idempotency_parked set line_events = line_events + 1, line_bytes = line_bytes + $6 where id = $26
+	), of_name as (
+		update {schema}idempotency_parked_name set events = events + 1, bytes = bytes + $6 where name = $1
+	) `
 
 // finishOnPostgreSQL takes the arguments of [turn.finishAtOnce]. It cannot take the turn as well, because it would not see the events
 // that were parked while it waited. The subquery hides the number of IDs, so that the server keeps one plan. The second condition on

@@ -33,6 +33,20 @@ type turn struct {
 	total    usage
 }
 
+// queue lets the frequent transactions of a name wait in the process. PostgreSQL would wake all that wait for its row after each turn.
+type queue struct {
+	// parker has an element from when [Table.Park] asks for its turn until it sends COMMIT.
+	parker chan struct{}
+	// leader has an element while [Table.Finish] runs a transaction. Other workers offer it their events through waiting.
+	leader  chan struct{}
+	waiting chan *finishing
+}
+
+func (p *Table) queueOf(name string) queue {
+	q, _ := p.queues.LoadOrStore(name, queue{make(chan struct{}, 1), make(chan struct{}, 1), make(chan *finishing)})
+	return q.(queue) //nolint:forcetypeassert // Nothing else is stored.
+}
+
 type usage struct{ events, bytes int64 }
 
 func (u usage) plus(v usage) usage  { return usage{u.events + v.events, u.bytes + v.bytes} }
