@@ -46,7 +46,7 @@ func New(t *tables.Tables, events conns.Limit) *Table {
 	p := &Table{tables: t, dialect: tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{}), events: events}
 	p.Statements = statements(p.expand)
 	if t.Dialect == (tables.PostgreSQL{}) {
-		p.finish = p.expand(finishOnPostgreSQL)
+		p.Gates, p.finish = p.expand(gatesOnPostgreSQL), p.expand(finishOnPostgreSQL)
 		p.insertAndCount = p.expand(countOnPostgreSQL) + p.insert
 	}
 	return p

@@ -29,6 +29,14 @@ const (
 		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
 )
 
+// gatesOnPostgreSQL reads the whole table once if that is small for the size of the batch, as it is on most days. Asking the gate for
+// each event takes the server nearly as long as the rest of the batch.
+const gatesOnPostgreSQL = `select asked_event,
+		case when (select pg_relation_size('{schema}idempotency_parked') <= 8 * octet_length($1::text)) then jsonb_exists_any((
+			select coalesce(jsonb_object_agg(line, 0) || jsonb_object_agg(event_hash, 0), '{}') from {schema}idempotency_parked where line is not null
+		), array[asked_line, asked_event]) else {gateOfPair} end
+	from {pairs}`
+
 // countOnPostgreSQL precedes the insert of an event, and shares its arguments. A further one is the ID of the line's first row, or 0.
 const countOnPostgreSQL = `with of_line as (
 		update {schema}idempotency_parked set line_events = line_events + 1, line_bytes = line_bytes + $6 where id = $26

@@ -197,11 +197,13 @@ func (y yard) answersGatesOfABatch() {
 	for i := range largest {
 		largest[i] = fmt.Sprintf("b%04d", i)
 	}
-	largest[len(largest)-1] = "c2"
+	// PostgreSQL answers a large batch in another way.
+	copy(largest[len(largest)-3:], []string{"c2", "d1", "e1"})
+	y.park(parked.Failure{State: parked.Stuck, IsAside: true}, "e1")
 
 	y.Equal([]string{"a2", "c2", "d1"}, y.closedOf("a2", "b1", "c2", "d1", "e1"))
 	y.Equal([]string{"a2"}, y.closedOf("a2"))
-	y.Equal([]string{"c2"}, y.closedOf(largest...))
+	y.Equal([]string{"c2", "d1"}, y.closedOf(largest...))
 }
 
 func (y yard) list(q parking.Query) []parking.Event {
