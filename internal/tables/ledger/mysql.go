@@ -16,9 +16,11 @@ func mySQLStatements(in func(text string) string) Statements {
 		readCall: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call where name = $1 and call_key = $2`),
 		exampleAnswer: in(`select answer from (
-				(select answer, begun_at from {schema}idempotency_call where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
+				(select answer, begun_at from {schema}idempotency_call force index (primary)
+					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
 				union all
-				(select answer, begun_at from {schema}idempotency_call where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
+				(select answer, begun_at from {schema}idempotency_call force index (primary)
+					where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
 			) near order by begun_at desc limit 1`),
 		openCalls: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call
