@@ -25,7 +25,7 @@ import (
 type consumer struct {
 	Broker, Topic, Driver, Address string
 	AtOnce                         int
-	TakesBatches                   bool
+	TakesBatches, IsOrdered        bool
 }
 
 func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
@@ -34,8 +34,11 @@ func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
 		return err
 	}
-	router := killtest.NewRouter(store, idempotency.WithRetries(0))
 	subscriber := parking.Subscriber("shop.note", c.subscriber(), parking.WithBackoff(200*time.Millisecond, time.Second))
+	if c.IsOrdered {
+		return c.serveOrdered(ctx, store, exec, subscriber, random)
+	}
+	router := killtest.NewRouter(store, idempotency.WithRetries(0))
 	if c.TakesBatches {
 		idempotency.AddBatchHandler(router, "note", c.Topic, subscriber, noteBatch(exec, random)) //nolint:contextcheck // Each message has a context.
 		return router.Run(ctx)

@@ -66,7 +66,7 @@ func testParking(run *killtest.Run, c consumer) {
 		goal := now.effects + effectsAKill
 		run.Await("parked events, which the kill must meet", func() (any, bool) {
 			for ; events < now.effects+backlog; events++ {
-				publishNext()
+				publishNext(run.Random.IntN(keys))
 			}
 			err := now.read(run, db)
 			return fmt.Sprint(now, err), err == nil && now.effects >= goal && now.parked > 0
@@ -118,9 +118,9 @@ func startDatabase(t *testing.T, driver string) (address string, crash func() er
 	return server.URL(), func() error { return errors.Join(server.Kill(), server.Start()) }
 }
 
-// producer creates the topic, and returns a function that publishes the next event of some key. One time in ten, that function repeats
+// producer creates the topic, and returns a function that publishes the next event of a key. One time in ten, that function repeats
 // an event of the key afterwards. It is safe for concurrent use.
-func producer(run *killtest.Run, c consumer, keys int) (publishNext func() (eventID string, hasRepeated bool)) {
+func producer(run *killtest.Run, c consumer, keys int) (publishNext func(key int) (eventID string, hasRepeated bool)) {
 	subscriber := c.subscriber()
 	require.NoError(run, errors.Join(subscriber.SubscribeInitialize(c.Topic), subscriber.Close()))
 	publisher := killtest.Must(brokers.Keyed[c.Broker].Publisher())
@@ -132,8 +132,7 @@ func producer(run *killtest.Run, c consumer, keys int) (publishNext func() (even
 		return msg.UUID
 	}
 	numbers, locks := make([]int, keys), make([]sync.Mutex, keys)
-	return func() (eventID string, hasRepeated bool) {
-		key := run.Random.IntN(keys)
+	return func(key int) (eventID string, hasRepeated bool) {
 		locks[key].Lock()
 		defer locks[key].Unlock()
 		eventID = send(key, numbers[key])
