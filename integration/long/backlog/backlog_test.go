@@ -37,11 +37,25 @@ const (
 	maxInFlight = 8 * atOnce
 )
 
-func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures the heap of the process.
+//nolint:paralleltest // It measures the heap of the process.
+func TestMemoryStaysBounded(t *testing.T) {
+	t.Run("many keys", func(t *testing.T) { testMemory(t, false) })
+	t.Run("ordered with one key", func(t *testing.T) { testMemory(t, true) })
+}
+
+func testMemory(t *testing.T, isOrdered bool) {
+	t.Helper()
+	add, keyOf, effects := idempotency.AddBatchHandler, strconv.Itoa, "select event_key, 0 from effect"
+	minInFlight := atOnce
+	if isOrdered {
+		// Events that wait for an earlier one invite no further ones.
+		minInFlight = 2
+		add, keyOf, effects = idempotency.AddOrderedBatchHandler, func(int) string { return "one" }, "select 'one', event_key from effect order by id"
+	}
 	run, topic := killtest.Begin(t, 0), killtest.NewName()
 	run.Poll = 200 * time.Millisecond // Each look collects the garbage.
 	subscriber := killtest.Must(brokers.Kafka(partitions, atOnce).Subscriber(topic, 1))
-	publish(run, topic)
+	publish(run, topic, keyOf)
 	address, db := ordered.NewDatabase(run)
 	store := killtest.Must(postgres.New(t.Context(), pgtest.Open(t, killtest.Must(pgxpool.ParseConfig(address+"&pool_max_conns=16")))))
 
@@ -52,7 +66,7 @@ func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures
 	pause.Store(new(func() {}))
 	router := killtest.NewRouter(store)
 	router.AddMiddleware(flight.count)
-	idempotency.AddBatchHandler(router, "note", topic, subscriber, func(msgs []*message.Message) error {
+	add(router, "note", topic, subscriber, func(msgs []*message.Message) error {
 		if (*pause.Load())(); isDown.Load() {
 			return idempotency.Unavailable(errors.New("another service is down"))
 		}
@@ -80,7 +94,7 @@ func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures
 		t.Logf("%s: at most %.1f MiB of live heap and %d messages in flight; %d events handled so far", phase, float64(heap)/(1<<20), messages, handled.Load())
 		require.LessOrEqual(t, heap, uint64(maxHeap))
 		require.LessOrEqual(t, messages, maxInFlight)
-		require.GreaterOrEqual(t, messages, atOnce, "the backlog has not reached the handler")
+		require.GreaterOrEqual(t, messages, minInFlight, "the backlog has not reached the handler")
 	}
 	after := func(n int64) func() bool { return func() bool { return handled.Load() >= n } }
 	measure("a quick handler", after(events/20))
@@ -104,13 +118,13 @@ func TestMemoryStaysBounded(t *testing.T) { //nolint:paralleltest // It measures
 	run.AwaitQuery(db, events, ordered.Count)
 	t.Logf("%.1f MiB of live heap at the end", float64(liveHeap())/(1<<20))
 	stop()
-	run.Judge(events, "select event_key, 0 from effect", db)
+	run.Judge(events, effects, db)
 }
 
-// publish gives each event its own key, so that no event waits for another.
-func publish(run *killtest.Run, topic string) {
+func publish(run *killtest.Run, topic string, keyOf func(event int) string) {
 	addresses, config := strings.Split(servers.Address(run, servers.Kafka), ","), ordered.KafkaConfig()
-	config.Producer.Return.Successes = true
+	// Only an idempotent producer keeps the order when it retries.
+	config.Producer.Return.Successes, config.Producer.Idempotent, config.Producer.RequiredAcks, config.Net.MaxOpenRequests = true, true, sarama.WaitForAll, 1
 	run.Cleanup(func() {
 		admin := killtest.Must(sarama.NewClusterAdmin(addresses, config))
 		require.NoError(run, errors.Join(admin.DeleteTopic(topic), admin.Close()))
@@ -121,7 +135,8 @@ func publish(run *killtest.Run, topic string) {
 		for i := range chunk {
 			id := []byte(strconv.Itoa(first + i))
 			chunk[i] = &sarama.ProducerMessage{
-				Topic: topic, Key: sarama.ByteEncoder(id), Value: payload, Headers: []sarama.RecordHeader{{Key: []byte(kafka.UUIDHeaderKey), Value: id}},
+				Topic: topic, Key: sarama.StringEncoder(keyOf(first + i)), Value: payload,
+				Headers: []sarama.RecordHeader{{Key: []byte(kafka.UUIDHeaderKey), Value: id}},
 			}
 		}
 		require.NoError(run, producer.SendMessages(chunk))
