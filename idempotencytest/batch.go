@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,17 +13,39 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 )
+
+// batchKind says which function has added a handler.
+type batchKind int
+
+const (
+	noBatches batchKind = iota
+	unordered
+	ordered
+)
+
+func kindOf(msg *message.Message) batchKind {
+	switch h := batch.HandlerOf(msg.Context()); {
+	case h == nil:
+		return noBatches
+	case h.IsOrdered:
+		return ordered
+	}
+	return unordered
+}
 
 // pair is two events for one batch. If isNamed is true, the rival is the next event of [Run]. Otherwise, it is a copy.
 type pair struct {
 	race
+	// Only handlers of this kind get a batch, because the two kinds have different rules and Run cannot say whose row differs.
+	kind     batchKind
 	scenario string
 }
 
 // findBatches puts each event into a batch with a copy, which changes the same rows, and with the next event, which may change others.
-func (p *proof) findBatches() *finding {
-	if len(p.baseline.alone) == 0 {
+func (p *proof) findBatches(kind batchKind) *finding {
+	if len(p.baseline.alone[kind]) == 0 {
 		return nil
 	}
 	isProcessed := func(i int) bool {
@@ -32,15 +55,18 @@ func (p *proof) findBatches() *finding {
 		if !isProcessed(i) {
 			continue
 		}
-		pairs := []pair{{race{p, i, event, rivalOf(event), false}, fmt.Sprintf("a batch of event %d and a copy", i+1)}}
+		pairs := []pair{{race{p, i, event, rivalOf(event), false}, kind, fmt.Sprintf("a batch of event %d and a copy", i+1)}}
 		if isProcessed(i + 1) {
-			pairs = append(pairs, pair{race{p, i, event, p.events[i+1], true}, fmt.Sprintf("a batch of events %d and %d", i+1, i+2)})
+			pairs = append(pairs, pair{race{p, i, event, p.events[i+1], true}, kind, fmt.Sprintf("a batch of events %d and %d", i+1, i+2)})
 		}
 		for _, b := range pairs {
 			if f := b.find(); f != nil {
 				return f
 			}
 		}
+	}
+	if kind == ordered && !p.hasTriedOrder {
+		p.untried("the order within a batch", "give Run two events in a row whose order matters, such as two states of one order")
 	}
 	if len(p.events) == 1 {
 		p.untried("a batch of different events", "give Run a second event, for other rows")
@@ -51,9 +77,9 @@ func (p *proof) findBatches() *finding {
 // find compares the batch with its events one by one, first undisturbed and then with a crash after each statement.
 func (b pair) find() *finding {
 	want := b.play(disturbance{}, false)
-	if !b.isNamed && len(want.alone) > 0 && !hasTwo(want.alone) {
-		for _, b.rival = range guessRivals(b.event, want.alone[0].EventID) {
-			if want = b.play(disturbance{}, false); hasTwo(want.alone) && b.isComplete(want) {
+	if !b.isNamed && len(want.alone[b.kind]) > 0 && !hasTwo(want.alone[b.kind]) {
+		for _, b.rival = range guessRivals(b.event, want.alone[b.kind][0].EventID) {
+			if want = b.play(disturbance{}, false); hasTwo(want.alone[b.kind]) && b.isComplete(want) {
 				break
 			}
 		}
@@ -62,19 +88,16 @@ func (b pair) find() *finding {
 	case !b.isComplete(want):
 		b.untried(b.scenario, "the second event fails even without a batch")
 		return nil
-	case !hasTwo(want.alone):
+	case !hasTwo(want.alone[b.kind]):
 		b.untried(b.scenario, "Run cannot give a copy another event ID")
 		return nil
 	}
 
 	got := b.play(disturbance{}, true)
 	switch {
-	case slices.ContainsFunc(got.alone, func(key idempotency.Key) bool { return slices.Contains(got.batched, key) }):
-		// The events have then run at the same moment, which is the subject of the races.
-		failure := cmp.Or(slices.Concat(got.errors, []string{"no error of the handler, so probably at COMMIT"})...)
-		b.Logf("idempotencytest: slow: %s failed, so the handler got each event alone; the batch ended with: %s", b.scenario, failure)
-		return nil
-	case len(got.alone) > 0 || !hasTwo(got.batched):
+	case b.hasFailed(got):
+		return b.judgeFailure(got)
+	case len(got.alone[b.kind]) > 0 || !hasTwo(got.batched):
 		b.untried(b.scenario, "no batch formed; the store cannot claim one, or a middleware passes one event at a time")
 	}
 	if len(got.batched) == 0 {
@@ -88,6 +111,16 @@ func (b pair) find() *finding {
 	case len(rows) > 0:
 		return &finding{promise: b.scenario + differs, rows: rows, cause: b.explain(got, rows)}
 	}
+	if b.kind == ordered && b.orderMatters(want) {
+		// A copy differs only in its ID, so it says little about the order of the content.
+		b.hasTriedOrder = b.hasTriedOrder || b.isNamed
+		for range orderRepeats {
+			r := b.play(disturbance{}, true)
+			if rows, _ := b.unexplained(want, r); len(rows) > 0 {
+				return &finding{promise: "at times, " + b.scenario + differs, rows: rows, cause: "the handler probably ranges over a map, whose order is random; " + mergeInOrder}
+			}
+		}
+	}
 	for _, st := range got.crashPoints() {
 		r := b.play(disturbance{fault: fault{at: st.point, trouble: crashAfter}}, true)
 		if !slices.ContainsFunc(r.statements, func(st statement) bool { return st.fault == crashAfter }) {
@@ -99,6 +132,40 @@ func (b pair) find() *finding {
 		}
 	}
 	return nil
+}
+
+// hasFailed reports whether the handler got an event of the batch again, alone.
+func (b pair) hasFailed(r *run) bool {
+	return slices.ContainsFunc(r.alone[b.kind], func(key idempotency.Key) bool { return slices.Contains(r.batched, key) })
+}
+
+// judgeFailure judges a batch that fails although its events succeed alone. That only costs speed, but an ordered handler would
+// pay it in nearly every batch. Call.Once fails each batch by design.
+func (b pair) judgeFailure(got *run) *finding {
+	failure := cmp.Or(slices.Concat(got.errors, []string{"no error of the handler, so probably at COMMIT"})...)
+	if b.kind == ordered && !strings.Contains(failure, calls.ErrMakeCall.Error()) && b.hasFailed(b.play(disturbance{}, true)) {
+		return &finding{
+			promise: b.scenario + " fails, although the same events succeed one by one",
+			cause: failure + "; an ordered batch often has several events for one row, so most batches would fail; " + mergeInOrder +
+				"; see docs/guides/testing.md#batches",
+		}
+	}
+	b.Logf("idempotencytest: slow: %s failed, so the handler got each event alone; the batch ended with: %s", b.scenario, failure)
+	return nil
+}
+
+// orderRepeats is enough to find a handler that ranges over a map in 99 of 100 tests. Go swaps two entries only once in eight times.
+const orderRepeats = 35
+
+// orderMatters reports whether the events fail or leave other tables in the opposite order.
+func (b pair) orderMatters(want *run) bool {
+	reversed := b.opposite().play(disturbance{}, false)
+	return !b.isComplete(reversed) || len(b.ignored.differ(want.content, reversed.content)) > 0
+}
+
+func (b pair) opposite() pair {
+	b.event, b.rival = b.rival, b.event
+	return b
 }
 
 // hasTwo reports whether one handler got two of the keys.
@@ -115,7 +182,7 @@ func (b pair) isComplete(r *run) bool {
 	return r.reply == acked && r.content.claims() >= b.baseline.stages[b.index].claims()+len(r.handled)
 }
 
-// unexplained returns the differences from the events one by one. It accepts both orders, because a batch promises none. It excuses
+// unexplained returns the differences from the events one by one. Unless the handler is ordered, it accepts both orders. It then excuses
 // two events of the user whose order matters, because they need one ordering key and so never share a batch.
 func (b pair) unexplained(want, got *run) (rows []difference, needsOrder bool) {
 	differ := func(want, got *run) []difference {
@@ -124,8 +191,10 @@ func (b pair) unexplained(want, got *run) (rows []difference, needsOrder bool) {
 	if len(differ(want, got)) == 0 {
 		return nil, false
 	}
-	opposite := b
-	opposite.event, opposite.rival = b.rival, b.event
+	if b.kind == ordered {
+		return b.unexplainedInOrder(want, got), false
+	}
+	opposite := b.opposite()
 	reversed := opposite.play(disturbance{}, false)
 	isExplained := func() bool { return len(differ(want, got)) == 0 || len(differ(reversed, got)) == 0 }
 	if isExplained() {
@@ -148,6 +217,23 @@ func (b pair) unexplained(want, got *run) (rows []difference, needsOrder bool) {
 	return differ(want, got), false
 }
 
+// unexplainedInOrder first learns the values that only a second event writes, and that differ in each run. A later batch with the
+// right tables is not an excuse, because the handler may keep the order by chance.
+func (b pair) unexplainedInOrder(want, got *run) (rows []difference) {
+	awaitNextSecond(time.Now())
+	for range confirmations {
+		want = b.repeat(want)
+		if rows = b.ignored.differ(want.content, got.content); len(rows) > 0 {
+			break
+		}
+		if rows = b.ignored.differInPayloads(want, got); len(rows) == 0 {
+			break
+		}
+		got = b.play(got.disturbance, true)
+	}
+	return rows
+}
+
 // repeat plays the events one by one again, and ignores what differs from the earlier run.
 func (b pair) repeat(earlier *run) *run {
 	again := b.play(disturbance{advancesIDs: true}, false)
@@ -158,13 +244,23 @@ func (b pair) repeat(earlier *run) *run {
 
 var joinedUpdateSQL = regexp.MustCompile(`(?i)^(with\b.*)?\bupdate\b.*\b(from|join|in|any)\b`)
 
+const mergeInOrder = "go through msgs in their order, and merge the events of each row before you write it: add up amounts, and let the last state win"
+
 // explain returns the likely cause and the cure of a batch that differs.
 func (b pair) explain(got *run, rows []difference) string {
 	const otherwise = "; if the difference is intended, name it in s.MayDiffer; see docs/guides/testing.md#batches"
+	cure := "group the events by row first, and add up their values"
+	if b.kind == ordered {
+		cure = mergeInOrder
+	}
 	for _, st := range got.statements {
-		if !b.isNamed && st.inHandler && joinedUpdateSQL.MatchString(st.text) && slices.ContainsFunc(rows, func(d difference) bool { return st.mentions(d.table) }) {
-			return fmt.Sprintf("%q changes a row only once, even if two events match it; group the events by row first, and add up their values", st.short()) + otherwise
+		if (!b.isNamed || b.kind == ordered) && st.inHandler && joinedUpdateSQL.MatchString(st.text) && slices.ContainsFunc(rows, func(d difference) bool { return st.mentions(d.table) }) {
+			return fmt.Sprintf("%q changes a row only once, even if two events match it; %s", st.short(), cure) + otherwise
 		}
+	}
+	if b.kind == ordered {
+		return "an ordered batch has several events of one ordering key, and the handler probably keeps only the first, reads a row once for both, " +
+			"or loses their order in a map or a sort; " + cure + otherwise
 	}
 	return "the handler probably uses only one of its messages, such as msgs[0], or lets two events for one row overwrite each other; " +
 		"use all messages, and add up their values for each row" + otherwise
@@ -176,7 +272,8 @@ func (b pair) play(d disturbance, isBatch bool) *run {
 	defer func() { s.stop() }()
 	r, first := s.run, s.statements
 	r.mu.Lock()
-	r.disturbance, r.handled, r.alone, r.errors = d, nil, nil, nil
+	r.disturbance, r.handled, r.errors, r.kind = d, nil, nil, b.kind
+	clear(r.alone)
 	r.mu.Unlock()
 
 	for _, sub := range s.subscriptionsOf(b.event) {
@@ -218,6 +315,19 @@ func (b pair) send(s *Service, sub subscription, isBatch bool) reply {
 		return second
 	}
 	return nacked
+}
+
+// skipOtherKind removes the probe for handlers that are not to get a batch in this run.
+func (s *Service) skipOtherKind(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		s.run.mu.Lock()
+		wanted := s.run.kind
+		s.run.mu.Unlock()
+		if wanted != noBatches && kindOf(msg) != wanted {
+			msg.SetContext(batch.WithProbe(msg.Context(), nil))
+		}
+		return next(msg)
+	}
 }
 
 // watchBatch takes the place of [Service.watch], because a batch passes no middleware.

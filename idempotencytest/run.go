@@ -58,6 +58,14 @@ import (
 //
 // If a batch fails and its events succeed alone, only speed is lost. So Run logs "slow" with the error, and the test passes.
 //
+// # Ordered batches
+//
+// A handler of [idempotency.AddOrderedBatchHandler] gets the same batches, and Run assumes that all events have one ordering key. So
+// a batch must have the result of its events in their order. It must not fail either, unless the handler uses [idempotency.Call.Once].
+//
+// Give Run two events in a row whose order matters, such as two states of one order. Run invents no content, so a single event cannot
+// show that the wrong state wins. If the order matters, Run repeats the batch 35 times, because a map loses the order only at times.
+//
 // # Scenarios that were not tried
 //
 // Run checks that each scenario really happened. If one did not, the test passes and logs "not tried" with a reason, which go test -v
@@ -78,6 +86,7 @@ import (
 //   - "the second event fails even without a batch": that is correct if a unique key refuses the copy. Give Run two events for
 //     different rows.
 //   - "their order matters": that is correct if the two events have one ordering key, because they then never share a batch.
+//   - "give Run two events in a row whose order matters": that is correct if no order matters, as in a counter.
 //   - "SQLite has one writer": two events cannot interleave there, so nothing is left to test.
 //
 // # Mistakes that Run cannot find
@@ -85,6 +94,7 @@ import (
 //   - A mistake in a branch that the event does not take. Write a test for each kind of event.
 //   - A race between events with different content, unless RaceWith names one of them.
 //   - A mistake that needs more than two events in a batch, or two batches at once, such as a deadlock over unsorted rows.
+//   - A wrong order within a batch that shows only in generated IDs, or in the order of published messages or effects.
 //   - A write or an effect that only a failed batch leaves outside of its transaction.
 //   - Watermill's Retry inside the middleware, on PostgreSQL or after an error that is not an SQL error.
 //   - A goroutine that writes long after the handler has returned.
@@ -139,6 +149,8 @@ type proof struct {
 	baseline          *run
 	baselineAt        time.Time
 	hasLearnedSeconds bool
+	// hasTriedOrder is true once an ordered batch had two events of the user whose order matters.
+	hasTriedOrder bool
 }
 
 func (p *proof) check(err error) {
@@ -187,8 +199,10 @@ func (p *proof) find() *finding {
 	if f := p.findShutdown(); f != nil {
 		return f
 	}
-	if f := p.findBatches(); f != nil {
-		return f
+	for _, kind := range []batchKind{unordered, ordered} {
+		if f := p.findBatches(kind); f != nil {
+			return f
+		}
 	}
 	if p.db.hasOneWriter() {
 		p.untried("two events at once", "SQLite has one writer")
@@ -292,8 +306,11 @@ type run struct {
 	effectKeys    map[string]bool
 	handled       []idempotency.Key
 	isUnprotected bool
-	// alone has the handled keys that a batch handler got outside of a batch, and batched has those that it got in one.
-	alone, batched []idempotency.Key
+	// alone has the handled keys that each kind of handler got outside of a batch, and batched has those that were in one.
+	alone   map[batchKind][]idempotency.Key
+	batched []idempotency.Key
+	// kind is that of the [pair], if the run has one.
+	kind batchKind
 	// returned counts the handlers that returned and the events that a PoisonQueue took.
 	returned int
 	errors   []string
@@ -312,10 +329,12 @@ type published struct {
 	isEarly bool
 }
 
-func newRun() *run { return &run{effectKeys: make(map[string]bool), hopeless: make(chan struct{})} }
+func newRun() *run {
+	return &run{effectKeys: make(map[string]bool), alone: make(map[batchKind][]idempotency.Key), hopeless: make(chan struct{})}
+}
 
 // enter notes that a handler begins. It reports whether the service shuts down at this moment.
-func (r *run) enter(key idempotency.Key, isProtected, takesBatches bool) (closes bool) {
+func (r *run) enter(key idempotency.Key, isProtected bool, kind batchKind) (closes bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.isUnprotected = r.isUnprotected || !isProtected
@@ -323,9 +342,7 @@ func (r *run) enter(key idempotency.Key, isProtected, takesBatches bool) (closes
 		return false
 	}
 	r.handled = append(r.handled, key)
-	if takesBatches {
-		r.alone = append(r.alone, key)
-	}
+	r.alone[kind] = append(r.alone[kind], key)
 	return len(r.handled) == r.closesAt
 }
 

@@ -144,8 +144,8 @@ func (p *proof) startService(r *run) *Service {
 		}
 	}()
 	s.router = p.start(s)
-	// Install adds the middleware in a plugin, so this one is outside of it.
-	s.router.AddMiddleware(s.watchRefusals)
+	// Install adds the middleware in a plugin, so these are outside of it.
+	s.router.AddMiddleware(s.watchRefusals, s.skipOtherKind)
 	// Plugins run after the service has added its middleware, so this one is the innermost.
 	s.router.AddPlugin(func(router *message.Router) error {
 		router.AddMiddleware(s.watch)
@@ -202,8 +202,7 @@ func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		key, isProtected := idempotency.KeyFromContext(msg.Context())
-		takesBatches := batch.HandlerOf(msg.Context()) != nil
-		if s.run.enter(key, isProtected, takesBatches) {
+		if s.run.enter(key, isProtected, kindOf(msg)) {
 			s.mu.Lock()
 			s.cancelMessage()
 			s.mu.Unlock()

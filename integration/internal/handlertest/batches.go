@@ -68,11 +68,21 @@ func (d Database) Shop(handle BatchHandler) Start {
 			shop.Outbox, err = outbox.New(s.Context(), shop.DB)
 			require.NoError(s, err)
 		}
-		idempotency.AddBatchHandler(router, "stock", "sales", parking.Subscriber("stock", s.Broker), func(msgs []*message.Message) error {
+		add := idempotency.AddBatchHandler
+		if d.isOrdered {
+			add = idempotency.AddOrderedBatchHandler
+		}
+		add(router, "stock", "sales", parking.Subscriber("stock", s.Broker), func(msgs []*message.Message) error {
 			return handle(msgs[0].Context(), shop, msgs)
 		})
 		return router
 	}
+}
+
+// OrderedShop is [Database.Shop] with ordered batches.
+func (d Database) OrderedShop(handle BatchHandler) Start {
+	d.isOrdered = true
+	return d.Shop(handle)
 }
 
 // Exec executes a statement in the transaction of the batch.

@@ -25,6 +25,8 @@ type Database struct {
 	level sql.IsolationLevel
 	// retries is how often the middleware repeats a handler that has failed.
 	retries int
+	// isOrdered makes the handler of a [Shop] an ordered one.
+	isOrdered bool
 }
 
 // Router executes the statements, and returns a router that has the middleware and no handlers.
