@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
@@ -65,6 +66,9 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	for _, level := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
 		run(drivers.Only("PostgreSQL"), "HotRow/"+level.String(), testHotRow(level))
 	}
+	run(drivers.Only("pgx MySQL"), "BadEventTakesNoOthers/Timeout", testBadEventTakesNoOthers(sql.LevelReadCommitted, middleware.Timeout(callTimeout)))
+	run(drivers.Only("pgx MySQL"), "BadEventTakesNoOthers/Serializable", testBadEventTakesNoOthers(sql.LevelSerializable))
+	run(drivers.Only("pgx MySQL"), "WaitForAConnectionLeavesTheTimeout", testWaitForAConnectionLeavesTheTimeout)
 	run(drivers.Only("pgxpool"), "PrepareConnGetsSingleEvents", testPoolHook(func(c *pgxpool.Config) {
 		c.PrepareConn = func(context.Context, *pgx.Conn) (bool, error) { return true, nil }
 	}))
@@ -114,7 +118,7 @@ func testRepository(t *testing.T, b backend) {
 	require.Equal(t, []string{"bad"}, s.deliver("1", "bad", "z"))
 	require.Empty(t, s.deliver("a", "b", "c"))
 
-	s.requireCalls("1 bad z", "1", "bad", "z", "a b c")
+	s.requireCalls("1 bad z", "1 bad", "1", "bad", "z", "a b c")
 	b.requireEffects(t, "1", "z", "a", "c")
 }
 
@@ -159,7 +163,7 @@ func testOnlyTheBadEventIsParked(t *testing.T, b backend) {
 
 	require.Empty(t, s.deliver("a1", "b0", "c1"))
 
-	s.requireCalls("a1 b0 c1", "a1", "b0", "c1")
+	s.requireCalls("a1 b0 c1", "a1 b0", "a1", "b0", "c1")
 	b.requireEffects(t, "a1", "c1")
 	requireParked(t, b, map[string]parking.State{"b0": parking.Stuck})
 }
@@ -214,16 +218,22 @@ func testHandlerCommitsAndFails(t *testing.T, d dbtest.Driver) {
 	b.requireEffects(t, "a", "b", "c")
 }
 
+// openCounter returns a store whose database has the table counter, with one row.
+func openCounter(t *testing.T, d dbtest.Driver, conns int32, level sql.IsolationLevel) backend {
+	t.Helper()
+	subject := d.OpenSmall(t, int(conns))
+	subject.Backend = subject.With(t, sqlstore.WithIsolation(level))
+	subject.Exec(t, "create table counter as select 0 as n")
+	if d == dbtest.PGXPool {
+		return onPgxpool(t, subject, pgtest.Config(t, conns), postgres.WithIsolation(pgx.TxIsoLevel(strings.ToLower(level.String()))))
+	}
+	return onSQL(subject)
+}
+
 // Each batch sends the next one, which is then ready when its COMMIT is sent. Above Read Committed, it would fail if it began then.
 func testHotRow(level sql.IsolationLevel) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
-		subject := d.Open(t)
-		subject.Backend = subject.With(t, sqlstore.WithIsolation(level))
-		b := onSQL(subject)
-		if d == dbtest.PGXPool {
-			b = onPgxpool(t, subject, pgtest.Config(t, 4), postgres.WithIsolation(pgx.TxIsoLevel(strings.ToLower(level.String()))))
-		}
-		b.Exec(t, "create table counter as select 0 as n")
+		b := openCounter(t, d, 4, level)
 		const batches = 30
 		var calls []string
 		unsent, sent := make(chan []string, batches), make(chan []*message.Message, batches)

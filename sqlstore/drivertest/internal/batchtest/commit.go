@@ -20,7 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore/drivertest/internal/dbtest"
 )
 
-// If the server has applied the COMMIT, each event must recognise its claim by the time of the batch. Otherwise it runs again alone.
+// If the server has applied the COMMIT, each event must recognise its claim by the time of the batch. Otherwise the batch is split.
 func testCommitWithoutAnswer(isApplied bool) func(t *testing.T, d dbtest.Driver) {
 	return func(t *testing.T, d dbtest.Driver) {
 		b, cutCommit := openOnWire(t, d)
@@ -42,7 +42,7 @@ func testCommitWithoutAnswer(isApplied bool) func(t *testing.T, d dbtest.Driver)
 		if isApplied {
 			s.requireCalls("a b c")
 		} else {
-			s.requireCalls("a b c", "a", "b", "c")
+			s.requireCalls("a b c", "a b", "a", "b", "c")
 		}
 		require.Len(t, s.log.With("batch failed"), 1)
 		b.requireEffects(t, "a", "b", "c")

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -131,21 +132,29 @@ type service struct {
 // start runs a service until the test ends. With options, it parks events.
 func start(t *testing.T, store idempotency.Store, handle func(msgs []*message.Message) error, parks ...parking.Option) *service {
 	t.Helper()
+	return serve(t, store, func(s *service, router *message.Router) {
+		var subscriber message.Subscriber = s
+		if len(parks) > 0 {
+			require.NoError(t, parking.Migrate(t.Context(), store))
+			subscriber = parking.Subscriber(subscriberID, s, parks...)
+		}
+		idempotency.AddBatchHandler(router, "ship", "orders", subscriber, func(msgs []*message.Message) error {
+			s.note(msgs)
+			return handle(msgs)
+		})
+	})
+}
+
+// serve runs the handler that add adds, until the test ends.
+func serve(t *testing.T, store idempotency.Store, add func(s *service, router *message.Router)) *service {
+	t.Helper()
 	s := &service{t: t, messages: make(chan *message.Message, 100), results: make(map[string]idempotency.Result)}
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID(subscriberID), idempotency.WithRetries(0),
 		idempotency.WithLogger(s.log.Logger()), idempotency.WithObserver(s.observe))
 	require.NoError(t, err)
 	router := message.NewDefaultRouter(nil)
 	idem.Install(router)
-	var subscriber message.Subscriber = s
-	if len(parks) > 0 {
-		require.NoError(t, parking.Migrate(t.Context(), store))
-		subscriber = parking.Subscriber(subscriberID, s, parks...)
-	}
-	idempotency.AddBatchHandler(router, "ship", "orders", subscriber, func(msgs []*message.Message) error {
-		s.note(msgs)
-		return handle(msgs)
-	})
+	add(s, router)
 	ended := make(chan error, 1)
 	go func() { ended <- router.Run(context.Background()) }()
 	t.Cleanup(func() { require.NoError(t, errors.Join(router.Close(), <-ended)) })
@@ -193,6 +202,8 @@ func (s *service) send(ids ...string) []*message.Message {
 		msgs[i] = message.NewMessageWithContext(ctx, id, nil)
 		msgs[i].Metadata.Set("customer_id", id[:1])
 		s.messages <- msgs[i]
+		// The order of arrival decides how a batch is split. The simulated clock goes on only when the event has joined.
+		<-time.After(time.Microsecond)
 	}
 	return msgs
 }
