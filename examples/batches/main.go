@@ -68,7 +68,8 @@ func newRouter(ctx context.Context, pool *pgxpool.Pool, topic string, subscriber
 	idem.Install(router)
 	// A view that cannot be read is parked, and the others go on.
 	subscriber = parking.Subscriber("views.count", subscriber, parking.WithoutOrder())
-	idempotency.AddBatchHandler(router, "count-views", topic, subscriber, views{store.DB()}.count)
+	// The views have no record key, so they share one ordering key. AddBatchHandler would get them one by one.
+	idempotency.AddOrderedBatchHandler(router, "count-views", topic, subscriber, views{store.DB()}.count)
 	return router, nil
 }
 

@@ -17,11 +17,7 @@ import (
 func publishViews(brokers []string, topic string) error {
 	config := kafka.DefaultSaramaSyncPublisherConfig()
 	config.Version, config.Producer.RequiredAcks = sarama.V2_1_0_0, sarama.WaitForAll
-	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
-		Brokers: brokers, OverwriteSaramaConfig: config,
-		// A batch has at most one event of each ordering key. Views need no order, so each gets a key of its own.
-		Marshaler: kafka.NewWithPartitioningMarshaler(func(_ string, msg *message.Message) (string, error) { return msg.UUID, nil }),
-	}, nil)
+	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config}, nil)
 	if err != nil {
 		return err
 	}
