@@ -356,6 +356,17 @@ func TestSlotsOfBatches(t *testing.T) {
 		wait(step)
 	})
 
+	inBubble(t, "AreTakenBackOnlyOnce", func(t *testing.T) {
+		b, msg, requests := setupBatching(t), order("a"), make(chan bool, 10)
+		b.then = func([]*message.Message) error { return errPaper }
+		msg.SetContext(context.WithValue(t.Context(), struct{ IdempotencySlot bool }{}, func(isNeeded bool) { requests <- isNeeded }))
+
+		b.together(msg)
+
+		require.Len(t, b.attempts("a"), 4)
+		require.Len(t, requests, 1)
+	})
+
 	inBubble(t, "AreNotAwaited", func(t *testing.T) {
 		b, msgs := setupBatching(t), orders("a", "b")
 		b.then = inBatches(func([]*message.Message) error { return errPaper })

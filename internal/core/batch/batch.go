@@ -124,7 +124,10 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	// The batch may have admitted the event, but parking must judge it by its own attempt.
 	m.Parker.NewAttempt()
 	if m.result.Duplicate == nil {
-		m.slot.TakeBack()
+		// Each call starts a goroutine that may wait as long as an outage lasts.
+		if !hasTried {
+			m.slot.TakeBack()
+		}
 		r.awaitRoom(h, m)
 	}
 	return m.result
