@@ -33,8 +33,8 @@ import (
 // takes about 10 transactions for 256 events. They run one after another, and use up no retry. Only an event that fails alone is
 // retried, parked or dead-lettered, so a bad event takes no others with it.
 //
-// An event that has been in 12 failed transactions goes on alone. Each second that those took counts as one more. Such events run side
-// by side, but at most 32 at once, and they leave a connection to the next batch unless the pool has only one or two.
+// An event that has been in 12 failed transactions goes on alone. Each second that those took counts as one more. Up to 32 such
+// events run at once. They leave a connection to the next batch unless the pool has only one or two.
 //
 // The exception is a handler that executes COMMIT itself and then fails. All its events fail at once, because another attempt would
 // repeat its writes.
@@ -88,8 +88,8 @@ func AddBatchHandler(router *message.Router, name, topic string, subscriber mess
 // # If an event fails
 //
 // The later events of its ordering key wait in the middleware, and then join a batch again. That batch may have more events than the
-// subscriber delivers at once. If the failed event is nacked, or still has no ack a second after the middleware has returned its error,
-// the waiting events are nacked. The subscriber delivers them again by itself, so they use up no retry and no delivery limit.
+// subscriber delivers at once. The waiting events are nacked if the failed one gets no ack within a second of leaving
+// the middleware. The subscriber delivers them again by itself, so they use up no retry and no delivery limit.
 // Watermill's own metrics count these nacks, but observers and the log do not see them.
 func AddOrderedBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	h := batch.NewHandler(name, handle, router.Logger())

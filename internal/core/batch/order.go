@@ -35,7 +35,7 @@ func Postpone(ctx context.Context, err error) bool {
 	return true
 }
 
-// Leave must be called when a message leaves the middleware. The next event then waits only briefly for its ack, because it may hold
+// Leave must be called when a message leaves the middleware. The next event then waits only briefly for its ack. It may hold
 // what the message needs for another attempt, as in middleware that limits concurrency.
 func Leave(ctx context.Context) {
 	p := placeOf(ctx)
@@ -70,7 +70,7 @@ type link struct {
 	ended     chan struct{}
 	endOnce   sync.Once
 	isSettled atomic.Bool
-	// isJammed is shared by events that have invited each other. Once one of them waits, further ones would only wait too.
+	// isJammed is shared by events that have invited each other. Once one of them waits, further ones would only queue behind it.
 	isJammed *atomic.Bool
 }
 
@@ -187,7 +187,7 @@ func (l *link) end(isSettled bool) {
 }
 
 // awaitEarlier reports whether the commits that the round relies on have succeeded. It would not be enough that their events are
-// settled, because one of those may have been parked since the round's claim asked for parked events.
+// settled. One of those may have been parked since the round's claim asked for parked events.
 func (r *round) awaitEarlier() bool {
 	for _, c := range r.reliesOn {
 		if !wait.ClosesWithin(c.ended, limits.BatchPatience) || !c.hasSucceeded {
