@@ -79,7 +79,7 @@ func (d *Deadlines) AttemptContext(subscriberID string) (claiming context.Contex
 	stopHandling := func() {}
 	return claiming, func() (handling context.Context) {
 		outlast()
-		handling, stopHandling = context.WithTimeout(ctx, timeout)
+		handling, stopHandling = context.WithTimeout(ctx, timeout) //nolint:gosec // The returned cancel calls it.
 		return handling
 	}, func() { stopHandling(); stopClaiming(); end() }
 }
