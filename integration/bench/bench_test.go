@@ -8,9 +8,11 @@ package bench
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,29 +28,32 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
+// turns takes the place of b.N, for which Go would set up and run each benchmark twice. Use it with -benchtime=1x.
+var turns = flag.Int("turns", 5, "the number of measured turns of each implementation")
+
 // contender is one of the implementations that are compared.
 type contender struct {
 	name string
 	take func(events int) time.Duration // for a turn
 }
 
-// compare lets each contender take b.N turns. It reports how long the first takes for an event, and the ratio of that to each of
+// compare lets each contender take its turns. It reports how long the first takes for an event, and the ratio of that to each of
 // the others.
 func compare(b *testing.B, events int, contenders ...contender) {
 	b.Helper()
-	turns := make([][]time.Duration, len(contenders))
-	for n := range b.N + 1 {
+	times := make([][]time.Duration, len(contenders))
+	for n := range *turns + 1 {
 		for i := range contenders {
 			i = (i + n) % len(contenders) // nobody is always the first
 			took := contenders[i].take(events)
 			if n > 0 { // the first turn prepares statements
-				turns[i] = append(turns[i], took)
+				times[i] = append(times[i], took)
 			}
 		}
 	}
 	median := func(i int) float64 {
-		slices.Sort(turns[i])
-		return float64(turns[i][b.N/2])
+		slices.Sort(times[i])
+		return float64(times[i][*turns/2])
 	}
 	b.ReportMetric(median(0)/float64(events), "ns/op")
 	for i, c := range contenders[1:] {
@@ -74,6 +79,9 @@ func process(b *testing.B, name string, atOnce int, fn func(ctx context.Context,
 	}}
 }
 
+// ownColumns are those of the table that a service would have without the library.
+const ownColumns = "(subscriber_id varchar(150), message_id varchar(150), processed_at timestamp default now(), primary key (subscriber_id, message_id))"
+
 // database is a schema with the tables of the store and of a handler.
 type database struct {
 	pool         *pgxpool.Pool
@@ -85,10 +93,7 @@ type database struct {
 func setup(b *testing.B, conns int, latency time.Duration) *database {
 	b.Helper()
 	config := pgtest.Config(b, int32(conns)+1)
-	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
-		return distant{conn, latency}, err
-	}
+	config.ConnConfig.DialFunc = dial(latency)
 	return openDatabase(b, config)
 }
 
@@ -98,11 +103,27 @@ func openDatabase(tb testing.TB, config *pgxpool.Config) *database {
 	var err error
 	db.store, err = postgres.Open(tb.Context(), db.pool, postgres.WithSchema(db.schema))
 	require.NoError(tb, err)
-	_, err = db.pool.Exec(tb.Context(), "create table "+db.schema+".label (order_id text primary key)")
-	require.NoError(tb, err)
+	db.exec(tb, "create table %[1]s.label (order_id text primary key); create table %[1]s.processed "+ownColumns)
 	db.write = "insert into " + db.schema + ".label values ($1)"
-	db.claim = "insert into " + db.schema + ".idempotency_claim (subscriber_id, event_id, topic) values ('shipping', $1, '') on conflict do nothing"
+	db.claim = "insert into " + db.schema + ".processed (subscriber_id, message_id) values ('shipping', $1) on conflict do nothing"
 	return db
+}
+
+// exec formats statements with the schema, and executes them.
+func (db *database) exec(tb testing.TB, statements string) {
+	tb.Helper()
+	_, err := db.pool.Exec(tb.Context(), fmt.Sprintf(statements, db.schema))
+	require.NoError(tb, err)
+}
+
+// roundTrips counts the writes on all connections of dial.
+var roundTrips atomic.Int64
+
+func dial(latency time.Duration) func(ctx context.Context, network, address string) (net.Conn, error) {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		return distant{conn, latency}, err
+	}
 }
 
 // distant is a connection to a server that is further away.
@@ -112,6 +133,7 @@ type distant struct {
 }
 
 func (d distant) Write(data []byte) (int, error) {
+	roundTrips.Add(1)
 	if d.latency > 0 {
 		<-time.After(d.latency)
 	}
@@ -126,8 +148,8 @@ func (db *database) plain(ctx context.Context, eventID string) error {
 	})
 }
 
-// byHand is what you would write without the middleware.
-func (db *database) byHand(ctx context.Context, eventID string) error {
+// ownTable is what you would write without the middleware.
+func (db *database) ownTable(ctx context.Context, eventID string) error {
 	return pgx.BeginFunc(ctx, db.pool, func(tx pgx.Tx) error {
 		tag, err := tx.Exec(ctx, db.claim, eventID)
 		if err == nil && tag.RowsAffected() == 1 {

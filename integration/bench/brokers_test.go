@@ -57,7 +57,7 @@ func fill(b *testing.B, broker brokers.Broker, events int) (topic string, subscr
 	require.NoError(b, err)
 	var publishing errgroup.Group
 	publishing.SetLimit(mostAtOnce)
-	for i := range events * (b.N + 1) {
+	for i := range events * (*turns + 1) {
 		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))) })
 	}
 	require.NoError(b, publishing.Wait())

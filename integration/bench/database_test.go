@@ -4,10 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,83 +11,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/go-sql-driver/mysql"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
-	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
-
-// What does a new event cost, beside a transaction without a claim, a claim by hand, and what the server can do at best?
-func BenchmarkNew(b *testing.B) {
-	for _, conns := range []int{1, 8} {
-		b.Run(fmt.Sprintf("conns=%d", conns), func(b *testing.B) {
-			one, two, three := setup(b, conns, 0), setup(b, conns, 0), setup(b, conns, 0)
-			compare(b, 200*conns,
-				process(b, "middleware", conns, one.middleware(b)),
-				process(b, "plain", conns, two.plain),
-				process(b, "by-hand", conns, three.byHand),
-				setup(b, conns, 0).pgbench(b, conns))
-		})
-	}
-}
-
-// Does it matter how far away the database is?
-func BenchmarkDistance(b *testing.B) {
-	one, two, three := setup(b, 1, time.Millisecond), setup(b, 1, time.Millisecond), setup(b, 1, time.Millisecond)
-	compare(b, 100,
-		process(b, "middleware", 1, one.middleware(b)),
-		process(b, "plain", 1, two.plain),
-		process(b, "by-hand", 1, three.byHand))
-}
-
-// What does package sqlstore cost?
-func BenchmarkSQLStore(b *testing.B) {
-	const conns = 8
-	one, two := setup(b, conns, 0), setup(b, conns, 0)
-	db := stdlib.OpenDBFromPool(one.pool)
-	b.Cleanup(func() { require.NoError(b, db.Close()) })
-	store, err := sqlstore.New(b.Context(), db, sqlstore.PostgreSQL(), sqlstore.WithSchema(one.schema))
-	require.NoError(b, err)
-	compare(b, 200*conns,
-		process(b, "sqlstore", conns, deliver(b, store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
-			_, err := store.DB().ExecContext(ctx, one.write, eventID)
-			return nil, err
-		})),
-		process(b, "plain", conns, two.plain))
-}
-
-// What does an event cost on MySQL or MariaDB, beside a transaction without a claim?
-func BenchmarkMySQL(b *testing.B) {
-	for _, conns := range []int{1, 8} {
-		b.Run(fmt.Sprintf("conns=%d", conns), func(b *testing.B) {
-			db, store := setupMySQL(b, conns, "", "create table label (order_id varchar(255) primary key); create table plain like label")
-			handle := deliver(b, store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
-				_, err := store.DB().ExecContext(ctx, "insert into label values (?)", eventID)
-				return nil, err
-			})
-			compare(b, 200*conns,
-				process(b, "plain", conns, func(ctx context.Context, eventID string) error {
-					tx, err := db.BeginTx(ctx, nil)
-					if err == nil {
-						_, err = tx.ExecContext(ctx, "insert into plain values (?)", eventID)
-					}
-					if err == nil {
-						err = tx.Commit()
-					}
-					return err
-				}),
-				process(b, "new", conns, handle),
-				process(b, "duplicate", conns, func(ctx context.Context, _ string) error { return handle(ctx, "the same") }))
-		})
-	}
-}
 
 // What does the isolation level cost on MySQL? The handler reads a row, calls a service for 5 ms, and creates an order unless it exists.
 // The IDs rise, and no two events have the same order.
@@ -101,8 +27,8 @@ func BenchmarkMySQLLevels(b *testing.B) {
 	// The log line of the guess would break the line of results.
 	logtest.Default()
 	var report []func()
-	placing := func(name, poolLevel string, opts ...sqlstore.Option) contender {
-		_, store := setupMySQL(b, conns, poolLevel, tables, opts...)
+	placing := func(name string, opts ...sqlstore.Option) contender {
+		_, store := setupMySQL(b, conns, 0, tables, opts...)
 		var next, runs, deadlocks atomic.Int64
 		report = append(report, func() {
 			b.ReportMetric(float64(runs.Load()*events)/float64(next.Load()), name+"-runs")
@@ -119,10 +45,9 @@ func BenchmarkMySQLLevels(b *testing.B) {
 		return process(b, name, conns, func(ctx context.Context, _ string) error { return handle(ctx, fmt.Sprint(next.Add(1))) })
 	}
 	compare(b, events,
-		placing("named", "", sqlstore.WithIsolation(sql.LevelReadCommitted)),
-		placing("pool", "READ-COMMITTED"),
-		placing("serializable", "", sqlstore.WithIsolation(sql.LevelSerializable)),
-		placing("guessed", ""))
+		placing("named", sqlstore.WithIsolation(sql.LevelReadCommitted)),
+		placing("serializable", sqlstore.WithIsolation(sql.LevelSerializable)),
+		placing("guessed"))
 	for _, add := range report {
 		add()
 	}
@@ -148,14 +73,15 @@ func placeOrder(ctx context.Context, db *sql.DB, id string) error {
 	return tx.Commit()
 }
 
-// setupMySQL leaves the pool at the server's level if poolLevel is empty.
-func setupMySQL(b *testing.B, conns int, poolLevel, tables string, opts ...sqlstore.Option) (*sql.DB, *sqlstore.Store) {
+func setupMySQL(b *testing.B, conns int, latency time.Duration, tables string, opts ...sqlstore.Option) (*sql.DB, *sqlstore.Store) {
 	b.Helper()
 	config, err := mysql.ParseDSN(servers.Address(b, servers.MySQL) + "?multiStatements=true&interpolateParams=true")
 	require.NoError(b, err)
+	config.DialFunc = dial(latency)
 	open := func() *sql.DB {
-		db, err := sql.Open("mysql", config.FormatDSN())
+		connector, err := mysql.NewConnector(config)
 		require.NoError(b, err)
+		db := sql.OpenDB(connector)
 		db.SetMaxOpenConns(conns + 1)
 		db.SetMaxIdleConns(conns + 1)
 		b.Cleanup(func() { require.NoError(b, db.Close()) })
@@ -169,12 +95,6 @@ func setupMySQL(b *testing.B, conns int, poolLevel, tables string, opts ...sqlst
 		_, err := admin.ExecContext(context.WithoutCancel(b.Context()), "drop database "+config.DBName)
 		require.NoError(b, err)
 	})
-	if poolLevel != "" {
-		var variable string
-		row := admin.QueryRowContext(b.Context(), "show variables where variable_name in ('transaction_isolation', 'tx_isolation')")
-		require.NoError(b, row.Scan(&variable, new(string)))
-		config.Params = map[string]string{variable: "'" + poolLevel + "'"}
-	}
 	db := open()
 	_, err = db.ExecContext(b.Context(), tables)
 	require.NoError(b, err)
@@ -220,32 +140,4 @@ func BenchmarkMillionClaims(b *testing.B) {
 	compare(b, 200*conns,
 		process(b, "million", conns, random(one.middleware(b))),
 		process(b, "empty", conns, random(two.middleware(b))))
-}
-
-// pgbench runs the statements of the middleware in as many round trips.
-func (db *database) pgbench(b *testing.B, conns int) contender {
-	b.Helper()
-	pool := stdlib.OpenDBFromPool(db.pool)
-	defer func() { require.NoError(b, pool.Close()) }()
-	t, err := stores.Open(b.Context(), tables.PostgreSQL{}, func(do func(db *sql.DB) error) error { return do(pool) }, tables.Config{Schema: db.schema}, nil)
-	require.NoError(b, err)
-	const eventID = "'event-' || :client_id || '-' || :n"
-	claim := strings.NewReplacer("$1", "'shipping'", "$2", eventID, "$3", "'orders'", "$4", `'\x`+strings.Repeat("00", 33)+`'`).Replace(t.Claims.Claim)
-	file := filepath.Join(b.TempDir(), "pgbench.sql")
-	require.NoError(b, os.WriteFile(file, []byte(strings.Join([]string{
-		`\set n random(1, 1000000000000)`,
-		`\startpipeline`, "begin;", claim + ";", `\endpipeline`,
-		strings.Replace(db.write, "$1", eventID, 1) + ";",
-		`\startpipeline`, strings.Replace(claims.Check, "$1", "extract(epoch from now())::numeric::text", 1) + ";", "commit;", `\endpipeline`,
-	}, "\n")), 0o600))
-	return contender{"pgbench", func(events int) time.Duration {
-		out, err := exec.CommandContext(b.Context(), "pgbench", "--no-vacuum", "--protocol=prepared", "--file="+file,
-			fmt.Sprintf("--client=%d", conns), "--transactions=100", pgtest.URL(b)).CombinedOutput()
-		require.NoError(b, err, "%s", out)
-		var perSecond float64
-		_, tps, _ := strings.Cut(string(out), "tps = ") // without the time to connect
-		_, err = fmt.Sscan(tps, &perSecond)
-		require.NoError(b, err, "%s", out)
-		return time.Duration(float64(events) / perSecond * float64(time.Second))
-	}}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -20,34 +21,22 @@ const (
 
 // work is what a handler does for its events.
 type work struct {
+	name string
 	// hot makes all events update one row. Otherwise each inserts its own.
 	hot bool
 	// wait is how long each event waits for another service.
 	wait time.Duration
-	// badEvery is the distance between two events that fail, or 0.
-	badEvery int
 }
 
 // How much faster is a consumer of one Kafka partition that is idempotent, and gets several events at once or in batches? The plain
 // consumer is watermill-kafka's, with a transaction of its own.
 func BenchmarkKafka(b *testing.B) {
-	b.Run("work=row", func(b *testing.B) {
-		w := work{}
-		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
-			w.batches(b, "batch", mostAtOnce, 10), w.batches(b, "batch", 256, 40), w.batchesByHand(b, 256, 40),
-			work{badEvery: 1000}.batches(b, "one-bad-in-1000", 256, 10), work{badEvery: 100}.batches(b, "one-bad-in-100", 256, 5),
-			setup(b, mostAtOnce, 0).pgbench(b, mostAtOnce))
-	})
-	b.Run("work=hot", func(b *testing.B) {
-		w := work{hot: true}
-		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
-			w.batches(b, "batch", mostAtOnce, 10), w.batches(b, "batch", 256, 40), w.batchesByHand(b, 256, 40))
-	})
-	b.Run("work=wait", func(b *testing.B) {
-		w := work{wait: 5 * time.Millisecond}
-		compare(b, kafkaTurn, w.plain(b, 0), w.plain(b, mostAtOnce), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce),
-			w.batches(b, "batch", mostAtOnce, 1), w.batches(b, "batch", 256, 1))
-	})
+	for _, w := range []work{{name: "row"}, {name: "hot", hot: true}, {name: "wait", wait: 5 * time.Millisecond}} {
+		b.Run("work="+w.name, func(b *testing.B) {
+			compare(b, kafkaTurn, w.unprotected(b, "plain", 0, (*database).plain), w.unprotected(b, "own-table", 0, (*database).ownTable),
+				w.unprotected(b, "plain", mostAtOnce, (*database).plain), w.single(b, 0), w.single(b, 4), w.single(b, mostAtOnce), w.batches(b))
+		})
+	}
 }
 
 // open returns a database whose statement takes one event ID, and the statement for an array of them.
@@ -63,11 +52,12 @@ func (w work) open(b *testing.B, conns int) (db *database, writeAll string) {
 	return db, "update " + db.schema + ".total set n = n + cardinality($1::text[]), last_event = $1[1]"
 }
 
-// plain has no middleware. If atOnce is 0, the subscriber is that of watermill-kafka.
-func (w work) plain(b *testing.B, atOnce int) contender {
+// unprotected has no middleware. If atOnce is 0, the subscriber is that of watermill-kafka.
+func (w work) unprotected(b *testing.B, name string, atOnce int, handle func(*database, context.Context, string) error) contender {
 	b.Helper()
 	db, _ := w.open(b, atOnce)
-	return serve(b, fmt.Sprint("plain-", max(1, atOnce)), brokers.Kafka(1, atOnce), kafkaTurn, unprotected, after(w.wait, db.plain))
+	return serve(b, fmt.Sprint(name, "-", max(1, atOnce)), brokers.Kafka(1, atOnce), kafkaTurn, unprotected,
+		after(w.wait, func(ctx context.Context, eventID string) error { return handle(db, ctx, eventID) }))
 }
 
 // single has the middleware and an ordinary handler.
@@ -75,6 +65,30 @@ func (w work) single(b *testing.B, atOnce int) contender {
 	b.Helper()
 	db, _ := w.open(b, atOnce)
 	return serve(b, fmt.Sprint("at-once-", max(1, atOnce)), brokers.Kafka(1, atOnce), kafkaTurn, protected(b, db.store), after(w.wait, db.joined))
+}
+
+// batches has a batch handler. If that does not wait, its turns are longer, because one turn of the others would be a single batch.
+func (w work) batches(b *testing.B) contender {
+	b.Helper()
+	db, writeAll := w.open(b, mostAtOnce)
+	times := 20
+	if w.wait > 0 {
+		times = 1
+	}
+	c := serveWith(b, "batch", brokers.Kafka(1, batchSize), times*kafkaTurn, func(router *message.Router, topic string, subscriber message.Subscriber) {
+		install(b, router, db.store)
+		idempotency.AddBatchHandler(router, "create-labels", topic, subscriber, func(msgs []*message.Message) error {
+			ids := make([]string, len(msgs))
+			for i, msg := range msgs {
+				if ids[i] = msg.UUID; w.wait > 0 {
+					<-time.After(w.wait)
+				}
+			}
+			_, err := db.store.DB().Exec(msgs[0].Context(), writeAll, ids)
+			return err
+		})
+	})
+	return contender{c.name, func(events int) time.Duration { return c.take(times*events) / time.Duration(times) }}
 }
 
 // after returns a handler that waits first.
@@ -95,7 +109,7 @@ func BenchmarkReplay(b *testing.B) {
 		require.NoError(b, db.middleware(b)(b.Context(), "model"))
 		_, err := db.pool.Exec(b.Context(), fmt.Sprintf(`insert into %[1]s.idempotency_claim (subscriber_id, event_id, topic, fingerprint)
 			select %[2]s, i, topic, fingerprint from %[1]s.idempotency_claim, generate_series(0, %[3]d) i;
-			analyze %[1]s.idempotency_claim`, db.schema, subscriberID, events*(b.N+1)))
+			analyze %[1]s.idempotency_claim`, db.schema, subscriberID, events*(*turns+1)))
 		require.NoError(b, err)
 		return serve(b, name, brokers.Kafka(1, mostAtOnce), events, protected(b, wrap(db.store)), func(context.Context, string) error {
 			return errors.New("the event is not a duplicate")

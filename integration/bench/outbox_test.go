@@ -158,7 +158,7 @@ func onOutboxServers(b *testing.B, run func(b *testing.B, s outboxServer)) {
 	b.Run("db=mysql", func(b *testing.B) {
 		run(b, outboxServer{func(b *testing.B) *sql.DB {
 			b.Helper()
-			db, _ := setupMySQL(b, 4, "", "do 0")
+			db, _ := setupMySQL(b, 4, 0, "do 0")
 			return db
 		}, "created_at, envelope", "id", watermillsql.DefaultMySQLSchema{}, watermillsql.DefaultMySQLOffsetsAdapter{}})
 	})

@@ -32,7 +32,7 @@ func BenchmarkParked(b *testing.B) {
 				// The server plans the statements while the table is empty, as it is before a bad day.
 				with.take(10 * conns)
 				one.fill(b, size.events, size.keys)
-				compare(b, 20*conns, with, process(b, "without", conns, two.routed(b, false)))
+				compare(b, 150*conns, with, process(b, "without", conns, two.routed(b, false)))
 			})
 		}
 	}
@@ -46,43 +46,40 @@ func (db *database) routed(tb testing.TB, parks bool) func(ctx context.Context, 
 	if parks {
 		subscriber = parking.Subscriber("shipping", messages, parking.WithKey(func(msg *message.Message) string { return msg.UUID }))
 	}
-	db.route(tb, subscriber, func(msg *message.Message) error {
+	route(tb, db.store, db.schema, subscriber, func(msg *message.Message) error {
 		_, err := db.store.DB().Exec(msg.Context(), db.write, msg.UUID)
 		if err != nil {
 			tb.Error(err)
 		}
 		return err
 	})
-	payload := make([]byte, 1<<10)
-	return func(ctx context.Context, eventID string) error {
-		msg := message.NewMessageWithContext(ctx, eventID, payload)
-		messages <- msg
-		select {
-		case <-msg.Acked():
-			return nil
-		case <-msg.Nacked():
-			return errors.New("the event was nacked")
-		}
-	}
+	return messages.send
 }
 
-// route runs a router until the end of the test. Its topic has the name of the schema.
-func (db *database) route(tb testing.TB, subscriber message.Subscriber, handler message.NoPublishHandlerFunc, outer ...message.HandlerMiddleware) {
+func install(tb testing.TB, router *message.Router, store idempotency.Store) {
 	tb.Helper()
-	idem, err := idempotency.New(db.store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(tb, err)
+	idem.Install(router)
+}
+
+// route runs a router until the end of the test. If store is nil, the router is not idempotent.
+func route(tb testing.TB, store idempotency.Store, topic string, subscriber message.Subscriber, handler message.NoPublishHandlerFunc, outer ...message.HandlerMiddleware) {
+	tb.Helper()
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	require.NoError(tb, err)
 	router.AddMiddleware(outer...)
-	idem.Install(router)
-	router.AddConsumerHandler("shipping", db.schema, subscriber, handler)
+	if store != nil {
+		install(tb, router, store)
+	}
+	router.AddConsumerHandler("shipping", topic, subscriber, handler)
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(tb.Context()) }()
 	<-router.Running()
 	tb.Cleanup(func() { require.NoError(tb, errors.Join(router.Close(), <-stopped)) })
 }
 
-// feed is a subscriber without a broker, whose cost would hide that of parking.
+// feed is a subscriber without a broker, whose cost would hide that of the library.
 type feed chan *message.Message
 
 func (f feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
@@ -91,6 +88,18 @@ func (f feed) Subscribe(ctx context.Context, _ string) (<-chan *message.Message,
 }
 
 func (feed) Close() error { return nil }
+
+// send delivers an event of 1 KiB, and waits for the ack.
+func (f feed) send(ctx context.Context, eventID string) error {
+	msg := message.NewMessageWithContext(ctx, eventID, make([]byte, 1<<10))
+	f <- msg
+	select {
+	case <-msg.Acked():
+		return nil
+	case <-msg.Nacked():
+		return errors.New("the event was nacked")
+	}
+}
 
 // fill parks events of 1 KiB that are due in an hour. They count as failing then, so that the start does not release them. It uses one statement,
 // because a handler would need minutes.

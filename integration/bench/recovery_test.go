@@ -46,7 +46,7 @@ func benchmarkRecovery(b *testing.B, broker brokers.KeyedBroker, work time.Durat
 			subscriber = parking.Subscriber("shipping", inner)
 		}
 		topics[i] = db.schema
-		db.route(b, subscriber, func(msg *message.Message) error {
+		route(b, db.store, db.schema, subscriber, func(msg *message.Message) error {
 			if isDown.Load() {
 				return idempotency.Unavailable(errors.New("the ledger is down"))
 			}

@@ -24,7 +24,7 @@ func BenchmarkSizing(b *testing.B) {
 		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()), query("select pg_current_wal_lsn() - '0/0'")
 	}
 	load.take(10 * mostAtOnce)
-	events := float64(2000 * b.N)
+	events := float64(2000 * *turns)
 
 	cpuBefore, walBefore := used()
 	took := load.take(int(events))
