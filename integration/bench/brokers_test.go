@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/integration/brokers"
 )
 
@@ -53,6 +54,10 @@ func fill(b *testing.B, broker brokers.Broker, events int) (topic string, subscr
 	topic = "bench_" + watermill.NewShortUUID()
 	subscriber, err := broker.Subscriber(topic, 1)
 	require.NoError(b, err)
+	// Kafka's topic exists by now, but RabbitMQ's publisher needs a declared queue.
+	if s, ok := subscriber.(*amqpmessage.Subscriber); ok {
+		require.NoError(b, s.SubscribeInitialize(topic))
+	}
 	publisher, err := broker.Publisher()
 	require.NoError(b, err)
 	var publishing errgroup.Group
