@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -25,20 +26,12 @@ type assignment struct {
 	owned    context.Context //nolint:containedctx // ends when the partition may belong to another consumer
 	events   *partition
 	share    *share
-	finished chan result
-	lent     chan struct{}
-	// invited gets the key of each event that invites the next.
-	invited chan string
+	// changed has an element if the partition may have more room or a new checkpoint.
+	changed chan struct{}
 	// keyed is not nil while an event waits for the Unmarshaler to find its key.
 	keyed chan *event
 	// idleAt is the checkpoint's offset of a second ago.
 	idleAt int64
-}
-
-// result is an event whose processing has ended.
-type result struct {
-	event     *event
-	succeeded bool
 }
 
 // ConsumeClaim implements [sarama.ConsumerGroupHandler]. It returns soon after the session has ended, whatever the handlers do.
@@ -51,16 +44,12 @@ func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sar
 	})
 	owned, release := context.WithCancel(session.Context())
 	defer release()
-	events := newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}))
 	a := &assignment{
-		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, events: events,
+		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, changed: make(chan struct{}, 1),
 		share:  newShare(&m.slots, m.ticket),
 		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
-		// The channel has room for all results, because it has no reader after the session.
-		finished: make(chan result, events.limit+(lendersPerSlot+earlyPerSlot)*m.n),
-		invited:  make(chan string, m.n),
-		lent:     make(chan struct{}, 1),
 	}
+	a.events = newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}), a.start)
 	if err := a.begin(); err != nil {
 		return err
 	}
@@ -93,14 +82,13 @@ func (a *assignment) consume() error {
 			default:
 				return nil
 			}
-		case r := <-a.finished:
-			a.start(a.settle(r))
+		case <-a.changed:
+			// The events of a batch end together, and one checkpoint serves them all.
+			runtime.Gosched()
+			a.save()
 		case e := <-a.keyed:
 			a.keyed = nil
-			a.start(a.events.add(e))
-		case key := <-a.invited:
-			a.start(a.events.next(key))
-		case <-a.lent:
+			a.events.add(e)
 		case <-second.C:
 			a.share.review()
 			a.passMarkers()
@@ -121,9 +109,9 @@ func (a *assignment) accept(message *sarama.ConsumerMessage) {
 	case a.events.skip(message.Offset):
 		a.save()
 	case a.n == 1:
-		a.start(a.events.add(&event{ConsumerMessage: message}))
+		a.events.add(&event{ConsumerMessage: message})
 	case len(message.Key) > 0:
-		a.start(a.events.add(&event{ConsumerMessage: message, key: string(message.Key)}))
+		a.events.add(&event{ConsumerMessage: message, key: string(message.Key)})
 	default:
 		a.acceptKeyless(message)
 	}
@@ -148,21 +136,26 @@ func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
 				"for other handlers, set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
-	a.start(a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)}))
+	a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)})
 }
 
-// start processes an event in the background, unless it is nil.
-func (a *assignment) start(e *event) {
-	if e != nil {
-		a.handlers.Go(func() { a.finished <- result{e, a.process(e)} })
+// start runs a turn in the background, unless the partition is lost.
+func (a *assignment) start(t *turn) bool {
+	if a.owned.Err() != nil {
+		return false
 	}
+	a.handlers.Go(func() {
+		a.events.end(t, a.process(t))
+		a.wake()
+	})
+	return true
 }
 
-// settle marks what is finished. It returns the next event with the same key.
-func (a *assignment) settle(r result) (next *event) {
-	next = a.events.end(r.event, r.succeeded)
-	a.save()
-	return next
+func (a *assignment) wake() {
+	select {
+	case a.changed <- struct{}{}:
+	default:
+	}
 }
 
 const (
@@ -184,12 +177,12 @@ func (a *assignment) reportDelay() {
 
 // leave waits for handlers that finish soon.
 func (a *assignment) leave() {
-	a.events.stop()
+	defer a.save()
 	timeout := time.After(grace)
-	for len(a.events.inProgress) > 0 {
+	for a.events.isBusy() {
 		select {
-		case r := <-a.finished:
-			a.settle(r)
+		case <-a.changed:
+			a.save()
 		case <-timeout:
 			return
 		}

@@ -12,7 +12,9 @@ type eventContext struct {
 	context.Context //nolint:containedctx // this is a context
 	event           *sarama.ConsumerMessage
 	// key is the event's key as the Unmarshaler left it.
-	key []byte
+	key  []byte
+	turn *turn
+	slot *slot
 }
 
 // eventKey finds the event as Kafka delivered it.
@@ -31,7 +33,7 @@ type (
 )
 
 // Value implements [context.Context].
-func (c eventContext) Value(key any) any {
+func (c *eventContext) Value(key any) any {
 	switch key {
 	case partitionKey:
 		return c.event.Partition
@@ -45,6 +47,10 @@ func (c eventContext) Value(key any) any {
 		return c.event
 	case positionKey:
 		return position(c.event)
+	case lineKey{}:
+		return c.turn
+	case slotKey{}:
+		return c.slot.need
 	case sampleKey{}:
 		return keyKey
 	}

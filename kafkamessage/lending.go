@@ -1,6 +1,9 @@
 package kafkamessage
 
-import "sync"
+import (
+	"context"
+	"sync"
+)
 
 // slotKey finds [slot.need] for batches and for package shards. The type is unnamed, because neither module imports the other.
 type slotKey = struct{ IdempotencySlot bool }
@@ -11,10 +14,8 @@ const lendersPerSlot = 100
 // slot is the place of a message among those that handlers have. A message lends it to others while it waits for its
 // shard, or while its batch runs.
 type slot struct {
-	// take waits for a slot. It returns nil once the message's context has ended.
-	take func() (release func())
-	// countLenders gets 1 when the slot is lent, and -1 when that ends.
-	countLenders func(change int64)
+	*assignment
+	ctx context.Context //nolint:containedctx // ends with the message
 
 	mu sync.Mutex
 	// release is nil while the slot is lent, and after the end.
@@ -28,12 +29,13 @@ func (s *slot) need(isNeeded bool) {
 	defer s.mu.Unlock()
 	switch {
 	case isNeeded && s.isLent:
-		s.countLenders(-1)
-		s.release, s.isLent = s.take(), false
+		s.events.lenders.Add(-1)
+		s.release, s.isLent = s.share.take(s.ctx), false
 	case !isNeeded && s.release != nil:
 		s.release()
 		s.release, s.isLent = nil, true
-		s.countLenders(1)
+		s.events.lenders.Add(1)
+		s.wake()
 	}
 }
 
@@ -42,7 +44,7 @@ func (s *slot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isLent {
-		s.countLenders(-1)
+		s.events.lenders.Add(-1)
 	} else if s.release != nil {
 		s.release()
 	}

@@ -1,7 +1,6 @@
 package kafkamessage
 
 import (
-	"context"
 	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -10,93 +9,66 @@ import (
 // lineKey finds a [turn]. The type is unnamed, because this module and the middleware's do not import each other.
 type lineKey = struct{ IdempotencyLine bool }
 
-// place is the position of a message in the line of its ordering key. The message is delivered when all earlier ones have finished,
-// unless an ordered batch handler invites it before. The middleware keeps the order then.
-type place struct {
-	// earlier is nil once all earlier messages have finished.
-	earlier *place
-	// length counts the unfinished messages of the line.
-	length *atomic.Int64
-	// invitation has the token for the next message, until that takes it.
-	invitation chan any
-	finished   chan struct{}
-	// hasFailed keeps a message that fails again and again from inviting others each time.
-	hasFailed atomic.Bool
+// line has the unfinished events of one ordering key. Only the first may start, unless an ordered batch handler invites others. The
+// middleware keeps the order then.
+type line struct {
+	last            *event
+	length, started int
+	// delayed was invited when the partition had no room for it.
+	delayed *event
 }
 
-// newPlace takes nil for the first message of a line.
-func newPlace(earlier *place) *place {
-	p := &place{earlier: earlier, invitation: make(chan any, 1), finished: make(chan struct{})}
-	if earlier != nil {
-		p.length = earlier.length
+func (l *line) add(e *event) {
+	if l.last != nil {
+		l.last.later = e
+	}
+	e.line, e.earlier, l.last = l, l.last, e
+	l.length++
+}
+
+func (l *line) remove(e *event) {
+	if e.earlier != nil {
+		e.earlier.later = e.later
+	}
+	if e.later != nil {
+		e.later.earlier = e.earlier
 	} else {
-		p.length = new(atomic.Int64)
+		l.last = e.earlier
 	}
-	p.length.Add(1)
-	return p
+	l.length--
 }
 
-// awaitTurn waits until the message may be delivered, or until ctx ends.
-func (p *place) awaitTurn(ctx context.Context) *turn {
-	t := &turn{place: p}
-	if p.earlier != nil {
-		select {
-		case t.token = <-p.earlier.invitation:
-		case <-p.earlier.finished:
-		case <-ctx.Done():
-		}
-	}
-	return t
-}
-
-// awaitEarlier waits until all earlier messages have finished, or until ctx ends. No message of the line may be delivered after that end.
-func (p *place) awaitEarlier(ctx context.Context) {
-	if p.earlier != nil {
-		select {
-		case <-p.earlier.finished:
-		case <-ctx.Done():
-		}
-		p.earlier = nil
-	}
-}
-
-// finish lets the next message go on.
-func (p *place) finish(ctx context.Context) {
-	p.awaitEarlier(ctx)
-	p.length.Add(-1)
-	close(p.finished)
-}
-
-// turn is one delivery of a message. The middleware calls its exported methods, and documents them as inbound.Line.
+// turn is one delivery of an event. The middleware calls its exported methods, and documents them as inbound.Line.
 type turn struct {
-	*place
-	msg   *message.Message
-	token any
-	// onInvite may be nil.
-	onInvite    func()
+	partition   *partition
+	line        *line
+	event       *event
+	msg         *message.Message
+	token       any
 	isPostponed atomic.Bool
+	// invitation is the token for the next event, until that starts. The partition's lock guards it.
+	invitation any
 }
 
 // Token implements inbound.Line.
 func (t *turn) Token() any { return t.token }
 
-// Length implements inbound.Line.
-func (t *turn) Length() int { return int(t.length.Load()) }
-
 // Postpone implements inbound.Line.
 func (t *turn) Postpone() { t.isPostponed.Store(true) }
 
+// Length implements inbound.Line.
+func (t *turn) Length() int {
+	t.partition.mu.Lock()
+	defer t.partition.mu.Unlock()
+	return t.line.length
+}
+
 // Invite implements inbound.Line.
 func (t *turn) Invite(msg *message.Message, token any) {
-	if msg != t.msg || t.hasFailed.Load() {
-		return
-	}
-	// If the token of an earlier turn is still there, the middleware postpones the next message once more.
-	select {
-	case t.invitation <- token:
-	default:
-	}
-	if t.onInvite != nil {
-		t.onInvite()
+	t.partition.mu.Lock()
+	defer t.partition.mu.Unlock()
+	if msg == t.msg && t.event.turn == t && !t.event.hasFailed {
+		t.invitation = token
+		t.partition.startIfDue(t.event.later)
 	}
 }

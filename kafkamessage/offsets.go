@@ -91,4 +91,8 @@ func (a *assignment) begin() error {
 }
 
 // save marks the partition's checkpoint.
-func (a *assignment) save() { a.mark(a.session, a.Partition(), a.events.checkpoint) }
+func (a *assignment) save() {
+	a.events.mu.Lock()
+	defer a.events.mu.Unlock()
+	a.mark(a.session, a.Partition(), a.events.checkpoint)
+}

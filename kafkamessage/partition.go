@@ -2,6 +2,7 @@ package kafkamessage
 
 import (
 	"bytes"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,20 +32,24 @@ const (
 	maxDelay = time.Hour
 )
 
-// partition decides which events may run at once, and which offset may be committed. It is not safe for concurrent use.
+// partition decides which events may run at once, and which offset may be committed.
 type partition struct {
 	// n is how many events handlers get at once.
 	n int
+	// limit bounds the lines. It may exceed n, because failing events pause between attempts.
+	limit int
+	// start runs a turn in the background, which must call end. It returns false if the partition is lost.
+	start func(t *turn) bool
+	// lenders counts the events that have lent their slot, which raise the limit.
+	lenders atomic.Int64
+
+	// mu guards the other fields, the lines and the events.
+	mu    sync.Mutex
+	lines map[string]*line
+	// started counts the events in progress, and early those beyond one for each line.
+	started, early int
 	// startedBytes is the size of the events in progress.
 	startedBytes int
-	// limit bounds the events in progress. It may exceed n, because failing events pause between attempts.
-	limit int
-	// lenders counts the events that have lent their slot, which raise the limit. Any goroutine may change it.
-	lenders atomic.Int64
-	// inProgress has the keys of the events in progress.
-	inProgress map[string]*lane
-	// early counts the events in progress beyond one for each key.
-	early int
 	// waitingBytes is the size of the events that wait for their key.
 	waitingBytes int
 	// unfinished has all events from the first unfinished one on, in order. Their offsets may have gaps.
@@ -56,44 +61,47 @@ type partition struct {
 	checkpoint *checkpoint
 }
 
-// lane has the unfinished events of one key.
-type lane struct {
-	started int
-	waiting []*event
-	last    *place
-}
-
 type event struct {
 	// The message is nil once the event is finished.
 	*sarama.ConsumerMessage
 	key    string
 	offset int64
 	size   int
-	place  *place
 	// first serves the first attempt if the event is already decoded.
 	first *decoded
+
+	line           *line
+	earlier, later *event
+	// turn is nil unless the event is in progress.
+	turn *turn
+	// hasFailed rules out invitations. Otherwise, an event that fails again and again would fetch the later ones each time.
+	hasFailed bool
 }
 
-func newPartition(n int, saved *checkpoint) *partition {
+func newPartition(n int, saved *checkpoint, start func(t *turn) bool) *partition {
 	// A limit of 1 keeps the order of the partition.
 	limit := 1
 	if n > 1 {
 		limit = n + min(3*n, maxPausing)
 	}
-	return &partition{n: n, limit: limit, checkpoint: saved, inProgress: make(map[string]*lane)}
+	return &partition{n: n, limit: limit, start: start, checkpoint: saved, lines: make(map[string]*line)}
 }
 
 // hasRoom reports whether to add another event.
 func (p *partition) hasRoom() bool {
 	_, delay := p.first()
-	fitsMemory := p.waitingBytes < maxWaiting && (p.startedBytes < maxStarted || len(p.inProgress) <= p.n)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	fitsMemory := p.waitingBytes < maxWaiting && (p.startedBytes < maxStarted || len(p.lines) <= p.n)
 	fitsCheckpoint := p.last < p.checkpoint.offset+maxSpan
 	limit := p.limit + min(int(p.lenders.Load()), lendersPerSlot*p.n)
-	return len(p.inProgress) < limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
+	return len(p.lines) < limit && fitsMemory && fitsCheckpoint && len(p.unfinished) < maxUnfinished && delay < maxDelay
 }
 
 // first returns the offset of the first unfinished event, and for how long the others have waited for it.
 func (p *partition) first() (offset int64, delay time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if len(p.unfinished) == 0 {
 		return 0, 0
 	}
@@ -102,6 +110,8 @@ func (p *partition) first() (offset int64, delay time.Duration) {
 
 // skip passes over an event that an earlier session has finished, and reports whether it did.
 func (p *partition) skip(offset int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if !p.checkpoint.isFinished(offset) {
 		return false
 	}
@@ -110,8 +120,17 @@ func (p *partition) skip(offset int64) bool {
 	return true
 }
 
-// add returns the event if it may start now. Otherwise, next returns it later.
-func (p *partition) add(e *event) *event {
+// isBusy reports whether an event is in progress.
+func (p *partition) isBusy() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.started > 0
+}
+
+// add puts an event at the end of its line.
+func (p *partition) add(e *event) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	e.offset, e.size = e.Offset, size(e)
 	if len(p.unfinished) == 0 {
 		p.since = time.Now()
@@ -119,62 +138,86 @@ func (p *partition) add(e *event) *event {
 	p.unfinished = append(p.unfinished, e)
 	p.last = e.offset
 	p.advance()
-	l := p.inProgress[e.key]
+	l := p.lines[e.key]
 	if l == nil {
-		e.place = newPlace(nil)
-		p.inProgress[e.key] = &lane{started: 1, last: e.place}
-		p.startedBytes += e.size
-		return e
+		l = &line{}
+		p.lines[e.key] = l
+	} else {
+		e.ConsumerMessage = detach(e.ConsumerMessage)
 	}
-	e.ConsumerMessage, e.place = detach(e.ConsumerMessage), newPlace(l.last)
+	l.add(e)
 	p.waitingBytes += e.size
-	l.waiting, l.last = append(l.waiting, e), e.place
-	return p.next(e.key)
+	p.startIfDue(e)
 }
 
-// next returns the first event that waits with the key, if it may start now.
-func (p *partition) next(key string) *event {
-	l := p.inProgress[key]
-	if l == nil || len(l.waiting) == 0 {
-		return nil
-	}
-	e := l.waiting[0]
-	if l.started > 0 {
-		if isInvited := len(e.place.earlier.invitation) > 0; !isInvited || p.early >= earlyPerSlot*p.n || p.startedBytes >= maxStarted {
-			return nil
-		}
-		p.early++
-	}
-	l.started, l.waiting = l.started+1, l.waiting[1:]
-	p.waitingBytes -= e.size
-	p.startedBytes += e.size
-	return e
-}
-
-// end returns the next event with the same key, if it may start now.
-func (p *partition) end(e *event, succeeded bool) (next *event) {
+// end ends a turn. Without an ack, the event waits for another.
+func (p *partition) end(t *turn, isAcked bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e, l := t.event, t.line
+	e.turn, e.first = nil, nil
+	p.started--
 	p.startedBytes -= e.size
-	l := p.inProgress[e.key]
 	if l.started--; l.started > 0 {
 		p.early--
-	} else if len(l.waiting) == 0 {
-		delete(p.inProgress, e.key)
 	}
-	next = p.next(e.key)
-	if !succeeded {
-		return next
+	next := e
+	if isAcked {
+		next = e.later
+		p.finish(e)
+	} else {
+		e.hasFailed = e.hasFailed || !t.isPostponed.Load()
+		p.waitingBytes += e.size
 	}
-	e.ConsumerMessage, e.first, e.place = nil, nil, nil
+	p.startIfDue(next)
+	p.startIfDue(l.delayed)
+}
+
+// startIfDue starts an event that waits, if it is the first of its line or is invited. The caller holds the lock, and may pass nil.
+func (p *partition) startIfDue(e *event) {
+	if e == nil || e.turn != nil || e.ConsumerMessage == nil {
+		return
+	}
+	var token any
+	if e.earlier != nil {
+		host := e.earlier.turn
+		if host == nil || host.invitation == nil || e.hasFailed {
+			return
+		}
+		if p.early >= earlyPerSlot*p.n || p.startedBytes >= maxStarted {
+			e.line.delayed = e
+			return
+		}
+		token, host.invitation = host.invitation, nil
+	}
+	t := &turn{partition: p, line: e.line, event: e, token: token}
+	if !p.start(t) {
+		return
+	}
+	e.turn = t
+	p.started++
+	p.startedBytes += e.size
+	p.waitingBytes -= e.size
+	if e.line.started++; e.line.started > 1 {
+		p.early++
+	}
+}
+
+// finish keeps only the offset of an acked event. The caller holds the lock.
+func (p *partition) finish(e *event) {
+	if e.line.remove(e); e.line.length == 0 {
+		delete(p.lines, e.key)
+	}
+	*e = event{offset: e.offset}
 	p.checkpoint.finish(e.offset)
 	for len(p.unfinished) > 0 && p.unfinished[0].ConsumerMessage == nil {
 		p.unfinished = p.unfinished[1:]
 		p.since = time.Now()
 	}
 	p.advance()
-	return next
 }
 
-// advance moves the checkpoint to the first event that is not finished.
+// advance moves the checkpoint to the first event that is not finished. The caller holds the lock.
 func (p *partition) advance() {
 	if len(p.unfinished) == 0 {
 		p.checkpoint.advance(p.last + 1)
@@ -184,13 +227,6 @@ func (p *partition) advance() {
 	// The last event may have finished while it was beyond the checkpoint's span.
 	if last := p.unfinished[len(p.unfinished)-1]; last.ConsumerMessage == nil {
 		p.checkpoint.finish(last.offset)
-	}
-}
-
-// stop forgets the events that have not started.
-func (p *partition) stop() {
-	for _, l := range p.inProgress {
-		l.waiting = nil
 	}
 }
 

@@ -11,8 +11,12 @@ import (
 // passMarkers moves the offset of an idle partition over transaction markers and aborted events, so that the group's lag reaches 0.
 // Sarama hides them and its own position. Only a look at the records proves that no event is on its way.
 func (a *assignment) passMarkers() {
+	if a.events.isBusy() || a.owned.Err() != nil {
+		return
+	}
+	// All events are finished, so no other goroutine uses the checkpoint.
 	saved := a.events.checkpoint
-	isIdle := len(a.events.unfinished) == 0 && a.keyed == nil && saved.offset == a.idleAt
+	isIdle := a.keyed == nil && saved.offset == a.idleAt
 	if isIdle && saved.offset < a.HighWaterMarkOffset() {
 		block, err := a.fetch(saved.offset)
 		if err != nil {

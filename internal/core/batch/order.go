@@ -7,6 +7,7 @@ package batch
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -125,7 +126,9 @@ func (p *place) enter(r *round) bool {
 		switch c := p.earlier.commit.Load(); {
 		case c == r.commit:
 		case c != nil && c.isUnderWay.Load():
-			r.reliesOn = append(r.reliesOn, c)
+			if !slices.Contains(r.reliesOn, c) {
+				r.reliesOn = append(r.reliesOn, c)
+			}
 		default:
 			return false
 		}
