@@ -1,7 +1,7 @@
 package kafkamessage
 
 import (
-	"bytes"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -131,7 +131,7 @@ func (p *partition) isBusy() bool {
 func (p *partition) add(e *event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e.offset, e.size = e.Offset, size(e)
+	e.offset, e.size = e.Offset, size(e.ConsumerMessage)
 	if len(p.unfinished) == 0 {
 		p.since = time.Now()
 	}
@@ -232,15 +232,25 @@ func (p *partition) advance() {
 
 // detach copies an event that has to wait. Otherwise, it would keep its whole batch in memory.
 func detach(message *sarama.ConsumerMessage) *sarama.ConsumerMessage {
+	// The garbage collector visits thousands of waiting events, so each has few objects.
+	data, headers := make([]byte, 0, size(message)), make([]sarama.RecordHeader, len(message.Headers))
+	clone := func(field []byte) []byte {
+		if field == nil {
+			return nil
+		}
+		data = append(data[len(data):], field...)
+		return slices.Clip(data)
+	}
 	own := *message
-	own.Key, own.Value, own.Headers = bytes.Clone(own.Key), bytes.Clone(own.Value), make([]*sarama.RecordHeader, len(message.Headers))
+	own.Key, own.Value, own.Headers = clone(own.Key), clone(own.Value), make([]*sarama.RecordHeader, len(headers))
 	for i, header := range message.Headers {
-		own.Headers[i] = &sarama.RecordHeader{Key: bytes.Clone(header.Key), Value: bytes.Clone(header.Value)}
+		headers[i] = sarama.RecordHeader{Key: clone(header.Key), Value: clone(header.Value)}
+		own.Headers[i] = &headers[i]
 	}
 	return &own
 }
 
-func size(e *event) int {
+func size(e *sarama.ConsumerMessage) int {
 	sum := len(e.Key) + len(e.Value)
 	for _, header := range e.Headers {
 		sum += len(header.Key) + len(header.Value)

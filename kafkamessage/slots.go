@@ -71,6 +71,12 @@ func newShare(s *slots, ticket chan struct{}) *share {
 
 // take waits for a slot. It returns nil if ctx ends before.
 func (s *share) take(ctx context.Context) (release func()) {
+	// A select with one case is much quicker, and there is usually a free slot.
+	select {
+	case s.slots.taken <- struct{}{}:
+		return s.holdShared()
+	default:
+	}
 	// The event may take a reserved slot only once it has the topic's ticket.
 	ticket, reserved := s.ticket, chan struct{}(nil)
 	defer func() {
@@ -92,13 +98,7 @@ func (s *share) take(ctx context.Context) (release func()) {
 				s.held.Add(-1)
 			}
 		case s.slots.taken <- struct{}{}:
-			now := time.Now()
-			s.slots.lastTaken.Store(&now)
-			s.held.Add(1)
-			return func() {
-				<-s.slots.taken
-				s.held.Add(-1)
-			}
+			return s.holdShared()
 		case <-s.spare:
 			return func() {
 				s.hasSpare.Store(false)
@@ -107,6 +107,16 @@ func (s *share) take(ctx context.Context) (release func()) {
 		case <-ctx.Done():
 			return nil
 		}
+	}
+}
+
+func (s *share) holdShared() (release func()) {
+	now := time.Now()
+	s.slots.lastTaken.Store(&now)
+	s.held.Add(1)
+	return func() {
+		<-s.slots.taken
+		s.held.Add(-1)
 	}
 }
 
