@@ -49,6 +49,8 @@ type Member struct {
 	slot   inbound.Slot
 	place  *place
 	result Result
+	// isChecked reports whether the store has been asked for the claim.
+	isChecked bool
 	// failures counts toward [limits.MaxFailedParts].
 	failures int
 	verdict  verdict

@@ -32,6 +32,8 @@ type Handler struct {
 	makeSingles sync.Once
 	// isUnsupported reports whether the store has refused to claim batches.
 	isUnsupported atomic.Bool
+	// hadDuplicates describes the last batch.
+	hadDuplicates atomic.Bool
 	hasStarted    atomic.Bool
 	logWiring     sync.Once
 }
@@ -89,6 +91,10 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 //
 //go:noinline
 func growStack(i int) byte {
+	// The frame need not be cleared.
+	if i == 0 {
+		return 0
+	}
 	var frame [4 << 10]byte
 	return frame[i]
 }

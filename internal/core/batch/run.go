@@ -2,7 +2,6 @@ package batch
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,7 +11,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
-	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // unsupportedError says that the store refuses all batches. An error of the handler may wrap [errors.ErrUnsupported] as well.
@@ -74,7 +72,7 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 
 	var tx transaction.Tx
 	var records []*event.Record
-	watch.Measure(ctx, progress.TheClaim, nil, func() { tx, records, err = r.Store.ClaimBatch(withGates(ctx, this.fresh), claimsOf(this.fresh)) })
+	watch.Measure(ctx, progress.TheClaim, nil, func() { tx, records, err = r.claim(ctx, h, this.fresh) })
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		return unsupportedError{err}
@@ -89,7 +87,8 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 	ctx = onClaimed()
 	w := r.newWork(ctx, h, tx, this.fresh)
 	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
-	if tx.IsReadCommitted() {
+	// Its look for duplicates would miss those of this one.
+	if tx.IsReadCommitted() && !h.hadDuplicates.Load() {
 		w.beforeCommit = func() { this.commit.isUnderWay.Store(true); letNextBegin() }
 	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
@@ -159,43 +158,3 @@ func (r *round) finish() {
 
 // isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.
 func isRecalled(m *Member) bool { return m.Deadlines.Ctx.Err() != nil }
-
-// claimsOf sorts the claims, because instances that inserted them in different orders would deadlock.
-func claimsOf(members []*Member) []event.Claim {
-	claims := make([]event.Claim, len(members))
-	for i, m := range members {
-		claims[i] = m.Claim
-	}
-	slices.SortFunc(claims, func(a, b event.Claim) int { return cmp.Compare(a.EventID, b.EventID) })
-	return claims
-}
-
-// withGates lets the claim ask which events have parked ones before them.
-func withGates(ctx context.Context, members []*Member) context.Context {
-	gates := make(map[string]*parked.Gate)
-	for _, m := range members {
-		if gate := m.Parker.NewGate(); gate != nil {
-			gates[m.Claim.EventID] = gate
-		}
-	}
-	return parked.WithGates(ctx, gates)
-}
-
-// noteDuplicates gives the records to their members.
-func (r *Runner) noteDuplicates(members []*Member, records []*event.Record, took event.Durations) error {
-	byID := make(map[string]*event.Record, len(records))
-	for _, record := range records {
-		byID[record.EventID] = record
-	}
-	err := errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
-	for _, m := range members {
-		if record := byID[m.Claim.EventID]; record != nil && m.result.Duplicate == nil {
-			m.result, err = Result{Duplicate: record, Doubt: m.result.Doubt, Size: len(members), Took: took}, nil
-			// A conflict fails in its own delivery, and later events of its ordering key wait for that.
-			if r.Events.CheckConflict(m.Msg, m.Claim.Fingerprint, record) != nil {
-				m.verdict = alone
-			}
-		}
-	}
-	return err
-}

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -18,6 +19,11 @@ type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (areN
 func (t *Table) ClaimBatch(ctx context.Context, store idempotency.Store, batch []idempotency.Claim, insert OthersInserter) (idempotency.Tx, []*idempotency.Record, error) {
 	if len(batch) == 0 {
 		return nil, nil, errors.New("the batch is empty")
+	}
+	if transaction.ExpectsDuplicates(ctx) {
+		if records, err := t.readRecords(ctx, batch); err != nil || len(records) > 0 {
+			return nil, records, err
+		}
 	}
 	tx, _, err := store.Claim(ctx, batch[0])
 	if tx != nil {
