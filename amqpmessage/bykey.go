@@ -18,7 +18,7 @@ import (
 //
 // The function key returns the ordering key of a message, such as the ID of an order. Messages with the same ordering key are
 // processed one after the other. That includes all messages for which it returns "". If you need no order, return the UUID of
-// the message.
+// the message. Only a handler of idempotency.AddOrderedBatchHandler gets several messages of one ordering key at once, in their order.
 //
 // RabbitMQ spreads the messages of a queue over its consumers, so the order is kept only while there is one. A rolling
 // deployment has two, so declare the queue with x-single-active-consumer.

@@ -85,7 +85,7 @@ func (a *assignment) consume() error {
 		case <-a.changed:
 			// The events of a batch end together, and one checkpoint serves them all.
 			runtime.Gosched()
-			a.save()
+			a.saveProgress()
 		case e := <-a.keyed:
 			a.keyed = nil
 			a.events.add(e)
@@ -177,12 +177,12 @@ func (a *assignment) reportDelay() {
 
 // leave waits for handlers that finish soon.
 func (a *assignment) leave() {
-	defer a.save()
+	defer a.saveProgress()
 	timeout := time.After(grace)
 	for a.events.isBusy() {
 		select {
 		case <-a.changed:
-			a.save()
+			a.saveProgress()
 		case <-timeout:
 			return
 		}

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestInvitedEventsComeEarlyAndFinishInOrder(t *testing.T) {
+func TestInvitedEventsComeEarlyAndReturnInOrder(t *testing.T) {
 	t.Parallel()
 	topic := newTopic(t, 1)
 	topic.publish(series(4, "a")...)
@@ -27,7 +27,7 @@ func TestInvitedEventsComeEarlyAndFinishInOrder(t *testing.T) {
 	require.Equal(t, "a1", again.UUID)
 	topic.publish("z1")
 	require.Equal(t, []string{"z1"}, take(t, 1, messages), "an event that has failed invites no other")
-	require.Equal(t, 4, lineOf(again).Length())
+	require.Equal(t, 3, lineOf(again).Length())
 	again.Ack()
 	require.Equal(t, []string{"a2", "a4"}, take(t, 2, messages))
 	topic.awaitCommitted(5)

@@ -90,6 +90,13 @@ func (a *assignment) begin() error {
 	return nil
 }
 
+// saveProgress marks the checkpoint if an event has finished. Sarama would also commit one that has not changed.
+func (a *assignment) saveProgress() {
+	if a.events.hasProgress.Swap(false) {
+		a.save()
+	}
+}
+
 // save marks the partition's checkpoint.
 func (a *assignment) save() {
 	a.events.mu.Lock()

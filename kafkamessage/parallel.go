@@ -37,6 +37,7 @@ type Subscriber struct {
 //
 // The key of the Kafka record is the ordering key. Events of a partition with the same ordering key are processed one after the
 // other, and all others can overtake them. If the handler fails, it gets the event again after NackResendSleep.
+// Only a handler of idempotency.AddOrderedBatchHandler gets several events of one ordering key at once, in their order.
 //
 // The records of a partition that have no key count as one ordering key, so they run one at a time. The subscriber logs the
 // first such record. If you cannot change the producer, let your Unmarshaler set the field Key of these records.

@@ -42,6 +42,8 @@ type partition struct {
 	start func(t *turn) bool
 	// lenders counts the events that have lent their slot, which raise the limit.
 	lenders atomic.Int64
+	// hasProgress reports whether an event has finished since the checkpoint was marked.
+	hasProgress atomic.Bool
 
 	// mu guards the other fields, the lines and the events.
 	mu    sync.Mutex
@@ -209,6 +211,7 @@ func (p *partition) finish(e *event) {
 		delete(p.lines, e.key)
 	}
 	*e = event{offset: e.offset}
+	p.hasProgress.Store(true)
 	p.checkpoint.finish(e.offset)
 	for len(p.unfinished) > 0 && p.unfinished[0].ConsumerMessage == nil {
 		p.unfinished = p.unfinished[1:]

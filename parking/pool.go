@@ -13,7 +13,7 @@ var pools shared[parked.Pool, connections]
 // is far above the size of its pool. Each retry has a transaction of its own.
 type connections chan struct{}
 
-// joinPool leaves one connection to the broker's messages, unless there is no other.
+// joinPool lets retries use all connections but one, which stays free for the broker's messages. They share a pool that has only one.
 func joinPool(pool parked.Pool) (c connections, leave func() bool) {
 	return pools.join(pool, func() connections { return make(connections, max(pool.Size-1, 1)) })
 }

@@ -87,11 +87,11 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 }
 
 // growStack makes the runtime enlarge the stack of a message's new goroutine while it has few frames. A delivery needs the room
-// anyway, and moving its many frames later would cost batches 7 % of their rate in BenchmarkKafka.
+// anyway, and moving its many frames later would cost batches 7 % of their rate.
 //
 //go:noinline
 func growStack(i int) byte {
-	// The frame need not be cleared.
+	// The early return saves the time to clear the frame.
 	if i == 0 {
 		return 0
 	}

@@ -54,7 +54,7 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 	scan := func(rows *sql.Rows, e *parked.Leased) error { return rows.Scan(&e.ID, &e.Abandoned, &e.Group) }
 	if events, err = gather(ctx, p, scan, query, args...); len(events) > 0 {
 		// The last argument is the limit. A search for more events than are due would read on while others wait for their turn.
-		args[len(args)-1] = len(events)
+		args = append(slices.Clone(args[:len(args)-1]), len(events))
 		err = p.inTurn(ctx, name, repeatable, func(t turn) (err error) {
 			if events, err = collect(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
 				return err
