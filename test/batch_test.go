@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/debeziumtest"
 )
@@ -61,6 +62,25 @@ func TestBatch(t *testing.T) {
 		require.ElementsMatch(t, []string{"processed in 2", "duplicate in 4"}, b.attempts("a"))
 		require.Equal(t, []string{"processed in 2", "duplicate in 5"}, b.attempts("old"))
 		require.Equal(t, []string{"processed in 2", "conflict in 5"}, b.attempts("reused"))
+	})
+
+	inBubble(t, "LooksForDuplicatesFirstWhileTheyKeepComing", func(t *testing.T) {
+		b, looks := setupBatching(t), make(chan string, 10)
+		b.store.claimBatch = func(ctx context.Context, claims []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
+			if transaction.ExpectsDuplicates(ctx) {
+				looks <- claims[0].EventID
+			}
+			return b.mem.ClaimBatch(ctx, claims)
+		}
+
+		for _, ids := range []string{"a b", "a c", "b d", "e f", "g h"} {
+			b.send(order("before " + ids))
+			b.send(orders(strings.Fields(ids)...)...)
+			wait(time.Minute)
+		}
+
+		require.Len(t, looks, 2)
+		require.Equal(t, "be", <-looks+<-looks)
 	})
 
 	inBubble(t, "GoesOnWithoutAnEventThatIsRefused", func(t *testing.T) {

@@ -1,0 +1,30 @@
+package postgres_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+)
+
+func TestExpectedDuplicatesAreFoundWithoutAnInsert(t *testing.T) {
+	t.Parallel()
+	b := openBeginner(t, &pgtest.Wire{})
+	ctx := transaction.ExpectDuplicates(t.Context())
+	old, _, err := b.ClaimBatch(ctx, []idempotency.Claim{claimOf("2"), claimOf("3")})
+	require.NoError(t, err)
+	require.NoError(t, old.Commit(ctx, nil))
+	// An insert of the first claim would fail.
+	_, err = b.pool.Exec(ctx, "alter table idempotency_claim add check (event_id <> '1')")
+	require.NoError(t, err)
+
+	tx, records, err := b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
+
+	require.NoError(t, err)
+	require.Nil(t, tx)
+	require.Len(t, records, 1)
+	require.Equal(t, claimOf("2").Key, records[0].Key)
+}
