@@ -182,6 +182,28 @@ func TestNoEventStartsAfterTheSession(t *testing.T) {
 	}
 }
 
+func TestEventsThatWaitForASlotEndWithTheSession(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f, end := consume(t, 32, kafka.DefaultMarshaler{})
+		for offset := range int64(100) {
+			f.publish(offset, fmt.Sprint(offset))
+		}
+		for range 32 {
+			<-f.messages
+		}
+
+		time.AfterFunc(time.Millisecond, end)
+
+		select {
+		case <-f.messages:
+			t.Error("a handler got an event of a lost partition")
+		case err := <-f.returned:
+			require.NoError(t, err)
+		}
+	})
+}
+
 // Others are redelivered after a restart, so their claims must not have expired.
 func TestOthersWaitAfterAnHourBehindAnEvent(t *testing.T) {
 	t.Parallel()

@@ -18,8 +18,7 @@ func TestExpectedDuplicatesAreFoundWithoutAnInsert(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, old.Commit(ctx, nil))
 	// An insert of the first claim would fail.
-	_, err = b.pool.Exec(ctx, "alter table idempotency_claim add check (event_id <> '1')")
-	require.NoError(t, err)
+	b.exec(t, "alter table {schema}.idempotency_claim add check (event_id <> '1')")
 
 	tx, records, err := b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
 
