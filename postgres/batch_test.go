@@ -1,7 +1,9 @@
 package postgres_test
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,4 +28,19 @@ func TestExpectedDuplicatesAreFoundWithoutAnInsert(t *testing.T) {
 	require.Nil(t, tx)
 	require.Len(t, records, 1)
 	require.Equal(t, claimOf("2").Key, records[0].Key)
+}
+
+func TestExpectedDuplicatesDoNotHideAFullPool(t *testing.T) {
+	t.Parallel()
+	b := openBeginner(t, &pgtest.Wire{})
+	only, err := b.pool.Acquire(t.Context())
+	require.NoError(t, err)
+	defer only.Release()
+	ctx, cancel := context.WithTimeout(transaction.ExpectDuplicates(t.Context()), time.Minute)
+	defer cancel()
+
+	_, _, err = b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
+
+	require.ErrorContains(t, err, "pool")
+	require.NoError(t, ctx.Err())
 }

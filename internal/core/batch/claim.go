@@ -12,7 +12,7 @@ import (
 )
 
 // claim lets the store look for duplicates first if the last batch had some. One duplicate would waste the inserts of all events, and a
-// wrong guess costs only a query.
+// wrong guess costs only a short transaction that reads.
 func (r *Runner) claim(ctx context.Context, h *Handler, members []*Member) (transaction.Tx, []*event.Record, error) {
 	areUnchecked := false
 	for _, m := range members {

@@ -4,12 +4,16 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
+
+// lookTimeout is far more than a healthy database needs to look for the duplicates of a batch.
+const lookTimeout = 5 * time.Second
 
 // OthersInserter inserts the further claims of a batch into the transaction of its first. It reports whether all were new.
 type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (areNew bool, err error)
@@ -21,8 +25,8 @@ func (t *Table) ClaimBatch(ctx context.Context, store idempotency.Store, batch [
 		return nil, nil, errors.New("the batch is empty")
 	}
 	if transaction.ExpectsDuplicates(ctx) {
-		if records, err := t.readRecords(ctx, batch); err != nil || len(records) > 0 {
-			return nil, records, err
+		if records := t.lookFirst(ctx, batch); len(records) > 0 {
+			return nil, records, nil
 		}
 	}
 	tx, _, err := store.Claim(ctx, batch[0])
@@ -56,6 +60,14 @@ func (t *Table) InsertOthers(ctx context.Context, conn tables.Conn, others []ide
 		return false, nil
 	}
 	return inserted == int64(len(others)), err
+}
+
+// lookFirst only saves time. It leaves all trouble to the claim that follows, which can say what is wrong with the pool or the server.
+func (t *Table) lookFirst(ctx context.Context, batch []idempotency.Claim) []*idempotency.Record {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	records, _ := t.readRecords(ctx, batch)
+	return records
 }
 
 // readRecords returns the records of those events that have one.
