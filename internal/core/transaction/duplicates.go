@@ -4,7 +4,7 @@ import "context"
 
 type duplicatesKey struct{}
 
-// ExpectDuplicates tells a store that it is quicker to look for the claims of a batch before it inserts them.
+// ExpectDuplicates returns a context that asks a store to look for the claims of a batch before it inserts them.
 func ExpectDuplicates(ctx context.Context) context.Context {
 	return context.WithValue(ctx, duplicatesKey{}, true)
 }
