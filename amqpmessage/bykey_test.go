@@ -187,11 +187,12 @@ func TestParallelByKeySparesTheNeighboursOfACrash(t *testing.T) {
 				q.send(q.name, amqp091.Publishing{Headers: amqp091.Table{"key": strconv.Itoa(number)}, Body: []byte(strconv.Itoa(number))})
 			}
 
+			var log logText
 			for range 3 {
 				sockets := &sockets{}
 				config := q.config
 				config.Connection.AmqpConfig = &amqp091.Config{Dial: sockets.dial}
-				subscriber, err := amqpmessage.ParallelByKey(config, 5, keyOf, nil)
+				subscriber, err := amqpmessage.ParallelByKey(config, 5, keyOf, watermill.NewSlogLogger(log.logger()))
 				require.NoError(t, err)
 				q.run(subscriber, func(msg *message.Message) error {
 					if keyOf(msg) == "0" {
@@ -207,6 +208,7 @@ func TestParallelByKeySparesTheNeighboursOfACrash(t *testing.T) {
 			state, err := dead.state(dead.name)
 			require.NoError(t, err)
 			require.Zero(t, state.Messages)
+			require.Contains(t, log.String(), "failed deliveries run one at a time")
 		})
 	}
 }

@@ -39,6 +39,8 @@ type consumer struct {
 	channel *amqp091.Channel
 	closed  chan *amqp091.Error
 	warning sync.Once
+	// logSuspects explains why the consumer is slow for a while.
+	logSuspects sync.Once
 	// narrowed is zero if the consumer started wide.
 	narrowed time.Time
 	// first is the delivery that probe has received.

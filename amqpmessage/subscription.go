@@ -144,6 +144,10 @@ func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091
 // random order. Half of the other keys go on before the next crash.
 func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, t *turn) bool {
 	if failures(delivery) >= suspicious {
+		c.logSuspects.Do(func() {
+			s.logger.Info("Messages with several failed deliveries run one at a time, because one may have crashed the service; "+
+				"the usual speed returns after them", s.fields)
+		})
 		t.awaitEarlier()
 		pause(ctx, rand.N(resendPause)) //nolint:gosec // not a secret
 		s.suspect.Lock()
