@@ -280,6 +280,23 @@ func TestBatch(t *testing.T) {
 		require.Equal(t, "ack ack ack nack nack", replies(append(running, waiting...)))
 		require.Equal(t, []string{"lone", "a", "b"}, b.mem.Effects())
 	})
+
+	inBubble(t, "LogsNoFailureWhenTheRouterCloses", func(t *testing.T) {
+		b := setupBatching(t)
+		b.then = inBatches(func(msgs []*message.Message) error {
+			<-msgs[0].Context().Done()
+			return msgs[0].Context().Err()
+		})
+		msgs := b.send(orders("lone", "a", "b")...)
+		wait(step)
+
+		require.NoError(t, b.Close())
+		wait(time.Minute)
+
+		require.Equal(t, "ack nack nack", replies(msgs))
+		require.Equal(t, []string{"lone", "a b"}, b.called())
+		require.Empty(t, b.ownLogs())
+	})
 }
 
 // brokerTicket marks a message of a subscriber with parking, and keeps the verdict.

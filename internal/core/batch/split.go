@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -74,6 +75,8 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 		if !h.isUnsupported.Swap(true) {
 			r.Logger.Error(oneByOne+"the store cannot claim a batch", err, fields)
 		}
+	case errors.Is(err, context.Canceled) && slices.ContainsFunc(part, isRecalled):
+		// A shutdown or a rebalance says nothing about the handler.
 	case !b.hasFailed && !errors.Is(err, fault.ErrHalfDone):
 		b.hasFailed = true
 		r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields.Add(watermill.LogFields{"events": len(part), "err": err.Error()}))
