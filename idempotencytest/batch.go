@@ -110,6 +110,9 @@ func (b pair) find() *finding {
 		return nil
 	case len(rows) > 0:
 		return &finding{promise: b.scenario + differs, rows: rows, cause: b.explain(got, rows)}
+	case b.kind == unordered && b.isNamed && len(b.ignored.differ(want.content, got.content)) > 0:
+		b.untried("the order within a batch", b.scenario+" has the result of their opposite order; AddBatchHandler and s.Handle allow that, "+
+			"so if your service uses AddOrderedBatchHandler, give Run your own router")
 	}
 	if b.kind == ordered && b.orderMatters(want) {
 		// A copy differs only in its ID, so it says little about the order of the content.

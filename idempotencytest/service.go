@@ -55,7 +55,8 @@ type Service struct {
 
 // Handle returns a router with one handler under the middleware. The handler is a [message.HandlerFunc] or a
 // [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for [idempotency.AddBatchHandler]. If
-// your service has a function that builds its router, call that instead, so that the test covers your real setup.
+// your service has a function that builds its router, call that instead, so that the test covers your real setup. A function for
+// [idempotency.AddOrderedBatchHandler] always needs your own router, because Handle cannot know that it must keep the order.
 func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempotency.Option) *message.Router {
 	s.Helper()
 	idem, err := idempotency.New(store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, opts...)...)

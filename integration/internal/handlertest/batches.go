@@ -164,12 +164,12 @@ func CorrectBatchesPass(t *testing.T, d Database) {
 			rows := Each(msgs, "('{sku}', '{id}', '"+time.Now().Format(time.RFC3339)+"')", ", ")
 			return errors.Join(s.Exec(ctx, "insert into sale (sku, event, at) values %s", rows), idempotency.AfterCommit(ctx, func(context.Context) error { return nil }))
 		}},
-		"opposite order": {handle: func(ctx context.Context, s Shop, msgs []*message.Message) (err error) {
+		"opposite order": {func(ctx context.Context, s Shop, msgs []*message.Message) (err error) {
 			for _, msg := range slices.Backward(msgs) {
 				err = errors.Join(err, s.Exec(ctx, "update stock set note = '%s'", msg.UUID))
 			}
 			return err
-		}},
+		}, "if your service uses AddOrderedBatchHandler, give Run your own router"},
 		"time that only a second event writes": {handle: func(ctx context.Context, s Shop, msgs []*message.Message) (err error) {
 			for _, msg := range msgs {
 				err = errors.Join(err, s.Exec(ctx, "update stock set note = case when n < 100 then '%d' end, n = n - 1 where sku = '%s'", time.Now().UnixNano(), msg.Payload))

@@ -49,6 +49,7 @@ func TestWrongOrderedBatchesAreFound(t *testing.T) {
 		"first wins": {two, func(ctx context.Context, s handlertest.Shop, msgs []*message.Message) error {
 			return noteLast(ctx, s, msgs[:1])
 		}, []string{handlertest.PairDiffers, "- stock: n=100 note=shipped", "+ stock: n=100 note=paid", "keeps only the first"}},
+		"greatest wins": {[]string{"placed", "paid", "shipped"}, withRows("update stock set note = (select max(sku) from (%s) e)"), []string{handlertest.PairDiffers}},
 		"reversed": {one, func(ctx context.Context, s handlertest.Shop, msgs []*message.Message) (err error) {
 			for _, msg := range slices.Backward(msgs) {
 				err = errors.Join(err, s.Exec(ctx, "update stock set note = '%s'", msg.UUID))
