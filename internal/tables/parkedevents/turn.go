@@ -43,7 +43,10 @@ type queue struct {
 }
 
 func (p *Table) queueOf(name string) queue {
-	q, _ := p.queues.LoadOrStore(name, queue{make(chan struct{}, 1), make(chan struct{}, 1), make(chan *finishing)})
+	q, ok := p.queues.Load(name)
+	if !ok {
+		q, _ = p.queues.LoadOrStore(name, queue{make(chan struct{}, 1), make(chan struct{}, 1), make(chan *finishing)})
+	}
 	return q.(queue) //nolint:forcetypeassert // Nothing else is stored.
 }
 
