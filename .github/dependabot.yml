@@ -9,7 +9,7 @@ updates:
 
   # The tests try the newest versions.
   - package-ecosystem: gomod
-    directories: ["/examples", "/integration", "/sqlstore/drivertest"]
+    directories: ["/examples", "/integration"]
     schedule: { interval: weekly }
     groups:
       tests: { patterns: ["*"] }

@@ -32,7 +32,7 @@ func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 	return sqltest.Open(t, openDB(t, config, size), sqlstore.PostgreSQL(), pgtest.Schema(t))
 }
 
-// TestStore runs on PostgreSQL with pgx. Module sqlstore/drivertest has the other drivers and SQLite.
+// TestStore runs on PostgreSQL with pgx. Package integration/stores has the other drivers and SQLite.
 func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
 	for name, change := range map[string]func(c *pgx.ConnConfig){

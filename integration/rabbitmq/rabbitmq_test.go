@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 

@@ -8,8 +8,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/paritytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 

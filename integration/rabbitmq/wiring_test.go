@@ -12,8 +12,8 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/integration/internal/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"

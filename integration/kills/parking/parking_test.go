@@ -17,9 +17,9 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/mysqltest"
 )
 

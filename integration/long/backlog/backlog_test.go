@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest/ordered"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"

@@ -15,7 +15,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/operator"

@@ -15,7 +15,7 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/citustest"
 	"github.com/watermill-idempotency/idempotency/outbox"

@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/integration/brokers"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"

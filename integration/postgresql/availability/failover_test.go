@@ -10,7 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 

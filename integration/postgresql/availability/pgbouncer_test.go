@@ -22,7 +22,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 )

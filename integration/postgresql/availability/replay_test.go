@@ -9,7 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
-	"github.com/watermill-idempotency/idempotency/integration/pgserver"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pgserver"
 )
 
 // TestReplayAndStandby checks the read that replaces the insert in a replay. It must wait for a synchronous standby, and must not

@@ -4,8 +4,8 @@ package norace_test
 import (
 	"testing"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
-	"github.com/watermill-idempotency/idempotency/integration/rabbitmq/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 

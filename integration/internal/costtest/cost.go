@@ -1,0 +1,219 @@
+package costtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+)
+
+const manyClaims = 30_000
+
+// Grow executes each statement of the store on tables of several sizes, beside a handler that never commits. No statement may
+// wait for that handler, or read more rows than its job takes.
+//
+// It measures each size twice: with the statistics of the size before, and with new ones.
+func (m *Meter) Grow(t *testing.T) {
+	t.Helper()
+	size := 0
+	for _, next := range []int{0, 10, 300, manyClaims} {
+		m.Fill(t, size, next)
+		size = next
+		m.Measure(t, size, "old")
+		for _, table := range Tables {
+			m.Load(t, m.Analyze+"{schema}."+table)
+		}
+		m.Measure(t, size, "new")
+	}
+
+	for _, statements := range []any{m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements} {
+		require.Empty(t, Unsent(statements, m.Sent), "add an operation that executes these statements")
+	}
+	stats, err := m.Stats(t.Context())
+	require.NoError(t, err)
+	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
+}
+
+// LongPurge checks that a purge reads each claim a few times, and not once for each batch. Its tables have no statistics at all.
+func (m *Meter) LongPurge(t *testing.T) {
+	t.Helper()
+	m.Fill(t, 0, manyClaims)
+	before := m.Reads()
+
+	deleted, err := m.Purge(t.Context(), "shipping", 0)
+
+	require.NoError(t, err)
+	require.EqualValues(t, manyClaims-manyClaims/30, deleted, "events with unpublished messages stay")
+	require.Less(t, m.Reads()-before, 10*manyClaims)
+}
+
+// Operation is a call of the store, with the number of rows that it may read.
+type Operation struct {
+	Name  string
+	Limit int
+	Run   func() error
+}
+
+// operations leave the rows of [Meter.Fill] as they are.
+func (m *Meter) operations(ctx context.Context) []Operation {
+	const (
+		few     = 500             // A planner may scan a table that is smaller than this.
+		backlog = manyClaims / 30 // The failures and the unpublished messages have no index by time.
+	)
+	key := idempotency.Key{SubscriberID: "shipping", EventID: "new"}
+	call := idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "2 new"}, Request: []byte("1"), Holder: "a"}
+	process := func(key idempotency.Key, produced ...*message.Message) error {
+		tx, _, err := m.Claim(ctx, idempotency.Claim{Key: key})
+		if tx == nil {
+			return err
+		}
+		return tx.Commit(ctx, produced)
+	}
+	claimBatch := func(duplicates int, eventIDs ...string) error {
+		batch := make([]idempotency.Claim, len(eventIDs))
+		for i, id := range eventIDs {
+			batch[i].Key = idempotency.Key{SubscriberID: key.SubscriberID, EventID: id}
+		}
+		tx, records, err := m.ClaimBatch(ctx, batch)
+		if tx != nil {
+			err = tx.Rollback(ctx)
+		}
+		if err == nil && len(records) != duplicates {
+			err = fmt.Errorf("found %d duplicates", len(records))
+		}
+		return err
+	}
+	purge := func(subscriberID string, olderThan time.Duration) error {
+		deleted, err := m.Purge(ctx, subscriberID, olderThan)
+		if err == nil && deleted != expiredClaims {
+			err = fmt.Errorf("deleted %d claims", deleted)
+		}
+		return err
+	}
+	keys := []idempotency.Key{key, {SubscriberID: "shipping", EventID: "other"}, {SubscriberID: "billing", EventID: "new"}}
+	return []Operation{
+		{"new event", few, func() error { return process(key, message.NewMessage("1", nil)) }},
+		{"duplicate", few, func() error { return process(key) }},
+		{"replay, and the new event that ends it", 15 * few, func() (err error) {
+			for range 10 {
+				err = errors.Join(err, process(key))
+			}
+			return errors.Join(err, process(keys[1]), dbtest.ErrorOf(m.Forget(ctx, keys[1])))
+		}},
+		{"batch of new events", few, func() error { return claimBatch(0, "batch 1", "batch 2", "batch 3") }},
+		{"batch with duplicates, in which each lookup may scan a small table", 6 * few, func() error { return claimBatch(2, "0 new", "100001", key.EventID, "other") }},
+		{"WarnOfHotRows", few, func() error {
+			for range 200 {
+				m.parts.Claims.WarnOfHotRows(ctx, 32, func(text string) claims.Row { return m.Pool.QueryRowContext(ctx, text) })
+			}
+			return nil
+		}},
+		{"SelfWait", few, func() error { return m.parts.Claims.SelfWait(ctx, "0", nil) }},
+		{"Find", 2000, func() error { return dbtest.ErrorOf(m.Find(ctx, key.EventID)) }},
+		{"Unpublished", 20 * backlog, func() error { return dbtest.ErrorOf(m.Unpublished(ctx, "", 0, 10)) }},
+		{"Stats", 25_000, func() error { return dbtest.ErrorOf(m.Stats(ctx)) }},
+		{"Activity", 6000, func() error { return dbtest.ErrorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},
+		{"DeleteProduced of one", few, func() error { return m.DeleteProduced(ctx, keys[1:2]) }},
+		{"DeleteProduced of several", 2 * backlog, func() error { return m.DeleteProduced(ctx, keys) }},
+		{"SaveFailure", 5 * backlog, func() error {
+			return m.SaveFailure(ctx, idempotency.FailedEvent{Key: key, Outcome: idempotency.Failed})
+		}},
+		{"Failed, which deletes the errors of processed events", 25 * backlog, func() error { return dbtest.ErrorOf(m.Failed(ctx, "", 10)) }},
+		{"ForgetFailure", few, func() error { return dbtest.ErrorOf(m.ForgetFailure(ctx, key)) }},
+		{"Forget", few, func() error { return dbtest.ErrorOf(m.Forget(ctx, key)) }},
+		{"Purge of some", 3 * backlog, func() error { return purge("shipping", 24*time.Hour) }},
+		{"Purge of all", 3 * backlog, func() error { return purge("billing", 0) }},
+		{"BeginCall", few, func() error { return dbtest.ErrorOf(m.BeginCall(ctx, call)) }},
+		{"OpenCalls", few, func() error { return dbtest.ErrorOf(m.OpenCalls(ctx, "", 0, 100)) }},
+		{"OpenCalls of a name", few, func() error { return dbtest.ErrorOf(m.OpenCalls(ctx, call.Name, 0, 100)) }},
+		{"LookupCall", 1500, func() error { return dbtest.ErrorOf(m.LookupCall(ctx, call.CallID)) }},
+		{"EndCall", few, func() error {
+			return errors.Join(dbtest.ErrorOf(m.EndCall(ctx, call, nil)), dbtest.ErrorOf(m.EndCall(ctx, call, []byte("1"))))
+		}},
+		{"AnswerCall", few, func() error { return dbtest.ErrorOf(m.AnswerCall(ctx, call.CallID, []byte("2"))) }},
+		{"ForgetCall", few, func() error { return dbtest.ErrorOf(m.ForgetCall(ctx, call.CallID)) }},
+	}
+}
+
+// expiredClaims is how many claims of each subscriber a purge finds.
+const expiredClaims = 20
+
+// Measure runs each operation on tables of that size, and checks how many rows it reads.
+func (m *Meter) Measure(t *testing.T, size int, statistics string) {
+	t.Helper()
+	const claims = "idempotency_claim (subscriber_id, event_id, topic, claimed_at)"
+	for _, subscriberID := range []string{"shipping", "billing"} {
+		m.Insert(t, claims, "'"+subscriberID+"', i, '', "+m.Ago, 100_000, 100_000+expiredClaims)
+	}
+	if m.Others != nil {
+		handler, err := m.Others.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, handler.Rollback()) }()
+		// These rows lie next to those that the operations delete. One claim is as old as the expired ones.
+		const events = ` from (select 'shipping' as s, 'new and slow' as e, 0 as i
+			union all select 'billing', '100005 slow', 100005 union all select 'billing', 'slow', 0) event`
+		for _, rows := range []string{claims + " select s, e, '', " + m.Ago, "idempotency_produced_message select s, e, 0, '', '', ''"} {
+			_, err = handler.ExecContext(t.Context(), "insert into "+m.Schema+"."+rows+events)
+			require.NoError(t, err)
+		}
+	}
+	m.start(t)
+	for _, op := range m.operations(t.Context()) {
+		what := fmt.Sprintf("%s, %d claims, %s statistics", op.Name, size, statistics)
+		before := m.Reads()
+		require.NoError(t, op.Run(), what)
+		reads := m.Reads() - before
+		t.Logf("%s: %d rows", what, reads)
+		require.LessOrEqual(t, reads, op.Limit, what)
+	}
+}
+
+// Fill raises the number of claims. For every 30 claims, there are five answered calls, a failure and an unpublished message.
+func (m *Meter) Fill(t *testing.T, from, to int) {
+	t.Helper()
+	m.Insert(t, "idempotency_claim (subscriber_id, event_id, topic, claimed_at)", "'shipping', i, 'orders', "+m.Ago, from, to)
+	m.Insert(t, "idempotency_call", "'capture', i, '1', '1', "+m.Ago+", 1, '', "+m.Ago, from/6, to/6)
+	m.Insert(t, "idempotency_failure", "'shipping', i, 'orders', 'failed', '', "+m.Ago+", 1", from/30, to/30)
+	m.Insert(t, "idempotency_produced_message", "'shipping', i, 0, '', '{}', ''", from/30, to/30)
+}
+
+// Insert inserts a row for each i in a range. Two recursions make the numbers, because MySQL ends one after 1,000 steps.
+func (m *Meter) Insert(t *testing.T, table, values string, from, to int) {
+	t.Helper()
+	m.Load(t, fmt.Sprintf(`insert into {schema}.%s with recursive n (i) as (select 0 union all select i + 1 from n where i < 199)
+		select %s from (select %d + a.i * 200 + b.i as i from n a cross join n b where a.i * 200 < %d) numbers where i < %d`, table, values, from, to-from, to))
+}
+
+// Unsent returns the names of the statements that match none of the texts. On MySQL, the texts contain their arguments.
+func Unsent(statements any, texts []string) (names []string) {
+	argument := regexp.MustCompile(`\\\$\d+`)
+	var visit func(name string, value reflect.Value)
+	visit = func(name string, value reflect.Value) {
+		if value.Kind() == reflect.Slice {
+			for i := range value.Len() {
+				visit(name+strconv.Itoa(i), value.Index(i))
+			}
+		} else if value.Kind() == reflect.String {
+			pattern := regexp.MustCompile(argument.ReplaceAllString(regexp.QuoteMeta(value.String()), ".+") + "($| union all )")
+			if !slices.ContainsFunc(texts, pattern.MatchString) {
+				names = append(names, name)
+			}
+		}
+	}
+	for field, value := range reflect.ValueOf(statements).Fields() {
+		visit(field.Name, value)
+	}
+	return names
+}

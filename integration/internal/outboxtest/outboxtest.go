@@ -1,0 +1,72 @@
+// Package outboxtest has the scenarios of package outbox that hold on PostgreSQL and on MySQL.
+package outboxtest
+
+import (
+	"crypto/rand"
+	"database/sql"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// Run runs all scenarios.
+func Run(t *testing.T, drivers dbtest.Drivers) {
+	drivers.Run(t, dbtest.Scenarios{
+		"ForwardsOnlyItsOwnMessages":               simulated(testForwardsOnlyItsOwnMessages),
+		"RefusesNames":                             simulated(testRefusesNames),
+		"GoesOnBesideAFailingInstance":             simulated(testGoesOnBesideAFailingInstance),
+		"GoesOnBesideAHangingInstance":             simulated(testGoesOnBesideAHangingInstance),
+		"GoesOnBesideASlowInstance":                simulated(testGoesOnBesideASlowInstance),
+		"WaitsForASlowPublisher":                   simulated(testWaitsForASlowPublisher),
+		"KeyHoldsUpNoOther":                        simulated(testKeyHoldsUpNoOther),
+		"KeyKeepsItsOrderAfterALateCommit":         simulated(testKeyKeepsItsOrderAfterALateCommit),
+		"KeysShareTheLease":                        simulated(testKeysShareTheLease),
+		"KeyGoesOnAfterItsHangingMessageIsDeleted": simulated(testKeyGoesOnAfterItsHangingMessageIsDeleted),
+		"KeyMayPanic":                              simulated(testKeyMayPanic),
+		"KeysFinishTheirMessagesAtShutdown":        simulated(testKeysFinishTheirMessagesAtShutdown),
+		"KeyGoesToAHealthyInstance/fails":          simulated(testKeyGoesToAHealthyInstance("fails")),
+		"KeyGoesToAHealthyInstance/hangs":          simulated(testKeyGoesToAHealthyInstance("hangs")),
+	})
+}
+
+// simulated gives a scenario an empty schema and a simulated clock. Leases follow the server's clock, so a scenario must not wait
+// for one to expire.
+func simulated(scenario func(t *testing.T, db *sql.DB)) func(t *testing.T, d dbtest.Driver) {
+	return func(t *testing.T, d dbtest.Driver) {
+		d.Simulate(t, func(t *testing.T) {
+			db, _ := d.Empty(t, 4)
+			scenario(t, db)
+		})
+	}
+}
+
+func testForwardsOnlyItsOwnMessages(t *testing.T, db *sql.DB) {
+	boxes := map[string]*outbox.Outbox{}
+	for _, name := range []string{"", "lease", "pkey", strings.Repeat("x", 32)} {
+		uuid := rand.Text()[:10]
+		boxes[uuid] = Open(t, db, outbox.WithName(name))
+		Publish(t, db, boxes[uuid], uuid)
+	}
+
+	for uuid, box := range boxes {
+		require.Equal(t, 1, Backlog(t, box))
+		RequireForwarded(t, box, uuid)
+	}
+}
+
+func testRefusesNames(t *testing.T, db *sql.DB) {
+	Open(t, db, outbox.WithName("events"))
+
+	for _, name := range []string{"Events", "order-events", "é", "events\n", strings.Repeat("x", 33)} {
+		require.ErrorContains(t, outbox.Migrate(t.Context(), db, outbox.WithName(name)), "invalid name")
+		_, err := outbox.New(t.Context(), db, outbox.WithName(name))
+		require.ErrorIs(t, err, idempotency.ErrSetup)
+	}
+	_, err := outbox.New(t.Context(), db, outbox.WithName("commands"))
+	require.ErrorContains(t, err, "idempotency_commands_outbox")
+}

@@ -1,0 +1,184 @@
+package parkingtest
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+func migratedYard(t *testing.T, store idempotency.Store) yard {
+	t.Helper()
+	require.NoError(t, parking.Migrate(t.Context(), store))
+	return newYard(t, store, "shipping")
+}
+
+func testMigrationFiles(t *testing.T, d dbtest.Driver) {
+	s := d.Open(t)
+	dir, schema := t.TempDir(), s.Schema
+	if s.Is("pq") {
+		schema = ""
+	}
+	require.NoError(t, postgres.WriteMigrations(dir))
+	for range 2 {
+		require.NoError(t, parking.WriteMigrations(dir, d.Dialect, schema))
+	}
+
+	files, err := filepath.Glob(filepath.Join(dir, "*"))
+	require.NoError(t, err)
+	require.Len(t, files, len(migrations.Steps("postgresql", ""))+1)
+	last, err := os.ReadFile(files[len(files)-1])
+	require.NoError(t, err)
+	s.Exec(t, string(last))
+	newYard(t, s.Store, "shipping").keepsOrder()
+}
+
+type (
+	opaqueStore   struct{ idempotency.Store }
+	wrappingStore struct{ idempotency.Store }
+)
+
+func (s wrappingStore) Unwrap() idempotency.Store { return s.Store }
+
+func testTableBelongsToItsStore(t *testing.T, d dbtest.Driver) {
+	y, other := migratedYard(t, d.Open(t).Store), d.Open(t).Store
+
+	y.ErrorIs(parking.Migrate(y.ctx, opaqueStore{other}), errors.ErrUnsupported)
+	y.ErrorIs(parking.Migrate(y.ctx, nil), errors.ErrUnsupported)
+	y.NoError(parking.Migrate(y.ctx, wrappingStore{other}))
+
+	y.store = other
+	_, _, gate := y.claim("a", "a1")
+	y.False(gate.IsAnswered)
+}
+
+// openAs returns a pool of a new role on PostgreSQL.
+func openAs(t *testing.T, d dbtest.Driver, owner sqltest.Backend, privileges string) *sql.DB {
+	t.Helper()
+	role := "role_" + strings.ToLower(rand.Text())
+	owner.Exec(t, fmt.Sprintf("create role %s; grant usage on schema {schema} to %[1]s; grant %s to %[1]s", role, privileges))
+	t.Cleanup(func() {
+		require.NoError(t, dbtest.ErrorOf(owner.Pool.ExecContext(context.Background(), "drop owned by "+role+"; drop role "+role)))
+	})
+	return dbtest.OpenDB(t, d.SQLName, dbtest.PostgreSQLAddress(t, "role="+role), 1)
+}
+
+// Another role has created the tables of the store, but not those of parking.
+func testOpenNeedsNoTablesOfParking(t *testing.T, d dbtest.Driver) {
+	log := logtest.Default()
+	owner := sqltest.Open(t, dbtest.OpenDB(t, d.SQLName, pgtest.URL(t), 2), sqlstore.PostgreSQL(), pgtest.Schema(t))
+	db, schema := openAs(t, d, owner, "select, insert, update, delete on all tables in schema {schema}"), sqlstore.WithSchema(owner.Schema)
+
+	_, err := sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema)
+
+	require.NoError(t, err)
+	require.Len(t, log.With("tables of parking were not created", owner.Schema), 1)
+	require.ErrorContains(t, dbtest.ErrorOf(sqlstore.Open(t.Context(), db, sqlstore.PostgreSQL(), schema, sqlstore.RequireLatest())), "tables of parking")
+}
+
+func testTableFollowsGrants(t *testing.T, d dbtest.Driver) {
+	owner := sqltest.Open(t, dbtest.OpenDB(t, d.SQLName, pgtest.URL(t), 2), sqlstore.PostgreSQL(), pgtest.Schema(t))
+	as := func(privileges string) yard {
+		store, err := sqlstore.New(t.Context(), openAs(t, d, owner, privileges), sqlstore.PostgreSQL(), sqlstore.WithSchema(owner.Schema), sqlstore.ForOperators())
+		require.NoError(t, err)
+		return newYard(t, store, "shipping")
+	}
+	consumer, reader := as("select, insert, delete on all tables in schema {schema}"), as("select on all tables in schema {schema}")
+
+	require.NoError(t, parking.Migrate(t.Context(), owner.Store))
+
+	require.NoError(t, consumer.Migrate(t.Context()))
+	require.NoError(t, consumer.Check(t.Context()))
+	consumer.park(stuck, "a1")
+	require.EqualValues(t, 1, reader.stats().Stuck)
+	require.ErrorIs(t, reader.Check(t.Context()), idempotency.ErrSetup)
+	late := as("select on {schema}.idempotency_claim, {schema}.idempotency_produced_message")
+	require.ErrorIs(t, dbtest.ErrorOf(late.Stats(t.Context())), errors.ErrUnsupported)
+}
+
+func testGateTakesNoRoundTrip(t *testing.T, _ dbtest.Driver) {
+	wire, schema := &pgtest.Wire{}, postgres.WithSchema(pgtest.Schema(t))
+	pool := pgtest.Open(t, wire.Config(t, 1))
+	require.NoError(t, postgres.Migrate(t.Context(), pool, schema))
+	store, err := postgres.New(t.Context(), pool, schema)
+	require.NoError(t, err)
+	y := migratedYard(t, store)
+
+	y.Equal(2, wire.Count(func() {
+		tx, _, gate := y.claim("a", rand.Text())
+		y.True(gate.IsAnswered)
+		y.NoError(tx.Commit(y.ctx, nil))
+	}))
+}
+
+func testGateBesideHandlers(t *testing.T, d dbtest.Driver) {
+	s := d.Open(t)
+	y := newYard(t, s.Store, "shipping")
+	holder, _, err := s.Claim(y.ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: y.name, EventID: "a2"}})
+	y.NoError(err)
+	y.NoError(y.Migrate(y.ctx), "a running handler does not hold up the migration")
+	// The pause makes it likely that the claim below waits already.
+	done := y.beside(50*time.Millisecond, func() error {
+		return errors.Join(y.Park(y.ctx, y.event("a1"), stuck, parked.Limits{}), holder.Rollback(y.ctx))
+	})
+	y.True(y.isClosed("a", "a2"))
+	y.NoError(<-done)
+
+	tx, _, _ := y.claim("b", "b2")
+	y.park(stuck, "b1")
+	var seen int
+	y.NoError(tx.Raw().(*sql.Tx).QueryRowContext(y.ctx, "select count(*) from idempotency_parked").Scan(&seen))
+	y.Equal(2, seen, "the gate has neither locked the key nor started the snapshot")
+}
+
+func testMySQLCannotParkMoreThanAPacket(t *testing.T, d dbtest.Driver) {
+	b := d.Open(t)
+	y := migratedYard(t, b.Store)
+	var packet int
+	y.NoError(b.Pool.QueryRowContext(y.ctx, "select @@max_allowed_packet").Scan(&packet))
+	y.NoError(y.Serve(y.ctx, y.name))
+	e := y.event("a1")
+	e.Message.Payload = make([]byte, packet/2)
+
+	err := y.Park(y.ctx, e, stuck, parked.Limits{})
+
+	y.ErrorIs(err, parked.ErrTooLarge)
+	y.ErrorContains(err, "max_allowed_packet")
+	y.True(y.stats().IsFull)
+	y.False(y.isClosed("a", "a1"))
+}
+
+func testMySQLGateWaitsOnceForATakenConnection(t *testing.T, d dbtest.Driver) {
+	b := d.OpenSmall(t, 2)
+	y := migratedYard(t, b.Store)
+	y.park(stuck, "a1")
+	taken, err := b.Pool.Conn(y.ctx)
+	y.NoError(err)
+	defer func() { y.NoError(taken.Close()) }()
+	const events = 10
+
+	for i := range events {
+		y.True(y.isClosed("a", fmt.Sprint(i)))
+	}
+
+	y.Less(b.Pool.Stats().WaitCount, int64(events))
+}

@@ -1,0 +1,139 @@
+package pooltest
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+)
+
+// differences has an example for each row of the manual's table, and the driver that shows it.
+var differences = map[string]struct {
+	driver  string
+	example func(s dbtest.Subject) step
+}{
+	"an ignored error": {"pgx", func(dbtest.Subject) step { return call{Text: "select 1/0"} }},
+	"a statement that is cancelled": {"pgx", func(s dbtest.Subject) step {
+		runs := 0
+		return code(func(ctx context.Context, r *recording) {
+			if runs++; runs > 1 {
+				r.note("the handler runs again")
+				return
+			}
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			sleep := "select pg_sleep(600) as a" + rand.Text()
+			go func() {
+				defer cancel()
+				_, _ = s.Pool.ExecContext(ctx, fmt.Sprintf(awaitSleep, sleep))
+			}()
+			_, _ = r.db.ExecContext(ctx, sleep)
+		})
+	}},
+	"`Commit`": {"pgx", func(dbtest.Subject) step {
+		return program{transaction{Body: program{call{Text: "set local work_mem = 77"}}}, call{Text: "show work_mem", IsQuery: true}}
+	}},
+	"`ON COMMIT`": {"pgx", func(dbtest.Subject) step {
+		stage := transaction{Body: program{
+			call{Text: "create temporary table if not exists incoming (n integer) on commit delete rows"},
+			call{Text: "insert into incoming values (1)"},
+			call{Text: "insert into note select * from incoming"},
+		}}
+		return program{stage, stage}
+	}},
+	"a write beside a transaction": {"pgx", func(dbtest.Subject) step {
+		return transaction{Body: program{insertNote, beside{insertNote}}, End: "rollback"}
+	}},
+	"parallel transactions": {"pgx", func(dbtest.Subject) step {
+		lock := call{Text: "select id from item for update skip locked", IsQuery: true}
+		return transaction{Body: program{lock, transaction{Body: program{lock}}}}
+	}},
+	"a transaction that stays open": {"pgx", func(dbtest.Subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			if tx, err := r.db.BeginTx(ctx, nil); r.ok("BeginTx", err) {
+				insertNote.run(ctx, r, tx)
+				r.forgotten = tx
+			}
+		})
+	}},
+	"`ROW_COUNT()`": {"multi", func(dbtest.Subject) step {
+		return transaction{Body: program{call{Text: "call clear()"}, call{Text: "select row_count()", IsQuery: true}}}
+	}},
+	"a read beside a transaction": {"pgx", func(dbtest.Subject) step { return transaction{Body: program{insertNote, beside{readNotes}}} }},
+	"a read without a transaction": {"multi", func(s dbtest.Subject) step {
+		return program{readNotes, code(func(ctx context.Context, r *recording) { insertNote.run(ctx, r, s.Pool) }), readNotes}
+	}},
+	"isolation levels": {"pgx", func(dbtest.Subject) step {
+		return program{transaction{}, transaction{Options: sql.TxOptions{Isolation: sql.LevelSerializable}}}
+	}},
+	"`ReadOnly`": {"pgx", func(dbtest.Subject) step {
+		return transaction{Options: sql.TxOptions{ReadOnly: true}, Body: program{call{Text: "select n from note for update"}}}
+	}},
+	"`COMMIT` as SQL": {"pgx", func(dbtest.Subject) step { return call{Text: "begin; commit"} }},
+	"`BEGIN` as SQL":  {"mattn", func(dbtest.Subject) step { return call{Text: "begin immediate; delete from note; commit"} }},
+	"`PRAGMA`": {"mattn", func(dbtest.Subject) step {
+		read := call{Text: "pragma foreign_keys", IsQuery: true}
+		return connection{Body: program{call{Text: "pragma foreign_keys = off"}, read, call{Text: "pragma foreign_keys = on"}, read}}
+	}},
+	"a `Conn` that you keep": {"pgx", func(dbtest.Subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			if conn, err := r.db.Conn(ctx); r.ok("Conn", err) {
+				readNotes.run(ctx, r, conn)
+				r.kept = conn
+			}
+		})
+	}},
+	"DDL and `TRUNCATE`": {"multi", func(dbtest.Subject) step { return call{Text: "truncate note"} }},
+	"unread rows": {"mattn", func(dbtest.Subject) step {
+		return call{Text: "select abs(-9223372036854775806 - id) from item", IsQuery: true, Limit: 1}
+	}},
+	"`Prepare`": {"pgx", func(dbtest.Subject) step { return transaction{Body: program{call{Text: "nonsense", IsPrepared: true}}} }},
+	"`Conn.Raw`": {"pgx", func(dbtest.Subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			if conn, err := r.db.Conn(ctx); r.ok("Conn", err) {
+				r.note(conn.Raw(func(conn any) error { return fmt.Errorf("%T", conn) }), conn.Close())
+			}
+		})
+	}},
+	"limits and `Stats`": {"pgx", func(dbtest.Subject) step {
+		return code(func(_ context.Context, r *recording) { r.note(r.db.Stats().MaxOpenConnections) })
+	}},
+}
+
+var (
+	insertNote = call{Text: "insert into note values (1)"}
+	readNotes  = call{Text: "select * from note", IsQuery: true}
+)
+
+// known reports whether the manual names a difference between store.DB() and the pool.
+func known(difference string) bool {
+	_, ok := differences[difference]
+	return ok
+}
+
+// testDifferencesExist fails when a row of the manual can go.
+func testDifferencesExist(t *testing.T, d dbtest.Driver) {
+	s := d.Open(t)
+	createTables(t, s)
+	for name, d := range differences {
+		if s.Is(d.driver) {
+			require.NotEqual(t, observe(t, s, program{d.example(s)}, s.Pool), observe(t, s, program{d.example(s)}, nil), name)
+		}
+	}
+}
+
+// Differences returns the names of the known differences.
+func Differences() []string { return slices.Collect(maps.Keys(differences)) }
+
+// awaitSleep returns when another session sleeps in the given statement.
+const awaitSleep = `do $$ begin
+	while not exists (select from pg_stat_activity where wait_event = 'PgSleep' and query = '%s') loop
+		perform pg_sleep(0.01), pg_stat_clear_snapshot();
+	end loop; end $$`

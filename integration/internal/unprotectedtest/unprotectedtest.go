@@ -1,0 +1,286 @@
+// Package unprotectedtest checks that both stores report writes outside of the event's transaction, and nothing else.
+package unprotectedtest
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/shards"
+)
+
+// Run runs each scenario with those of the drivers that it concerns.
+func Run(t *testing.T, drivers dbtest.Drivers) {
+	drivers.Run(t, dbtest.Scenarios{
+		"OnlySomeHandlersUseTheTx": testOnlySomeHandlersUseTheTx,
+		"SecondDatabase":           testSecondDatabase,
+		"ReadsOfASecondDatabase":   testReadsOfASecondDatabase,
+		"Shards":                   testShards,
+		"HarmlessTransactions":     testHarmlessTransactions,
+	})
+	// SQLite has one writer, so a write beside the event's transaction waits for it. The outbox needs a server.
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"NeverJoined":           testNeverJoined,
+		"UsesWithoutAStatement": testUsesWithoutAStatement,
+		"TransactionMiddleware": testTransactionMiddleware,
+		"TxOfAnotherMessage":    testTxOfAnotherMessage,
+		"TxWithoutContext":      testTxWithoutContext,
+		"OnPurpose":             testOnPurpose,
+	})
+}
+
+const read = "select count(*) from effect"
+
+func testNeverJoined(t *testing.T, d dbtest.Driver) {
+	db, other := open(t, d), open(t, d)
+	s := newService(t, db.store)
+	s.addParkedBatches("batches", db.writeOnPool)
+	s.add("plain", func(ctx context.Context) error {
+		// Both calls look at the event's transaction, and neither uses it.
+		_, _ = idempotency.TxFromContext[string](ctx)
+		return errors.Join(other.exec(ctx, read), db.writeOnPool(ctx))
+	})
+	s.start()
+
+	for _, handler := range []string{"plain", "batches"} {
+		s.send(handler, 99)
+		require.Empty(t, s.log.With("level=ERROR", handler))
+		s.send(handler, 1)
+		s.requireReport(handler, "no handler has used", "store.DB()")
+		s.send(handler, 1)
+		s.requireReport(handler)
+	}
+}
+
+func testOnlySomeHandlersUseTheTx(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := newService(t, db.store)
+	s.add("label", db.write)
+	s.add("refund", func(context.Context) error { return nil })
+	s.start()
+
+	s.send("label", 101)
+	s.send("refund", 101)
+
+	require.Len(t, s.log.All(), 1)
+	require.Len(t, s.log.With("level=INFO", "has not used", "handler=refund"), 1)
+}
+
+func testUsesWithoutAStatement(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s, box := newService(t, db.store), outboxtest.Open(t, db.Pool)
+	call := idempotency.Call[int, int]{Name: "pay", Do: func(ctx context.Context, _ string, _ int) (int, error) { return 0, db.write(ctx) }}
+	s.add("call", func(ctx context.Context) error { return dbtest.ErrorOf(call.Once(ctx, "1", 0)) })
+	s.add("after-commit", func(ctx context.Context) error { return idempotency.AfterCommit(ctx, db.write) })
+	s.add("outbox", func(ctx context.Context) error {
+		return box.Publish("labels", message.NewMessageWithContext(ctx, "", nil))
+	})
+	s.AddHandler("returns", "returns", s.broker, "labels", s.broker, func(msg *message.Message) ([]*message.Message, error) {
+		return []*message.Message{message.NewMessage("label/"+msg.UUID, nil)}, nil
+	})
+	s.start()
+
+	for handler := range s.Handlers() {
+		s.send(handler, 100)
+	}
+
+	require.Empty(t, s.log.All())
+}
+
+func testTransactionMiddleware(t *testing.T, d dbtest.Driver) {
+	for name, start := range map[string]func(s *service, db database){
+		"OfTheRouter": func(s *service, db database) {
+			s.AddMiddleware(db.transactional)
+			s.addParkedBatches("label", writeInManagedTx)
+			s.start()
+		},
+		"OfTheHandlerOnAnotherStore": func(s *service, _ database) {
+			s.add("label", writeInManagedTx).AddMiddleware(open(s.t, d).transactional)
+			s.start()
+		},
+		"WithoutInstall": func(s *service, db database) {
+			s.AddMiddleware(db.transactional, s.idem.Middleware)
+			s.add("label", writeInManagedTx)
+			s.startWithoutInstall()
+		},
+		"InAnotherGoroutine": func(s *service, db database) {
+			s.AddMiddleware(db.transactional, inGoroutine)
+			s.add("label", writeInManagedTx)
+			s.start()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := open(t, d)
+			s := newService(t, db.store)
+			start(s, db)
+
+			s.send("label", 1)
+			s.requireReport("label", "other middleware has a transaction open")
+			s.send("label", 100)
+			s.requireReport("label")
+		})
+	}
+}
+
+func inGoroutine(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) (produced []*message.Message, err error) {
+		var running sync.WaitGroup
+		running.Go(func() { produced, err = next(msg) })
+		running.Wait()
+		return produced, err
+	}
+}
+
+func testHarmlessTransactions(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := newService(t, db.store)
+	s.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+		return func(msg *message.Message) ([]*message.Message, error) {
+			// One transaction commits before the handler, and one rolls back.
+			for _, result := range []error{nil, errors.New("roll back")} {
+				if err := db.inTx(msg.Context(), func(execFunc) error { return result }); !errors.Is(err, result) {
+					return nil, err
+				}
+			}
+			return next(msg)
+		}
+	})
+	wrapped := db.transactional(func(msg *message.Message) ([]*message.Message, error) {
+		return nil, writeInManagedTx(msg.Context())
+	})
+	s.AddConsumerHandler("label", "label", s.broker, func(msg *message.Message) error { return dbtest.ErrorOf(wrapped(msg)) })
+	s.start()
+
+	s.send("label", 2)
+
+	require.Empty(t, s.log.All())
+	dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 2})
+}
+
+func testTxOfAnotherMessage(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s, isOpen, mayEnd := newService(t, db.store), make(chan struct{}), make(chan struct{})
+	s.add("label", db.write).AddMiddleware(s.idem.Middleware)
+	s.add("uncovered", func(context.Context) error { close(isOpen); <-mayEnd; return nil }).AddMiddleware(db.transactional)
+	s.startWithoutInstall()
+	var sending sync.WaitGroup
+	sending.Go(func() { s.send("uncovered", 1) })
+	await.Receive(t, isOpen)
+
+	s.send("label", 1)
+	close(mayEnd)
+	sending.Wait()
+
+	require.Empty(t, s.log.All())
+}
+
+// waysToRun returns a handler for each way in which a statement reaches the DB of a store.
+func waysToRun(t *testing.T, db database, statement string) map[string]handlerFunc {
+	unrelated := t.Context()
+	inTx := func(ctx context.Context) error {
+		return db.inTx(ctx, func(exec execFunc) error { return exec(unrelated, statement) })
+	}
+	return map[string]handlerFunc{
+		"statement":                 func(ctx context.Context) error { return db.exec(ctx, statement) },
+		"statement-without-context": func(context.Context) error { return db.exec(unrelated, statement) },
+		"tx-without-context":        func(context.Context) error { return inTx(unrelated) },
+		"tx-in-a-goroutine": func(ctx context.Context) error {
+			done := make(chan error)
+			go func() { done <- inTx(ctx) }()
+			return <-done
+		},
+	}
+}
+
+func testSecondDatabase(t *testing.T, d dbtest.Driver) {
+	// The two stores need not come from one package.
+	for _, first := range []dbtest.Driver{d, dbtest.PGXPool} {
+		s, other := newService(t, open(t, first).store), open(t, d)
+		for name, write := range waysToRun(t, other, dbtest.WriteLabel) {
+			s.add(name, write)
+		}
+		s.addParkedBatches("batches", other.write)
+		s.start()
+
+		for handler := range s.Handlers() {
+			s.send(handler, 1)
+			s.requireReport(handler, "DB of another store", "unprotectedtest/service.go:")
+			s.send(handler, 1)
+			s.requireReport(handler)
+		}
+		dbtest.RequireEffects(t, other.Backend, map[string]int{"label": 2 * len(s.Handlers())})
+	}
+}
+
+func testReadsOfASecondDatabase(t *testing.T, d dbtest.Driver) {
+	s, other := newService(t, open(t, d).store), open(t, d)
+	for name, read := range waysToRun(t, other, read) {
+		s.add(name, read)
+	}
+	s.add("after-commit", func(ctx context.Context) error { return idempotency.AfterCommit(ctx, other.write) })
+	s.start()
+
+	for handler := range s.Handlers() {
+		s.send(handler, 1)
+	}
+
+	require.Empty(t, s.log.All())
+}
+
+func testShards(t *testing.T, d dbtest.Driver) {
+	acme, globex := open(t, d), open(t, d)
+	store, err := shards.New(map[string]shards.Shard{"acme": acme.store, "globex": globex.store}, func(string) string { return "acme" })
+	require.NoError(t, err)
+	s := newService(t, store)
+	s.add("right", acme.write)
+	s.add("wrong", globex.write)
+	s.start()
+
+	s.send("right", 100)
+	s.send("wrong", 100)
+
+	s.requireReport("wrong", "DB of another store")
+	require.Len(t, s.log.All(), 1)
+}
+
+func testTxWithoutContext(t *testing.T, d dbtest.Driver) {
+	db, unrelated := open(t, d), t.Context()
+	s := newService(t, db.store)
+	s.add("label", func(ctx context.Context) error {
+		return db.inTx(unrelated, func(exec execFunc) error { return exec(ctx, dbtest.WriteLabel) })
+	})
+	s.start()
+
+	s.send("label", 2)
+
+	s.requireReport("label", "without the message's context")
+}
+
+func testOnPurpose(t *testing.T, d dbtest.Driver) {
+	for reports, names := range [][]string{nil, {"pool", "outer", "second", "no-context"}} {
+		db, other := open(t, d), open(t, d)
+		s := newService(t, db.store, idempotency.WithUnprotectedWrites(names...))
+		s.add("pool", db.writeOnPool)
+		s.add("outer", writeInManagedTx).AddMiddleware(db.transactional)
+		s.add("second", other.write)
+		s.add("no-context", waysToRun(t, db, dbtest.WriteLabel)["statement-without-context"])
+		s.add("unnamed", other.write)
+		s.start()
+
+		s.send("pool", 100)
+		for handler := range s.Handlers() {
+			s.send(handler, 1)
+		}
+
+		require.Len(t, s.log.All(), reports)
+		require.Len(t, s.log.With("handler=unnamed"), reports)
+	}
+}

@@ -1,0 +1,64 @@
+// Package stores runs the stores, the outbox and parking on the MariaDB or MySQL at IDEMPOTENCY_MYSQL_URL: make test-all PARTS=mysql.
+package stores
+
+import (
+	"database/sql"
+	"testing"
+
+	"entgo.io/ent/dialect"
+	"github.com/uptrace/bun/dialect/mysqldialect"
+	"gorm.io/driver/mysql"
+	"gorm.io/gorm"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+)
+
+var drivers = dbtest.Drivers{dbtest.MySQL, dbtest.MySQLMulti}
+
+func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, drivers)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, drivers)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, drivers)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestPool(t *testing.T) {
+	t.Parallel()
+	pooltest.Run(t, drivers)
+}
+
+func TestORMs(t *testing.T) {
+	t.Parallel()
+	ormtest.Run(t, ormtest.Engine{
+		Name: dialect.MySQL, Insert: "insert into effect values (?)", Bun: mysqldialect.New(),
+		GORM: func(db *sql.DB) gorm.Dialector { return mysql.New(mysql.Config{Conn: db}) },
+	}, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestUnprotectedWrites(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.Run(t, dbtest.Drivers{dbtest.MySQL})
+}

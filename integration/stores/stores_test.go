@@ -1,0 +1,49 @@
+// Package stores runs the stores, the outbox and parking on PostgreSQL with pgx, and on SQLite with modernc. It is part of
+// "make test", so it imports neither cgo nor an ORM.
+//
+// The scenarios are in integration/internal. The other folders run them with more drivers, on MySQL and on Vitess.
+package stores
+
+import (
+	"testing"
+
+	_ "github.com/jackc/pgx/v5/stdlib"
+	_ "modernc.org/sqlite"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
+)
+
+var drivers = dbtest.Drivers{dbtest.PGX, dbtest.Modernc}
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
+
+func TestStore(t *testing.T) {
+	t.Parallel()
+	sqlstoretest.Run(t, drivers)
+}
+
+func TestBatches(t *testing.T) {
+	t.Parallel()
+	batchtest.Run(t, drivers)
+}
+
+func TestParking(t *testing.T) {
+	t.Parallel()
+	parkingtest.Run(t, drivers)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, drivers.Only("PostgreSQL"))
+}
+
+func TestUnprotectedWrites(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+}

@@ -1,0 +1,135 @@
+package stores
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// The tests of the outbox are not parallel, because changes of a VSchema overwrite each other.
+func TestVitessOutbox(t *testing.T) {
+	for _, keyspace := range []string{"other", "sharded"} {
+		db, name := vitessOutbox(t, keyspace)
+		total, keyed := outboxtest.Open(t, db, name), outboxtest.Open(t, db, name, outboxtest.ByLetter)
+		store := func(t *testing.T, uuid string, size int) *sql.Tx {
+			tx, err := db.BeginTx(t.Context(), nil)
+			require.NoError(t, err)
+			ctx := outbox.OnShard(outbox.InTx(t.Context(), tx), uuid)
+			require.NoError(t, total.Publish("labels", message.NewMessageWithContext(ctx, uuid, make([]byte, size))))
+			return tx
+		}
+
+		for mode, box := range map[string]*outbox.Outbox{"total": total, "keyed": keyed} {
+			t.Run(keyspace+"/"+mode+"/keeps the order beside an open transaction", func(t *testing.T) {
+				want, to := outboxtest.Numbered("a", 40), outboxtest.NewBroker()
+				for _, uuid := range want {
+					require.NoError(t, store(t, uuid, 1).Commit())
+				}
+				require.NoError(t, store(t, "gone", 1).Rollback())
+				late := store(t, "late", 1)
+				require.Equal(t, len(want), outboxtest.Backlog(t, box))
+
+				outboxtest.Forward(t, box, to)
+				outboxtest.Forward(t, box, to)
+
+				require.Equal(t, want, to.UUIDs(t, len(want)))
+				outboxtest.AwaitEmpty(t, total)
+				require.NoError(t, late.Commit())
+				require.Equal(t, "late", to.Next(t).UUID)
+				outboxtest.AwaitEmpty(t, total)
+			})
+		}
+
+		t.Run(keyspace+"/forwards large messages", func(t *testing.T) {
+			want, to := outboxtest.Numbered("abcdef", 1), outboxtest.NewBroker()
+			for _, uuid := range want {
+				require.NoError(t, store(t, uuid, 3<<20).Commit())
+			}
+
+			outboxtest.Forward(t, keyed, to)
+
+			require.ElementsMatch(t, want, to.UUIDs(t, len(want)))
+			outboxtest.AwaitEmpty(t, total)
+		})
+
+		t.Run(keyspace+"/leaves the session as it was", func(t *testing.T) {
+			db := openOutboxKeyspace(t, keyspace+"?transaction_mode='single'", 1)
+			box, to := outboxtest.Open(t, db, name), outboxtest.NewBroker()
+			require.NoError(t, store(t, "a", 1).Commit())
+
+			outboxtest.Forward(t, box, to)
+			outboxtest.AwaitEmpty(t, total)
+
+			var mode, workload, level string
+			require.NoError(t, db.QueryRowContext(t.Context(), "select @@transaction_mode, @@workload, @@transaction_isolation").Scan(&mode, &workload, &level))
+			require.Equal(t, []string{"SINGLE", "OLTP", "REPEATABLE-READ"}, []string{mode, workload, level})
+		})
+	}
+}
+
+func TestVitessOutboxNeedsAShardKey(t *testing.T) {
+	db, name := vitessOutbox(t, "sharded")
+	box := outboxtest.Open(t, db, name)
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+
+	err = box.Publish("labels", message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "", nil))
+
+	require.ErrorIs(t, err, idempotency.ErrSetup)
+	require.ErrorContains(t, err, "OnShard")
+	require.NoError(t, tx.Rollback())
+}
+
+// vitessOutbox prepares a keyspace for an outbox with a new name. Until each step is done, the error must name it.
+func vitessOutbox(t *testing.T, keyspace string) (*sql.DB, outbox.Option) {
+	t.Helper()
+	db, name := openOutboxKeyspace(t, keyspace, 4), strings.ToLower(rand.Text())
+	table, option := "idempotency_"+name+"_outbox", outbox.WithName(name)
+	undo := func(statement string) {
+		t.Cleanup(func() {
+			_, err := db.ExecContext(context.WithoutCancel(t.Context()), fmt.Sprintf(statement, table))
+			require.NoError(t, err)
+		})
+	}
+	retry := func(do func() error) { await.Value(t, nil, do) }
+	migrate := func() error { return outbox.Migrate(t.Context(), db, option) }
+	open := func() error {
+		_, err := outbox.New(t.Context(), db, option)
+		return err
+	}
+	defer undo("drop table if exists %s, %[1]s_lease")
+	if keyspace != "sharded" {
+		require.ErrorContains(t, open(), "run Migrate")
+		return db, option
+	}
+
+	require.ErrorContains(t, migrate(), "VSchema")
+	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add vindex xxhash(shard_key)", "alter vschema on "+table+"_lease add vindex xxhash(id)")
+	retry(migrate)
+	require.ErrorContains(t, open(), "a sequence")
+	dbtest.ExecuteAll(t, openOutboxKeyspace(t, "other", 1),
+		"create table "+table+"_seq (id int primary key, next_id bigint, cache bigint) comment 'vitess_sequence'",
+		"insert into "+table+"_seq values (0, 1, 1000)", "alter vschema add sequence "+table+"_seq")
+	undo("drop table other.%s_seq")
+	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add auto_increment id using other."+table+"_seq")
+	retry(open)
+	return db, option
+}
+
+func openOutboxKeyspace(t *testing.T, keyspace string, connections int) *sql.DB {
+	t.Helper()
+	return dbtest.OpenDB(t, "mysql", servers.Address(t, vtgate)+keyspace, connections)
+}
