@@ -1,0 +1,212 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- claims.Statements.Claim
+start transaction read write;
+	savepoint idempotency_claim;
+	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
+	values ($1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
+	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 2 microsecond);
+
+-- claims.Statements.PrepareSession
+set session wait_timeout = 1800;
+
+-- claims.Statements.ClaimOthers
+insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1;
+
+-- claims.Statements.records
+select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
+	select 1 from `shop`.idempotency_produced_message p force index (primary)
+	where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id limit 1
+	) is not null, 0
+	from (select null as subscriber, null as event union all $1) list
+	straight_join `shop`.idempotency_claim c force index (primary) where c.subscriber_id = subscriber and c.event_id = event limit 1000000;
+
+-- claims.Statements.Record
+rollback and no chain no release;
+	select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
+	from `shop`.idempotency_claim c
+	left join `shop`.idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+	where c.subscriber_id = $1 and c.event_id = $2 limit 1000000;
+
+-- claims.Statements.Produce
+insert into `shop`.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+	select $1, $2, $3, p.uuid, p.metadata, p.payload
+	from (select $4 as uuid, $5 as metadata, $6 as payload) p, `shop`.idempotency_claim
+	where subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
+	on duplicate key update uuid = p.uuid, metadata = p.metadata, payload = p.payload;
+
+-- claims.Statements.deleteProduced
+delete `shop`.idempotency_produced_message
+	from (select null as subscriber, null as event union all $1) published
+	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
+
+-- ledger.Statements.beginCall
+update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
+	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second
+	and (held_until <= utc_timestamp(6) or holder = $4);
+
+-- ledger.Statements.beginCall
+insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until)
+	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second);
+
+-- ledger.Statements.answerCall
+insert into `shop`.idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
+	values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
+	select answer from `shop`.idempotency_call where name = $1 and call_key = $2;
+
+-- ledger.Statements.callNotExecuted
+delete from `shop`.idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null;
+
+-- ledger.Statements.readCall
+select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+	from `shop`.idempotency_call where name = $1 and call_key = $2;
+
+-- ledger.Statements.exampleAnswer
+select answer from (
+	(select answer, begun_at from `shop`.idempotency_call force index (primary)
+	where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
+	union all
+	(select answer, begun_at from `shop`.idempotency_call force index (primary)
+	where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
+	) near order by begun_at desc limit 1;
+
+-- ledger.Statements.openCalls
+select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
+	from `shop`.idempotency_call
+	where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3;
+
+-- ledger.Statements.answerCallByHand
+update `shop`.idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3;
+
+-- ledger.Statements.forgetCall
+delete from `shop`.idempotency_call
+	where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6);
+
+-- failurelog.Statements.saveFailure
+insert into `shop`.idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at) values ($1, $2, $3, $4, $5, utc_timestamp(6))
+	on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1;
+
+-- failurelog.Statements.failed
+select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from `shop`.idempotency_failure f
+	where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
+	select 1 from `shop`.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	)) order by f.failed_at desc limit $2;
+
+-- failurelog.Statements.forgetFailure
+delete from `shop`.idempotency_failure where subscriber_id = $1 and event_id = $2;
+
+-- failurelog.Statements.purgeFailures
+delete from `shop`.idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second;
+
+-- queries.Statements.forgetProduced
+delete `shop`.idempotency_produced_message
+	from `shop`.idempotency_produced_message force index (primary) where subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.forgetClaim
+delete from `shop`.idempotency_claim where subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.unpublished
+select subscriber_id, event_id, topic, concat(claimed_at), messages from (
+	select p.subscriber_id, p.event_id, count(*) as messages,
+	(select c.topic from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
+	(select c.claimed_at from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
+	from `shop`.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+	) event where claimed_at <= utc_timestamp(6) - interval $2 second order by claimed_at limit $3;
+
+-- queries.Statements.stats
+with subscriber (id, oldest, newest) as (
+	select subscriber_id, min(claimed_at), max(claimed_at) from `shop`.idempotency_claim force index (idempotency_claim_age) group by subscriber_id
+	), unpublished as (
+	select p.subscriber_id, count(distinct p.event_id) as events,
+	min((select c.claimed_at from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
+	from `shop`.idempotency_produced_message p group by p.subscriber_id
+	)
+	select s.id,
+	if((select 1 from `shop`.idempotency_claim c where c.subscriber_id = s.id limit 1 offset 9999) is null,
+	(select count(*) from `shop`.idempotency_claim c where c.subscriber_id = s.id), 10000),
+	concat(s.oldest), concat(s.newest), coalesce(u.events, 0), concat(u.oldest)
+	from subscriber s left join unpublished u on u.subscriber_id = s.id order by s.id;
+
+-- queries.Statements.oldest
+select concat(max(claimed_at)) from (
+	select claimed_at from `shop`.idempotency_claim
+	where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second and claimed_at > cast($3 as datetime(6))
+	order by claimed_at limit 1000
+	) batch;
+
+-- queries.Statements.purge
+delete `shop`.idempotency_claim from (
+	select event_id as event from `shop`.idempotency_claim c force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))
+	limit 1000000 for update skip locked
+	) batch straight_join `shop`.idempotency_claim force index (primary)
+	where subscriber_id = $1 and event_id = event and (
+	select 1 from `shop`.idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
+	) is null;
+
+-- queries.Statements.subscribersOf
+with subscriber (id) as (select distinct subscriber_id from `shop`.idempotency_claim)
+	select s.id from subscriber s where exists (select 1 from `shop`.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1);
+
+-- queries.Statements.parts
+select $2 as first,
+	(select count(*) from (select 1 from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3)) limit 60) few) as claims,
+	(select claimed_at from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3)) order by claimed_at limit 1 offset 29) as early,
+	(select claimed_at from `shop`.idempotency_claim force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3)) order by claimed_at desc limit 1 offset 29) as late;
+
+-- Insert with a level
+do 0;
+set transaction isolation level serializable;
+start transaction read write;
+	savepoint idempotency_claim;
+	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
+	values (_binary'shipping', _binary'1@7', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
+	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 2 microsecond);
+
+-- Commit
+release savepoint idempotency_claim;
+commit and no chain no release;
+
+-- IsGone
+set transaction read write;
+
+-- Rollback
+rollback and no chain no release;
+do release_all_locks();
+
+-- DeleteProduced
+do 0;
+set timestamp = default, completion_type = default, autocommit = 1;
+set transaction isolation level read committed;
+start transaction read write;
+
+-- DeleteProduced
+/*M! set statement sql_safe_updates = 0 for */ delete `shop`.idempotency_produced_message
+	from (select null as subscriber, null as event union all select _binary'shipping',_binary'1@7') published
+	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
+
+-- DeleteProduced
+commit;
+
+-- SaveFailure
+select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
+	select 1 from `shop`.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) from (
+	select subscriber_id, event_id, outcome from `shop`.idempotency_failure
+	where subscriber_id = _binary'shipping' and event_id <> _binary'idempotency: older failures' order by failed_at desc limit 1000 offset 999
+	) f where (select count(*) from `shop`.idempotency_failure where subscriber_id = _binary'shipping') > 1000;
+
+-- Failed
+select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
+	select 1 from `shop`.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) from `shop`.idempotency_failure f where _binary'' in ('', f.event_id) and (f.outcome <> 'conflict' and (
+	select 1 from `shop`.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) order by 1, 2;
+
+-- Failed
+/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_failure where subscriber_id = _binary'shipping' and event_id = _binary'1@7' and outcome <> 'conflict';

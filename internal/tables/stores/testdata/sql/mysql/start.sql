@@ -1,0 +1,214 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- Migrate
+select database();
+
+-- Migrate
+select @@transaction_mode, @@workload, @@enable_system_settings;
+
+-- Migrate
+select * from `shop`.idempotency_schema limit 1;
+
+-- Migrate
+select coalesce(max(version), 0) from `shop`.idempotency_schema limit 1;
+
+-- Migrate
+set session lock_wait_timeout = 1;
+
+-- Migrate
+-- Without a database's name, identity tells tables apart, also after a failover.
+create table if not exists `shop`.idempotency_schema (
+	version  integer primary key,
+	identity char(36) character set ascii not null
+) engine = InnoDB;
+
+-- Migrate
+-- One row for each event that a subscriber has processed. It is inserted in the handler's transaction and never updated.
+-- Collations and character sets would make one ID of several, so all texts are bytes, in UTF-8. Times are UTC.
+create table if not exists `shop`.idempotency_claim (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1024) not null,
+	claimed_at    datetime(6) not null,
+	topic         blob not null,
+	fingerprint   blob,
+	primary key (subscriber_id, event_id),
+	key idempotency_claim_age (subscriber_id, claimed_at)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+-- What the handler returned, until it is published.
+create table if not exists `shop`.idempotency_produced_message (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1024) not null,
+	position      integer not null,
+	uuid          blob not null,
+	metadata      longblob not null, -- JSON, with base64 for entries that are not UTF-8
+	payload       longblob not null,
+	primary key (subscriber_id, event_id, position)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+-- One row for each external call that idempotency.Call has made. It is committed before the call and keeps the answer.
+create table if not exists `shop`.idempotency_call (
+	name       varbinary(255) not null,
+	call_key   varbinary(1024) not null,
+	request    longblob not null, -- JSON
+	answer     longblob,          -- JSON, null until it is known
+	begun_at   datetime(6) not null,
+	attempts   integer not null default 1,
+	holder     blob not null, -- the only one who may call until held_until
+	held_until datetime(6) not null,
+	primary key (name, call_key),
+	key idempotency_call_open (begun_at)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+insert into `shop`.idempotency_schema values (3, uuid());
+
+-- Migrate
+-- Why events were given up, for operators. Rows of events that are processed later no longer count.
+create table if not exists `shop`.idempotency_failure (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1024) not null, -- empty for messages without one
+	topic         blob not null,
+	outcome       varbinary(20) not null,
+	error         blob not null,
+	failed_at     datetime(6) not null,
+	times         integer not null default 1,
+	primary key (subscriber_id, event_id)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+update `shop`.idempotency_schema set version = 4 where version = 3;
+
+-- Migrate
+-- Answered calls are never deleted, and MySQL has no partial indexes. The first byte of the answer keeps open calls together.
+create index idempotency_call_unanswered on `shop`.idempotency_call (answer(1), begun_at);
+
+-- Migrate
+-- The server could prefer this index for its order, and read all calls.
+drop index idempotency_call_open on `shop`.idempotency_call;
+
+-- Migrate
+update `shop`.idempotency_schema set version = 5 where version = 4;
+
+-- Open
+select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
+	@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
+	from `shop`.idempotency_schema order by version desc limit 1;
+
+-- Open
+select count(*) from information_schema.tables
+	where table_schema = convert(_binary'shop' using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1;
+
+-- Open
+do 1; do 1;
+
+-- Open
+do 0;
+set timestamp = default, completion_type = default, autocommit = 1;
+set transaction isolation level read committed;
+start transaction read write;
+
+-- Open
+delete from `shop`.idempotency_produced_message where subscriber_id = '';
+
+-- Open
+commit;
+
+-- Open
+explain 
+	select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
+	from `shop`.idempotency_claim c
+	left join `shop`.idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+	where c.subscriber_id = _binary'' and c.event_id = _binary'' limit 1000000;
+
+-- Open
+explain 
+	insert into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
+	values (_binary'', _binary'', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
+	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 2 microsecond);
+
+-- Open
+explain insert into `shop`.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+	select _binary'', _binary'', 0, p.uuid, p.metadata, p.payload
+	from (select _binary'' as uuid, _binary'{}' as metadata, _binary'' as payload) p, `shop`.idempotency_claim
+	where subscriber_id = _binary'' and event_id = _binary'' and claimed_at = cast(_binary'2000-01-01' as datetime(6))
+	on duplicate key update uuid = p.uuid, metadata = p.metadata, payload = p.payload;
+
+-- Open
+/*M! set statement sql_safe_updates = 0 for */ explain delete `shop`.idempotency_produced_message
+	from (select null as subscriber, null as event union all select _binary'',_binary'') published
+	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
+
+-- Open
+select version();
+
+-- Open
+show variables where variable_name in ('transaction_isolation', 'tx_isolation');
+
+-- Open
+select
+	exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]') or
+	exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]');
+
+-- Open
+select table_name from information_schema.views where table_schema = database();
+
+-- Open
+select event_object_schema from information_schema.triggers where lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]'
+	union all select routine_schema from information_schema.routines where routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]'
+	union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''));
+
+-- Migrate parking
+-- +goose Up
+
+-- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
+create table if not exists `shop`.idempotency_parked_name (
+	name          varbinary(255) primary key,
+	revision      bigint not null, -- grows with each turn
+	events        bigint not null default 0,
+	bytes         bigint not null default 0,
+	served_at     bigint not null default 0,
+	full_at       bigint not null default 0
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate parking
+-- One row for each parked event. The events of a key form a line, in which all but the first have the state "behind".
+create table if not exists `shop`.idempotency_parked (
+	id            bigint auto_increment primary key,
+	name          varbinary(255) not null,
+	line          varbinary(32), -- hash of name and key, null if no event waits for this one
+	place         bigint not null, -- the revision at which it was parked
+	line_events   bigint not null default 0, -- totals of the line, in its first row
+	line_bytes    bigint not null default 0,
+	bytes         bigint not null,
+	event_hash    varbinary(32) not null, -- of name and event ID
+	content_hash  varbinary(32) not null, -- of subscriber ID and fingerprint, or else payload
+	state         varbinary(32) not null,
+	error_group   varbinary(32) not null,
+	joined        bigint not null, -- the revision at which it joined the group
+	attempts      bigint not null,
+	failures      bigint not null, -- attempts that used up a retry
+	despite_claim boolean not null,
+	parked_at     bigint not null,
+	failed_at     bigint not null,
+	due_at        bigint not null,
+	held_until    bigint not null default 0,
+	leases        bigint not null default 0, -- since the last one that ended in order
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1024) not null, -- empty for messages without one
+	error         longblob,
+	fingerprint   longblob,
+	topic         longblob,
+	event_key     longblob,
+	uuid          longblob,
+	context       longblob,
+	metadata      longblob, -- JSON, with base64 for entries that are not UTF-8
+	payload       longblob,
+	key idempotency_parked_line (line, place),
+	key idempotency_parked_event (event_hash),
+	key idempotency_parked_due (name, state, due_at),
+	key idempotency_parked_group (name, state, error_group, due_at)
+) engine = InnoDB, row_format = dynamic;

@@ -1,0 +1,148 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- Migrate
+select database();
+
+-- Migrate
+select @@transaction_mode, @@workload, @@enable_system_settings;
+
+-- Migrate
+select * from `shop`.idempotency_schema limit 1;
+
+-- Migrate
+select coalesce(max(version), 0) from `shop`.idempotency_schema limit 1;
+
+-- Migrate
+set session lock_wait_timeout = 1;
+
+-- Migrate
+-- These are MySQL's tables with the column shard_key, which takes the vindex of your own tables. An event ID ends with its shard key,
+-- so primary keys stay unique when shards merge.
+create table if not exists `shop`.idempotency_schema (
+	version   integer primary key,
+	identity  char(36) character set ascii not null,
+	shard_key varbinary(255) not null
+) engine = InnoDB;
+
+-- Migrate
+create table if not exists `shop`.idempotency_claim (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1790) not null,
+	shard_key     varbinary(255) not null,
+	claimed_at    datetime(6) not null,
+	topic         blob not null,
+	fingerprint   blob,
+	primary key (subscriber_id, event_id),
+	key idempotency_claim_age (subscriber_id, claimed_at)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+create table if not exists `shop`.idempotency_produced_message (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1790) not null,
+	shard_key     varbinary(255) not null,
+	position      integer not null,
+	uuid          blob not null,
+	metadata      longblob not null,
+	payload       longblob not null,
+	primary key (subscriber_id, event_id, position)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+create table if not exists `shop`.idempotency_failure (
+	subscriber_id varbinary(255) not null,
+	event_id      varbinary(1790) not null,
+	shard_key     varbinary(255) not null,
+	topic         blob not null,
+	outcome       varbinary(20) not null,
+	error         blob not null,
+	failed_at     datetime(6) not null,
+	times         integer not null default 1,
+	primary key (subscriber_id, event_id)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+-- Events on different shards may ask for the same call, so call_key has a vindex of its own.
+create table if not exists `shop`.idempotency_call (
+	name       varbinary(255) not null,
+	call_key   varbinary(1024) not null,
+	request    longblob not null,
+	answer     longblob,
+	begun_at   datetime(6) not null,
+	attempts   integer not null default 1,
+	holder     blob not null,
+	held_until datetime(6) not null,
+	primary key (name, call_key),
+	key idempotency_call_unanswered (answer(1), begun_at)
+) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+insert into `shop`.idempotency_schema (version, identity, shard_key) values (5, uuid(), '0');
+
+-- Open
+select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
+	@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
+	from `shop`.idempotency_schema order by version desc limit 1;
+
+-- Open
+select count(*) from information_schema.tables
+	where table_schema = convert(_binary'shop' using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1;
+
+-- Open
+do 1; do 1;
+
+-- Open
+do 0;
+set timestamp = default, completion_type = default, autocommit = 1;
+set transaction isolation level read committed;
+start transaction read write;
+
+-- Open
+delete from `shop`.idempotency_produced_message where subscriber_id = '';
+
+-- Open
+commit;
+
+-- Open
+explain 
+	select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
+	from `shop`.idempotency_claim c
+	left join `shop`.idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+	and p.shard_key = c.shard_key where c.shard_key = _binary'0' and c.subscriber_id = _binary'' and c.event_id = _binary'' limit 1000000;
+
+-- Open
+explain 
+	insert into `shop`.idempotency_claim (shard_key, subscriber_id, event_id, topic, fingerprint, claimed_at)
+	values (_binary'0', _binary'', _binary'', _binary'', null, cast(19700101 as datetime(6)) + interval last_insert_id(
+	2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
+	) div 2 microsecond);
+
+-- Open
+explain insert into `shop`.idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
+	select shard_key, _binary'', _binary'', 0, _binary'', _binary'{}', _binary'' from `shop`.idempotency_claim
+	where shard_key = _binary'0' and subscriber_id = _binary'' and event_id = _binary'' and claimed_at = cast(_binary'2000-01-01' as datetime(6))
+	on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload);
+
+-- Open
+/*M! set statement sql_safe_updates = 0 for */ explain delete /*vt+ MULTI_SHARD_AUTOCOMMIT */ `shop`.idempotency_produced_message
+	from (select null as subscriber, null as event union all select _binary'',_binary'') published
+	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
+
+-- Open
+select version();
+
+-- Open
+show variables where variable_name in ('transaction_isolation', 'tx_isolation');
+
+-- Open
+select
+	exists (select 1 from information_schema.triggers where event_object_schema = database() and lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]') or
+	exists (select 1 from information_schema.routines where routine_schema = database() and routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]');
+
+-- Open
+select table_name from information_schema.views where table_schema = database();
+
+-- Open
+select event_object_schema from information_schema.triggers where lower(action_statement) regexp 'select|call|[.][a-z0-9_`]+[(]'
+	union all select routine_schema from information_schema.routines where routine_type = 'FUNCTION' and lower(coalesce(routine_definition, 'select')) regexp 'select|call|[.][a-z0-9_`]+[(]'
+	union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''));

@@ -1,0 +1,184 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- claims.Statements.Claim
+insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
+	on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false;
+
+-- claims.Statements.ClaimOthers
+insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
+	on conflict (subscriber_id, event_id) do nothing;
+
+-- claims.Statements.records
+select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
+	exists (select 1 from main.idempotency_produced_message p where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id), 0
+	from json_each($1) cross join main.idempotency_claim c
+	where c.subscriber_id = json_extract(value, '$[0]') and c.event_id = json_extract(value, '$[1]');
+
+-- claims.Statements.Record
+select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(p.metadata as blob), cast(p.payload as blob), 0
+	from main.idempotency_claim c
+	left join main.idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
+	where c.subscriber_id = $1 and c.event_id = $2 order by p.position;
+
+-- claims.Statements.Produce
+insert into main.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
+	select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
+	from (select 1 as n, $4 as uuid, cast($5 as blob) as metadata, cast($6 as blob) as payload) p, main.idempotency_claim
+	where subscriber_id = $1 and event_id = $2 and claimed_at = $7;
+
+-- claims.Statements.deleteProduced
+delete from main.idempotency_produced_message where (subscriber_id, event_id) in (
+	select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1));
+
+-- ledger.Statements.beginCall
+insert into main.idempotency_call as c (name, key, request, holder, held_until)
+	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))
+	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1
+	where c.answer is null and c.request = excluded.request and c.begun_at > strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$6 || ' seconds')
+	and (c.held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now') or c.holder = excluded.holder);
+
+-- ledger.Statements.answerCall
+insert into main.idempotency_call as c (name, key, request, holder, held_until, answer)
+	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), $5)
+	on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer) returning answer;
+
+-- ledger.Statements.callNotExecuted
+delete from main.idempotency_call where name = $1 and key = $2 and holder = $3 and attempts = 1 and answer is null;
+
+-- ledger.Statements.readCall
+select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+	from main.idempotency_call where name = $1 and key = $2;
+
+-- ledger.Statements.exampleAnswer
+select answer from (
+	select * from (select answer, begun_at from main.idempotency_call where name = $1 and key < $2 and answer is not null order by key desc limit 100)
+	union all
+	select * from (select answer, begun_at from main.idempotency_call where name = $1 and key > $2 and answer is not null order by key limit 100)
+	) order by begun_at desc limit 1;
+
+-- ledger.Statements.openCalls
+select name, key, request, answer, begun_at, attempts, answer is null and held_until > strftime('%Y-%m-%dT%H:%M:%fZ', 'now')
+	from main.idempotency_call
+	where answer is null and $1 in ('', name) and begun_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by begun_at limit $3;
+
+-- ledger.Statements.answerCallByHand
+update main.idempotency_call set answer = $1 where name = $2 and key = $3;
+
+-- ledger.Statements.forgetCall
+delete from main.idempotency_call
+	where name = $1 and key = $2 and answer is null and held_until <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now');
+
+-- failurelog.Statements.saveFailure
+insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
+	on conflict (subscriber_id, event_id) do update
+	set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1;
+
+-- failurelog.Statements.failed
+select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
+	where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
+	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	)) order by f.failed_at desc limit $2;
+
+-- failurelog.Statements.forgetFailure
+delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2;
+
+-- failurelog.Statements.purgeFailures
+delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');
+
+-- queries.Statements.forgetProduced
+delete from main.idempotency_produced_message where subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.forgetClaim
+delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2;
+
+-- queries.Statements.unpublished
+select subscriber_id, event_id, topic, claimed_at, messages from (
+	select p.subscriber_id, p.event_id, count(*) as messages,
+	(select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
+	(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
+	from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
+	) event where claimed_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by claimed_at limit $3;
+
+-- queries.Statements.stats
+with recursive subscriber (id) as (
+	select min(subscriber_id) from main.idempotency_claim
+	union all
+	select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+	), unpublished as (
+	select p.subscriber_id, count(distinct p.event_id) as events,
+	min((select c.claimed_at from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id)) as oldest
+	from main.idempotency_produced_message p group by p.subscriber_id
+	)
+	select s.id,
+	(select count(*) from (select 1 from main.idempotency_claim c where c.subscriber_id = s.id limit 10000) few),
+	(select min(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
+	(select max(c.claimed_at) from main.idempotency_claim c where c.subscriber_id = s.id),
+	coalesce(u.events, 0), u.oldest
+	from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id;
+
+-- queries.Statements.oldest
+select max(claimed_at) from (
+	select claimed_at from main.idempotency_claim
+	where subscriber_id = $1 and claimed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and claimed_at > $3
+	order by claimed_at limit 1000
+	) batch;
+
+-- queries.Statements.purge
+delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
+	and not exists (select 1 from main.idempotency_produced_message p
+	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id);
+
+-- queries.Statements.subscribersOf
+with recursive subscriber (id) as (
+	select min(subscriber_id) from main.idempotency_claim
+	union all
+	select (select min(c.subscriber_id) from main.idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
+	)
+	select s.id from subscriber s where exists (select 1 from main.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1);
+
+-- queries.Statements.parts
+with part as materialized (
+	select part.first, part.last,
+	(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+	order by c.claimed_at limit 1 offset 29) as early,
+	(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
+	order by c.claimed_at desc limit 1 offset 29) as late
+	from (select json_extract(value, '$[0]') as first, json_extract(value, '$[1]') as last from json_each($2)) part
+	)
+	select case when early < late then 60 else (select count(*) from (
+	select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
+	) few) end, early, late
+	from part order by first;
+
+-- Insert
+pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
+
+-- Check
+release idempotency_claim; savepoint idempotency_claim;
+
+-- Commit
+commit;
+
+-- IsGone
+begin;
+
+-- Rollback
+rollback;
+
+-- SaveFailure
+select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
+	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) from (
+	select subscriber_id, event_id, outcome from main.idempotency_failure
+	where subscriber_id = $1 and event_id <> $2 order by failed_at desc limit 1000 offset 999
+	) f where (select count(*) from main.idempotency_failure where subscriber_id = $1) > 1000;
+
+-- Failed
+select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
+	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) from main.idempotency_failure f where $1 in ('', f.event_id) and (f.outcome <> 'conflict' and (
+	select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
+	) is not null) order by 1, 2;
+
+-- Failed
+delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2 and outcome <> 'conflict';

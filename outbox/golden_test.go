@@ -1,0 +1,82 @@
+package outbox
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/goldentest"
+)
+
+func TestGolden(t *testing.T) {
+	t.Parallel()
+	for name, answers := range map[string]goldentest.Answers{
+		"postgresql":          {"from pg_attribute": {"shop", "bytea", false}},
+		"postgresql_json":     {"from pg_attribute": {"shop", "json", false}},
+		"postgresql_unleased": {"from pg_attribute": {"shop", "bytea", true}},
+		"mysql":               nil,
+		"vitess":              nil,
+		"vitess_sharded":      nil,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			// A slow commit would send a further statement.
+			synctest.Test(t, func(t *testing.T) {
+				server := goldentest.NewServer(t, name)
+				server.Answer(goldenAnswers)
+				server.Answer(answers)
+				if strings.HasPrefix(name, "postgresql") {
+					server.Answer(goldentest.Answers{"select version()": {"PostgreSQL"}})
+				}
+
+				record(t, server).Check(t, name)
+			})
+		})
+	}
+}
+
+var goldenAnswers = goldentest.Answers{
+	"select version()":         {"8.4.2"},
+	"show columns":             {"", "", "", "", "", "STORED GENERATED"},
+	"pg_postmaster_start_time": {"1", "shop"},
+	"select @@hostname":        {"", "", ""},
+	"select count(*),":         {1, 1},
+	"select min(id)":           {1},
+	"select max(id)":           {1},
+	"select held_until":        {true},
+	"select message_id":        {true},
+	"select id, size":          {1, 1},
+	`select (select "offset"`:  {1},
+	`select coalesce((select`:  {1},
+}
+
+func record(t *testing.T, server *goldentest.Server) *goldentest.File {
+	t.Helper()
+	ctx, f, quiet := t.Context(), server.NewFile(), WithLogger(watermill.NopLogger{})
+	f.Add("Migrate")(Migrate(ctx, server.DB, quiet))
+	server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}})
+	o, err := New(ctx, server.DB, quiet)
+	f.Add("New")(err)
+	conn, err := server.DB.Conn(ctx)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+
+	d := o.dialect
+	f.Add("begin")(d.begin(ctx, conn))
+	f.Add("first")(d.first(ctx, conn))
+	f.Add("last")(d.last(ctx, conn))
+	f.Add("list")(d.list(ctx, conn, 1, 2, 3))
+	f.Add("load")(d.load(ctx, conn, []int64{1, 2}))
+	f.Add("take")(d.take(ctx, conn))
+	f.Add("setLease")(d.setLease(ctx, conn, 1, lease))
+	f.Add("hold")(d.hold(ctx, conn, 9))
+	f.Add("release")(d.release(ctx, conn, 9))
+	f.Add("delete")(d.delete(ctx, conn, []int64{1, 2}))
+	f.Add("backlog")(d.backlog(ctx, conn))
+	f.Add("commit")(d.commit(ctx, conn))
+	f.Add("rollback")(d.rollback(ctx, conn))
+	return f
+}

@@ -1,0 +1,120 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- Migrate
+select version();
+
+-- Migrate
+select database();
+
+-- Migrate
+select @@max_allowed_packet - 2 from `shop`.idempotency_outbox_lease;
+
+-- Migrate
+select @@transaction_mode, @@workload, @@enable_system_settings;
+
+-- Migrate
+set session lock_wait_timeout = 1;
+
+-- Migrate
+create table `shop`.idempotency_outbox (
+	id         bigint auto_increment primary key,
+	created_at datetime(6) not null, -- UTC
+	envelope   longblob not null,    -- JSON
+	size       integer as (length(envelope)) stored
+	) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+create table `shop`.idempotency_outbox_lease (
+	id         integer primary key,
+	message_id bigint not null, -- the first one of the turn
+	held_until datetime(6) not null
+	) engine = InnoDB;
+
+-- Migrate
+insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
+
+-- Migrate
+show columns from `shop`.idempotency_outbox like 'size';
+
+-- Migrate
+select count(*), coalesce(sum(size), 0) from (select size from `shop`.idempotency_outbox limit 1001) m;
+
+-- Migrate
+alter table `shop`.idempotency_outbox modify size integer default (length(envelope));
+
+-- New
+select @@hostname, @@port, @@server_id limit 1;
+
+-- New
+insert into `shop`.idempotency_outbox (created_at, envelope) values (utc_timestamp(6), from_base64('...'));
+
+-- New
+select held_until <= utc_timestamp(6) from `shop`.idempotency_outbox_lease for update;
+
+-- New
+select id, size from `shop`.idempotency_outbox where id > 0 and id <= 9223372036854775807 order by id limit 100;
+
+-- New
+update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second where id = 1;
+
+-- New
+select id, envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+
+-- New
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 0;
+
+-- New
+delete from `shop`.idempotency_outbox where id = 0;
+
+-- begin
+set @idempotency_lock_wait = @@lock_wait_timeout, @idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
+	lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default;
+
+-- begin
+set transaction isolation level read committed;
+
+-- begin
+start transaction;
+
+-- first
+select min(id) from `shop`.idempotency_outbox;
+
+-- last
+select max(id) from `shop`.idempotency_outbox;
+
+-- list
+select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;
+
+-- load
+select id, envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
+
+-- setLease
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second where id = 1 and message_id = 1;
+
+-- hold
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second, message_id = 9
+	where id = 1 and (message_id = 9 or utc_timestamp(6) >= held_until);
+
+-- hold
+select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
+
+-- release
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
+
+-- delete
+delete `shop`.idempotency_outbox from (select 1 as id union all select 2 as id) published straight_join `shop`.idempotency_outbox force index (primary) on `shop`.idempotency_outbox.id = published.id;
+
+-- delete
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
+
+-- backlog
+select count(*), coalesce(timestampdiff(second, min(created_at), utc_timestamp(6)), 0) from `shop`.idempotency_outbox;
+
+-- commit
+commit and no chain no release;
+
+-- commit
+set lock_wait_timeout = @idempotency_lock_wait, wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe;
+
+-- rollback
+rollback and no chain no release;

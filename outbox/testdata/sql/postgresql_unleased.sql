@@ -1,0 +1,157 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- Migrate
+select version();
+
+-- Migrate
+with entry as (
+	select coalesce(replace(m[1], '""', '"'), lower(m[2] collate "C")) as word, position
+	from regexp_matches(current_setting('search_path'), '"((?:[^"]|"")*)"|([^,"[:space:]]+)', 'g') with ordinality found (m, position)
+	union all select 'public', null
+	)
+	select s.name::text, position is not null, word = '$user',
+	coalesce(has_schema_privilege(n.oid, 'usage'), false), n.oid is null and has_database_privilege(current_database(), 'create'),
+	c.oid is not null, exists (select from pg_class where relnamespace = n.oid and relname ~ '^idempotency_(claim|.*outbox)$'),
+	exists (select from aclexplode(coalesce(c.relacl, acldefault('r', c.relowner)))
+	where privilege_type = 'INSERT' and pg_get_userbyid(grantee) = current_user),
+	coalesce(col_description(c.oid, 1), '')
+	from entry
+	cross join lateral (select case word when '$user' then current_user else word::name end as name) s
+	left join pg_namespace n on n.nspname = s.name
+	left join pg_class c on c.relnamespace = n.oid and c.relname = $1
+	where word <> '' and left(word, 3) <> 'pg_' order by position;
+
+-- Migrate
+select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
+	coalesce(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int, 0),
+	exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
+	pg_is_in_recovery(),
+	coalesce((
+	select format('%I.%I', n.name, i.relname) from pg_index x join pg_class i on i.oid = x.indexrelid
+	where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')
+	), '')
+	from (select $1::text as name) n
+	left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2;
+
+-- Migrate
+set transaction isolation level read committed;
+
+-- Migrate
+select pg_try_advisory_xact_lock(hashtextextended($1, 0));
+
+-- Migrate
+select set_config(name, '0', true) from pg_settings where name in
+	('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout');
+
+-- Migrate
+create schema shop;
+
+-- Migrate
+create table shop.idempotency_outbox (
+	"offset" bigserial,
+	uuid varchar(36) not null,
+	created_at timestamp not null default timezone('UTC', now()),
+	payload bytea,
+	metadata json,
+	transaction_id xid8 not null,
+	primary key (transaction_id, "offset")
+	);
+	create index on shop.idempotency_outbox ("offset");
+
+-- New
+with policy as (
+	select polrelid, polcmd, polpermissive,
+	coalesce(pg_get_expr(polwithcheck, polrelid), pg_get_expr(polqual, polrelid)) = 'true'
+	and coalesce(pg_get_expr(polqual, polrelid), 'true') = 'true' as is_open
+	from pg_policy
+	where exists (select from unnest(polroles) role where role = 0 or pg_has_role(role, 'usage'))
+	)
+	select current_user::text, c.relname::text, command.name
+	from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
+	where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
+	and (c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox') and has_table_privilege(c.oid, command.name)
+	and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
+	and (
+	not exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and p.polpermissive and p.is_open)
+	or exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and not p.polpermissive and p.is_open is not true)
+	)
+	order by c.relname, command.code limit 1;
+
+-- New
+select to_regclass('pg_dist_partition') is not null;
+
+-- New
+select exists (select from pg_dist_partition), to_regclass('pg_dist_node') is not null, count(*) > 0,
+	coalesce(bool_and(has_table_privilege(
+	case when f.prosecdef then pg_get_userbyid(f.proowner) else current_user end, managed.logicalrelid, 'delete')), false)
+	from (
+	select prosecdef, proowner, regexp_replace(prosrc, '--.*?(\n|$)', ' ', 'g') as body
+	from pg_trigger join pg_proc on pg_proc.oid = tgfoid
+	where tgrelid = to_regclass($1) and tgtype & 4 <> 0 and tgqual is null
+	and tgenabled::text in ('A', case current_setting('session_replication_role') when 'replica' then 'R' else 'O' end)
+	offset 0 -- keeps the planner from reading other functions
+	) f, regexp_matches(f.body, 'delete\s+from\s+((?:"[^"]+"|[\w.$])+)', 'gi') target, pg_dist_partition managed
+	where managed.logicalrelid = to_regclass(target[1]);
+
+-- New
+select exists (select from pg_dist_node where groupid <> 0);
+
+-- New
+select current_database(), coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
+	bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') and not has_column_privilege(attrelid, attnum, 'update'))
+	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
+	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name;
+
+-- New
+select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+
+-- New
+insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
+	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values ($3::bytea)) message (payload)
+	where (select case when current_database() = $1::text then true
+	else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
+	returning (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+
+-- New
+explain select from shop.idempotency_outbox order by "offset" limit 1 for update;
+
+-- New
+explain delete from shop.idempotency_outbox;
+
+-- begin
+begin read write, isolation level read committed;
+	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
+	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
+	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select case when current_setting('tcp_user_timeout') = '0' and version() like '%linux%' then left(
+	set_config('tcp_user_timeout', '25000', false) || set_config('tcp_keepalives_idle', '10', false) || set_config('tcp_keepalives_interval', '5', false)
+	|| case when current_setting('client_connection_check_interval', true) = '0' then set_config('client_connection_check_interval', '2000', false) else '' end,
+	0) else '' end;
+
+-- first
+select (select "offset" from shop.idempotency_outbox order by "offset" limit 1);
+
+-- last
+select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
+
+-- list
+select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
+	where "offset" > $1 and "offset" <= $2 order by "offset" limit $3;
+
+-- load
+select "offset", payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
+
+-- take
+select from shop.idempotency_outbox order by "offset" limit 1 for update;
+
+-- delete
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
+
+-- backlog
+select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
+	from shop.idempotency_outbox;
+
+-- commit
+commit;
+
+-- rollback
+rollback;

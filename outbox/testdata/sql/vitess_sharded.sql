@@ -1,0 +1,106 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- Migrate
+select version();
+
+-- Migrate
+select database();
+
+-- Migrate
+select @@max_allowed_packet - 2 from `shop`.idempotency_outbox_lease;
+
+-- Migrate
+select @@transaction_mode, @@workload, @@enable_system_settings;
+
+-- Migrate
+select @@transaction_isolation;
+
+-- Migrate
+show vschema keyspaces;
+
+-- Migrate
+set ddl_strategy = 'direct';
+
+-- Migrate
+create table `shop`.idempotency_outbox (
+	id         bigint primary key,
+	shard_key  varbinary(255) not null,
+	created_at datetime(6) not null,
+	envelope   longblob not null,
+	size       integer default (length(envelope))
+	) engine = InnoDB, row_format = dynamic;
+
+-- Migrate
+create table `shop`.idempotency_outbox_lease (
+	id         integer primary key,
+	message_id bigint not null, -- the first one of the turn
+	held_until datetime(6) not null
+	) engine = InnoDB;
+
+-- Migrate
+insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
+
+-- Migrate
+show columns from `shop`.idempotency_outbox like 'size';
+
+-- Migrate
+select count(*), coalesce(sum(size), 0) from (select size from `shop`.idempotency_outbox limit 1001) m;
+
+-- Migrate
+alter table `shop`.idempotency_outbox modify size integer default (length(envelope));
+
+-- New
+insert into `shop`.idempotency_outbox (created_at, envelope, shard_key) values (utc_timestamp(6), from_base64('...'), x'30');
+
+-- begin
+set autocommit = 1, transaction_mode = 'multi';
+
+-- first
+select min(id) from `shop`.idempotency_outbox;
+
+-- last
+select max(id) from `shop`.idempotency_outbox;
+
+-- list
+select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;
+
+-- load
+set workload = 'olap';
+
+-- load
+select id, envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
+
+-- take
+select id, size from `shop`.idempotency_outbox where id > 0 and id <= 1 order by id limit 100;
+
+-- take
+update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second
+	where id = 1 and held_until <= utc_timestamp(6);
+
+-- take
+select id, envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+
+-- take
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
+
+-- setLease
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second where id = 1 and message_id = 1;
+
+-- hold
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second, message_id = 9
+	where id = 1 and (message_id = 9 or utc_timestamp(6) >= held_until);
+
+-- hold
+select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
+
+-- release
+update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
+
+-- delete
+delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2);
+
+-- backlog
+select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;
+
+-- commit
+set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
