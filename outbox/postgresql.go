@@ -63,10 +63,11 @@ const inspectQuery = `select current_database(), coalesce(max(atttypid::regtype:
 
 // text returns a statement on the table.
 func (p postgreSQL) text(statement string) string {
+	marks := tables.Marks{"table": p.table, "payloadSize": "octet_length(payload)"}
 	if strings.HasPrefix(p.payloadType, "json") {
-		statement = strings.ReplaceAll(statement, "octet_length(payload)", "octet_length(payload::text)")
+		marks["payloadSize"] = "octet_length(payload::text)"
 	}
-	return strings.ReplaceAll(statement, "{table}", p.table)
+	return marks.Expand(statement)
 }
 
 // The time of its start identifies a server. Copies share the system identifier, and some providers hide it.
@@ -163,7 +164,7 @@ const lockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
 
 // takeQuery leases the next batch, unless another instance has the lease.
 const takeQuery = `with next as (
-		select "offset", payload, ` + isLeased + ` as is_leased, sum(octet_length(payload)) over (order by "offset") as size
+		select "offset", payload, ` + isLeased + ` as is_leased, sum({payloadSize}) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first
 	), turn as (
 		update {table} set metadata = ` + leased + `
@@ -216,7 +217,7 @@ func (p postgreSQL) last(ctx context.Context, on querier) (last int64, err error
 }
 
 func (p postgreSQL) list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error) {
-	return readEntries(on.QueryContext(ctx, p.text(`select "offset", coalesce(octet_length(payload), 0) from {table}
+	return readEntries(on.QueryContext(ctx, p.text(`select "offset", coalesce({payloadSize}, 0) from {table}
 		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`), after, last, limit))
 }
 

@@ -52,7 +52,7 @@ func WriteMigrations(dir string, opts ...Option) error {
 		found, err := filepath.Glob(filepath.Join(dir, "*"+name))
 		if err == nil && len(found) == 0 {
 			number := now.Add(time.Duration(i) * time.Second).Format("20060102150405")
-			err = os.WriteFile(filepath.Join(dir, number+name), []byte(step), 0o644) //nolint:gosec // others may read it
+			err = os.WriteFile(filepath.Join(dir, number+name), []byte(tables.Marks{"concurrently": "concurrently "}.Expand(step)), 0o644) //nolint:gosec // others may read it
 		}
 		if err != nil {
 			return fmt.Errorf("postgres: WriteMigrations: %w", err)

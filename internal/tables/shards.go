@@ -70,17 +70,20 @@ const shardKeyMark = "{shardKey}"
 // PlainID is the SQL for an event ID without its shard key.
 const PlainID = `left(event_id, length(event_id) - length(substring_index(event_id, '@', -1)) - 1)`
 
-// Route adds the shard key to statements of MySQL about one event, so that vtgate sends them to one shard.
-func Route(texts ...*string) {
-	route := strings.NewReplacer(
-		"(subscriber_id, event_id,", "(shard_key, subscriber_id, event_id,",
-		"values ($1,", "values ({shardKey}, $1,",
-		"where subscriber_id", "where shard_key = {shardKey} and subscriber_id",
-		"where c.subscriber_id", "and p.shard_key = c.shard_key where c.shard_key = {shardKey} and c.subscriber_id",
-	)
-	for _, text := range texts {
-		*text = route.Replace(*text)
+// marks add the shard key to statements of MySQL about one event, so that vtgate sends them to one shard. If s is nil, they add nothing.
+func (s *Sharding) marks() Marks {
+	marks := Marks{
+		"shardColumn": "shard_key, ",
+		"shardValue":  shardKeyMark + ", ",
+		"onShard":     "{arg}shard_key = " + shardKeyMark + " and ",
+		"ifSharded":   "{arg}",
 	}
+	if s == nil {
+		for name := range marks {
+			marks[name] = ""
+		}
+	}
+	return marks
 }
 
 // EachShard calls do for each shard of tables with a shard key, because vtgate cannot plan MySQL's statements about many events. It

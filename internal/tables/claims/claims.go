@@ -26,13 +26,16 @@ type Table struct {
 }
 
 // New returns the claims in the tables.
-func New(t *tables.Tables) *Table {
-	d, in := dialectOf(t.Dialect), tables.In(t.Schema)
-	s := d.statements(in)
-	if t.Sharding != nil {
-		s = s.withShardKey(in)
-	}
-	return &Table{dialect: d, Statements: s, tables: t}
+func New(t *tables.Tables) (*Table, error) {
+	d := dialectOf(t.Dialect)
+	s, err := tables.Build(t, d.marks(), func(in tables.Filler) Statements {
+		s := d.statements(in)
+		if t.Sharding != nil {
+			s.Produce = in(shardedProduce, "onShard")
+		}
+		return s
+	})
+	return &Table{dialect: d, Statements: s, tables: t}, err
 }
 
 // Rehearse returns an error that wraps [idempotency.ErrSetup] if the database would refuse the statements of an event.

@@ -11,8 +11,9 @@ import (
 
 // dialect holds what the transaction of an event does differently on each database.
 type dialect interface {
-	// statements returns the texts for these tables. The function in replaces "{schema}" in a text.
-	statements(in func(text string) string) Statements
+	// marks returns the SQL for the marks in statements.
+	marks() tables.Marks
+	statements(in tables.Filler) Statements
 	// levels returns how the pool isolates transactions, together with the named levels.
 	levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error)
 	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.

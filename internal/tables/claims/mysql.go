@@ -15,8 +15,12 @@ import (
 
 type mySQL struct{ tables.MySQL }
 
+func (mySQL) marks() tables.Marks {
+	return tables.Marks{"isNewSession": "@@wait_timeout > 1800", "rollback": "rollback and no chain no release"}
+}
+
 // statements implements [dialect]. Times are UTC and returned as texts, because what drivers make of times depends on their options.
-func (mySQL) statements(in func(text string) string) Statements {
+func (mySQL) statements(in tables.Filler) Statements {
 	return Statements{
 		// A handler may have left the session read-only. The savepoint ends with the transaction, so it marks the one that holds the
 		// claim. The server returns an ID with each INSERT, which takes a third less time than a SELECT. This ID is twice the time of
@@ -24,10 +28,10 @@ func (mySQL) statements(in func(text string) string) Statements {
 		// SYSDATE ignores.
 		Claim: in(`start transaction read write;
 			savepoint idempotency_claim;
-			insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at)
-			values ($1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
-				2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + (@@wait_timeout > 1800)
-			) div 2 microsecond)`),
+			insert into {schema}idempotency_claim ({shardColumn}subscriber_id, event_id, topic, fingerprint, claimed_at)
+			values ({shardValue}$1, $2, $3, $4, cast(19700101 as datetime(6)) + interval last_insert_id(
+				2 * (timestampdiff(microsecond, 19700101, utc_timestamp(6)) + timestampdiff(microsecond, now(6), sysdate(6))) + ({isNewSession})
+			) div 2 microsecond)`, "shardColumn", "shardValue", "isNewSession"),
 
 		// By default, the server waits for 8 hours until it ends the transaction of a host that has vanished. RabbitMQ takes a message
 		// back after half an hour.
@@ -36,11 +40,12 @@ func (mySQL) statements(in func(text string) string) Statements {
 		// The index has the messages in their order. With ORDER BY, the server would write them to a temporary table first. The limit
 		// overrides sql_select_limit, which a handler may have set.
 		RecordEndsTx: true,
-		Record: in(`rollback and no chain no release;
+		Record: in(`{rollback};
 			select concat(c.claimed_at), c.topic, c.fingerprint, p.uuid, p.metadata, p.payload, 0
 			from {schema}idempotency_claim c
 			left join {schema}idempotency_produced_message p force index (primary) on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
-			where c.subscriber_id = $1 and c.event_id = $2 limit 1000000`),
+			{ifSharded and p.shard_key = c.shard_key }where {onShard c.}c.subscriber_id = $1 and c.event_id = $2 limit 1000000`,
+			"rollback", "ifSharded", "onShard"),
 
 		ClaimOthers: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values $1`),
 		records: in(`select c.event_id, concat(c.claimed_at), c.topic, c.fingerprint, (
@@ -60,9 +65,10 @@ func (mySQL) statements(in func(text string) string) Statements {
 
 		// A DELETE waits for each locked row that it reads. With a list in WHERE, the server may read the whole table, even if an index
 		// is forced. So a join looks each key up. The table has no alias, which would need a database in the pool's address.
-		deleteProduced: in(`delete {schema}idempotency_produced_message
+		// Each shard commits by itself, so one that is down does not keep the messages of the others.
+		deleteProduced: in(`delete {ifSharded /*vt+ MULTI_SHARD_AUTOCOMMIT */ }{schema}idempotency_produced_message
 			from (select null as subscriber, null as event union all $1) published
-			straight_join {schema}idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event`),
+			straight_join {schema}idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event`, "ifSharded"),
 	}
 }
 

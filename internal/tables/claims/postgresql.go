@@ -13,11 +13,13 @@ import (
 
 type postgreSQL struct{}
 
+func (postgreSQL) marks() tables.Marks { return nil }
+
 // statements implements [dialect]. The server returns times and bytes in formats that depend on the session, unless the driver asks
 // for binary ones. So to_json and encode turn them into texts that do not.
 //
 // OFFSET 0 keeps the planner from turning a subquery into a join, which may read a whole table.
-func (postgreSQL) statements(in func(text string) string) Statements {
+func (postgreSQL) statements(in tables.Filler) Statements {
 	record := in(`select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 			p.uuid, encode(p.metadata, 'base64'), encode(p.payload, 'base64'), current_setting('synchronous_standby_names') <> ''
 		from {schema}idempotency_claim c

@@ -14,7 +14,9 @@ import (
 
 type sqlite struct{ tables.SQLite }
 
-func (sqlite) statements(func(text string) string) Statements {
+func (sqlite) marks() tables.Marks { return nil }
+
+func (sqlite) statements(tables.Filler) Statements {
 	return Statements{
 		// The mark is the time of the claim.
 		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)

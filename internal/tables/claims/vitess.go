@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -15,14 +14,19 @@ type vitess struct {
 	server tables.Vitess
 }
 
+func (d vitess) marks() tables.Marks {
+	return tables.Marks{
+		// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
+		"isNewSession": "@@transaction_isolation <> '" + d.server.Level + "'",
+		"rollback":     "rollback;\n" + tables.StreamResults,
+	}
+}
+
 // statements implements [dialect].
-func (d vitess) statements(in func(text string) string) Statements {
+func (d vitess) statements(in tables.Filler) Statements {
 	s := d.mySQL.statements(in)
-	// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
-	s.Claim = strings.Replace(s.Claim, "@@wait_timeout > 1800", "@@transaction_isolation <> '"+d.server.Level+"'", 1)
-	s.Record = "rollback;\n" + tables.StreamResults + s.Record[strings.Index(s.Record, ";\n"):]
 	// A plain read would start the handler's snapshot. If another transaction has the lock, this one has lost the claim.
-	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2 limit 1 for update nowait`)
+	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
 	return s
 }
 
@@ -72,15 +76,8 @@ func (c Claimed) Prove(ctx context.Context, conn tables.Conn) error {
 	return err
 }
 
-// withShardKey adds the shard key to the statements of MySQL or Vitess.
-func (s Statements) withShardKey(in func(text string) string) Statements {
-	tables.Route(&s.Claim, &s.proof, &s.Record)
-	s.Produce = in(`insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
+// shardedProduce is [Statements.Produce] for tables with a shard key.
+const shardedProduce = `insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
 		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
-		where shard_key = {shardKey} and subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
-		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`)
-
-	// Each shard commits by itself, so one that is down does not keep the messages of the others.
-	s.deleteProduced = strings.Replace(s.deleteProduced, "delete ", "delete /*vt+ MULTI_SHARD_AUTOCOMMIT */ ", 1)
-	return s
-}
+		where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
+		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -34,15 +33,11 @@ type Table struct {
 var _ idempotency.FailureLog = (*Table)(nil)
 
 // New returns the failures in tables of a version.
-func New(t *tables.Tables, version int) *Table {
-	s := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)(tables.In(t.Schema))
-	if t.Sharding != nil {
-		tables.Route(&s.saveFailure, &s.forgetFailure)
-		s.failed = strings.Replace(s.failed, "$1 in ('',", "$1 in ('', "+tables.PlainID+",", 1)
-	}
+func New(t *tables.Tables, version int) (*Table, error) {
+	s, err := tables.Build(t, nil, tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements))
 	log := &Table{Statements: s, tables: t}
 	log.isKnown.Store(version >= migrations.FailuresVersion)
-	return log
+	return log, err
 }
 
 // On returns the failures on a shard of [tables.Tables.EachShard].

@@ -1,11 +1,13 @@
 package failurelog
 
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
 // Statements are the texts that differ between dialects. Package costtest must execute each of them.
 type Statements struct {
 	saveFailure, failed, forgetFailure, purgeFailures string
 }
 
-func postgreSQLStatements(in func(text string) string) Statements {
+func postgreSQLStatements(in tables.Filler) Statements {
 	return Statements{
 		saveFailure: in(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
@@ -21,20 +23,20 @@ func postgreSQLStatements(in func(text string) string) Statements {
 	}
 }
 
-func mySQLStatements(in func(text string) string) Statements {
+func mySQLStatements(in tables.Filler) Statements {
 	return Statements{
-		saveFailure: in(`insert into {schema}idempotency_failure (subscriber_id, event_id, topic, outcome, error, failed_at) values ($1, $2, $3, $4, $5, utc_timestamp(6))
-			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`),
+		saveFailure: in(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
+			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
 		failed: in(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
-			where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
+			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
 				select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
-			)) order by f.failed_at desc limit $2`),
-		forgetFailure: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
+			)) order by f.failed_at desc limit $2`, "ifSharded"),
+		forgetFailure: in(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 		purgeFailures: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
 
-func sqliteStatements(func(text string) string) Statements {
+func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update

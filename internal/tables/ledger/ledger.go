@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"encoding/json"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -30,13 +29,9 @@ type Statements struct {
 }
 
 // New returns the calls in the tables.
-func New(t *tables.Tables) *Table {
-	s := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)(tables.In(t.Schema))
-	if t.Sharding != nil {
-		// vtgate sorts the rows of all shards again, so each part must return the column that it is sorted by.
-		s.exampleAnswer = strings.ReplaceAll(s.exampleAnswer, "select answer, ", "select call_key, answer, ")
-	}
-	return &Table{s, t}
+func New(t *tables.Tables) (*Table, error) {
+	s, err := tables.Build(t, nil, tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements))
+	return &Table{s, t}, err
 }
 
 // BeginCall implements [idempotency.CallLedger].

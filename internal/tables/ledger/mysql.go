@@ -1,6 +1,8 @@
 package ledger
 
-func mySQLStatements(in func(text string) string) Statements {
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
+func mySQLStatements(in tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{
 			in(`update {schema}idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
@@ -15,13 +17,14 @@ func mySQLStatements(in func(text string) string) Statements {
 		callNotExecuted: in(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
 		readCall: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call where name = $1 and call_key = $2`),
+		// vtgate sorts the rows of all shards again, so each part must return the column that it is sorted by.
 		exampleAnswer: in(`select answer from (
-				(select answer, begun_at from {schema}idempotency_call force index (primary)
+				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
 					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
 				union all
-				(select answer, begun_at from {schema}idempotency_call force index (primary)
+				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
 					where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
-			) near order by begun_at desc limit 1`),
+			) near order by begun_at desc limit 1`, "ifSharded"),
 		openCalls: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call
 			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),

@@ -1,6 +1,8 @@
 package ledger
 
-func postgreSQLStatements(in func(text string) string) Statements {
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
+func postgreSQLStatements(in tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{in(`insert into {schema}idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
 			on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1

@@ -1,6 +1,8 @@
 package ledger
 
-func sqliteStatements(func(text string) string) Statements {
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
+func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		beginCall: []string{`insert into main.idempotency_call as c (name, key, request, holder, held_until)
 			values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))

@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 type postgreSQL struct{ log *slog.Logger }
@@ -82,7 +83,7 @@ func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []st
 	case s.version >= len(steps):
 		return buildIndexes(ctx, db, "reindex index concurrently "+s.invalidIndex)
 	case strings.Contains(steps[s.version], "NO TRANSACTION"):
-		return buildIndexes(ctx, db, steps[s.version])
+		return buildIndexes(ctx, db, tables.Marks{"concurrently": "concurrently "}.Expand(steps[s.version]))
 	}
 	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
 	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+steps[s.version]); err != nil {
@@ -154,7 +155,7 @@ func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
 		}
 	}
 	for _, step := range steps {
-		if _, err := tx.ExecContext(ctx, strings.ReplaceAll(step, " concurrently", "")); err != nil {
+		if _, err := tx.ExecContext(ctx, tables.Marks{"concurrently": ""}.Expand(step)); err != nil {
 			return err
 		}
 	}

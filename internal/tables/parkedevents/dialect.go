@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -17,7 +16,7 @@ import (
 
 // dialect holds what parking does differently on each database. Schemas are quoted and end with a dot.
 type dialect interface {
-	// macros maps each word that statements have in braces to its SQL, in which @ stands for the text after the word.
+	// marks returns the SQL for these marks:
 	//
 	//   - now is the time in microseconds, and claimTime the time as claims have it.
 	//   - by and byID name the index to use, and bounded is a limit that only overrides settings of the session.
@@ -25,8 +24,10 @@ type dialect interface {
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
 	//   - inIndexOrder sorts by the next column of the index in a subquery. MySQL reads in that order anyway, but would sort all rows.
 	//   - skipLocked locks the rows that nobody else has locked.
-	//   - gate reports whether a line or an event ID is closed. pairs makes a table with two columns of a [tables.KeyList].
-	macros() map[string]string
+	//   - pairs makes a table of a [tables.KeyList], with the columns asked_line and asked_event.
+	marks() tables.Marks
+	// gate returns a condition that is true if a line or an event ID is closed. It takes the SQL for their hashes.
+	gate(line, event string) string
 	// find returns an error that wraps [errors.ErrUnsupported] unless the tables exist and the role may read them.
 	find(ctx context.Context, db *sql.DB, schema string) error
 }
@@ -37,47 +38,43 @@ type (
 	sqlite     struct{}
 )
 
-var macro = regexp.MustCompile(`\{(\w+) ?([^{}]*)\}`)
-
-// expand replaces the macros of a statement, and numbers its question marks.
+// expand finishes a statement that is assembled for each call.
 func (p *Table) expand(text string) string {
-	macros := p.dialect.macros()
-	// This form of the gate takes its two arguments from the table that the macro pairs makes.
-	macros["gateOfPair"] = strings.Replace(strings.Replace(macros["gate"], "?", "asked_line", 1), "?", "asked_event", 1)
-	text = macro.ReplaceAllStringFunc(text, func(call string) string {
-		parts := macro.FindStringSubmatch(call)
-		if body, ok := macros[parts[1]]; ok {
-			return strings.ReplaceAll(body, "@", parts[2])
-		}
-		return call
-	})
+	return tables.In(p.tables.Schema)(numbered(p.marks.Expand(text)))
+}
+
+// numbered turns the question marks of a statement into $1, $2 and so on.
+func numbered(text string) string {
 	parts := strings.Split(text, "?")
 	for i := 1; i < len(parts); i++ {
 		parts[i] = "$" + strconv.Itoa(i) + parts[i]
 	}
-	return tables.In(p.tables.Schema)(strings.Join(parts, ""))
+	return strings.Join(parts, "")
 }
 
-func (postgreSQL) macros() map[string]string {
-	return map[string]string{
+func (postgreSQL) marks() tables.Marks {
+	return tables.Marks{
 		"now":          "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
 		"claimTime":    "now()",
 		"by":           "",
 		"byID":         "",
-		"bytes":        "encode(@, 'base64')",
-		"raw":          "convert_to(@, 'UTF8')",
-		"inBytes":      "position(?::bytea in @) > 0",
-		"inText":       "position(?::bytea in convert_to(@, 'UTF8')) > 0",
+		"bytes":        "encode({arg}, 'base64')",
+		"raw":          "convert_to({arg}, 'UTF8')",
+		"inBytes":      "position(?::bytea in {arg}) > 0",
+		"inText":       "position(?::bytea in convert_to({arg}, 'UTF8')) > 0",
 		"orUpdate":     "on conflict (name) do update set",
 		"orNothing":    "on conflict do nothing",
 		"ignore":       "",
-		"ofName":       " returning @",
+		"ofName":       " returning {arg}",
 		"bounded":      "",
-		"inIndexOrder": "order by @",
+		"inIndexOrder": "order by {arg}",
 		"skipLocked":   "for update skip locked",
-		"gate":         "{schema}idempotency_parked_gate(?, ?)",
 		"pairs":        "(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs",
 	}
+}
+
+func (postgreSQL) gate(line, event string) string {
+	return "{schema}idempotency_parked_gate(" + line + ", " + event + ")"
 }
 
 // find asks the catalogue, because each failed query would be a line in the server's log.
@@ -110,28 +107,31 @@ func (d byIndex) Begin(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// macros implements [dialect]. With sql_safe_updates, the server refuses some plans of a statement without a limit.
-func (mySQL) macros() map[string]string {
-	return map[string]string{
+// marks implements [dialect]. With sql_safe_updates, the server refuses some plans of a statement without a limit.
+func (mySQL) marks() tables.Marks {
+	return tables.Marks{
 		"now":          "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
 		"claimTime":    "utc_timestamp(6)",
 		"byID":         "force index (primary)",
-		"by":           "force index (idempotency_parked_@)",
-		"bytes":        "@",
-		"raw":          "@",
-		"inBytes":      "instr(@, ?) > 0",
-		"inText":       "instr(@, ?) > 0",
+		"by":           "force index (idempotency_parked_{arg})",
+		"bytes":        "{arg}",
+		"raw":          "{arg}",
+		"inBytes":      "instr({arg}, ?) > 0",
+		"inText":       "instr({arg}, ?) > 0",
 		"orUpdate":     "on duplicate key update",
 		"orNothing":    "",
 		"ignore":       "ignore",
-		"ofName":       ";\nselect @ from {schema}idempotency_parked_name where name = $1 limit 1",
+		"ofName":       ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
 		"bounded":      "limit 1000000000",
 		"inIndexOrder": "",
 		"skipLocked":   "for update skip locked",
-		"gate": `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ? limit 1 @),
-			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ? and line is not null limit 1 @), 0)`,
-		"pairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
+		"pairs":        "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
 	}
+}
+
+func (mySQL) gate(line, event string) string {
+	return `coalesce((select 1 from {schema}idempotency_parked force index (idempotency_parked_line) where line = ` + line + ` limit 1 {arg}),
+			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ` + event + ` and line is not null limit 1 {arg}), 0)`
 }
 
 const touchParking = "select count(*) from {schema}idempotency_parked, {schema}idempotency_parked_name where id = 0 limit 1"
@@ -147,27 +147,30 @@ func (mySQL) find(ctx context.Context, db *sql.DB, schema string) error {
 	return err
 }
 
-func (sqlite) macros() map[string]string {
-	return map[string]string{
+func (sqlite) marks() tables.Marks {
+	return tables.Marks{
 		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
 		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"byID":         "",
-		"by":           "indexed by idempotency_parked_@",
-		"bytes":        "cast(@ as blob)",
-		"raw":          "cast(@ as blob)",
-		"inBytes":      "instr(@, ?) > 0",
-		"inText":       "instr(cast(@ as blob), ?) > 0",
+		"by":           "indexed by idempotency_parked_{arg}",
+		"bytes":        "cast({arg} as blob)",
+		"raw":          "cast({arg} as blob)",
+		"inBytes":      "instr({arg}, ?) > 0",
+		"inText":       "instr(cast({arg} as blob), ?) > 0",
 		"orUpdate":     "on conflict (name) do update set",
 		"orNothing":    "on conflict do nothing",
 		"ignore":       "",
-		"ofName":       " returning @",
+		"ofName":       " returning {arg}",
 		"bounded":      "",
-		"inIndexOrder": "order by @",
+		"inIndexOrder": "order by {arg}",
 		"skipLocked":   "",
-		"gate": `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ?)
-			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ? and line is not null)`,
-		"pairs": "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))",
+		"pairs":        "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))",
 	}
+}
+
+func (sqlite) gate(line, event string) string {
+	return `exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = ` + line + `)
+			or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = ` + event + ` and line is not null)`
 }
 
 func (sqlite) find(ctx context.Context, db *sql.DB, schema string) error {

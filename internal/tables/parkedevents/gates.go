@@ -2,7 +2,6 @@ package parkedevents
 
 import (
 	"context"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -66,7 +65,7 @@ func (p *Table) AnswerGates(ctx context.Context, conn tables.Conn) error {
 	if !p.hasSnapshots(conn) {
 		return ask(conn, p.Gates)
 	}
-	withSession := strings.Replace(p.Gates, "select ", "select "+sessionColumns+", ", 1)
+	withSession := p.expand("select " + sessionColumns + ", " + gatesOfPairs)
 	if p.askBeside(ctx, func(beside tables.Conn, session ...any) error { return ask(beside, withSession, session...) }) {
 		return nil
 	}

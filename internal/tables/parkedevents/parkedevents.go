@@ -31,6 +31,7 @@ type Table struct {
 	Statements
 	tables  *tables.Tables
 	dialect dialect
+	marks   tables.Marks
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
 	events conns.Limit
 	// queues maps each name to its [queue].
@@ -42,14 +43,21 @@ type Table struct {
 var _ parked.Table = (*Table)(nil)
 
 // New returns the parked events in the tables. events is the limit of their pool.
-func New(t *tables.Tables, events conns.Limit) *Table {
-	p := &Table{tables: t, dialect: tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{}), events: events}
-	p.Statements = statements(p.expand)
-	if t.Dialect == (tables.PostgreSQL{}) {
-		p.Gates, p.finish = p.expand(gatesOnPostgreSQL), p.expand(finishOnPostgreSQL)
-		p.insertAndCount = p.expand(countOnPostgreSQL) + p.insert
-	}
-	return p
+func New(t *tables.Tables, events conns.Limit) (*Table, error) {
+	d := tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{})
+	marks := d.marks()
+	marks["gate"], marks["gateOfPair"] = d.gate("?", "?"), d.gate("asked_line", "asked_event")
+	s, err := tables.Build(t, nil, func(in tables.Filler) Statements {
+		// Some marks have question marks, so those are numbered afterwards.
+		expand := func(text string) string { return in(numbered(marks.Expand(text))) }
+		s := statements(expand)
+		if t.Dialect == (tables.PostgreSQL{}) {
+			s.Gates, s.finish = expand(gatesOnPostgreSQL), expand(finishOnPostgreSQL)
+			s.insertAndCount = expand(countOnPostgreSQL) + s.insert
+		}
+		return s
+	})
+	return &Table{Statements: s, tables: t, dialect: d, marks: marks, events: events}, err
 }
 
 // Pool implements [parked.Table].

@@ -1,6 +1,6 @@
 package parkedevents
 
-// Statements are the texts that consumers send for parking, the same on all databases but for their macros. Package costtest
+// Statements are the texts that consumers send for parking, the same on all databases but for their marks. Package costtest
 // must execute each of them.
 type Statements struct {
 	// Gate takes what [GateArgs] returns.
@@ -20,8 +20,9 @@ type Statements struct {
 	names, lastTopic, miscount, processed string
 }
 
-// These parts are shared with statements whose length varies.
+// These parts are shared with statements that are assembled for each call.
 const (
+	gatesOfPairs = "asked_event, {gateOfPair} from {pairs} {bounded}"
 	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
 	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
 		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
@@ -67,7 +68,7 @@ const finishOnPostgreSQL = `with gone as (
 func statements(expand func(text string) string) Statements {
 	return Statements{
 		Gate:  expand("select {gate}"),
-		Gates: expand("select asked_event, {gateOfPair} from {pairs} {bounded}"),
+		Gates: expand("select " + gatesOfPairs),
 
 		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
 		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),

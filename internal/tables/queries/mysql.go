@@ -1,12 +1,14 @@
 package queries
 
-func mySQLStatements(in func(text string) string) Statements {
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
+func mySQLStatements(in tables.Filler) Statements {
 	const inPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
 		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3))`
 	return Statements{
 		forgetProduced: in(`delete {schema}idempotency_produced_message
-			from {schema}idempotency_produced_message force index (primary) where subscriber_id = $1 and event_id = $2`),
-		forgetClaim: in(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
+			from {schema}idempotency_produced_message force index (primary) where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+		forgetClaim: in(`delete from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
 
 		unpublished: in(`select subscriber_id, event_id, topic, concat(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
@@ -55,4 +57,11 @@ func mySQLStatements(in func(text string) string) Statements {
 			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset 29) as early,
 			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset 29) as late`),
 	}
+}
+
+func vitessStatements(in tables.Filler) Statements {
+	s := mySQLStatements(in)
+	// A tablet adds a limit to each DELETE from one table that has none, even if its syntax forbids that.
+	s.forgetProduced = in(`delete from {schema}idempotency_produced_message where {onShard}subscriber_id = $1 and event_id = $2 limit 1000000`, "onShard")
+	return s
 }

@@ -1,7 +1,9 @@
 package queries
 
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
 // OFFSET 0 keeps the planner from turning a subquery into a join, which may read a whole table.
-func postgreSQLStatements(in func(text string) string) Statements {
+func postgreSQLStatements(in tables.Filler) Statements {
 	return Statements{
 		forgetProduced: in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
 		forgetClaim:    in(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),

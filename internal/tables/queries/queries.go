@@ -60,17 +60,13 @@ type Statements struct {
 }
 
 // New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].
-func New(t *tables.Tables, c *claims.Table, f *failurelog.Table) *Queries {
-	in := tables.In(t.Schema)
-	s := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)(in)
+func New(t *tables.Tables, c *claims.Table, f *failurelog.Table) (*Queries, error) {
+	statements := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	if _, isVitess := t.Dialect.(tables.Vitess); isVitess {
-		// A tablet adds a limit to each DELETE from one table that has none, even if its syntax forbids that.
-		s.forgetProduced = in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2 limit 1000000`)
+		statements = vitessStatements
 	}
-	if t.Sharding != nil {
-		tables.Route(&s.forgetClaim, &s.forgetProduced)
-	}
-	return &Queries{s, t, c, f}
+	s, err := tables.Build(t, nil, statements)
+	return &Queries{s, t, c, f}, err
 }
 
 // Lookup implements [idempotency.Operator].

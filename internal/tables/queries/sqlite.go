@@ -1,6 +1,8 @@
 package queries
 
-func sqliteStatements(func(text string) string) Statements {
+import "github.com/watermill-idempotency/idempotency/internal/tables"
+
+func sqliteStatements(tables.Filler) Statements {
 	return Statements{
 		forgetProduced: `delete from main.idempotency_produced_message where subscriber_id = $1 and event_id = $2`,
 		forgetClaim:    `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,

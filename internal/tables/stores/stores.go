@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log/slog"
 	"regexp"
@@ -49,8 +50,9 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 		if t.IsEmbedded() {
 			t.Writers = limit
 		}
-		p = Parts{Tables: t, Claims: claims.New(t), Calls: ledger.New(t), Failures: failurelog.New(t, version), Parked: parkedevents.New(t, limit)}
-		p.Queries = queries.New(t, p.Claims, p.Failures)
+		if p, err = newParts(t, version, limit); err != nil {
+			return err
+		}
 
 		conn, err := db.Conn(ctx)
 		if err != nil {
@@ -66,6 +68,17 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 		p.Levels, err = p.Claims.Levels(ctx, named)
 	}
 	return p, err
+}
+
+func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
+	p := Parts{Tables: t}
+	var errs [5]error
+	p.Claims, errs[0] = claims.New(t)
+	p.Calls, errs[1] = ledger.New(t)
+	p.Failures, errs[2] = failurelog.New(t, version)
+	p.Queries, errs[3] = queries.New(t, p.Claims, p.Failures)
+	p.Parked, errs[4] = parkedevents.New(t, limit)
+	return p, errors.Join(errs[:]...)
 }
 
 // Operator joins the parts that operators use. The result is also an [idempotency.FailureLog], so the operator page lists failed
