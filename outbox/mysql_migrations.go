@@ -6,37 +6,12 @@ import (
 	"errors"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-const mysqlTables = `create table {table} (
-		id         bigint auto_increment primary key,
-		created_at datetime(6) not null, -- UTC
-		envelope   longblob not null,    -- JSON
-		size       integer as (length(envelope)) stored
-	) engine = InnoDB, row_format = dynamic;
-	` + leaseTable
-
-// A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and Forward would delete both messages.
-const shardedTables = `create table {table} (
-		id         bigint primary key,
-		shard_key  varbinary(255) not null,
-		created_at datetime(6) not null,
-		envelope   longblob not null,
-		size       integer default (length(envelope))
-	) engine = InnoDB, row_format = dynamic;
-	` + leaseTable
-
-// The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
-const leaseTable = `create table {table}_lease (
-		id         integer primary key,
-		message_id bigint not null, -- the first one of the turn
-		held_until datetime(6) not null
-	) engine = InnoDB;
-	insert into {table}_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6))`
-
 // MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds
-// of columns, so this step may fail. It always fails before MySQL 8.0.13.
+// of columns, so this step may fail. It always fails before MySQL 8.0.13. It has no version, because later steps must not wait for it.
 const plainSize = "alter table {table} modify size integer default (length(envelope))"
 
 // Handlers cannot publish while the server copies the table, and a backup may keep it from beginning for hours.
@@ -48,10 +23,16 @@ const (
 
 func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 	m, err := findMySQL(ctx, db, c)
-	if err == nil && m.maxLength == 0 {
-		err = m.create(ctx, db)
-	}
 	if err != nil {
+		return err
+	}
+	v, err := findVitess(ctx, db, m)
+	if err != nil {
+		return err
+	}
+	set := c.set()
+	set.IsSharded = v != nil && v.isSharded
+	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger}); err != nil {
 		return err
 	}
 	if err := m.makeSizePlain(ctx, db); err != nil {
@@ -59,18 +40,6 @@ func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 			"statement", m.text(plainSize), "err", err)
 	}
 	return nil
-}
-
-func (m mySQL) create(ctx context.Context, db *sql.DB) error {
-	v, err := findVitess(ctx, db, m)
-	if err != nil {
-		return err
-	}
-	statements := m.text(mysqlTables)
-	if v != nil && v.isSharded {
-		statements = m.text(shardedTables)
-	}
-	return migrations.MigrateMySQL(ctx, db, m.schema, []string{statements})
 }
 
 func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
@@ -97,5 +66,5 @@ func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
 	if messages > maxCopiedMessages || size > maxCopiedBytes {
 		return errors.New("the backlog is too large to copy while handlers wait")
 	}
-	return migrations.MigrateMySQL(ctx, db, m.schema, []string{m.text(plainSize)})
+	return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.text(plainSize))
 }

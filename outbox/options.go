@@ -10,6 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 // Option configures [New] and [Migrate]. Give the same options to both.
@@ -96,6 +97,12 @@ func newConfig(opts []Option) (c config, err error) {
 }
 
 func (c config) log() *slog.Logger { return logs.To(c.logger) }
+
+func (c config) set() migrations.Set {
+	set := migrations.Outbox
+	set.Table = c.table()
+	return set
+}
 
 // table returns the table's name, with the outbox's name in the middle. At the end, names such as "lease" and "pkey" would
 // collide with parts of another outbox.

@@ -72,8 +72,8 @@ func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 	return version != "" && version[0] <= '9', err
 }
 
-// Migrate creates the table of the outbox. Call it at every start, in any number of instances. If the table exists, the role
-// needs no privilege to create tables.
+// Migrate creates the table of the outbox, or brings it up to date. Call it at every start, in any number of instances. If the table
+// exists, the role needs no privilege to create or change tables. Migrate then only logs that it cannot update it.
 //
 // # Dumps on MySQL and MariaDB
 //

@@ -22,26 +22,12 @@ type postgreSQL struct {
 	payloadType string
 }
 
-// createQuery makes the same table as watermill-sql, which older versions use. Sessions differ in their time zones.
-const createQuery = `create table {table} (
-		"offset" bigserial,
-		uuid varchar(36) not null,
-		created_at timestamp not null default timezone('UTC', now()),
-		payload bytea,
-		metadata json,
-		transaction_id xid8 not null,
-		primary key (transaction_id, "offset")
-	);
-	create index on {table} ("offset")`
-
 func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
-	return migrations.MigrateTable(ctx, db, c.log(), c.schema, c.table(), 0, func(schema string) []string {
-		return []string{postgreSQL{table: schema + c.table()}.text(createQuery)}
-	})
+	return c.set().Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger})
 }
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
-	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.table())
+	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.set())
 	p := postgreSQL{table: schema + c.table()}
 	var lacksLease bool
 	if err == nil {

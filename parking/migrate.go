@@ -10,12 +10,15 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// Migrate creates the tables of parking beside those of the store. You need it only if the store does not come from Open. Call
-// it at every start, in any number of instances. If the tables exist, it only reads. Consumers go on meanwhile.
+// Migrate creates the tables of parking beside those of the store, or brings them up to date. You need it only if the store does not
+// come from Open. Call it at every start, in any number of instances. If the tables are current, it only reads. Consumers go on meanwhile.
+//
+// If it cannot update tables that still work, it only logs that, unless the store has the option RequireLatest.
 func Migrate(ctx context.Context, store idempotency.Store) error {
 	table, err := findTable(store)
 	if err == nil {
@@ -42,11 +45,11 @@ func WriteMigrations(dir string, d sqlstore.Dialect, schema string) error {
 	var err error
 	switch d {
 	case sqlstore.PostgreSQL():
-		err = writeSteps(dir, migrations.Steps("parking/postgresql", quoted(`"`)))
+		err = writeSteps(dir, tables.PostgreSQL{}, quoted(`"`))
 	case sqlstore.MySQL():
-		err = writeSteps(dir, migrations.Steps("parking/mysql", quoted("`")))
+		err = writeSteps(dir, tables.MySQL{}, quoted("`"))
 	case sqlstore.SQLite():
-		err = writeSteps(dir, migrations.Steps("parking/sqlite", ""))
+		err = writeSteps(dir, tables.SQLite{}, "")
 	default:
 		err = errors.New("the dialect is not set; pass sqlstore.PostgreSQL(), MySQL() or SQLite()")
 	}
@@ -56,7 +59,11 @@ func WriteMigrations(dir string, d sqlstore.Dialect, schema string) error {
 	return nil
 }
 
-func writeSteps(dir string, steps []string) error {
+func writeSteps(dir string, d tables.Dialect, quoted string) error {
+	steps, err := migrations.Parking.Steps(d, quoted)
+	if err != nil {
+		return err
+	}
 	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // others may read it
 		return err
 	}

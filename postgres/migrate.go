@@ -42,17 +42,20 @@ func WriteMigrations(dir string, opts ...Option) error {
 	if schema := configOf(opts).Schema; schema != "" {
 		prefix = pgx.Identifier{schema}.Sanitize() + "."
 	}
-	err := os.MkdirAll(dir, 0o755) //nolint:gosec // others may read it
+	steps, err := migrations.Store.Steps(tables.PostgreSQL{}, prefix)
 	if err != nil {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)
 	}
+	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // others may read it
+		return fmt.Errorf("postgres: WriteMigrations: %w", err)
+	}
 	now := time.Now().UTC()
-	for i, step := range migrations.Steps("postgresql", prefix) {
+	for i, step := range steps {
 		name := fmt.Sprintf("_idempotency_%d.sql", i+1)
 		found, err := filepath.Glob(filepath.Join(dir, "*"+name))
 		if err == nil && len(found) == 0 {
 			number := now.Add(time.Duration(i) * time.Second).Format("20060102150405")
-			err = os.WriteFile(filepath.Join(dir, number+name), []byte(tables.Marks{"concurrently": "concurrently "}.Expand(step)), 0o644) //nolint:gosec // others may read it
+			err = os.WriteFile(filepath.Join(dir, number+name), []byte(step), 0o644) //nolint:gosec // others may read it
 		}
 		if err != nil {
 			return fmt.Errorf("postgres: WriteMigrations: %w", err)

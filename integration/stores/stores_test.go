@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
@@ -26,6 +27,12 @@ func TestMain(m *testing.M) { leaktest.Main(m) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, drivers)
+}
+
+func TestNewStepReachesOldTables(t *testing.T) { //nolint:paralleltest // It changes the migrations of the process.
+	for _, d := range drivers {
+		migrationtest.Run(t, d)
+	}
 }
 
 func TestBatches(t *testing.T) {

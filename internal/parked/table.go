@@ -35,7 +35,7 @@ type Table interface {
 
 	// Pool describes the connections of the store.
 	Pool() Pool
-	// Migrate creates the table.
+	// Migrate creates the table, or brings it up to date.
 	Migrate(ctx context.Context) error
 	// Check fails if consumers cannot use the table.
 	Check(ctx context.Context) error

@@ -17,10 +17,12 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -45,10 +47,13 @@ func testMigrationFiles(t *testing.T, d dbtest.Driver) {
 
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)
-	require.Len(t, files, len(migrations.Steps("postgresql", ""))+1)
-	last, err := os.ReadFile(files[len(files)-1])
-	require.NoError(t, err)
-	s.Exec(t, string(last))
+	ofStore := len(tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, ""))
+	require.Len(t, files, ofStore+len(tablestest.Steps(t, migrations.Parking, tables.PostgreSQL{}, "")))
+	for _, file := range files[ofStore:] {
+		step, err := os.ReadFile(file)
+		require.NoError(t, err)
+		s.Exec(t, string(step))
+	}
 	newYard(t, s.Store, "shipping").keepsOrder()
 }
 

@@ -13,9 +13,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -40,7 +42,7 @@ func olderPostgreSQL(t *testing.T, d dbtest.Driver) olderTables {
 	schema := pgtest.Schema(t)
 	url := dbtest.PostgreSQLAddress(t, "search_path="+schema)
 	o := olderTables{dbtest.OpenDB(t, d.SQLName, url, 1), dbtest.OpenDB(t, d.SQLName, url+"&role=pg_monitor", 1), sqlstore.PostgreSQL(), schema}
-	o.exec(t, migrations.Steps("postgresql", "")[:3]...)
+	o.exec(t, tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, "")[:3]...)
 	o.exec(t, "grant usage on schema {schema} to pg_monitor", "grant all on all tables in schema {schema} to pg_monitor")
 	return o
 }
@@ -49,7 +51,7 @@ func olderMySQL(t *testing.T, d dbtest.Driver) olderTables {
 	t.Helper()
 	config := dbtest.MySQLConfig(t, "multiStatements=true")
 	o := olderTables{owner: dbtest.OpenDB(t, d.SQLName, config.FormatDSN()+"&sql_safe_updates=1", 1), dialect: sqlstore.MySQL(), schema: config.DBName}
-	o.exec(t, migrations.Steps("mysql", "")[0], "create user {schema} identified by 'secret'", "grant select, insert, update, delete on {schema}.* to {schema}")
+	o.exec(t, tablestest.Steps(t, migrations.Store, tables.MySQL{}, "")[0], "create user {schema} identified by 'secret'", "grant select, insert, update, delete on {schema}.* to {schema}")
 	t.Cleanup(func() { o.exec(t, "drop user {schema}") })
 	config.User, config.Passwd = o.schema, "secret"
 	o.service = dbtest.OpenDB(t, d.SQLName, config.FormatDSN(), 1)
@@ -61,7 +63,7 @@ func olderSQLite(t *testing.T, d dbtest.Driver) olderTables {
 	t.Helper()
 	db := dbtest.OpenDB(t, d.SQLName, filepath.Join(t.TempDir(), "test.db"), 1)
 	o := olderTables{db, db, sqlstore.SQLite(), "main"}
-	o.exec(t, migrations.Steps("sqlite", "main.")[:3]...)
+	o.exec(t, tablestest.Steps(t, migrations.Store, tables.SQLite{}, "main.")[:3]...)
 	return o
 }
 

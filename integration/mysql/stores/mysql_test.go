@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
@@ -28,6 +29,12 @@ func TestMain(m *testing.M) { leaktest.Main(m, ormtest.IgnoreGORM) }
 func TestStore(t *testing.T) {
 	t.Parallel()
 	sqlstoretest.Run(t, drivers)
+}
+
+func TestNewStepReachesOldTables(t *testing.T) { //nolint:paralleltest // It changes the migrations of the process.
+	for _, d := range drivers {
+		migrationtest.Run(t, d)
+	}
 }
 
 func TestBatches(t *testing.T) {

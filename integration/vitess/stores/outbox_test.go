@@ -22,7 +22,7 @@ import (
 // The tests of the outbox are not parallel, because changes of a VSchema overwrite each other.
 func TestVitessOutbox(t *testing.T) {
 	for _, keyspace := range []string{"other", "sharded"} {
-		db, name := vitessOutbox(t, keyspace)
+		db, _, name := vitessOutbox(t, keyspace)
 		total, keyed := outboxtest.Open(t, db, name), outboxtest.Open(t, db, name, outboxtest.ByLetter)
 		store := func(t *testing.T, uuid string, size int) *sql.Tx {
 			tx, err := db.BeginTx(t.Context(), nil)
@@ -81,7 +81,7 @@ func TestVitessOutbox(t *testing.T) {
 }
 
 func TestVitessOutboxNeedsAShardKey(t *testing.T) {
-	db, name := vitessOutbox(t, "sharded")
+	db, _, name := vitessOutbox(t, "sharded")
 	box := outboxtest.Open(t, db, name)
 	tx, err := db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
@@ -94,10 +94,10 @@ func TestVitessOutboxNeedsAShardKey(t *testing.T) {
 }
 
 // vitessOutbox prepares a keyspace for an outbox with a new name. Until each step is done, the error must name it.
-func vitessOutbox(t *testing.T, keyspace string) (*sql.DB, outbox.Option) {
+func vitessOutbox(t *testing.T, keyspace string) (db *sql.DB, table string, option outbox.Option) {
 	t.Helper()
 	db, name := openOutboxKeyspace(t, keyspace, 4), strings.ToLower(rand.Text())
-	table, option := "idempotency_"+name+"_outbox", outbox.WithName(name)
+	table, option = "idempotency_"+name+"_outbox", outbox.WithName(name)
 	undo := func(statement string) {
 		t.Cleanup(func() {
 			_, err := db.ExecContext(context.WithoutCancel(t.Context()), fmt.Sprintf(statement, table))
@@ -113,7 +113,7 @@ func vitessOutbox(t *testing.T, keyspace string) (*sql.DB, outbox.Option) {
 	defer undo("drop table if exists %s, %[1]s_lease")
 	if keyspace != "sharded" {
 		require.ErrorContains(t, open(), "run Migrate")
-		return db, option
+		return db, table, option
 	}
 
 	require.ErrorContains(t, migrate(), "VSchema")
@@ -126,7 +126,7 @@ func vitessOutbox(t *testing.T, keyspace string) (*sql.DB, outbox.Option) {
 	undo("drop table other.%s_seq")
 	dbtest.ExecuteAll(t, db, "alter vschema on "+table+" add auto_increment id using other."+table+"_seq")
 	retry(open)
-	return db, option
+	return db, table, option
 }
 
 func openOutboxKeyspace(t *testing.T, keyspace string, connections int) *sql.DB {

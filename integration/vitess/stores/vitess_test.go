@@ -17,9 +17,11 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
@@ -79,6 +81,21 @@ func TestVitessStore(t *testing.T) {
 				b.Disconnect = killBehindTablet(t)
 				return b
 			})
+		})
+	}
+}
+
+func TestVitessNewStepReachesOldTables(t *testing.T) {
+	for _, set := range []*migrations.Set{&migrations.Store, &migrations.Parking} {
+		t.Run(set.Name, func(t *testing.T) {
+			onVitess(t, func(t *testing.T, s dbtest.Subject) { migrationtest.Open(t, set, s.Pool, sqlstore.MySQL()) })
+		})
+	}
+	t.Run("sharded", func(t *testing.T) { migrationtest.Sharded(t, twoShards(t, "")) })
+	for _, keyspace := range []string{"other", "sharded"} {
+		t.Run("outbox/"+keyspace, func(t *testing.T) {
+			db, table, name := vitessOutbox(t, keyspace)
+			migrationtest.Outbox(t, db, table, name)
 		})
 	}
 }

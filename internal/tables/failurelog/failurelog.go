@@ -57,7 +57,7 @@ func (t *Table) Exists(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	err := t.tables.Access(func(db *sql.DB) error {
-		version, err := migrations.Version(ctx, t.tables, db)
+		version, err := migrations.Store.Version(ctx, t.tables, db)
 		if version >= migrations.FailuresVersion {
 			t.isKnown.Store(true)
 		}

@@ -1,12 +1,13 @@
 package failurelog_test
 
 import (
-	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -57,7 +58,8 @@ func TestPrivilegesForFailures(t *testing.T) {
 	role := db.Schema + "_service"
 	db.Execute(t, "create role "+role)
 	defer func() { db.Execute(t, "reset role; drop owned by "+role+"; drop role "+role) }()
-	require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, slog.Default(), db.Schema, "idempotency_claim", 3, func(schema string) []string { return migrations.Steps("postgresql", schema)[:3] }))
+	older := tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, db.Schema+".")[:3]
+	db.Execute(t, "create schema if not exists {schema};"+strings.ReplaceAll(strings.Join(older, ""), " concurrently", ""))
 	db.Execute(t, `grant usage on schema {schema} to `+role+`;
 		grant select, insert, delete on {schema}.idempotency_claim, {schema}.idempotency_produced_message to `+role+`;
 		grant select, insert, update, delete on {schema}.idempotency_call to `+role)

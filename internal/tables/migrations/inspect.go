@@ -14,7 +14,7 @@ import (
 // Inspect finds the tables and their version. Its errors wrap [idempotency.ErrSetup] if claims would get lost. The caller adds the
 // access to the pool.
 func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
-	d, t := dialectOf(kind, config.Log()), &tables.Tables{Logger: config.Logger}
+	d, t := dialectOf(kind, config.Log()), &tables.Tables{Logger: config.Logger, RequireLatest: config.RequireLatest}
 	if t.Sharding, err = findSharding(ctx, kind, db, config); err != nil {
 		return nil, 0, err
 	}
@@ -23,10 +23,10 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	}
 	t.Dialect, t.Schema, t.Identity, err = d.inspect(ctx, db, config.Schema)
 	if err == nil {
-		version, err = d.version(ctx, db, t.Schema)
+		version, err = d.version(ctx, db, Store, t.Schema)
 	}
 	if err == nil {
-		err = checkVersion(ctx, config.Log(), d, t.Schema, version)
+		err = checkVersion(ctx, config.Log(), kind, t.Schema, version)
 	}
 	if _, isPostgreSQL := d.(postgreSQL); err == nil && isPostgreSQL && !config.ForOperators {
 		CheckCitus(ctx, db, config.Log(), t.Schema+claimTable)
@@ -36,13 +36,19 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 }
 
 // checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
-func checkVersion(ctx context.Context, log *slog.Logger, d dialect, quoted string, version int) error {
-	if version < oldestVersion {
-		return tooOld(d, quoted, version)
+func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, quoted string, version int) error {
+	if version < Store.oldest {
+		return tooOld(kind, quoted, version)
+	}
+	steps, err := Store.read(kind)
+	if err != nil {
+		return err
 	}
 	var off []string
-	for next := version + 1; next <= d.latest(); next++ {
-		off = append(off, features[next])
+	for _, s := range steps {
+		if s.version > version {
+			off = append(off, features[s.version])
+		}
 	}
 	if len(off) > 0 {
 		log.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate",
@@ -51,6 +57,10 @@ func checkVersion(ctx context.Context, log *slog.Logger, d dialect, quoted strin
 	return nil
 }
 
-func tooOld(d dialect, quoted string, version int) error {
-	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, d.latest())
+func tooOld(kind tables.Dialect, quoted string, version int) error {
+	steps, err := Store.read(kind)
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 }

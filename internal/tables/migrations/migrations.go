@@ -1,12 +1,21 @@
-// Package migrations makes sure that the database has tables that are fit for the library. [Migrate] creates or updates them with the
-// SQL files of its folders, and [Inspect] checks what is there.
+// Package migrations makes sure that the database has tables that are fit for the library. [Set.Migrate] creates or updates those of
+// the store, of parking or of an outbox, and [Inspect] checks what is there.
+//
+// # Changing a table
+//
+// Add a file with the next number to each folder of its set. The migrator records that number as the version:
+//
+//   - On PostgreSQL, it is in the comment of the set's main table.
+//   - On MySQL, the store has it in idempotency_schema, and other sets in the comment of their main table.
+//   - On SQLite, which has no comments, the store has it in idempotency_schema, and parking in idempotency_parked_version.
+//
+// Older releases must work on the new tables, and the new code on the old ones, because a service may lack the privilege to change
+// them. [Set.Version] says which it has.
 package migrations
 
 import (
 	"context"
 	"database/sql"
-	"embed"
-	"io/fs"
 	"log/slog"
 	"strings"
 	"time"
@@ -15,66 +24,79 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-//go:embed postgresql mysql sqlite sharded parking
-var folders embed.FS
-
-// These are versions of the tables. The code runs on all from the oldest on, including those that it does not know yet.
+// These are versions of the store.
 const (
-	oldestVersion = 3
 	// FailuresVersion adds the table of failed events.
 	FailuresVersion = 4
 	// Only MySQL needs this step.
 	openCallsVersion = 5
 )
 
-// features says what is off before each version.
+// features says what is off before each version of the store.
 var features = map[int]string{
 	FailuresVersion:  "the list of failed events",
 	openCallsVersion: "the index of open calls",
 }
 
+// versionComment is the comment of a table that records its version.
+const versionComment = "watermill-idempotency, schema version %d"
+
 // dialect holds how each database finds and changes the tables. The argument schema is "" for the default, and quoted is a quoted
 // schema with a dot.
 type dialect interface {
-	// locate returns the quoted schema of the tables.
-	locate(ctx context.Context, db *sql.DB, schema string) (quoted string, err error)
-	// inspect returns the dialect as this server understands it, the quoted schema and the identity of the tables. It fails if
+	// locate returns the quoted schema of a set.
+	locate(ctx context.Context, db *sql.DB, set Set, schema string) (quoted string, err error)
+	// inspect returns the dialect as this server understands it, the quoted schema and the identity of the store's tables. It fails if
 	// claims would not last.
 	inspect(ctx context.Context, db *sql.DB, schema string) (d tables.Dialect, quoted, identity string, err error)
-	// version returns the version of the tables. Without tables, it returns 0.
-	version(ctx context.Context, db *sql.DB, quoted string) (int, error)
-	// latest returns the version that migrate makes.
-	latest() int
-	// migrate brings the tables to the latest version, or creates them.
-	migrate(ctx context.Context, db *sql.DB, schema string) error
-	migrateParking(ctx context.Context, db *sql.DB, quoted string) error
+	// version returns the version of a set, or 0 without tables. With an error, it returns the version that the set has at least.
+	version(ctx context.Context, db queryer, set Set, quoted string) (int, error)
+	// record returns the SQL that raises the version.
+	record(set Set, from, to int) string
+	// migrate takes the steps that the tables lack.
+	migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error
 }
 
 func dialectOf(d tables.Dialect, log *slog.Logger) dialect {
 	return tables.Choose[dialect](d, postgreSQL{log}, mySQL{}, sqlite{})
 }
 
-// Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
-// them. So if the tables work as they are, it only logs its error.
+// Migrate migrates the tables of the store, with a shard key if they need one.
 func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
-	d := dialectOf(kind, config.Log())
 	sharding, err := findSharding(ctx, kind, db, config)
 	if err != nil {
 		return err
 	}
-	if sharding != nil {
-		return migrateSharded(ctx, d, db, config.Schema)
+	set := Store
+	set.IsSharded = sharding != nil
+	return set.Migrate(ctx, kind, db, config)
+}
+
+// MigrateParking migrates the tables of parking beside those of a store.
+func MigrateParking(ctx context.Context, t *tables.Tables) error {
+	config := tables.Config{Schema: unquote(t.Schema), RequireLatest: t.RequireLatest, Logger: t.Logger}
+	return t.Access(func(db *sql.DB) error { return Parking.Migrate(ctx, t.Dialect, db, config) })
+}
+
+// Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
+// them. So if the tables work as they are, it only logs its error, unless the config requires the latest.
+func (s Set) Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
+	d := dialectOf(kind, config.Log())
+	steps, err := s.read(kind)
+	if err != nil {
+		return err
 	}
 	if config.RequireLatest {
-		return d.migrate(ctx, db, config.Schema)
+		return d.migrate(ctx, db, s, config.Schema, steps)
 	}
-	quoted, err := d.locate(ctx, db, config.Schema)
+	quoted, err := d.locate(ctx, db, s, config.Schema)
 	if err != nil {
 		return err
 	}
 	tablesWork := func() bool {
-		version, err := d.version(ctx, db, quoted)
-		return err == nil && version >= oldestVersion
+		// The migration reads the version too, and reports the error.
+		version, _ := d.version(ctx, db, s, quoted)
+		return version >= s.oldest
 	}
 	attempt := ctx
 	// A step may wait for a lock, and the rest of the start often has the same deadline.
@@ -83,36 +105,30 @@ func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 		attempt, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
-	err = d.migrate(attempt, db, config.Schema)
+	err = d.migrate(attempt, db, s, config.Schema, steps)
 	if err == nil || !tablesWork() {
 		return err
 	}
-	config.Log().ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner", "schema", withoutDot(quoted), "err", err)
+	config.Log().ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner",
+		"schema", withoutDot(quoted), "table", s.Table, "err", err)
 	return nil
 }
 
-// MigrateParking creates the tables of parking beside the others.
-func MigrateParking(ctx context.Context, t *tables.Tables) error {
-	return t.Access(func(db *sql.DB) error { return dialectOf(t.Dialect, t.Log(ctx)).migrateParking(ctx, db, t.Schema) })
-}
-
-// Steps returns the migrations in a folder of this package, in order.
-func Steps(folder, schema string) []string {
-	files, _ := fs.Glob(folders, folder+"/*.sql")
-	steps := make([]string, len(files))
-	for i, file := range files {
-		text, _ := folders.ReadFile(file)
-		steps[i] = tables.In(schema)(string(text))
-	}
-	return steps
-}
-
-// Version returns the version of the tables as it is now. Without tables, it returns 0.
-func Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, error) {
-	return dialectOf(t.Dialect, t.Log(ctx)).version(ctx, db, t.Schema)
+// Version returns the version of the set as it is now. Without tables, it returns 0.
+func (s Set) Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, error) {
+	return dialectOf(t.Dialect, t.Log(ctx)).version(ctx, db, s, t.Schema)
 }
 
 func withoutDot(quoted string) string { return strings.TrimSuffix(quoted, ".") }
+
+// unquote returns the name of a quoted schema. PostgreSQL leaves out quotes that a name does not need.
+func unquote(quoted string) string {
+	name := withoutDot(quoted)
+	if quote := quoted[:1]; quote == `"` || quote == "`" {
+		return strings.ReplaceAll(name[1:len(name)-1], quote+quote, quote)
+	}
+	return name
+}
 
 // pause waits for half a second, or until ctx ends.
 func pause(ctx context.Context) error {

@@ -44,28 +44,46 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 	return "`" + strings.ReplaceAll(schema, "`", "``") + "`.", nil
 }
 
-func (mySQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
+func (mySQL) locate(ctx context.Context, db *sql.DB, _ Set, schema string) (string, error) {
 	return MySQLSchema(ctx, db, schema)
 }
 
-func (mySQL) latest() int { return openCallsVersion }
-
-func (mySQL) version(ctx context.Context, db *sql.DB, quoted string) (version int, err error) {
-	err = db.QueryRowContext(ctx, tables.In(quoted)("select coalesce(max(version), 0) from {schema}idempotency_schema limit 1")).Scan(&version)
+func (mySQL) version(ctx context.Context, db queryer, set Set, quoted string) (version int, err error) {
+	if set.isStore() {
+		err = db.QueryRowContext(ctx, tables.In(quoted)("select coalesce(max(version), 0) from {schema}idempotency_schema limit 1")).Scan(&version)
+	} else if err = db.QueryRowContext(ctx, set.query(set.probe, quoted)).Scan(new(int)); err == nil {
+		return commentedVersion(ctx, db, set, quoted)
+	}
 	if isMissing(err) {
 		return 0, nil
 	}
 	return version, err
 }
 
-// isMissing reports whether a query of idempotency_schema failed because the first migration has not ended.
+// commentedVersion reads the comment of a table that exists. Unlike a row, a comment needs no further grant, and no entry in a VSchema.
+func commentedVersion(ctx context.Context, db queryer, set Set, quoted string) (version int, err error) {
+	var comment string
+	err = db.QueryRowContext(ctx, "select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1",
+		unquote(quoted), set.Table).Scan(&comment)
+	// Any other comment leaves the version at 0.
+	_, _ = fmt.Sscanf(comment, versionComment, &version)
+	return max(version, set.unrecorded()), err
+}
+
+func (mySQL) record(set Set, from, to int) string {
+	if set.isStore() {
+		return fmt.Sprintf("update {schema}idempotency_schema set version = %d where version = %d", to, from)
+	}
+	return fmt.Sprintf("alter table {table} comment = '"+versionComment+"'", to)
+}
+
+// isMissing reports whether a query failed because the first migration has not ended.
 func isMissing(err error) bool {
 	number, _ := drivers.MySQLCode(err)
 	return number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows)
 }
 
 func (mySQL) lookUp(ctx context.Context, db *sql.DB, quoted string) (s mysqlState, err error) {
-	name := strings.ReplaceAll(quoted[1:len(quoted)-2], "``", "`")
 	err = db.QueryRowContext(ctx, tables.In(quoted)(`
 		select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
 			@@innodb_flush_log_at_trx_commit, @@max_allowed_packet
@@ -73,7 +91,7 @@ func (mySQL) lookUp(ctx context.Context, db *sql.DB, quoted string) (s mysqlStat
 		Scan(&s.identity, &s.readOnly, &s.engineReadOnly, &s.autocommit, &s.isLogLate, &s.flush, &s.maxPacket)
 	if err == nil {
 		err = db.QueryRowContext(ctx, tables.Bind(`select count(*) from information_schema.tables
-			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`, name)).Scan(&s.otherEngines)
+			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`, unquote(quoted))).Scan(&s.otherEngines)
 	}
 	return s, err
 }
@@ -85,7 +103,7 @@ func (d mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened t
 	s, err := d.lookUp(ctx, db, quoted)
 	switch {
 	case isMissing(err):
-		err = tooOld(d, quoted, 0)
+		err = tooOld(tables.MySQL{}, quoted, 0)
 	case err != nil:
 	case tables.IsOn(s.readOnly):
 		err = errReadOnly
@@ -118,7 +136,7 @@ func (d mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened t
 	}
 	// The statement must really run, because EXPLAIN does not show that binlog_format = STATEMENT forbids READ COMMITTED.
 	err = tables.InTx(ctx, opened, conn, func() error {
-		_, err := conn.ExecContext(ctx, strings.ReplaceAll("delete from {schema}idempotency_produced_message where subscriber_id = ''", "{schema}", quoted))
+		_, err := conn.ExecContext(ctx, tables.In(quoted)("delete from {schema}idempotency_produced_message where subscriber_id = ''"))
 		return err
 	})
 	switch number, _ := drivers.MySQLCode(err); {
@@ -136,25 +154,24 @@ func (d mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened t
 
 // migrate implements [dialect]. Each statement commits, and other instances may execute the same ones. So a step that stopped
 // half-way begins anew, and what exists is left alone.
-func (d mySQL) migrate(ctx context.Context, db *sql.DB, schema string) error {
+func (d mySQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error {
 	quoted, err := MySQLSchema(ctx, db, schema)
 	if err != nil {
 		return err
 	}
-	version, err := d.version(ctx, db, quoted)
-	if err != nil || version >= d.latest() {
+	version, err := d.version(ctx, db, set, quoted)
+	// A user who may only create tables can still make those that have no rows at first.
+	if number, _ := drivers.MySQLCode(err); number == sqlstate.Denied && !set.isStore() {
+		err = nil
+	}
+	if err != nil || version >= latest(steps) {
 		return err
 	}
-	// MySQL's first step makes version 3.
-	return MigrateMySQL(ctx, db, quoted, Steps("mysql", quoted)[max(0, version-2):])
+	return ExecuteOnMySQL(ctx, db, quoted, textsAfter(version, steps, quoted)...)
 }
 
-func (mySQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
-	return MigrateMySQL(ctx, db, schema, Steps("parking/mysql", schema))
-}
-
-// MigrateMySQL executes the steps, whose statements end with a semicolon and a new line. schema is quoted, with a dot.
-func MigrateMySQL(ctx context.Context, db *sql.DB, schema string, steps []string) error {
+// ExecuteOnMySQL executes the steps, whose statements end with a semicolon and a new line. schema is quoted, with a dot.
+func ExecuteOnMySQL(ctx context.Context, db *sql.DB, schema string, steps ...string) error {
 	_, isVitess, err := tables.FindVitess(ctx, db)
 	if err != nil {
 		return err

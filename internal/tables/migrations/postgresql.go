@@ -16,34 +16,23 @@ import (
 
 type postgreSQL struct{ log *slog.Logger }
 
-func (postgreSQL) latest() int { return FailuresVersion }
+func (postgreSQL) record(_ Set, _, to int) string {
+	return fmt.Sprintf("comment on table {table} is '"+versionComment+"'", to)
+}
 
 // migrate implements [dialect].
-func (d postgreSQL) migrate(ctx context.Context, db *sql.DB, schema string) error {
-	return MigrateTable(ctx, db, d.log, schema, claimTable, d.latest(), func(schema string) []string { return Steps("postgresql", schema) })
-}
-
-func (d postgreSQL) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
-	var name string
-	if err := db.QueryRowContext(ctx, "select (parse_ident($1))[1]", withoutDot(schema)).Scan(&name); err != nil {
-		return err
-	}
-	return MigrateTable(ctx, db, d.log, name, "idempotency_parked", 0, func(schema string) []string { return Steps("parking/postgresql", schema) })
-}
-
-// MigrateTable brings a table to a version, or creates it. Tables of other packages have version 0. steps gets the quoted schema,
-// with a dot.
-func MigrateTable(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string, version int, steps func(schema string) []string) error {
+func (d postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error {
+	table, version := set.Table, latest(steps)
 	p, err := choose(ctx, db, schema, table)
 	if err != nil {
 		return err
 	}
 	if p.hidden != "" {
-		log.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
+		d.log.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
 			"table", table, "new", p.name, "hidden", p.hidden)
 	}
 	for {
-		s, err := lookUp(ctx, db, p.name, table)
+		s, err := lookUp(ctx, db, p.name, set)
 		if err != nil {
 			return err
 		}
@@ -57,8 +46,8 @@ func MigrateTable(ctx context.Context, db *sql.DB, log *slog.Logger, schema, tab
 			return err
 		}
 		// Another instance may have been faster.
-		if s, err = lookUp(ctx, lock, p.name, table); err == nil && !s.isUpToDate(version) {
-			err = takeStep(ctx, db, lock, s, steps(s.schema))
+		if s, err = lookUp(ctx, lock, p.name, set); err == nil && !s.isUpToDate(version) {
+			err = takeStep(ctx, db, lock, s, steps)
 		}
 		_ = lock.Rollback()
 		if sqlstate.Of(err) == sqlstate.LockNotAvailable {
@@ -70,23 +59,23 @@ func MigrateTable(ctx context.Context, db *sql.DB, log *slog.Logger, schema, tab
 	}
 }
 
-// takeStep runs the next migration while consumers keep working. Each step must raise the version. Only index builds need a
-// second connection.
-func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []string) error {
+// takeStep runs the next migration while consumers keep working. Only index builds need a second connection.
+func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []step) error {
 	// The lock must outlive a long index build. Besides, the last query keeps its snapshot until there is another statement.
 	if _, err := lock.ExecContext(ctx, disableTimeouts); err != nil {
 		return err
 	}
+	missing := textsAfter(s.version, steps, s.schema)
 	switch {
 	case !s.exists:
 		return create(ctx, lock, s, steps)
-	case s.version >= len(steps):
+	case len(missing) == 0:
 		return buildIndexes(ctx, db, "reindex index concurrently "+s.invalidIndex)
-	case strings.Contains(steps[s.version], "NO TRANSACTION"):
-		return buildIndexes(ctx, db, tables.Marks{"concurrently": "concurrently "}.Expand(steps[s.version]))
+	case strings.Contains(missing[0], "NO TRANSACTION"):
+		return buildIndexes(ctx, db, missing[0])
 	}
 	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
-	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+steps[s.version]); err != nil {
+	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+missing[0]); err != nil {
 		return err
 	}
 	return lock.Commit()
@@ -147,7 +136,7 @@ func lockMigration(ctx context.Context, db *sql.DB, schema string) (*sql.Tx, err
 }
 
 // create takes all steps in one transaction. Nobody uses the tables yet, so indexes need no concurrent build.
-func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
+func create(ctx context.Context, tx *sql.Tx, s state, steps []step) error {
 	// Even "if not exists" needs the privilege to create.
 	if !s.schemaExists {
 		if _, err := tx.ExecContext(ctx, "create schema "+withoutDot(s.schema)); err != nil {
@@ -155,7 +144,7 @@ func create(ctx context.Context, tx *sql.Tx, s state, steps []string) error {
 		}
 	}
 	for _, step := range steps {
-		if _, err := tx.ExecContext(ctx, tables.Marks{"concurrently": ""}.Expand(step)); err != nil {
+		if _, err := tx.ExecContext(ctx, tables.In(s.schema)(step.onEmpty)); err != nil {
 			return err
 		}
 	}

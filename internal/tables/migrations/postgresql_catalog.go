@@ -12,7 +12,7 @@ import (
 )
 
 func (d postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened tables.Dialect, quoted, identity string, err error) {
-	t, err := find(ctx, db, d.log, schema, claimTable)
+	t, err := find(ctx, db, d.log, schema, Store)
 	if err != nil {
 		return nil, "", "", err
 	}
@@ -22,42 +22,40 @@ func (d postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (ope
 	return tables.PostgreSQL{}, t.schema, identity, nil
 }
 
-func (postgreSQL) locate(ctx context.Context, db *sql.DB, schema string) (string, error) {
-	p, err := choose(ctx, db, schema, claimTable)
+func (postgreSQL) locate(ctx context.Context, db *sql.DB, set Set, schema string) (string, error) {
+	p, err := choose(ctx, db, schema, set.Table)
 	if err != nil {
 		return "", err
 	}
-	s, err := lookUp(ctx, db, p.name, claimTable)
+	s, err := lookUp(ctx, db, p.name, set)
 	return s.schema, err
 }
 
-func (postgreSQL) version(ctx context.Context, db *sql.DB, quoted string) (version int, err error) {
-	err = db.QueryRowContext(ctx, "select coalesce(max("+versionInComment+"), 0) from pg_class c where c.relnamespace = to_regnamespace($1) and c.relname = $2",
-		withoutDot(quoted), claimTable).Scan(&version)
-	return version, err
+func (postgreSQL) version(ctx context.Context, db queryer, set Set, quoted string) (int, error) {
+	s, err := lookUp(ctx, db, unquote(quoted), set)
+	return s.version, err
 }
 
-const versionInComment = "substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int"
-
-// Find returns the quoted schema, with a dot, of a table that [MigrateTable] has made. Its errors wrap [idempotency.ErrSetup] if
+// Find returns the quoted schema, with a dot, of a set on PostgreSQL. Its errors wrap [idempotency.ErrSetup] if
 // rows would get lost.
-func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string) (quoted string, err error) {
-	t, err := find(ctx, db, log, schema, table)
+func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (quoted string, err error) {
+	t, err := find(ctx, db, log, schema, set)
 	if err == nil && !t.exists {
-		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, t.schema, table)
+		err = fmt.Errorf("%w: there is no table %s%s; run Migrate", idempotency.ErrSetup, t.schema, set.Table)
 	}
 	if err == nil {
-		err = keepPlace(ctx, db, log, schema, table, t.schema)
+		err = keepPlace(ctx, db, log, schema, set.Table, t.schema)
 	}
 	return t.schema, err
 }
 
-func find(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table string) (state, error) {
+func find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (state, error) {
+	table := set.Table
 	p, err := choose(ctx, db, schema, table)
 	if err != nil {
 		return state{}, err
 	}
-	t, err := lookUp(ctx, db, p.name, table)
+	t, err := lookUp(ctx, db, p.name, set)
 	switch {
 	case err != nil:
 		return t, err
@@ -108,7 +106,7 @@ func checkRowSecurity(ctx context.Context, db *sql.DB, schema, table string) err
 		role, schema, table, command, schema, table)
 }
 
-// claimTable is the table that says which version all of them have.
+// claimTable is the main table of the store.
 const claimTable = "idempotency_claim"
 
 // state is what the catalogue says about the tables.
@@ -116,7 +114,7 @@ type state struct {
 	// schema is quoted and ends with a dot.
 	schema               string
 	schemaExists, exists bool
-	// version comes from the table's comment, so it needs no table of its own. It is 0 for tables that predate versions.
+	// version comes from the table's comment, so it needs no table of its own.
 	version               int
 	isUnlogged, isStandby bool
 	// invalidIndex names what an interrupted build has left, if the role can repair it.
@@ -133,9 +131,9 @@ type queryer interface {
 }
 
 // lookUp reads the catalogue and locks nothing.
-func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err error) {
+func lookUp(ctx context.Context, db queryer, schema string, set Set) (s state, err error) {
 	err = db.QueryRowContext(ctx, `select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
-			coalesce(`+versionInComment+`, 0),
+			coalesce(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int, 0),
 			exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
 			pg_is_in_recovery(),
 			coalesce((
@@ -143,7 +141,10 @@ func lookUp(ctx context.Context, db queryer, schema, table string) (s state, err
 				where x.indrelid = c.oid and not x.indisvalid and i.relname = 'idempotency_claim_age' and pg_has_role(c.relowner, 'usage')
 			), '')
 		from (select $1::text as name) n
-		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`, schema, table).
+		left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2`, schema, set.Table).
 		Scan(&s.schema, &s.schemaExists, &s.exists, &s.version, &s.isUnlogged, &s.isStandby, &s.invalidIndex)
+	if s.exists {
+		s.version = max(s.version, set.unrecorded())
+	}
 	return s, err
 }

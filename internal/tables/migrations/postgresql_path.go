@@ -120,7 +120,9 @@ func keepPlace(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 	return nil
 }
 
-// note adds the awaited schemas to the comment of the first column. Migrations overwrite the comment of the table.
+// note records which schemas of the search path were missing when the role began to use the table. If one appears later, [choose]
+// then keeps the table instead of making an empty one there. The record is in the comment of the first column, because that of the table
+// holds its version.
 func (p place) note(ctx context.Context, db *sql.DB, quotedTable string) error {
 	var added strings.Builder
 	for _, name := range p.awaited {

@@ -28,10 +28,8 @@ func TestSearchPath(t *testing.T) {
 		require.NoError(t, migrations.Migrate(t.Context(), tables.PostgreSQL{}, db.DB, tables.Config{}))
 		store, err := db.Open(t)
 		require.NoError(t, err)
-		require.NoError(t, migrations.MigrateTable(t.Context(), db.DB, logs.Slog(), "", "idempotency_outbox", 0, func(schema string) []string {
-			return []string{"create table " + schema + `idempotency_outbox ("offset" int)`}
-		}))
-		outbox, err := migrations.Find(t.Context(), db.DB, logs.Slog(), "", "idempotency_outbox")
+		require.NoError(t, migrations.Outbox.Migrate(t.Context(), tables.PostgreSQL{}, db.DB, tables.Config{}))
+		outbox, err := migrations.Find(t.Context(), db.DB, logs.Slog(), "", migrations.Outbox)
 		require.NoError(t, err)
 		require.Equal(t, store.Tables.Schema, outbox)
 		return strings.TrimSuffix(outbox, ".")
@@ -43,7 +41,7 @@ func TestSearchPath(t *testing.T) {
 		t.Run(name, test)
 	}
 	const odd = `"My, ""o'dd"" Shop"`
-	inPublic := strings.ReplaceAll(strings.Join(migrations.Steps("postgresql", "public."), ""), " concurrently", "")
+	inPublic := strings.ReplaceAll(strings.Join(tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, "public."), ""), " concurrently", "")
 
 	for name, test := range map[string]struct{ before, path, role, appears, want string }{
 		"CreatesTheSchema":       {"", "shop", "none", "shop", "shop"},

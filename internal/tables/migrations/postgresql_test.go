@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -243,13 +244,8 @@ func TestRollingDeployment(t *testing.T) {
 
 // migrateFurther migrates as a later release would, which has more steps.
 func migrateFurther(ctx context.Context, db tablestest.DB, more ...string) error {
-	return migrations.MigrateTable(ctx, db.DB, logs.Slog(), db.Schema, claimTable, migrations.FailuresVersion+len(more), func(schema string) []string {
-		steps := migrations.Steps("postgresql", schema)
-		for _, step := range more {
-			steps = append(steps, fmt.Sprintf("%s;\ncomment on table %s is 'schema version %d'", step, schema+claimTable, len(steps)+1))
-		}
-		return steps
-	})
+	set := tablestest.WithSteps(migrations.Store, more...)
+	return set.Migrate(ctx, tables.PostgreSQL{}, db.DB, tables.Config{Schema: db.Schema, RequireLatest: true})
 }
 
 // addColumn takes a step that needs the table of claims for itself. Claims queue behind it for as long as it waits for its lock.

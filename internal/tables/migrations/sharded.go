@@ -118,15 +118,3 @@ func checkVSchema(ctx context.Context, db *sql.DB, quoted string) (ofClaims vind
 	}
 	return ofClaims, err
 }
-
-// migrateSharded creates the tables with a shard key. They have had only one version.
-func migrateSharded(ctx context.Context, d dialect, db *sql.DB, schema string) error {
-	quoted, err := d.locate(ctx, db, schema)
-	if err != nil {
-		return err
-	}
-	if version, err := d.version(ctx, db, quoted); err != nil || version > 0 {
-		return err
-	}
-	return MigrateMySQL(ctx, db, quoted, Steps("sharded", quoted))
-}

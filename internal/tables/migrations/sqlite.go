@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"fmt"
 	"path/filepath"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -32,29 +31,39 @@ func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (opened tables.
 	return tables.SQLite{}, "main.", file, nil
 }
 
-func (sqlite) locate(context.Context, *sql.DB, string) (string, error) { return "main.", nil }
+func (sqlite) locate(context.Context, *sql.DB, Set, string) (string, error) { return "main.", nil }
 
-func (sqlite) latest() int { return FailuresVersion }
-
-func (sqlite) version(ctx context.Context, db *sql.DB, _ string) (int, error) {
-	return sqliteVersion(ctx, db)
+// version implements [dialect]. The tables of a store that are older than versions have 0.
+func (sqlite) version(ctx context.Context, db queryer, set Set, _ string) (version int, err error) {
+	scan := func(query string, to *int) (exists bool, err error) {
+		err = tables.UntilFree(ctx, func() error { return db.QueryRowContext(ctx, set.query(query, "main.")).Scan(to) })
+		// SQLite reports a missing table with its generic code.
+		if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+			return false, nil
+		}
+		return err == nil, err
+	}
+	if set.isStore() {
+		_, err = scan("select max(version) from main.idempotency_schema", &version)
+		return version, err
+	}
+	if exists, err := scan(set.probe, new(int)); !exists {
+		return 0, err
+	}
+	_, err = scan("select max(version) from {table}_version", &version)
+	return max(version, set.unrecorded()), err
 }
 
-// sqliteVersion returns the version of the tables, or 0 for no tables and for those that are older than versions.
-func sqliteVersion(ctx context.Context, db queryer) (version int, err error) {
-	err = tables.UntilFree(ctx, func() error {
-		return db.QueryRowContext(ctx, "select max(version) from main.idempotency_schema").Scan(&version)
-	})
-	// SQLite reports a missing table with its generic code.
-	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-		return 0, nil
+func (sqlite) record(set Set, _, to int) string {
+	if set.isStore() {
+		return fmt.Sprintf("insert into main.idempotency_schema values (%d)", to)
 	}
-	return version, err
+	return fmt.Sprintf("drop table if exists {table}_version;\ncreate table {table}_version as select %d as version", to)
 }
 
 // migrate implements [dialect].
-func (d sqlite) migrate(ctx context.Context, db *sql.DB, _ string) error {
-	if version, err := sqliteVersion(ctx, db); err != nil || version >= d.latest() {
+func (d sqlite) migrate(ctx context.Context, db *sql.DB, set Set, _ string, steps []step) error {
+	if version, err := d.version(ctx, db, set, "main."); err != nil || version >= latest(steps) {
 		return err
 	}
 	conn, err := db.Conn(ctx)
@@ -66,31 +75,16 @@ func (d sqlite) migrate(ctx context.Context, db *sql.DB, _ string) error {
 	return tables.UntilFree(ctx, func() error {
 		return tables.InTx(ctx, tables.SQLite{}, conn, func() error {
 			// Another instance may have been faster.
-			version, err := sqliteVersion(ctx, conn)
+			version, err := d.version(ctx, conn, set, "main.")
 			if err != nil {
 				return err
 			}
-			for _, step := range Steps("sqlite", "main.")[min(version, d.latest()):] {
+			for _, step := range textsAfter(version, steps, "main.") {
 				if _, err := conn.ExecContext(ctx, step); err != nil {
 					return err
 				}
 			}
 			return nil
-		})
-	})
-}
-
-func (sqlite) migrateParking(ctx context.Context, db *sql.DB, schema string) error {
-	conn, err := db.Conn(ctx)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close() }()
-	// COMMIT waits for readers.
-	return tables.UntilFree(ctx, func() error {
-		return tables.InTx(ctx, tables.SQLite{}, conn, func() error {
-			_, err := conn.ExecContext(ctx, strings.Join(Steps("parking/sqlite", schema), ""))
-			return err
 		})
 	})
 }

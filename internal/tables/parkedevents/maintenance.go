@@ -22,21 +22,21 @@ var (
 
 // Migrate implements [parked.Table].
 func (p *Table) Migrate(ctx context.Context) error {
-	if err := p.exists(ctx); !errors.Is(err, errors.ErrUnsupported) || p.tables.Sharding != nil {
-		return err
+	if p.tables.Sharding != nil {
+		return errShardedParking
 	}
 	return migrations.MigrateParking(ctx, p.tables)
 }
 
 // MigrateIfAllowed is [Table.Migrate] for a service that may not park at all. Such a service must start without the tables, so this
-// only logs its error, unless the config requires the latest tables.
-func (p *Table) MigrateIfAllowed(ctx context.Context, config tables.Config) error {
+// only logs its error, unless the store requires the latest tables.
+func (p *Table) MigrateIfAllowed(ctx context.Context) error {
 	if p.tables.Sharding != nil {
 		return nil
 	}
 	err := p.Migrate(ctx)
-	if err == nil || config.RequireLatest {
-		return tables.Describe("create the tables of parking", err)
+	if err == nil || p.tables.RequireLatest {
+		return tables.Describe("create or update the tables of parking", err)
 	}
 	p.tables.Log(ctx).WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run idempotency migrate as the owner of the other tables",
 		"schema", strings.TrimSuffix(p.tables.Schema, "."), "err", err)

@@ -56,7 +56,6 @@ func recordStart(t *testing.T, server *goldentest.Server, d tables.Dialect, conf
 	t.Helper()
 	server.Answer(goldentest.Answers{
 		"select string_agg":                                  {"set lock_timeout = '1s'"},
-		"select (parse_ident":                                {"shop"},
 		"show vschema vindexes":                              {"shard_key", "xxhash", "xxhash", "", ""},
 		"show vschema vindexes from `shop`.idempotency_call": {"call_key", "xxhash", "xxhash", "", ""},
 		"select identity":                                    {"1", "0", "0", "1", false, 1, 1 << 20},
@@ -77,7 +76,10 @@ func recordStart(t *testing.T, server *goldentest.Server, d tables.Dialect, conf
 	f.Add("Open")(err)
 	if config.ShardKey == nil {
 		server.SetVersion(0)
+		server.Answer(goldentest.Answers{"from main.idempotency_parked,": {goldentest.SQLiteError{Code: 1}}})
 		f.Add("Migrate parking")(migrations.MigrateParking(t.Context(), parts.Tables))
+		server.Answer(goldentest.Answers{"from main.idempotency_parked,": {0}, "where id = 0": {0}})
+		f.Add("Migrate parking again")(migrations.MigrateParking(t.Context(), parts.Tables))
 	}
 	return parts, f
 }

@@ -31,6 +31,11 @@ type MySQLError struct{ Number uint16 }
 
 func (MySQLError) Error() string { return "error of MySQL" }
 
+// SQLiteError has the field by which the library knows errors of SQLite.
+type SQLiteError struct{ Code int }
+
+func (SQLiteError) Error() string { return "error of SQLite" }
+
 // NewServer returns a server that answers the checks of a start, with the tables in schema "shop". If the name of the dialect begins
 // with "vitess", it is vtgate, and with "vitess_sharded" its keyspace has shards.
 func NewServer(t *testing.T, dialect string) *Server {
@@ -61,9 +66,9 @@ const newest = 1000
 // SetVersion sets the version of all tables, or 0 for none. It lasts until a statement creates something.
 func (s *Server) SetVersion(version int) {
 	s.Answer(Answers{
-		"pg_is_in_recovery()": {"shop.", version > 0, version > 0, version, false, false, ""},
-		"max(version)":        {version},
-		"max(substring":       {version},
+		"pg_is_in_recovery()":  {"shop.", version > 0, version > 0, version, false, false, ""},
+		"max(version)":         {version},
+		"select table_comment": {""},
 	})
 }
 

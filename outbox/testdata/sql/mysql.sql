@@ -13,6 +13,9 @@ select @@max_allowed_packet - 2 from `shop`.idempotency_outbox_lease;
 select @@transaction_mode, @@workload, @@enable_system_settings;
 
 -- Migrate
+select 1 from `shop`.idempotency_outbox_lease limit 1;
+
+-- Migrate
 set session lock_wait_timeout = 1;
 
 -- Migrate
@@ -21,14 +24,15 @@ create table `shop`.idempotency_outbox (
 	created_at datetime(6) not null, -- UTC
 	envelope   longblob not null,    -- JSON
 	size       integer as (length(envelope)) stored
-	) engine = InnoDB, row_format = dynamic;
+) engine = InnoDB, row_format = dynamic;
 
 -- Migrate
+-- The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
 create table `shop`.idempotency_outbox_lease (
 	id         integer primary key,
-	message_id bigint not null, -- the first one of the turn
+	message_id bigint not null, -- the first one of the batch
 	held_until datetime(6) not null
-	) engine = InnoDB;
+) engine = InnoDB;
 
 -- Migrate
 insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));

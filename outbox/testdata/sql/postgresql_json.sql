@@ -47,6 +47,7 @@ select set_config(name, '0', true) from pg_settings where name in
 create schema shop;
 
 -- Migrate
+-- This is the same table as that of watermill-sql, which older versions use. Sessions differ in their time zones.
 create table shop.idempotency_outbox (
 	"offset" bigserial,
 	uuid varchar(36) not null,
@@ -55,8 +56,9 @@ create table shop.idempotency_outbox (
 	metadata json,
 	transaction_id xid8 not null,
 	primary key (transaction_id, "offset")
-	);
-	create index on shop.idempotency_outbox ("offset");
+);
+
+create index on shop.idempotency_outbox ("offset");
 
 -- New
 with policy as (

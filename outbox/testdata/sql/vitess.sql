@@ -19,6 +19,9 @@ select @@transaction_isolation;
 show vschema keyspaces;
 
 -- Migrate
+select 1 from `shop`.idempotency_outbox_lease limit 1;
+
+-- Migrate
 set ddl_strategy = 'direct';
 
 -- Migrate
@@ -27,14 +30,15 @@ create table `shop`.idempotency_outbox (
 	created_at datetime(6) not null, -- UTC
 	envelope   longblob not null,    -- JSON
 	size       integer as (length(envelope)) stored
-	) engine = InnoDB, row_format = dynamic;
+) engine = InnoDB, row_format = dynamic;
 
 -- Migrate
+-- The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
 create table `shop`.idempotency_outbox_lease (
 	id         integer primary key,
-	message_id bigint not null, -- the first one of the turn
+	message_id bigint not null, -- the first one of the batch
 	held_until datetime(6) not null
-	) engine = InnoDB;
+) engine = InnoDB;
 
 -- Migrate
 insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));

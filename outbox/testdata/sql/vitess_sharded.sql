@@ -19,23 +19,28 @@ select @@transaction_isolation;
 show vschema keyspaces;
 
 -- Migrate
+select 1 from `shop`.idempotency_outbox_lease limit 1;
+
+-- Migrate
 set ddl_strategy = 'direct';
 
 -- Migrate
+-- A sequence of Vitess fills the ID. With auto_increment, two shards would use the same one, and Forward would delete both messages.
 create table `shop`.idempotency_outbox (
 	id         bigint primary key,
 	shard_key  varbinary(255) not null,
 	created_at datetime(6) not null,
 	envelope   longblob not null,
 	size       integer default (length(envelope))
-	) engine = InnoDB, row_format = dynamic;
+) engine = InnoDB, row_format = dynamic;
 
 -- Migrate
+-- The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
 create table `shop`.idempotency_outbox_lease (
 	id         integer primary key,
-	message_id bigint not null, -- the first one of the turn
+	message_id bigint not null, -- the first one of the batch
 	held_until datetime(6) not null
-	) engine = InnoDB;
+) engine = InnoDB;
 
 -- Migrate
 insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));

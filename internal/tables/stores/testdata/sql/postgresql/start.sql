@@ -183,9 +183,6 @@ select s.system_identifier || '/' || d.oid || '/' || to_regclass($1)::oid
 	from pg_control_system() s, pg_database d where d.datname = current_database();
 
 -- Open
-select coalesce(max(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int), 0) from pg_class c where c.relnamespace = to_regnamespace($1) and c.relname = $2;
-
--- Open
 select to_regclass('pg_dist_partition') is not null;
 
 -- Open
@@ -233,9 +230,6 @@ select version();
 
 -- Open
 select current_setting('transaction_isolation');
-
--- Migrate parking
-select (parse_ident($1))[1];
 
 -- Migrate parking
 -- +goose Up

@@ -101,6 +101,9 @@ explain delete from main.idempotency_produced_message where (subscriber_id, even
 	select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1));
 
 -- Migrate parking
+select count(*) from main.idempotency_parked, main.idempotency_parked_name where id = 0 limit 1;
+
+-- Migrate parking
 -- +goose Up
 
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
@@ -151,3 +154,6 @@ create index if not exists main.idempotency_parked_line on idempotency_parked (l
 create index if not exists main.idempotency_parked_event on idempotency_parked (event_hash);
 create index if not exists main.idempotency_parked_due on idempotency_parked (name, state, due_at);
 create index if not exists main.idempotency_parked_group on idempotency_parked (name, state, error_group, due_at);
+
+-- Migrate parking again
+select max(version) from main.idempotency_parked_version;

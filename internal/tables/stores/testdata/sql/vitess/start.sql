@@ -168,6 +168,9 @@ select event_object_schema from information_schema.triggers where lower(action_s
 	union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''));
 
 -- Migrate parking
+select count(*) from `shop`.idempotency_parked, `shop`.idempotency_parked_name where id = 0 limit 1;
+
+-- Migrate parking
 -- +goose Up
 
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
@@ -218,3 +221,6 @@ create table if not exists `shop`.idempotency_parked (
 	key idempotency_parked_due (name, state, due_at),
 	key idempotency_parked_group (name, state, error_group, due_at)
 ) engine = InnoDB, row_format = dynamic;
+
+-- Migrate parking again
+select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1;

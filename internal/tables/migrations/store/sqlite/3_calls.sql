@@ -12,5 +12,3 @@ create table main.idempotency_call (
 );
 
 create index main.idempotency_call_open on idempotency_call (begun_at) where answer is null;
-
-insert into main.idempotency_schema values (3);

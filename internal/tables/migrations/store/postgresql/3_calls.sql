@@ -14,5 +14,3 @@ create table if not exists {schema}idempotency_call (
 );
 
 create index if not exists idempotency_call_open on {schema}idempotency_call (begun_at) where answer is null;
-
-comment on table {schema}idempotency_claim is 'watermill-idempotency, schema version 3';

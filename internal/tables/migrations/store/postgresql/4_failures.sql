@@ -18,5 +18,3 @@ do $$ declare claimant text; begin
 		select distinct case a.grantee when 0 then 'public' else quote_ident(pg_get_userbyid(a.grantee)) end
 		from pg_class c, aclexplode(c.relacl) a where c.oid = '{schema}idempotency_claim'::regclass and a.privilege_type = 'INSERT'
 	loop execute format('grant select, insert, update, delete on %s to %s', '{schema}idempotency_failure', claimant); end loop; end $$;
-
-comment on table {schema}idempotency_claim is 'watermill-idempotency, schema version 4';

@@ -9,5 +9,3 @@ create index {concurrently}idempotency_claim_age on {schema}idempotency_claim (s
 
 -- Of versions without numbers, whose Purge did not know subscribers.
 drop index {concurrently}if exists {schema}idempotency_claim_claimed_at;
-
-comment on table {schema}idempotency_claim is 'watermill-idempotency, schema version 2';

@@ -3,5 +3,3 @@ create index idempotency_call_unanswered on {schema}idempotency_call (answer(1),
 
 -- The server could prefer this index for its order, and read all calls.
 drop index idempotency_call_open on {schema}idempotency_call;
-
-update {schema}idempotency_schema set version = 5 where version = 4;

@@ -9,5 +9,3 @@ create table if not exists {schema}idempotency_failure (
 	times         integer not null default 1,
 	primary key (subscriber_id, event_id)
 ) engine = InnoDB, row_format = dynamic;
-
-update {schema}idempotency_schema set version = 4 where version = 3;

@@ -3,5 +3,3 @@ create index main.idempotency_claim_age on idempotency_claim (subscriber_id, cla
 
 -- Of versions without numbers, whose Purge did not know subscribers.
 drop index if exists main.idempotency_claim_claimed_at;
-
-insert into main.idempotency_schema values (2);

@@ -9,5 +9,3 @@ create table main.idempotency_failure (
 	times         integer not null default 1,
 	primary key (subscriber_id, event_id)
 );
-
-insert into main.idempotency_schema values (4);

@@ -1,0 +1,124 @@
+// Package migrationtest adds steps to the migrations, as a later release would. That changes the sets of the whole process, so its
+// callers must not be parallel tests.
+package migrationtest
+
+import (
+	"database/sql"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+const (
+	addFirst  = "alter table {table} add column first_note integer"
+	addSecond = "alter table {table} add column second_note integer"
+	broken    = "alter table {table}_missing add column note integer"
+)
+
+// Run updates each set that the driver's database can have.
+func Run(t *testing.T, d dbtest.Driver) {
+	tests := map[string]func(t *testing.T, db *sql.DB, d sqlstore.Dialect){
+		"Store":          func(t *testing.T, db *sql.DB, d sqlstore.Dialect) { Open(t, &migrations.Store, db, d) },
+		"Parking":        func(t *testing.T, db *sql.DB, d sqlstore.Dialect) { Open(t, &migrations.Parking, db, d) },
+		"ParkingMigrate": testParkingMigrate,
+		"NewDatabase":    testNewDatabase,
+	}
+	if !d.Is("SQLite") {
+		tests["Outboxes"] = func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) {
+			Outbox(t, db, "idempotency_outbox")
+			Outbox(t, db, "idempotency_billing_outbox", outbox.WithName("billing"))
+		}
+	}
+	if d.Is("MySQL") {
+		tests["Sharded"] = func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) { Sharded(t, db) }
+	}
+	for name, test := range tests {
+		t.Run(name+"/"+d.Name, func(t *testing.T) {
+			db, _ := d.Empty(t, 4)
+			test(t, db, d.Dialect)
+		})
+	}
+}
+
+// Open updates a set with [sqlstore.Open].
+func Open(t *testing.T, set *migrations.Set, db *sql.DB, d sqlstore.Dialect, opts ...sqlstore.Option) {
+	open := func(more ...sqlstore.Option) error {
+		return dbtest.ErrorOf(sqlstore.Open(t.Context(), db, d, append(more, opts...)...))
+	}
+	update(t, set, db, set.Table, func() error { return open() }, func() error { return open(sqlstore.RequireLatest()) })
+}
+
+// Sharded updates the tables of a store with a shard key.
+func Sharded(t *testing.T, db *sql.DB) {
+	Open(t, &migrations.Store, db, sqlstore.MySQL(), sqlstore.WithShardKey(func(*message.Message) string { return "1" }))
+}
+
+// Outbox updates the table of an outbox.
+func Outbox(t *testing.T, db *sql.DB, table string, opts ...outbox.Option) {
+	update(t, &migrations.Outbox, db, table, func() error { return outbox.Migrate(t.Context(), db, opts...) }, nil)
+	require.NoError(t, dbtest.ErrorOf(outbox.New(t.Context(), db, opts...)))
+}
+
+func testParkingMigrate(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
+	require.NoError(t, sqlstore.Migrate(t.Context(), db, d))
+	migrate := func(opts ...sqlstore.Option) func() error {
+		store, err := sqlstore.New(t.Context(), db, d, opts...)
+		require.NoError(t, err)
+		return func() error { return parking.Migrate(t.Context(), store) }
+	}
+
+	update(t, &migrations.Parking, db, "idempotency_parked", migrate(), migrate(sqlstore.RequireLatest()))
+
+	if d != sqlstore.PostgreSQL() {
+		require.Less(t, dbtest.SelectInt(t, db, "select max(version) from idempotency_schema"), 100, "older releases read this as the version of the store")
+	}
+}
+
+func testNewDatabase(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
+	open := func() error { return dbtest.ErrorOf(sqlstore.Open(t.Context(), db, d, sqlstore.RequireLatest())) }
+
+	require.NoError(t, withSteps(&migrations.Parking, open, addFirst))
+
+	require.Zero(t, dbtest.SelectInt(t, db, "select count(first_note) from idempotency_parked"))
+	require.NoError(t, withSteps(&migrations.Parking, open, broken), "the step was taken again")
+}
+
+// update creates the tables of this release, and takes them through two later ones. strict is migrate with RequireLatest, or nil.
+func update(t *testing.T, set *migrations.Set, db *sql.DB, table string, migrate, strict func() error) {
+	log := logtest.Default()
+	complaints := func() int { return len(log.With("tables were not updated", table)) }
+	before := complaints()
+	require.NoError(t, migrate())
+
+	require.NoError(t, withSteps(set, migrate, broken), "the old tables still work")
+	require.Equal(t, before+1, complaints())
+	if strict != nil {
+		require.ErrorContains(t, withSteps(set, strict, broken), table+"_missing")
+	}
+
+	require.NoError(t, withSteps(set, migrate, addFirst))
+	require.Zero(t, dbtest.SelectInt(t, db, "select count(first_note) from "+table))
+
+	// The tables have taken the step at this place, so it must not run again.
+	require.NoError(t, withSteps(set, migrate, broken, addSecond))
+	require.Zero(t, dbtest.SelectInt(t, db, "select count(second_note) from "+table))
+
+	require.NoError(t, migrate(), "this release starts on the newer tables")
+	require.NoError(t, withSteps(set, migrate, broken, broken))
+	require.Equal(t, before+1, complaints())
+}
+
+func withSteps(set *migrations.Set, migrate func() error, statements ...string) error {
+	defer func(released migrations.Set) { *set = released }(*set)
+	*set = tablestest.WithSteps(*set, statements...)
+	return migrate()
+}

@@ -1,0 +1,12 @@
+-- This is the same table as that of watermill-sql, which older versions use. Sessions differ in their time zones.
+create table {table} (
+	"offset" bigserial,
+	uuid varchar(36) not null,
+	created_at timestamp not null default timezone('UTC', now()),
+	payload bytea,
+	metadata json,
+	transaction_id xid8 not null,
+	primary key (transaction_id, "offset")
+);
+
+create index on {table} ("offset");

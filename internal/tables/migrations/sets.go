@@ -1,0 +1,131 @@
+package migrations
+
+import (
+	"cmp"
+	"embed"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+//go:embed store parking outbox
+var files embed.FS
+
+// Set is a group of tables that change together, and have one version.
+type Set struct {
+	// Files has the steps, in NAME/DIALECT/VERSION_SUBJECT.sql.
+	Files fs.FS
+	Name  string
+	// Table is the main table, which steps may call {table}.
+	Table string
+	// IsSharded chooses the steps in the folder "sharded" instead of those of MySQL.
+	IsSharded bool
+
+	// oldest is the first version that works. The code runs on all later ones, including those that it does not know yet.
+	oldest int
+	// probe is a query that returns a row once the first step is complete, which makes version 1. The store has none, because its
+	// first step records a version.
+	probe string
+}
+
+// These are all sets. A named outbox has another Table.
+var (
+	Store   = Set{Files: files, Name: "store", Table: claimTable, oldest: 3}
+	Parking = Set{
+		Files: files, Name: "parking", Table: "idempotency_parked", oldest: 1,
+		probe: "select count(*) from {table}, {table}_name where id = 0 limit 1",
+	}
+	Outbox = Set{Files: files, Name: "outbox", Table: "idempotency_outbox", oldest: 1, probe: "select 1 from {table}_lease limit 1"}
+)
+
+// step is a file of a set. Its texts still have the mark {schema}.
+type step struct {
+	version int
+	// text changes tables that are in use. onEmpty is the same for new tables, whose indexes can be built in a transaction.
+	text, onEmpty string
+}
+
+// Steps returns the SQL that [Set.Migrate] executes, for other tools. quoted is "", or a quoted schema with a dot.
+func (s Set) Steps(kind tables.Dialect, quoted string) ([]string, error) {
+	steps, err := s.read(kind)
+	return textsAfter(0, steps, quoted), err
+}
+
+// read returns the steps in order. It ends each but the first with the statement that records its version, so that no file can
+// forget that.
+func (s Set) read(kind tables.Dialect) ([]step, error) {
+	folder := path.Join(s.Name, tables.Choose(kind, "postgresql", "mysql", "sqlite"))
+	if s.IsSharded {
+		folder = path.Join(s.Name, "sharded")
+	}
+	entries, err := fs.ReadDir(s.Files, folder)
+	if err != nil {
+		return nil, err
+	}
+	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return cmp.Compare(versionOf(a), versionOf(b)) })
+	var steps []step
+	var previous int
+	for _, entry := range entries {
+		name, next := path.Join(folder, entry.Name()), step{version: versionOf(entry)}
+		if next.version <= previous {
+			return nil, fmt.Errorf("migration %s has no version of its own; begin its name with the next number", name)
+		}
+		content, err := fs.ReadFile(s.Files, name)
+		if err != nil {
+			return nil, err
+		}
+		text := string(content)
+		if previous > 0 {
+			text += "\n" + dialectOf(kind, nil).record(s, previous, next.version) + ";\n"
+		}
+		if next.text, err = s.marks("concurrently ").Fill(text); err != nil {
+			return nil, fmt.Errorf("migration %s: %w", name, err)
+		}
+		next.onEmpty = s.marks("").Expand(text)
+		steps, previous = append(steps, next), next.version
+	}
+	return steps, nil
+}
+
+func (s Set) marks(concurrently string) tables.Marks {
+	return tables.Marks{"table": "{schema}" + s.Table, "concurrently": concurrently}
+}
+
+// query returns a statement on the tables in a quoted schema.
+func (s Set) query(text, quoted string) string { return tables.In(quoted)(s.marks("").Expand(text)) }
+
+// isStore reports whether this is the set that has its version in idempotency_schema on MySQL and SQLite. No other set may use
+// that table, because older releases take its highest row for the version of the store.
+func (s Set) isStore() bool { return s.Table == claimTable }
+
+// unrecorded returns the version of tables that exist, but have not recorded one.
+func (s Set) unrecorded() int {
+	if s.isStore() {
+		return 0
+	}
+	return 1
+}
+
+// versionOf returns the number at the start of a file's name, or 0.
+func versionOf(file fs.DirEntry) int {
+	number, _, _ := strings.Cut(file.Name(), "_")
+	version, _ := strconv.Atoi(number)
+	return version
+}
+
+// textsAfter returns the SQL of the steps that tables of a version lack.
+func textsAfter(version int, steps []step, quoted string) (texts []string) {
+	for _, s := range steps {
+		if s.version > version {
+			texts = append(texts, tables.In(quoted)(s.text))
+		}
+	}
+	return texts
+}
+
+func latest(steps []step) int { return steps[len(steps)-1].version }

@@ -1,0 +1,59 @@
+package migrations
+
+import (
+	"testing"
+	"testing/fstest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+func TestEachFolderHasEachStep(t *testing.T) {
+	t.Parallel()
+	for _, set := range []Set{Store, Parking, Outbox} {
+		newest := func(kind tables.Dialect, isSharded bool) int {
+			set.IsSharded = isSharded
+			steps, err := set.read(kind)
+			require.NoError(t, err)
+			if set.isStore() {
+				require.Contains(t, features, latest(steps), "say what is off without the step")
+				return max(latest(steps), openCallsVersion)
+			}
+			return latest(steps)
+		}
+
+		want := newest(tables.PostgreSQL{}, false)
+
+		require.Equal(t, want, newest(tables.MySQL{}, false), "%s/mysql", set.Name)
+		if set.Name != Outbox.Name {
+			require.Equal(t, want, newest(tables.SQLite{}, false), "%s/sqlite", set.Name)
+		}
+		if set.Name != Parking.Name {
+			require.Equal(t, want, newest(tables.MySQL{}, true), "%s/sharded", set.Name)
+		}
+	}
+}
+
+func TestWrongStepsAreErrors(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]string{
+		"notes.sql":    "notes.sql has no version",
+		"1_twice.sql":  "has no version of its own",
+		"2_broken.sql": "2_broken.sql: unknown mark {parked}",
+	} {
+		set := Parking
+		set.Files = fstest.MapFS{"parking/mysql/1_tables.sql": {}, "parking/mysql/" + name: {Data: []byte("drop table {parked};")}}
+
+		_, err := set.Steps(tables.MySQL{}, "")
+
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestUnquote(t *testing.T) {
+	t.Parallel()
+	for quoted, name := range map[string]string{"shop.": "shop", `"a""b.".`: `a"b.`, "`a``\"\"`.": "a`\"\""} {
+		require.Equal(t, name, unquote(quoted))
+	}
+}
