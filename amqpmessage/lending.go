@@ -5,14 +5,6 @@ import (
 	"sync"
 )
 
-// These context keys find [slot.need]. Their types are unnamed, because neither module imports the other.
-type (
-	// slotKey is for package shards.
-	slotKey = struct{ IdempotencySlot bool }
-	// batchSlotKey is for batches. Their loans are not counted, because further messages would only wait for the same database.
-	batchSlotKey = struct{ IdempotencyBatchSlot bool }
-)
-
 // lendersPerSlot bounds the messages that have lent their slot, for each one that handlers get at once.
 const lendersPerSlot = 100
 
@@ -34,8 +26,10 @@ type slot struct {
 
 // offer returns a context in which the middleware finds the slot.
 func (s *slot) offer(ctx context.Context) context.Context {
-	ctx = context.WithValue(ctx, slotKey{}, func(isNeeded bool) { s.need(isNeeded, 1) })
-	return context.WithValue(ctx, batchSlotKey{}, func(isNeeded bool) { s.need(isNeeded, 0) })
+	counting := func(loans int64) slotFunc { return func(isNeeded bool) { s.need(isNeeded, loans) } }
+	ctx = context.WithValue(ctx, slotKey{}, counting(1))
+	// The loans of batches are not counted, because further messages would only wait for the same database.
+	return context.WithValue(ctx, batchSlotKey{}, counting(0))
 }
 
 // need lends the slot, or waits to get it back.

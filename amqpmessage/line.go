@@ -6,9 +6,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// lineKey finds a [turn]. The type is unnamed, because this module and the middleware's do not import each other.
-type lineKey = struct{ IdempotencyLine bool }
-
 // place is the position of a message in the line of its ordering key. The message is delivered when all earlier ones have finished,
 // unless an ordered batch handler invites it before. The middleware keeps the order then.
 type place struct {
@@ -62,7 +59,7 @@ func (p *place) finish() {
 	close(p.finished)
 }
 
-// turn is one delivery of a message. The middleware calls its exported methods, and documents them as inbound.Line.
+// turn is one delivery of a message. The middleware sees it as an [orderedLine].
 type turn struct {
 	*place
 	msg         *message.Message
@@ -70,16 +67,16 @@ type turn struct {
 	isPostponed atomic.Bool
 }
 
-// Token implements inbound.Line.
+// Token implements [orderedLine].
 func (t *turn) Token() any { return t.token }
 
-// Length implements inbound.Line.
+// Length implements [orderedLine].
 func (t *turn) Length() int { return int(t.length.Load()) }
 
-// Postpone implements inbound.Line.
+// Postpone implements [orderedLine].
 func (t *turn) Postpone() { t.isPostponed.Store(true) }
 
-// Invite implements inbound.Line.
+// Invite implements [orderedLine].
 func (t *turn) Invite(msg *message.Message, token any) {
 	if msg != t.msg || t.hasFailed.Load() {
 		return

@@ -29,10 +29,6 @@ const (
 	stalled = 5 * time.Second
 )
 
-// keepKey is the context key of a func(). The idempotency middleware calls it before it nacks a healthy message, so that
-// NoRequeueOnNack does not drop that. The type is unnamed, because neither module imports the other.
-type keepKey = struct{ IdempotencyKeep bool }
-
 // subscription gives the messages of a queue to a handler.
 type subscription struct {
 	*Subscriber
@@ -159,7 +155,8 @@ func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.De
 	t.msg = msg.Copy()
 	t.msg.Payload = bytes.Clone(msg.Payload)
 	var isKept atomic.Bool
-	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, t), keepKey{}, func() { isKept.Store(true) }), c, t.msg)
+	var keep keepFunc = func() { isKept.Store(true) }
+	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, t), keepKey{}, keep), c, t.msg)
 	if !acked && (!s.config.Consume.NoRequeueOnNack || isKept.Load() || t.isPostponed.Load()) {
 		return false
 	}

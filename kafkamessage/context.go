@@ -20,18 +20,6 @@ type eventContext struct {
 // eventKey finds the event as Kafka delivered it.
 type eventKey struct{}
 
-// positionKey finds the metadata that the middleware adds to a message that fails. It is a string, because neither module imports
-// the other.
-const positionKey = "idempotency.position"
-
-// Package parking uses these context keys, whose types are unnamed for the same reason.
-type (
-	// sampleKey finds a context key of watermill-kafka, from which package parking derives the others.
-	sampleKey = struct{ IdempotencyKafka bool }
-	// capacityKey finds a function in the context of Subscribe, which lets retries share the number of events at once.
-	capacityKey = struct{ IdempotencyCapacity bool }
-)
-
 // Value implements [context.Context].
 func (c *eventContext) Value(key any) any {
 	switch key {
@@ -51,7 +39,7 @@ func (c *eventContext) Value(key any) any {
 		return c.turn
 	case slotKey{}:
 		return c.slot.need
-	case sampleKey{}:
+	case kafkaKey{}:
 		return keyKey
 	}
 	return c.Context.Value(key)

@@ -5,9 +5,6 @@ import (
 	"sync"
 )
 
-// slotKey finds [slot.need] for batches and for package shards. The type is unnamed, because neither module imports the other.
-type slotKey = struct{ IdempotencySlot bool }
-
 // lendersPerSlot bounds the messages that have lent their slot, for each one that handlers get at once.
 const lendersPerSlot = 100
 

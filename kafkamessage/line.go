@@ -6,9 +6,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// lineKey finds a [turn]. The type is unnamed, because this module and the middleware's do not import each other.
-type lineKey = struct{ IdempotencyLine bool }
-
 // line has the unfinished events of one ordering key. Only the first may start, unless an ordered batch handler invites others. The
 // middleware keeps the order then.
 type line struct {
@@ -38,7 +35,7 @@ func (l *line) remove(e *event) {
 	l.length--
 }
 
-// turn is one delivery of an event. The middleware calls its exported methods, and documents them as inbound.Line.
+// turn is one delivery of an event. The middleware sees it as an [orderedLine].
 type turn struct {
 	partition   *partition
 	line        *line
@@ -50,20 +47,20 @@ type turn struct {
 	invitation any
 }
 
-// Token implements inbound.Line.
+// Token implements [orderedLine].
 func (t *turn) Token() any { return t.token }
 
-// Postpone implements inbound.Line.
+// Postpone implements [orderedLine].
 func (t *turn) Postpone() { t.isPostponed.Store(true) }
 
-// Length implements inbound.Line.
+// Length implements [orderedLine].
 func (t *turn) Length() int {
 	t.partition.mu.Lock()
 	defer t.partition.mu.Unlock()
 	return t.line.length
 }
 
-// Invite implements inbound.Line.
+// Invite implements [orderedLine].
 func (t *turn) Invite(msg *message.Message, token any) {
 	t.partition.mu.Lock()
 	defer t.partition.mu.Unlock()

@@ -182,7 +182,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	if s.closing.Err() != nil {
 		return nil, errors.New("kafkamessage: the subscriber is closed; make a new one")
 	}
-	if announce, ok := ctx.Value(capacityKey{}).(func(message.Subscriber, int)); ok && s.n > 1 {
+	if announce, ok := ctx.Value(capacityKey{}).(capacityFunc); ok && s.n > 1 {
 		announce(s, s.n)
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
@@ -37,8 +35,8 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 	}
 	failed := make([]failure, len(events))
 	for i, e := range events {
-		failed[i] = failure{e, callIn(e.Error), parked.GroupOf(e.Error)}
-		failed[i].Error = forOperators(e.Error)
+		failed[i] = failure{e, fault.CallIn(e.Error), parked.GroupOf(e.Error)}
+		failed[i].Error = fault.ForOperators(e.Error)
 	}
 	return failed, true, err
 }
@@ -138,20 +136,4 @@ func (g failureGroup) seenWith(token string) []failure {
 		return nil
 	}
 	return seen
-}
-
-// forOperators removes advice for programmers from an error.
-func forOperators(text string) string {
-	return strings.ReplaceAll(text, idempotency.ErrUncertain.Error(), "the call may have been executed")
-}
-
-// callPattern parses stored errors, so the wording of [idempotency.Call] is a stored format.
-var callPattern = regexp.MustCompile(`call ("(?:[^"\\]|\\.)*/(?:[^"\\]|\\.)*"): `)
-
-// callIn returns the ID of the call that an error seems to name, or "". A handler's own words come first, so the last match counts.
-func callIn(text string) (id string) {
-	for _, match := range callPattern.FindAllStringSubmatch(text, -1) {
-		id, _ = strconv.Unquote(match[1])
-	}
-	return id
 }

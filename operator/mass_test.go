@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -82,7 +83,7 @@ func TestRetryAll(t *testing.T) {
 func TestRetryAllLeavesOutHalfCommittedEvents(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	require.NoError(t, s.park(t.Context(), "half", parked.Failure{State: parked.Stuck, Error: parked.HalfDone, DespiteClaim: true}))
+	require.NoError(t, s.park(t.Context(), "half", parked.Failure{State: parked.Stuck, Error: fault.HalfDoneText, DespiteClaim: true}))
 
 	s.refuses(t, "half-committed", "retry-all", "billing")
 }

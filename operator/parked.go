@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -146,7 +146,7 @@ type parkedGroup struct {
 }
 
 func newParkedGroup(g parking.Group) parkedGroup {
-	g.Error = forOperators(g.Error)
+	g.Error = fault.ForOperators(g.Error)
 	return parkedGroup{Group: g}
 }
 
@@ -163,16 +163,13 @@ func findParkedGroup(ctx context.Context, s Store, table *parking.Table, subscri
 	g := newParkedGroup(groups[i])
 	g.Errors, err = innerTable(s).Errors(ctx, g.Token, perPage)
 	for i, e := range g.Errors.Commonest {
-		g.Errors.Commonest[i].Error = cmp.Or(forOperators(e.Error), "No error yet")
+		g.Errors.Commonest[i].Error = cmp.Or(fault.ForOperators(e.Error), "No error yet")
 	}
 	return &g, err
 }
 
 // IsConflict reports whether the events were refused because others have their IDs.
-func (g parkedGroup) IsConflict() bool { return isConflict(g.Error) }
-
-// isConflict is false for the error of a handler that adds its own words to the conflict of another event.
-func isConflict(text string) bool { return strings.HasPrefix(text, idempotency.ErrConflict.Error()) }
+func (g parkedGroup) IsConflict() bool { return fault.IsConflict(g.Error) }
 
 var waitsFor = map[parking.State]string{
 	parking.Stuck:       "waiting for you",
@@ -213,7 +210,7 @@ func listParked(ctx context.Context, table *parking.Table, q parking.Query) ([]p
 	events, err := table.List(ctx, q)
 	list := make([]parkedEvent, len(events))
 	for i, e := range events {
-		e.Error = forOperators(e.Error)
+		e.Error = fault.ForOperators(e.Error)
 		list[i].Event = e
 	}
 	return list, err
@@ -258,7 +255,7 @@ func (e parkedEvent) IsStuck() bool { return e.State == parking.Stuck }
 func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
 
 // IsConflict reports whether the event was refused because another one has its ID.
-func (e parkedEvent) IsConflict() bool { return e.IsAside && isConflict(e.Error) }
+func (e parkedEvent) IsConflict() bool { return e.IsAside && fault.IsConflict(e.Error) }
 
 func (e parkedEvent) isOf(subscriber string) bool {
 	return e.Name == subscriber || e.SubscriberID == subscriber
@@ -279,7 +276,7 @@ func (e parkedEvent) Advice() string {
 		return "This event is parked because another service is unavailable. It is retried until that service is back."
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
-	case strings.Contains(e.Error, parked.HalfDone):
+	case fault.IsHalfDone(e.Error):
 		return "The handler committed the claim and only a part of its work for this event, so a retry would skip it. " +
 			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
 	case e.Call != "":

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -140,7 +141,7 @@ func (f *found) readParked(ctx context.Context, q parking.Query) {
 		f.Parked, err = listParked(ctx, table, q)
 		for i := 0; i < len(f.Parked) && err == nil; i++ {
 			e := &f.Parked[i]
-			e.Call, err = f.confirmCall(ctx, callIn(e.Error)), e.readDetails(ctx, table, f.payloadBytes)
+			e.Call, err = f.confirmCall(ctx, fault.CallIn(e.Error)), e.readDetails(ctx, table, f.payloadBytes)
 		}
 		return err
 	})

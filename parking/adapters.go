@@ -6,20 +6,11 @@ import (
 	"reflect"
 	"strings"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
-// This file has all that the package knows of other subscribers. It imports none, so that a service compiles only its own.
-
-// Packages kafkamessage and amqpmessage use these context keys, whose types are unnamed for that reason.
-type (
-	// orderKey finds the string by which the subscriber keeps a message in order.
-	orderKey = struct{ IdempotencyOrder bool }
-	// kafkaKey finds one of the context keys of watermill-kafka.
-	kafkaKey = struct{ IdempotencyKafka bool }
-	// capacityKey finds a func(owner message.Subscriber, n int) in the context of Subscribe. A subscriber calls it there if it delivers n
-	// messages at once. Subscriptions with equal owners share those.
-	capacityKey = struct{ IdempotencyCapacity bool }
-)
+// This file has all that the package knows of Watermill's subscribers. It imports none, so that a service compiles only its own.
 
 // These are the values of the context keys of watermill-kafka, whose type is not exported.
 const (
@@ -60,7 +51,7 @@ func kafkaRecordOf(ctx context.Context) *kafkaRecord {
 
 // kafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
 func kafkaKeyType(ctx context.Context) reflect.Type {
-	if keyType := reflect.TypeOf(ctx.Value(kafkaKey{})); isKafkaKey(keyType) {
+	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); isKafkaKey(keyType) {
 		return keyType
 	}
 	current := reflect.ValueOf(ctx)

@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -47,8 +48,8 @@ func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
 	// Only the outermost subscriber counts, because it may subscribe several times to another.
 	var once sync.Once
-	announce := func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) }
-	received, err := inner.Subscribe(context.WithValue(ctx, capacityKey{}, announce), s.topic)
+	var announce contract.CapacityFunc = func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) }
+	received, err := inner.Subscribe(context.WithValue(ctx, contract.CapacityKey{}, announce), s.topic)
 	announce(nil, 0)
 	if err != nil {
 		s.share.leave()
@@ -116,7 +117,7 @@ func (s *subscription) keyOf(msg *message.Message, record *kafkaRecord) string {
 		}()
 		return s.key(msg)
 	}
-	if key, ok := msg.Context().Value(orderKey{}).(string); ok {
+	if key, ok := msg.Context().Value(contract.OrderKey{}).(string); ok {
 		return key
 	}
 	if record != nil {

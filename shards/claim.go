@@ -5,19 +5,16 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
 // slowClaim is how long a claim keeps its slot. A healthy database answers sooner.
 const slowClaim = time.Second
 
-// slotKey finds a func(isNeeded bool) in the messages of kafkamessage.Parallel and amqpmessage.ParallelByKey. With false, the
-// subscriber gives the message's slot to another one. With true, the function waits until the message has a slot or is recalled.
-type slotKey = struct{ IdempotencySlot bool }
-
 // Claim implements [idempotency.Store]. If the claim fails or takes a second, a parallel subscriber may run another message in the
 // meantime.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
-	needSlot, hasSlots := ctx.Value(slotKey{}).(func(bool))
+	needSlot, hasSlots := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
 	// A nested handler must keep the slot, because the messages that would take it may wait for its caller's locks.
 	if _, err := idempotency.TxFromContext[any](ctx); err == nil || !hasSlots {
 		needSlot, hasSlots = func(bool) {}, false

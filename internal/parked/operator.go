@@ -10,9 +10,6 @@ import (
 // DiscardedPrefix begins the topic in the claim of a discarded event. Older releases show it as it is.
 const DiscardedPrefix = "(discarded) "
 
-// HalfDone is in the error of an event whose handler failed after it had committed. A retry would skip it as a duplicate.
-const HalfDone = "the handler committed part of its work"
-
 // Operator is the part of a [Table] for people. Package parking documents the methods and types that it exports.
 type Operator interface {
 	Stats(ctx context.Context) ([]Stats, error)

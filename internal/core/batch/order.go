@@ -14,6 +14,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
@@ -55,7 +56,7 @@ func Leave(ctx context.Context) {
 
 // place is the position of a delivery among those of its ordering key. A nil place is always the first.
 type place struct {
-	line    inbound.Line
+	line    contract.OrderedLine
 	arrival *inbound.Arrival
 	// earlier is nil unless the event was invited.
 	earlier, own *link

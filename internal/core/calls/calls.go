@@ -18,7 +18,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Errors of calls contain `call %q`. That wording is a stored format, because package operator finds it in saved failures.
 var (
 	// ErrMakeCall ends a run of the handler that has asked for a new call.
 	ErrMakeCall     = errors.New("return this error; the middleware makes the call and runs the handler again")
@@ -143,7 +142,7 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	case hasFailed:
 		return nil, nil
 	case saved != nil && !isSame:
-		return nil, fmt.Errorf("call %q: %w", next.ID, errOtherRequest)
+		return nil, fault.OfCall(next.ID, errOtherRequest)
 	}
 	switch {
 	case !c.isSuspect(next):
@@ -151,7 +150,7 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	case c.run < limits.MaxSuspectRuns:
 		c.mustAskAgain = true
 	default:
-		return nil, fmt.Errorf("call %q: %w", next.ID, errNewKey)
+		return nil, fault.OfCall(next.ID, errNewKey)
 	}
 	return nil, ErrMakeCall
 }
@@ -176,7 +175,7 @@ func (c *Calls) isSuspect(next *Pending) bool {
 func (c *Calls) Check() error {
 	for id, saved := range c.answers {
 		if saved.run != c.run {
-			return fmt.Errorf("call %q: %w", id, errUnused)
+			return fault.OfCall(id, errUnused)
 		}
 	}
 	return nil
@@ -189,7 +188,7 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	defer func() {
 		c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
 		if c.mustAskAgain = err == nil; err != nil {
-			err = fmt.Errorf("call %q: %w", call.ID, err)
+			err = fault.OfCall(call.ID, err)
 		}
 	}()
 	if c.Ledger == nil {
@@ -264,7 +263,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 			return record, err
 		}
 		if n == 3 {
-			c.Waiter.WaitFor(fault.AnotherSystem, fmt.Errorf("call %q: another delivery is making it, or has died meanwhile", call.ID))
+			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("another delivery is making it, or has died meanwhile")))
 		}
 		if !wait.Backoff(ctx, limits.FirstHandlerPause, min(n, 3)) {
 			return nil, ctx.Err()

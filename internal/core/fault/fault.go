@@ -47,10 +47,8 @@ var (
 	ErrMissingKey    = errors.New("event ID is missing")
 	ErrInvalidKey    = errors.New("event ID is invalid")
 	ErrShardKey      = errors.New("shard key is missing or invalid")
-	ErrConflict      = errors.New("event ID reused with different content")
 	ErrTooOld        = errors.New("event is older than the replay horizon")
 	ErrUnpublishable = errors.New("produced messages cannot be published")
-	ErrUncertain     = errors.New("the call may have been executed; look it up and settle it with AnswerCall or ForgetCall")
 	ErrSetup         = errors.New("wrong setup")
 	ErrNoTx          = errors.New("no transaction in context")
 	ErrTxEnded       = errors.New("transaction has ended")
@@ -59,9 +57,6 @@ var (
 	ErrPermanent     = errors.New("no retry can help")
 	ErrNotExecuted   = errors.New("the call was not executed")
 )
-
-// ErrHalfDone means that a handler failed after it had committed its claim.
-var ErrHalfDone = Refusal("the handler committed part of its work and then failed; repair its writes before a replay")
 
 // ErrRepeated is the cause of a rollback that keeps the writes of a failed run from being committed with those of the next one.
 var ErrRepeated = errors.New("the handler failed and ran again in one transaction; use Install, or put middleware.Retry outside of this middleware")

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -88,7 +89,7 @@ func (p *Table) act(ctx context.Context, s parked.Selection, do func(c choice) (
 // choose returns the events of a token or a name.
 func (p *Table) choose(ctx context.Context, s parked.Selection) (c choice, err error) {
 	name, revision := s.Name, int64(math.MaxInt64)
-	condition, arg := "not (despite_claim and {inBytes error})", any([]byte(parked.HalfDone))
+	condition, arg := "not (despite_claim and {inBytes error})", any([]byte(fault.HalfDoneText))
 	if s.Token != "" {
 		condition = "error_group = ?"
 		if name, revision, arg, err = parseToken(s.Token); err != nil {

@@ -1,0 +1,31 @@
+package kafkamessage
+
+import "github.com/ThreeDotsLabs/watermill/message"
+
+// This file has what the package and the middleware agree on. Their modules do not import each other, so it repeats the declarations of
+// the middleware's package internal/contract, which explains them. Never change one.
+
+const positionKey = "idempotency.position"
+
+type (
+	slotKey     = struct{ IdempotencySlot bool }
+	lineKey     = struct{ IdempotencyLine bool }
+	kafkaKey    = struct{ IdempotencyKafka bool }
+	capacityKey = struct{ IdempotencyCapacity bool }
+
+	slotFunc     = func(isNeeded bool)
+	capacityFunc = func(owner message.Subscriber, n int)
+	orderedLine  = interface {
+		Invite(msg *message.Message, token any)
+		Token() any
+		Postpone()
+		Length() int
+	}
+	revocation = interface{ Revoked() bool }
+)
+
+var (
+	_ orderedLine = (*turn)(nil)
+	_ revocation  = revokedError{}
+	_ slotFunc    = new(slot).need
+)
