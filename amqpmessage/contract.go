@@ -28,7 +28,7 @@ type (
 	}
 )
 
-var _ orderedLine = (*turn)(nil)
+var _ orderedLine = (*handover)(nil)
 
 // announceCapacity lets retries share the n messages that the handlers of all subscriptions with this owner get at once.
 func announceCapacity(ctx context.Context, owner message.Subscriber, n int) {

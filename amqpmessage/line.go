@@ -32,16 +32,16 @@ func newPlace(earlier *place) *place {
 	return p
 }
 
-// awaitTurn waits until the message may be delivered.
-func (p *place) awaitTurn() *turn {
-	t := &turn{place: p}
+// awaitHandover waits until the message may be delivered.
+func (p *place) awaitHandover() *handover {
+	h := &handover{place: p}
 	if p.earlier != nil {
 		select {
-		case t.token = <-p.earlier.invitation:
+		case h.token = <-p.earlier.invitation:
 		case <-p.earlier.finished:
 		}
 	}
-	return t
+	return h
 }
 
 // awaitEarlier waits until all earlier messages have finished.
@@ -59,8 +59,8 @@ func (p *place) finish() {
 	close(p.finished)
 }
 
-// turn is one delivery of a message. The middleware sees it as an [orderedLine].
-type turn struct {
+// handover is one delivery of a message. The middleware sees it as an [orderedLine].
+type handover struct {
 	*place
 	msg         *message.Message
 	token       any
@@ -68,22 +68,22 @@ type turn struct {
 }
 
 // Token implements [orderedLine].
-func (t *turn) Token() any { return t.token }
+func (h *handover) Token() any { return h.token }
 
 // Length implements [orderedLine].
-func (t *turn) Length() int { return int(t.length.Load()) }
+func (h *handover) Length() int { return int(h.length.Load()) }
 
 // Postpone implements [orderedLine].
-func (t *turn) Postpone() { t.isPostponed.Store(true) }
+func (h *handover) Postpone() { h.isPostponed.Store(true) }
 
 // Invite implements [orderedLine].
-func (t *turn) Invite(msg *message.Message, token any) {
-	if msg != t.msg || t.hasFailed.Load() {
+func (h *handover) Invite(msg *message.Message, token any) {
+	if msg != h.msg || h.hasFailed.Load() {
 		return
 	}
-	// If the token of an earlier turn is still there, the middleware postpones the next message once more.
+	// If the token of an earlier handover is still there, the middleware postpones the next message once more.
 	select {
-	case t.invitation <- token:
+	case h.invitation <- token:
 	default:
 	}
 }

@@ -127,8 +127,8 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 // handle gives the message to the handler until it acks. Returning it to the queue would let later messages overtake it. After the
 // channel has closed, RabbitMQ redelivers the message.
 func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, p *place) {
-	for t := p.awaitTurn(); ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg, t); t = p.awaitTurn() {
-		if !t.isPostponed.Load() {
+	for h := p.awaitHandover(); ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg, h); h = p.awaitHandover() {
+		if !h.isPostponed.Load() {
 			p.hasFailed.Store(true)
 			p.awaitEarlier()
 			pause(ctx, resendPause)
@@ -138,13 +138,13 @@ func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091
 
 // try reports whether RabbitMQ has the answer of the handler. Messages that may be to blame for a crash run one at a time, in
 // random order. Half of the other keys go on before the next crash.
-func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, t *turn) bool {
+func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, h *handover) bool {
 	if failures(delivery) >= suspicious {
 		c.logSuspects.Do(func() {
 			s.logger.Info("Messages with several failed deliveries run one at a time, because one may have crashed the service; "+
 				"the usual speed returns after them", s.fields)
 		})
-		t.awaitEarlier()
+		h.awaitEarlier()
 		pause(ctx, rand.N(resendPause)) //nolint:gosec // not a secret
 		s.suspect.Lock()
 		admitNext := sync.OnceFunc(s.suspect.Unlock)
@@ -152,17 +152,17 @@ func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.De
 		defer time.AfterFunc(maxSuspectTime, admitNext).Stop()
 	}
 	// Each attempt gets a copy, because handlers may change their message.
-	t.msg = msg.Copy()
-	t.msg.Payload = bytes.Clone(msg.Payload)
+	h.msg = msg.Copy()
+	h.msg.Payload = bytes.Clone(msg.Payload)
 	var isKept atomic.Bool
 	var keep keepFunc = func() { isKept.Store(true) }
-	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, t), keepKey{}, keep), c, t.msg)
-	if !acked && (!s.config.Consume.NoRequeueOnNack || isKept.Load() || t.isPostponed.Load()) {
+	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, h), keepKey{}, keep), c, h.msg)
+	if !acked && (!s.config.Consume.NoRequeueOnNack || isKept.Load() || h.isPostponed.Load()) {
 		return false
 	}
 	// A rejected message must not become a dead letter before an earlier one.
 	if !acked {
-		if t.awaitEarlier(); ctx.Err() != nil {
+		if h.awaitEarlier(); ctx.Err() != nil {
 			return false
 		}
 	}

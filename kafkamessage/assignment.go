@@ -139,13 +139,13 @@ func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
 	a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)})
 }
 
-// start runs a turn in the background, unless the partition is lost.
-func (a *assignment) start(t *turn) bool {
+// start runs a handover in the background, unless the partition is lost.
+func (a *assignment) start(h *handover) bool {
 	if a.owned.Err() != nil {
 		return false
 	}
 	a.handlers.Go(func() {
-		a.events.end(t, a.process(t))
+		a.events.end(h, a.process(h))
 		a.wake()
 	})
 	return true

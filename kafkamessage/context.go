@@ -12,9 +12,9 @@ type eventContext struct {
 	context.Context //nolint:containedctx // this is a context
 	event           *sarama.ConsumerMessage
 	// key is the event's key as the Unmarshaler left it.
-	key  []byte
-	turn *turn
-	slot *slot
+	key      []byte
+	handover *handover
+	slot     *slot
 }
 
 // eventKey finds the event as Kafka delivered it.
@@ -36,7 +36,7 @@ func (c *eventContext) Value(key any) any {
 	case positionKey:
 		return position(c.event)
 	case lineKey{}:
-		return c.turn
+		return c.handover
 	case slotKey{}:
 		return c.slot.need
 	case kafkaKey{}:

@@ -25,7 +25,7 @@ type (
 )
 
 var (
-	_ orderedLine = (*turn)(nil)
+	_ orderedLine = (*handover)(nil)
 	_ revocation  = revokedError{}
 	_ slotFunc    = new(slot).need
 )

@@ -35,8 +35,8 @@ func (l *line) remove(e *event) {
 	l.length--
 }
 
-// turn is one delivery of an event. The middleware sees it as an [orderedLine].
-type turn struct {
+// handover is one delivery of an event. The middleware sees it as an [orderedLine].
+type handover struct {
 	partition   *partition
 	line        *line
 	event       *event
@@ -48,24 +48,24 @@ type turn struct {
 }
 
 // Token implements [orderedLine].
-func (t *turn) Token() any { return t.token }
+func (h *handover) Token() any { return h.token }
 
 // Postpone implements [orderedLine].
-func (t *turn) Postpone() { t.isPostponed.Store(true) }
+func (h *handover) Postpone() { h.isPostponed.Store(true) }
 
 // Length implements [orderedLine].
-func (t *turn) Length() int {
-	t.partition.mu.Lock()
-	defer t.partition.mu.Unlock()
-	return t.line.length
+func (h *handover) Length() int {
+	h.partition.mu.Lock()
+	defer h.partition.mu.Unlock()
+	return h.line.length
 }
 
 // Invite implements [orderedLine].
-func (t *turn) Invite(msg *message.Message, token any) {
-	t.partition.mu.Lock()
-	defer t.partition.mu.Unlock()
-	if msg == t.msg && t.event.turn == t && !t.event.hasFailed {
-		t.invitation = token
-		t.partition.startIfDue(t.event.later)
+func (h *handover) Invite(msg *message.Message, token any) {
+	h.partition.mu.Lock()
+	defer h.partition.mu.Unlock()
+	if msg == h.msg && h.event.handover == h && !h.event.hasFailed {
+		h.invitation = token
+		h.partition.startIfDue(h.event.later)
 	}
 }

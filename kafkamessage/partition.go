@@ -38,8 +38,8 @@ type partition struct {
 	n int
 	// limit bounds the lines. It may exceed n, because failing events pause between attempts.
 	limit int
-	// start runs a turn in the background, which must call end. It returns false if the partition is lost.
-	start func(t *turn) bool
+	// start runs a handover in the background, which must call end. It returns false if the partition is lost.
+	start func(h *handover) bool
 	// lenders counts the events that have lent their slot, which raise the limit.
 	lenders atomic.Int64
 	// hasProgress reports whether an event has finished since the checkpoint was marked.
@@ -74,13 +74,13 @@ type event struct {
 
 	line           *line
 	earlier, later *event
-	// turn is nil unless the event is in progress.
-	turn *turn
+	// handover is nil unless the event is in progress.
+	handover *handover
 	// hasFailed rules out invitations. Otherwise, an event that fails again and again would fetch the later ones each time.
 	hasFailed bool
 }
 
-func newPartition(n int, saved *checkpoint, start func(t *turn) bool) *partition {
+func newPartition(n int, saved *checkpoint, start func(h *handover) bool) *partition {
 	// A limit of 1 keeps the order of the partition.
 	limit := 1
 	if n > 1 {
@@ -152,12 +152,12 @@ func (p *partition) add(e *event) {
 	p.startIfDue(e)
 }
 
-// end ends a turn. Without an ack, the event waits for another.
-func (p *partition) end(t *turn, isAcked bool) {
+// end ends a handover. Without an ack, the event waits for another.
+func (p *partition) end(h *handover, isAcked bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e, l := t.event, t.line
-	e.turn, e.first = nil, nil
+	e, l := h.event, h.line
+	e.handover, e.first = nil, nil
 	p.started--
 	p.startedBytes -= e.size
 	if l.started--; l.started > 0 {
@@ -168,7 +168,7 @@ func (p *partition) end(t *turn, isAcked bool) {
 		next = e.later
 		p.finish(e)
 	} else {
-		e.hasFailed = e.hasFailed || !t.isPostponed.Load()
+		e.hasFailed = e.hasFailed || !h.isPostponed.Load()
 		p.waitingBytes += e.size
 	}
 	p.startIfDue(next)
@@ -177,12 +177,12 @@ func (p *partition) end(t *turn, isAcked bool) {
 
 // startIfDue starts an event that waits, if it is the first of its line or is invited. The caller holds the lock, and may pass nil.
 func (p *partition) startIfDue(e *event) {
-	if e == nil || e.turn != nil || e.ConsumerMessage == nil {
+	if e == nil || e.handover != nil || e.ConsumerMessage == nil {
 		return
 	}
 	var token any
 	if e.earlier != nil {
-		host := e.earlier.turn
+		host := e.earlier.handover
 		if host == nil || host.invitation == nil || e.hasFailed {
 			return
 		}
@@ -192,11 +192,11 @@ func (p *partition) startIfDue(e *event) {
 		}
 		token, host.invitation = host.invitation, nil
 	}
-	t := &turn{partition: p, line: e.line, event: e, token: token}
-	if !p.start(t) {
+	h := &handover{partition: p, line: e.line, event: e, token: token}
+	if !p.start(h) {
 		return
 	}
-	e.turn = t
+	e.handover = h
 	p.started++
 	p.startedBytes += e.size
 	p.waitingBytes -= e.size

@@ -152,13 +152,13 @@ const lockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
 const takeQuery = `with next as (
 		select "offset", payload, ` + isLeased + ` as is_leased, sum({payloadSize}) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first
-	), turn as (
+	), lease as (
 		update {table} set metadata = ` + leased + `
 		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not ` + isLeased + `
 		returning "offset"
 	)
-	select next."offset", next.payload from next, turn
-	where next.size <= $3 or next."offset" = turn."offset" order by next."offset"`
+	select next."offset", next.payload from next, lease
+	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
 
 func (p postgreSQL) takeArgs() []any { return []any{lease.Seconds(), maxMessages, maxBytes} }
 

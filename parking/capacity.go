@@ -17,7 +17,7 @@ var capacities shared[message.Subscriber, *capacity]
 // capacity bounds the attempts that run at once, for the broker's messages and retries together. So retries need no further
 // connections, and a handler that gets one message at a time never runs beside a retry.
 //
-// A turn lasts for one attempt. Messages that are held for a full table would otherwise stop the retries that make room.
+// A permit lasts for one attempt. Messages that are held for a full table would otherwise stop the retries that make room.
 type capacity struct {
 	// announced is the number of messages that the subscriber delivers at once, or 0 if it does not say.
 	announced int
@@ -26,9 +26,9 @@ type capacity struct {
 	// size is never less than the most messages that the subscriber has had open at once, so those only wait for retries.
 	size int
 	open []openMessage
-	// shares counts the subscriptions, and running their turns.
+	// shares counts the subscriptions, and running their permits.
 	shares, running int
-	waiting         []*turn
+	waiting         []*permit
 }
 
 type openMessage struct{ acked, nacked, ended <-chan struct{} }
@@ -36,12 +36,12 @@ type openMessage struct{ acked, nacked, ended <-chan struct{} }
 // share is the part of a capacity that one subscription uses.
 type share struct {
 	*capacity
-	// turns includes retries.
-	turns, retries int
-	leave          func()
+	// permits includes retries.
+	permits, retries int
+	leave            func()
 }
 
-type turn struct {
+type permit struct {
 	share   *share
 	isRetry bool
 	granted chan struct{}
@@ -80,47 +80,47 @@ func (c *capacity) atOnce() int {
 	return cmp.Or(c.announced, c.size)
 }
 
-// take waits for a turn. The caller must call done, even after an error.
+// take waits for a permit. The caller must call done, even after an error.
 func (s *share) take(ctx context.Context, isRetry bool) (done func(), err error) {
-	t := &turn{s, isRetry, make(chan struct{})}
-	s.change(func() { s.waiting = append(s.waiting, t) })
+	p := &permit{s, isRetry, make(chan struct{})}
+	s.change(func() { s.waiting = append(s.waiting, p) })
 	select {
-	case <-t.granted:
+	case <-p.granted:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	return func() {
 		s.change(func() {
-			if i := slices.Index(s.waiting, t); i >= 0 {
+			if i := slices.Index(s.waiting, p); i >= 0 {
 				s.waiting = slices.Delete(s.waiting, i, i+1)
 			} else {
-				t.count(-1)
+				p.count(-1)
 			}
 		})
 	}, err
 }
 
-// change runs do under the lock, and then grants the turns that fit, the oldest first.
+// change runs do under the lock, and then grants the permits that fit, the oldest first.
 func (c *capacity) change(do func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	do()
-	// A handler with retries leaves one turn to each other handler, up to a quarter in all, as the subscribers do with slow topics.
+	// A handler with retries leaves one permit to each other handler, up to a quarter in all, as the subscribers do with slow topics.
 	reserved := min(c.shares-1, max(1, c.size/4))
-	c.waiting = slices.DeleteFunc(c.waiting, func(t *turn) bool {
-		fits := c.running < c.size && (t.share.retries == 0 || t.share.turns < c.size-reserved)
+	c.waiting = slices.DeleteFunc(c.waiting, func(p *permit) bool {
+		fits := c.running < c.size && (p.share.retries == 0 || p.share.permits < c.size-reserved)
 		if fits {
-			t.count(1)
-			close(t.granted)
+			p.count(1)
+			close(p.granted)
 		}
 		return fits
 	})
 }
 
-func (t *turn) count(change int) {
-	t.share.running += change
-	t.share.turns += change
-	if t.isRetry {
-		t.share.retries += change
+func (p *permit) count(change int) {
+	p.share.running += change
+	p.share.permits += change
+	if p.isRetry {
+		p.share.retries += change
 	}
 }

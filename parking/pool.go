@@ -18,21 +18,21 @@ func joinPool(pool parked.Pool) (c connections, leave func() bool) {
 	return pools.join(pool, func() connections { return make(connections, max(pool.Size-1, 1)) })
 }
 
-// take waits for a turn and a connection. The caller must call done, even after an error.
+// take waits for a permit and a connection. The caller must call done, even after an error.
 func (c connections) take(ctx context.Context, s *share) (done func(), wasFull bool, err error) {
-	endTurn, err := s.take(ctx, true)
+	release, err := s.take(ctx, true)
 	select {
 	case c <- struct{}{}:
 	default:
-		// The broker's messages may need the turn meanwhile.
-		endTurn()
+		// The broker's messages may need the permit meanwhile.
+		release()
 		select {
 		case c <- struct{}{}:
 		case <-ctx.Done():
 			return func() {}, true, ctx.Err()
 		}
 		wasFull = true
-		endTurn, err = s.take(ctx, true)
+		release, err = s.take(ctx, true)
 	}
-	return func() { <-c; endTurn() }, wasFull, err
+	return func() { <-c; release() }, wasFull, err
 }

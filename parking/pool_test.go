@@ -111,8 +111,8 @@ func TestBacklogDrainsInFewerTurnsThanItHasEvents(t *testing.T) {
 		s.start(succeed)
 
 		s.awaitParked()
-		var turns int
-		require.NoError(t, s.pool.QueryRow(t.Context(), "select revision from idempotency_parked_name where name = 'ship'").Scan(&turns))
-		require.Less(t, turns, backlog)
+		var transactions int
+		require.NoError(t, s.pool.QueryRow(t.Context(), "select revision from idempotency_parked_name where name = 'ship'").Scan(&transactions))
+		require.Less(t, transactions, backlog)
 	})
 }

@@ -71,8 +71,8 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 				nextLease = lease
 			}
 			next, err = s.table.Finish(timed, *t.retry, nextLease)
-		// Without Install, an outer timeout can end the wait for a turn. That is not a failure of the event.
-		case ctx.Err() != nil, t.hasMissedTurn.Load():
+		// Without Install, an outer timeout can end the wait for a permit. That is not a failure of the event.
+		case ctx.Err() != nil, t.hasMissedPermit.Load():
 			err = s.table.Hold(timed, *t.retry, 0)
 		default:
 			err = s.parkAgain(timed, t, isAcked)

@@ -27,8 +27,8 @@ type ticket struct {
 	// sameKeys counts the broker's messages in a row with this ordering key.
 	sameKeys   int
 	hasYielded atomic.Bool
-	// wasPoolFull and hasMissedTurn describe the last attempt of a retry.
-	wasPoolFull, hasMissedTurn atomic.Bool
+	// wasPoolFull and hasMissedPermit describe the last attempt of a retry.
+	wasPoolFull, hasMissedPermit atomic.Bool
 	// begun and ended are closed when the middleware first gets the message, and when it first returns.
 	begun, ended chan struct{}
 
@@ -64,8 +64,8 @@ func (t *ticket) Begin(msg *message.Message) bool {
 // Retry implements [parked.Ticket].
 func (t *ticket) Retry() *parked.Leased { return t.retry }
 
-// Turn implements [parked.Ticket].
-func (t *ticket) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
+// AwaitPermit implements [parked.Ticket].
+func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
 	switch {
 	case t.sub.isNameID && subscriberID != t.sub.name:
 		return func() {}, fmt.Errorf("%w: an outer idempotency middleware uses subscriber ID %q in place of %q; remove it, and use only Install",
@@ -78,7 +78,7 @@ func (t *ticket) Turn(ctx context.Context, subscriberID string) (done func(), er
 	}
 	done, wasFull, err := t.sub.connections.take(ctx, t.sub.share)
 	t.wasPoolFull.Store(wasFull)
-	t.hasMissedTurn.Store(err != nil)
+	t.hasMissedPermit.Store(err != nil)
 	return done, err
 }
 

@@ -74,12 +74,12 @@ func (p *Parker) NotPublished() func(err error) {
 // NewAttempt forgets how far the last attempt got.
 func (p *Parker) NewAttempt() { p.isAdmitted = false }
 
-// Turn waits until an attempt may run. The caller must call done, even after an error.
-func (p *Parker) Turn(ctx context.Context, subscriberID string) (done func(), err error) {
+// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
+func (p *Parker) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
 	if !p.CanPark() {
 		return func() {}, nil
 	}
-	return p.ticket.Turn(ctx, subscriberID)
+	return p.ticket.AwaitPermit(ctx, subscriberID)
 }
 
 // WithGate lets the claim ask whether the key has parked events.

@@ -16,8 +16,8 @@ type Ticket interface {
 	Begin(msg *message.Message) bool
 	// Retry returns the stored event, or nil if the message comes from the broker.
 	Retry() *Leased
-	// Turn waits until an attempt may run. The caller must call done, even after an error.
-	Turn(ctx context.Context, subscriberID string) (done func(), err error)
+	// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
+	AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error)
 	// Gate returns a new gate for a claim.
 	Gate() *Gate
 	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -88,7 +89,7 @@ func testNewDatabase(t *testing.T, db *sql.DB, d sqlstore.Dialect) {
 
 	require.NoError(t, withSteps(&migrations.Parking, open, addFirst))
 
-	require.Zero(t, dbtest.SelectInt(t, db, "select count(first_note) from idempotency_parked"))
+	awaitColumn(t, db, "idempotency_parked", "first_note")
 	require.NoError(t, withSteps(&migrations.Parking, open, broken), "the step was taken again")
 }
 
@@ -106,11 +107,11 @@ func update(t *testing.T, set *migrations.Set, db *sql.DB, table string, migrate
 	}
 
 	require.NoError(t, withSteps(set, migrate, addFirst))
-	require.Zero(t, dbtest.SelectInt(t, db, "select count(first_note) from "+table))
+	awaitColumn(t, db, table, "first_note")
 
 	// The tables have taken the step at this place, so it must not run again.
 	require.NoError(t, withSteps(set, migrate, broken, addSecond))
-	require.Zero(t, dbtest.SelectInt(t, db, "select count(second_note) from "+table))
+	awaitColumn(t, db, table, "second_note")
 
 	require.NoError(t, migrate(), "this release starts on the newer tables")
 	require.NoError(t, withSteps(set, migrate, broken, broken))
@@ -121,4 +122,12 @@ func withSteps(set *migrations.Set, migrate func() error, statements ...string) 
 	defer func(released migrations.Set) { *set = released }(*set)
 	*set = tablestest.WithSteps(*set, statements...)
 	return migrate()
+}
+
+// awaitColumn waits, because vtgate learns of a new column after a few seconds.
+func awaitColumn(t *testing.T, db *sql.DB, table, column string) {
+	t.Helper()
+	await.Value(t, nil, func() error {
+		return db.QueryRowContext(t.Context(), "select count("+column+") from "+table).Scan(new(int))
+	})
 }

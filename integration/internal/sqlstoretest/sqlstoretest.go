@@ -65,6 +65,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"MySQLRestartsNoHandlerInVain":             testMySQLRestartsNoHandlerInVain,
 		"MySQLTriggerWithoutADatabaseInTheAddress": testMySQLTriggerWithoutADatabaseInTheAddress,
 		"MigrateWithoutTheIndexPrivilege":          testMigrateWithoutTheIndexPrivilege,
+		"CreateParkingWithoutReadingIt":            testCreateParkingWithoutReadingIt,
 		"MigrateLeavesTimeForTheStart":             testMigrateLeavesTimeForTheStart,
 	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -121,6 +122,21 @@ func testMigrateWithoutTheIndexPrivilege(t *testing.T, d dbtest.Driver) {
 
 	_, err := sqlstore.New(t.Context(), o.service, o.dialect)
 	require.NoError(t, err)
+}
+
+// testCreateParkingWithoutReadingIt has grants on single tables, which cannot include those that do not exist yet.
+func testCreateParkingWithoutReadingIt(t *testing.T, d dbtest.Driver) {
+	o := olderMySQL(t, d)
+	o.exec(t, "revoke all on {schema}.* from {schema}", "grant create on {schema}.* to {schema}")
+	for _, table := range []string{"schema", "claim", "produced_message", "call"} {
+		o.exec(t, "grant select, insert, update, delete on idempotency_"+table+" to {schema}")
+	}
+	store, err := sqlstore.New(t.Context(), o.service, o.dialect)
+	require.NoError(t, err)
+
+	require.NoError(t, parking.Migrate(t.Context(), store))
+
+	require.Zero(t, dbtest.SelectInt(t, o.owner, "select count(*) from idempotency_parked"))
 }
 
 // testMigrateLeavesTimeForTheStart holds the table of calls as a dump does.

@@ -187,7 +187,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	if err := d.identify(); err != nil {
 		return nil, fault.Handler, err
 	}
-	done, err := d.parker.Turn(d.Ctx, d.claim.SubscriberID)
+	done, err := d.parker.AwaitPermit(d.Ctx, d.claim.SubscriberID)
 	defer done()
 	if err != nil {
 		return nil, fault.Database, err

@@ -198,7 +198,8 @@ func MarkRollback(ctx context.Context, cause error) error {
 	})
 }
 
-// Ask returns the answer to a call. Without one, it returns nil and ends the attempt.
+// Ask returns the saved answer of a call to another service. If there is none yet, it returns nil and marks the transaction for a
+// rollback. The middleware then makes the call outside of a transaction, and runs the handler again.
 func Ask(ctx context.Context, call *calls.Pending) (answer []byte, err error) {
 	err = whileRunning(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)

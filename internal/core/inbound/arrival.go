@@ -119,10 +119,12 @@ func (a *Arrival) MayExit(ctx context.Context) bool {
 	return wait.IsClosed(a.Closing) || compat.HasNilPublisher(ctx)
 }
 
-// RememberHalfDone sets the answer of [Arrival.FinalError] for all events of the message.
+// RememberHalfDone saves the error of a handler that committed part of its work. If an outer Retry passes the message on again,
+// [Arrival.FinalError] returns this error, so that the handler does not repeat those writes.
 func (a *Arrival) RememberHalfDone(err error) { a.halfDone = err }
 
-// RememberPermanent sets the answer of [Arrival.FinalError] for one event. Outer middleware may split a message into several.
+// RememberPermanent saves an error that no retry can cure, for [Arrival.FinalError]. It applies to one event only, because outer
+// middleware may split a message into several.
 func (a *Arrival) RememberPermanent(eventID string, err error) {
 	a.permanent, a.permanentID = err, eventID
 }

@@ -37,7 +37,8 @@ type roster struct {
 // registration is a handler that has a subscriber ID.
 type registration struct {
 	subscriberKey
-	// owner is the handler's name, or the names of all handlers that are one subscriber. It is empty without a router.
+	// owner identifies who may use the subscriber ID, so that a second user is refused. It is the handler's name, or a list of names if
+	// the handlers of a router share one ID on purpose. Without a router it is empty, and the ID is not reserved.
 	owner string
 }
 
@@ -104,7 +105,7 @@ func (r *roster) all(yield func(*registration) bool) {
 	})
 }
 
-// reserve needs the registry's lock.
+// reserve records that the entry's owner uses its subscriber ID. The caller must hold the registry's lock.
 func (r *roster) reserve(entry *registration) {
 	if entry.owner == "" || r.isReleased {
 		return

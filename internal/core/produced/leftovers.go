@@ -205,7 +205,8 @@ func (r *recovery) adopt(e *event.Record) error {
 type Idle struct {
 	// MayPublish is false if the router has only consumer handlers. Such a router then costs no queries.
 	MayPublish atomic.Bool
-	// settled has the subscriber IDs that have had an event or a log line.
+	// settled has the subscriber IDs that [Tracker.WatchIdle] need not check again. Either an event has started the recovery of their
+	// unpublished messages, or those were already logged.
 	settled sync.Map
 }
 

@@ -160,7 +160,7 @@ func (d mySQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, 
 		return err
 	}
 	version, err := d.version(ctx, db, set, quoted)
-	// A user who may only create tables can still make those that have no rows at first.
+	// The server hides whether a table exists from a user who may not read it. That user may still be allowed to create it.
 	if number, _ := drivers.MySQLCode(err); number == sqlstate.Denied && !set.isStore() {
 		err = nil
 	}

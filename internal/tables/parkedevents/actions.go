@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// seenFormat is that of a token, which holds a name, a revision and a group. Turns commit in the order of their revisions, so an event that joins the
+	// seenFormat is that of a token, which holds a name, a revision and a group. Transactions commit in the order of their revisions, so an event that joins the
 	// group after a person's look has a greater one.
 	seenFormat = "%x.%d.%s"
-	// batchSize is how many events one turn changes, while consumers wait for theirs.
+	// batchSize is how many events one transaction changes, while consumers wait for the lock of the name.
 	batchSize = 200
 )
 
-// choice is events of one name. An event is left alone unless applies reports true for it in its turn.
+// choice is events of one name. An event is left alone unless applies reports true for it under the lock of the name.
 type choice struct {
 	name    string
 	ids     []int64
@@ -69,7 +69,7 @@ func (p *Table) act(ctx context.Context, s parked.Selection, do func(c choice) (
 	slices.Reverse(ids)
 	for batch := range slices.Chunk(ids, batchSize) {
 		list, args := listOf(batch, func(id int64) any { return id })
-		rows, err := gather(ctx, p, scan, p.expand("select id, name from {schema}idempotency_parked {byID} where id in "+list+" order by id desc {bounded}"), args...)
+		rows, err := readAll(ctx, p, scan, p.expand("select id, name from {schema}idempotency_parked {byID} where id in "+list+" order by id desc {bounded}"), args...)
 		if err != nil {
 			return 0, err
 		}
@@ -96,7 +96,7 @@ func (p *Table) choose(ctx context.Context, s parked.Selection) (c choice, err e
 			return c, err
 		}
 	}
-	ids, err := gather(ctx, p, scanValue[int64], p.expand("select id "+fromFirst+" and "+condition+" {bounded}"), name, arg)
+	ids, err := readAll(ctx, p, scanValue[int64], p.expand("select id "+fromFirst+" and "+condition+" {bounded}"), name, arg)
 	slices.Sort(ids)
 	return choice{name, ids, func(r row) bool { return r.joined <= revision }}, err
 }
@@ -122,13 +122,13 @@ func (c choice) inBatches(do func(batch choice) (int64, error)) (total int64, er
 // chosen returns the rows to which a choice applies now, oldest first.
 func (p *Table) chosen(ctx context.Context, conn tables.Conn, c choice) ([]row, error) {
 	list, args := listOf(c.ids, func(id int64) any { return id })
-	rows, err := collect(ctx, conn, scanRow, p.expand(selectRows+"{byID} where id in "+list+" order by id {bounded}"), args...)
+	rows, err := queryAll(ctx, conn, scanRow, p.expand(selectRows+"{byID} where id in "+list+" order by id {bounded}"), args...)
 	return slices.DeleteFunc(rows, func(r row) bool { return !c.applies(r) }), err
 }
 
 func (p *Table) retry(ctx context.Context, c choice) (int64, error) {
 	return c.inBatches(func(batch choice) (n int64, err error) {
-		err = p.inTurn(ctx, c.name, durable, func(t turn) error {
+		err = p.withLock(ctx, c.name, durable, func(t nameTx) error {
 			rows, err := p.chosen(ctx, t.conn, batch)
 			rows = slices.DeleteFunc(rows, func(r row) bool { return r.state == parked.Behind })
 			if n = int64(len(rows)); err != nil || n == 0 {
@@ -140,7 +140,7 @@ func (p *Table) retry(ctx context.Context, c choice) (int64, error) {
 	})
 }
 
-func (t turn) execOn(ctx context.Context, rows []row, text string) error {
+func (t nameTx) execOn(ctx context.Context, rows []row, text string) error {
 	list, args := listOf(rows, func(r row) any { return r.id })
 	return t.exec(ctx, t.expand(text+" where id in "+list+" {bounded}"), args...)
 }
@@ -153,7 +153,7 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) (int64,
 	if err := p.claimDiscarded(ctx, conn, before); err != nil {
 		return 0, err
 	}
-	t, err := p.awaitTurn(ctx, conn, c.name)
+	t, err := p.lockName(ctx, conn, c.name)
 	if err != nil {
 		return 0, err
 	}
@@ -177,7 +177,7 @@ func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row
 	}
 	list, hashes := listOf(rows, func(r row) any { return r.eventHash })
 	// The last condition is always true. If the index had all columns, old statistics would make MySQL read all of it.
-	found, err := collect(ctx, conn, scanValue[string],
+	found, err := queryAll(ctx, conn, scanValue[string],
 		p.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in "+list+" and bytes >= 0 {bounded}"), hashes...)
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row
 }
 
 // countProcessed counts the events whose handler was faster than their discard.
-func (t turn) countProcessed(ctx context.Context, rows []row) (n int64, err error) {
+func (t nameTx) countProcessed(ctx context.Context, rows []row) (n int64, err error) {
 	list, args := listOf(rows, func(r row) any { return r.id })
 	err = t.conn.Scan(ctx, t.expand(`select count(*) from {schema}idempotency_parked p {byID} where id in `+list+` and not despite_claim and (
 			select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
@@ -212,7 +212,7 @@ func (t turn) countProcessed(ctx context.Context, rows []row) (n int64, err erro
 }
 
 // removeAll returns the first row that is left of each line.
-func (t turn) removeAll(ctx context.Context, rows []row) (firsts map[string]*row, err error) {
+func (t nameTx) removeAll(ctx context.Context, rows []row) (firsts map[string]*row, err error) {
 	if err := t.execOn(ctx, rows, "delete from {schema}idempotency_parked"); err != nil {
 		return nil, err
 	}

@@ -97,7 +97,7 @@ type byIndex struct {
 	durability durability
 }
 
-// Begin implements [tables.Dialect]. The timeout keeps a frozen instance from holding the turn of a name.
+// Begin implements [tables.Dialect]. The timeout keeps a frozen instance from holding the lock of a name.
 func (d byIndex) Begin(ctx context.Context, conn *sql.Conn) error {
 	text := tables.BeginOwn + "; set local enable_seqscan = off; set local enable_bitmapscan = off; set local idle_in_transaction_session_timeout = '25s'" //nolint:gosec // Both parts are constants.
 	if d.durability == repeatable {

@@ -11,7 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// maxFinished bounds the events that one turn deletes, because parking waits for it.
+// maxFinished bounds the events that one transaction deletes, because parking waits for it.
 const maxFinished = 32
 
 // finishing is one call of [Table.Finish].
@@ -23,7 +23,7 @@ type finishing struct {
 	done chan error
 }
 
-// Finish implements [parked.Table]. Workers share a turn, or the row of their name would bound the rate of all instances.
+// Finish implements [parked.Table]. Workers share a transaction, or the row of their name would bound the rate of all instances.
 func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (*parked.Leased, error) {
 	q := p.queueOf(e.Name)
 	f := &finishing{Leased: e, lease: max(lease, 0), done: make(chan error, 1)}
@@ -54,7 +54,7 @@ func (p *Table) finishIn(ctx context.Context, q queue, f *finishing) error {
 		defer func() { <-q.leader }()
 	}
 	all := []*finishing{f}
-	err := p.inTurn(ctx, f.Name, repeatable, func(t turn) error {
+	err := p.withLock(ctx, f.Name, repeatable, func(t nameTx) error {
 		all = q.addWaiting(all)
 		for _, f := range all {
 			f.next = nil
@@ -82,15 +82,15 @@ func (q queue) addWaiting(all []*finishing) []*finishing {
 	return all
 }
 
-// finishAtOnce is [turn.finishInSteps] in one statement.
-func (t turn) finishAtOnce(ctx context.Context, all []*finishing) error {
+// finishAtOnce is [nameTx.finishInSteps] in one statement.
+func (t nameTx) finishAtOnce(ctx context.Context, all []*finishing) error {
 	var ids, events, leases []string
 	for _, f := range all {
 		id := strconv.FormatInt(f.ID, 10)
 		ids, events = append(ids, id), append(events, hashOf(f.Name, f.EventID)+id)
 		leases = append(leases, strconv.FormatInt(f.lease.Microseconds(), 10))
 	}
-	_, err := collect(ctx, t.conn, func(rows *sql.Rows, next *parked.Leased) error {
+	_, err := queryAll(ctx, t.conn, func(rows *sql.Rows, next *parked.Leased) error {
 		var position int
 		err := scanLeased(rows, next, &position)
 		if err == nil {
@@ -101,7 +101,7 @@ func (t turn) finishAtOnce(ctx context.Context, all []*finishing) error {
 	return err
 }
 
-func (t turn) finishInSteps(ctx context.Context, all []*finishing) error {
+func (t nameTx) finishInSteps(ctx context.Context, all []*finishing) error {
 	// If a lease has expired, two workers may finish one row. Only the first gets the next event.
 	indexOf := func(r row) int { return slices.IndexFunc(all, func(f *finishing) bool { return r.is(f.Leased) }) }
 	c := choice{applies: func(r row) bool { return indexOf(r) >= 0 }}

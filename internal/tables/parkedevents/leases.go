@@ -21,7 +21,7 @@ func (p *Table) Poll(ctx context.Context) ([]parked.Backlog, error) {
 		b.IsDue, b.HasRetrying = isRetryDue.Bool || isProbeDue.Bool, isRetryDue.Valid
 		return err
 	}
-	backlogs, err := gather(ctx, p, scan, p.poll, parked.ServeTimeout.Microseconds())
+	backlogs, err := readAll(ctx, p, scan, p.poll, parked.ServeTimeout.Microseconds())
 	return backlogs, tables.Describe("look for parked events", err)
 }
 
@@ -52,11 +52,11 @@ func (p *Table) leaseFromNextGroup(ctx context.Context, name, afterGroup string,
 // leaseFound takes the events that a query finds. It looks first, so that it writes nothing if there are none.
 func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration, query string, args ...any) (events []parked.Leased, err error) {
 	scan := func(rows *sql.Rows, e *parked.Leased) error { return rows.Scan(&e.ID, &e.Abandoned, &e.Group) }
-	if events, err = gather(ctx, p, scan, query, args...); len(events) > 0 {
-		// The last argument is the limit. A search for more events than are due would read on while others wait for their turn.
+	if events, err = readAll(ctx, p, scan, query, args...); len(events) > 0 {
+		// The last argument is the limit. A search for more events than are due would read on while others wait for the lock.
 		args = append(slices.Clone(args[:len(args)-1]), len(events))
-		err = p.inTurn(ctx, name, repeatable, func(t turn) (err error) {
-			if events, err = collect(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
+		err = p.withLock(ctx, name, repeatable, func(t nameTx) (err error) {
+			if events, err = queryAll(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
 				return err
 			}
 			// Successful probes say nothing about the next group.
@@ -78,7 +78,7 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 }
 
 // lease takes events of which only the IDs are known, and reads the rest.
-func (t turn) lease(ctx context.Context, events []*parked.Leased, d time.Duration) error {
+func (t nameTx) lease(ctx context.Context, events []*parked.Leased, d time.Duration) error {
 	atOnce := len(events)
 	// Several messages together could exceed the size that a tablet allows for a result.
 	if t.conn.IsVitess() {
@@ -92,7 +92,7 @@ func (t turn) lease(ctx context.Context, events []*parked.Leased, d time.Duratio
 			return err
 		}
 		scan := func(rows *sql.Rows, e *parked.Leased) error { return scanLeased(rows, e) }
-		found, err := collect(ctx, t.conn, scan, t.expand(selectLeased+" from {schema}idempotency_parked {byID}"+where), ids...)
+		found, err := queryAll(ctx, t.conn, scan, t.expand(selectLeased+" from {schema}idempotency_parked {byID}"+where), ids...)
 		if err != nil || len(found) < len(part) {
 			return cmp.Or(err, sql.ErrNoRows)
 		}

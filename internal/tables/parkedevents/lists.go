@@ -28,7 +28,7 @@ func (p *Table) Stats(ctx context.Context) ([]parked.Stats, error) {
 		return err
 	}
 	recent := parked.ServeTimeout.Microseconds()
-	return show(ctx, p, scan, `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
+	return readIfExists(ctx, p, scan, `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
 			count(case state when 'retrying' then 1 end), count(case state when 'unavailable' then 1 end), count(case state when 'stuck' then 1 end),
 			min(parked_at), min(case state when 'stuck' then parked_at end)
 		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {by due} on p.name = n.name and `+isFirst+`
@@ -45,7 +45,7 @@ func (p *Table) Groups(ctx context.Context, limit int) ([]parked.Group, error) {
 		return err
 	}
 	const stuck = "count(case state when 'stuck' then 1 end)"
-	return show(ctx, p, scan, `select g.*, (select {bytes error} from {schema}idempotency_parked where id = first_id) from (
+	return readIfExists(ctx, p, scan, `select g.*, (select {bytes error} from {schema}idempotency_parked where id = first_id) from (
 			select name, error_group, max(joined) as revision, min(id) as first_id, count(*) as events,
 				count(case state when 'unavailable' then 1 end) as unavailable, `+stuck+` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
 			from {schema}idempotency_parked where `+isFirst+` group by name, error_group order by `+stuck+` = 0, events desc, first_id limit ?
@@ -65,7 +65,7 @@ func (p *Table) Errors(ctx context.Context, token string, limit int) (e parked.E
 		counts[text]++
 		return err
 	}
-	_, err = show(ctx, p, scan, "select {bytes error} "+fromFirst+" and error_group = ? and joined <= ? {bounded}", name, group, revision)
+	_, err = readIfExists(ctx, p, scan, "select {bytes error} "+fromFirst+" and error_group = ? and joined <= ? {bounded}", name, group, revision)
 	return parked.ListErrors(counts, limit), err
 }
 
@@ -74,7 +74,7 @@ func (p *Table) Progress(ctx context.Context, name string, since int64) (progres
 	scan := func(rows *sql.Rows, _ *struct{}) error {
 		return rows.Scan(&progress.Now, &progress.Due, &progress.Failed)
 	}
-	_, err = show(ctx, p, scan, `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
+	_, err = readIfExists(ctx, p, scan, `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
 		count(case when failed_at > ? then 1 end) `+fromFirst+" and parked_at <= ? limit 1", since, since, name, since)
 	return progress, err
 }
@@ -101,7 +101,7 @@ func (p *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, err
 		return rows.Scan(&s.ID, &s.Name, &s.SubscriberID, &s.EventID, encodedText{&s.Topic}, encodedText{&s.Key}, &s.State, &s.IsRunning, &s.IsAside,
 			encodedText{&s.Error}, &s.Group, &s.Attempts, &s.Behind, &s.Bytes, microseconds{&s.ParkedAt}, microseconds{&s.FailedAt}, microseconds{&s.DueAt})
 	}
-	return show(ctx, p, scan, `select id, name, subscriber_id, event_id, {bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,
+	return readIfExists(ctx, p, scan, `select id, name, subscriber_id, event_id, {bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,
 			held_until > {now}, line is null, {bytes error}, error_group, attempts, case line_events when 0 then 0 else line_events - 1 end, bytes,
 			parked_at, case when error is not null then failed_at end, case when state in ('retrying', 'unavailable') then due_at end
 		from {schema}idempotency_parked where `+where+" order by id limit ?", slices.Concat([]any{maxText, maxText}, args, []any{pageSize(q.Limit)})...)
@@ -121,7 +121,7 @@ func (p *Table) Content(ctx context.Context, id int64, maxBytes int) (*parked.Co
 		c.UUID = c.UUID[:min(len(c.UUID), maxBytes)]
 		return err
 	}
-	found, err := show(ctx, p, scan, `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0)
+	found, err := readIfExists(ctx, p, scan, `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0)
 		from {schema}idempotency_parked where id = ? limit 1`, maxBytes, id)
 	if err != nil || len(found) == 0 {
 		return nil, err
@@ -142,9 +142,10 @@ func cutMetadata(metadata message.Metadata, room int) (isCut bool) {
 	return isCut
 }
 
-func show[T any](ctx context.Context, p *Table, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
+// readIfExists is [readAll] for operators, whose store may lack the tables. It also fills in the marks of the text.
+func readIfExists[T any](ctx context.Context, p *Table, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
 	if err = p.exists(ctx); err == nil {
-		list, err = gather(ctx, p, scan, p.expand(text), args...)
+		list, err = readAll(ctx, p, scan, p.expand(text), args...)
 	}
 	return list, tables.Describe("read parked events", err)
 }

@@ -55,7 +55,7 @@ func (p *Table) exists(ctx context.Context) error {
 func (p *Table) Check(ctx context.Context) error {
 	err := p.exists(ctx)
 	if err == nil {
-		err = p.look(ctx, func(conn tables.Conn) error {
+		err = p.readOnly(ctx, func(conn tables.Conn) error {
 			for _, text := range []string{
 				"insert {ignore} into {schema}idempotency_parked (name) select name from {schema}idempotency_parked_name",
 				"update {schema}idempotency_parked set bytes = 0 where id = 0",
@@ -63,7 +63,7 @@ func (p *Table) Check(ctx context.Context) error {
 				"insert into {schema}idempotency_parked_name (name, revision) values ('', 0) {orUpdate} revision = 0",
 				"delete from {schema}idempotency_claim where subscriber_id = '' and event_id = ''",
 			} {
-				if _, err := collect(ctx, conn, func(*sql.Rows, *any) error { return nil }, "explain "+p.expand(text)); err != nil {
+				if _, err := queryAll(ctx, conn, func(*sql.Rows, *any) error { return nil }, "explain "+p.expand(text)); err != nil {
 					return err
 				}
 			}
@@ -85,14 +85,14 @@ func (p *Table) Names(ctx context.Context) (names []parked.Name, err error) {
 		return err
 	}
 	if err = p.exists(ctx); err == nil {
-		names, err = gather(ctx, p, scan, p.names)
+		names, err = readAll(ctx, p, scan, p.names)
 	}
 	return names, tables.Describe("read the names of parked events", err)
 }
 
 // LastTopic implements [parked.Table].
 func (p *Table) LastTopic(ctx context.Context, subscriberID string) (topic string, hasClaims bool, err error) {
-	topics, err := gather(ctx, p, scanValue[string], p.lastTopic, subscriberID)
+	topics, err := readAll(ctx, p, scanValue[string], p.lastTopic, subscriberID)
 	if len(topics) == 0 {
 		return "", false, tables.Describe("read a subscriber's last claim", err)
 	}
@@ -108,7 +108,7 @@ func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string,
 	var free []string
 	err = p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) (err error) {
 		list, args := listOf(names, asArg)
-		free, err = collect(ctx, conn, scanValue[string],
+		free, err = queryAll(ctx, conn, scanValue[string],
 			p.expand("select name from {schema}idempotency_parked_name where name in "+list+" {bounded} {skipLocked}"), args...)
 		if err != nil || len(free) == 0 {
 			return err
@@ -125,7 +125,7 @@ func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string,
 
 // Serve implements [parked.Table].
 func (p *Table) Serve(ctx context.Context, name string) error {
-	err := p.inTurn(ctx, name, repeatable, func(t turn) error { return t.exec(ctx, p.noteServed, name) })
+	err := p.withLock(ctx, name, repeatable, func(t nameTx) error { return t.exec(ctx, p.noteServed, name) })
 	if err == nil {
 		err = errors.Join(p.releaseProcessed(ctx, name), p.checkTotals(ctx, name))
 	}
@@ -135,7 +135,7 @@ func (p *Table) Serve(ctx context.Context, name string) error {
 // releaseProcessed retries stuck events that another delivery has processed, so they end as duplicates. That delivery had lost its
 // lease, or its gate read a snapshot from before the event was parked.
 func (p *Table) releaseProcessed(ctx context.Context, name string) error {
-	ids, err := gather(ctx, p, scanValue[int64], p.processed, name)
+	ids, err := readAll(ctx, p, scanValue[int64], p.processed, name)
 	if err == nil {
 		_, err = p.retry(ctx, choice{name, ids, func(r row) bool { return r.state == parked.Stuck }})
 	}
@@ -145,20 +145,20 @@ func (p *Table) releaseProcessed(ctx context.Context, name string) error {
 // checkTotals notices rows that were deleted with SQL, for example to erase a person's data.
 func (p *Table) checkTotals(ctx context.Context, name string) error {
 	var isWrong bool
-	err := p.look(ctx, func(conn tables.Conn) error { return conn.Scan(ctx, p.miscount, []any{name, name}, &isWrong) })
+	err := p.readOnly(ctx, func(conn tables.Conn) error { return conn.Scan(ctx, p.miscount, []any{name, name}, &isWrong) })
 	if err != nil || !isWrong {
 		return err
 	}
 	p.tables.Log(ctx).WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries",
 		"name", name, "subscriber", name)
-	return p.inTurn(ctx, name, repeatable, func(t turn) error { return t.recount(ctx) })
+	return p.withLock(ctx, name, repeatable, func(t nameTx) error { return t.recount(ctx) })
 }
 
-func (t turn) recount(ctx context.Context) error {
+func (t nameTx) recount(ctx context.Context) error {
 	scan := func(rows *sql.Rows, r *row) error {
 		return rows.Scan(&r.line, &r.lineTotal.events, &r.lineTotal.bytes)
 	}
-	lines, err := collect(ctx, t.conn, scan, t.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
+	lines, err := queryAll(ctx, t.conn, scan, t.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
 		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`), t.name)
 	if err != nil {
 		return err

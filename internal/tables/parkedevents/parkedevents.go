@@ -84,7 +84,7 @@ func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		t, err := p.awaitTurn(ctx, conn, e.Name)
+		t, err := p.lockName(ctx, conn, e.Name)
 		if err != nil {
 			return err
 		}
@@ -101,11 +101,11 @@ func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 
 // tooLarge marks the name as full, because the held message shows nowhere else on the page.
 func (p *Table) tooLarge(ctx context.Context, a arrival, limit string) error {
-	err := p.inTurn(ctx, a.Name, repeatable, func(t turn) error { return t.exec(ctx, p.noteFull, a.Name) })
+	err := p.withLock(ctx, a.Name, repeatable, func(t nameTx) error { return t.exec(ctx, p.noteFull, a.Name) })
 	return errors.Join(fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, a.size.bytes, limit), tables.Describe("park an event", err))
 }
 
-// arrival is an event with all that can be computed before its turn.
+// arrival is an event with all that can be computed before its name is locked.
 type arrival struct {
 	parked.Event
 	parked.Failure
@@ -162,8 +162,8 @@ func (p *Table) awaitClaim(ctx context.Context, conn tables.Conn, key idempotenc
 	return inserted == 0, err
 }
 
-// admit inserts the event unless it has a copy. The turn has written a row in any case, so its COMMIT waits for the standbys.
-func (t turn) admit(ctx context.Context, a arrival, limits parked.Limits) error {
+// admit inserts the event unless it has a copy. The lock has written a row in any case, so its COMMIT waits for the standbys.
+func (t nameTx) admit(ctx context.Context, a arrival, limits parked.Limits) error {
 	if a.EventID != "" {
 		var copies, inLine int
 		err := t.conn.Scan(ctx, t.countCopies, []any{a.eventHash, a.contentHash}, &copies, &inLine)
@@ -220,7 +220,7 @@ func (u usage) check(of string, limit usage) error {
 func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failure) error {
 	f = storable(f)
 	group := groupOf(f)
-	return tables.Describe("reschedule a parked event", p.inTurn(ctx, e.Name, repeatable, func(t turn) error {
+	return tables.Describe("reschedule a parked event", p.withLock(ctx, e.Name, repeatable, func(t nameTx) error {
 		r, err := t.findRow(ctx, p.readRow, e.ID)
 		if !r.is(e) {
 			return err
@@ -239,8 +239,8 @@ func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failur
 	}))
 }
 
-// is reports whether the row is still that of e. After a failover or a crash, the ID may be another event's, or e may be behind
-// another again.
+// is reports whether the row still holds the leased event, as the first of its line. A failover or a crash can undo the last commits.
+// The database may then give the ID to another event, or bring back an event that was ahead of this one.
 func (r *row) is(e parked.Leased) bool {
 	return r != nil && r.id == e.ID && r.eventHash == hashOf(e.Name, e.EventID) && r.state != parked.Behind
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// collect returns all rows of a query.
-func collect[T any](ctx context.Context, conn tables.Conn, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
+// queryAll returns all rows of a query.
+func queryAll[T any](ctx context.Context, conn tables.Conn, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
 	rows, err := conn.QueryContext(ctx, text, args...)
 	if err != nil {
 		return nil, err
@@ -26,10 +26,10 @@ func collect[T any](ctx context.Context, conn tables.Conn, scan func(rows *sql.R
 	return list, rows.Err()
 }
 
-// gather is [collect] on a connection of its own.
-func gather[T any](ctx context.Context, p *Table, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
-	err = p.look(ctx, func(conn tables.Conn) error {
-		list, err = collect(ctx, conn, scan, text, args...)
+// readAll is [queryAll] on a connection of its own.
+func readAll[T any](ctx context.Context, p *Table, scan func(rows *sql.Rows, to *T) error, text string, args ...any) (list []T, err error) {
+	err = p.readOnly(ctx, func(conn tables.Conn) error {
+		list, err = queryAll(ctx, conn, scan, text, args...)
 		return err
 	})
 	return list, err

@@ -8,7 +8,7 @@ type Statements struct {
 	// Gates takes what [Gates.Args] returns, and returns rows for [Gates.Read].
 	Gates string
 
-	holdClaim, dropClaim, takeTurn, addUsage, noteFull, noteServed string
+	holdClaim, dropClaim, takeLock, addUsage, noteFull, noteServed string
 
 	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule string
 
@@ -45,7 +45,7 @@ const countOnPostgreSQL = `with of_line as (
 		update {schema}idempotency_parked_name set events = events + 1, bytes = bytes + $6 where name = $1
 	) `
 
-// finishOnPostgreSQL takes the arguments of [turn.finishAtOnce]. It cannot take the turn as well, because it would not see the events
+// finishOnPostgreSQL takes the arguments of [nameTx.finishAtOnce]. It cannot lock the name as well, because it would not see the events
 // that were parked while it waited. The subquery hides the number of IDs, so that the server keeps one plan. The second condition on
 // p.id keeps a join from reading the whole index.
 const finishOnPostgreSQL = `with gone as (
@@ -73,7 +73,7 @@ func statements(expand func(text string) string) Statements {
 		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
 		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),
 		// Revisions begin with the time, so they keep growing if somebody deletes the row.
-		takeTurn: expand(`insert into {schema}idempotency_parked_name (name, revision) values (?, {now})
+		takeLock: expand(`insert into {schema}idempotency_parked_name (name, revision) values (?, {now})
 			{orUpdate} revision = idempotency_parked_name.revision + 1{ofName revision, events, bytes}`),
 		addUsage:   expand("update {schema}idempotency_parked_name set events = events + ?, bytes = bytes + ? where name = ?"),
 		noteFull:   expand("update {schema}idempotency_parked_name set full_at = {now} where name = ?"),

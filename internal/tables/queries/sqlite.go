@@ -48,8 +48,8 @@ func sqliteStatements(tables.Filler) Statements {
 			)
 			select s.id from subscriber s where exists (select 1 from main.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`,
 
-		// The query counts a part only if it may have fewer than 60 claims. In that case, its 30th and 30th last claims are not
-		// in order.
+		// Each part of the period is counted only up to 60. If its 30th claim from the start is older than its 30th from the end, it
+		// has at least 60, so the query skips the count.
 		parts: `with part as materialized (
 				select part.first, part.last,
 					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last

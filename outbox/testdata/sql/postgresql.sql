@@ -118,13 +118,13 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 explain with next as (
 	select "offset", payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
 	from (select * from shop.idempotency_outbox order by "offset" limit $2) first
-	), turn as (
+	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
 	returning "offset"
 	)
-	select next."offset", next.payload from next, turn
-	where next.size <= $3 or next."offset" = turn."offset" order by next."offset";
+	select next."offset", next.payload from next, lease
+	where next.size <= $3 or next."offset" = lease."offset" order by next."offset";
 
 -- New
 explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
@@ -155,13 +155,13 @@ select "offset", payload from shop.idempotency_outbox where "offset" = any (arra
 with next as (
 	select "offset", payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload)) over (order by "offset") as size
 	from (select * from shop.idempotency_outbox order by "offset" limit $2) first
-	), turn as (
+	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
 	returning "offset"
 	)
-	select next."offset", next.payload from next, turn
-	where next.size <= $3 or next."offset" = turn."offset" order by next."offset";
+	select next."offset", next.payload from next, lease
+	where next.size <= $3 or next."offset" = lease."offset" order by next."offset";
 
 -- setLease
 update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text) where "offset" = $2;

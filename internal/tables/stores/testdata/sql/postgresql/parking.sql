@@ -16,7 +16,7 @@ insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint
 -- parkedevents.Statements.dropClaim
 delete from shop.idempotency_claim where subscriber_id = $1 and event_id = $2;
 
--- parkedevents.Statements.takeTurn
+-- parkedevents.Statements.takeLock
 insert into shop.idempotency_parked_name (name, revision) values ($1, (extract(epoch from statement_timestamp()) * 1000000)::bigint)
 	on conflict (name) do update set revision = idempotency_parked_name.revision + 1 returning revision, events, bytes;
 

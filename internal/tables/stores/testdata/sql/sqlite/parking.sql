@@ -14,7 +14,7 @@ insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint
 -- parkedevents.Statements.dropClaim
 delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2;
 
--- parkedevents.Statements.takeTurn
+-- parkedevents.Statements.takeLock
 insert into main.idempotency_parked_name (name, revision) values ($1, cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000)
 	on conflict (name) do update set revision = idempotency_parked_name.revision + 1 returning revision, events, bytes;
 

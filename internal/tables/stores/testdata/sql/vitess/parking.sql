@@ -14,7 +14,7 @@ insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fin
 -- parkedevents.Statements.dropClaim
 delete from `shop`.idempotency_claim where subscriber_id = $1 and event_id = $2;
 
--- parkedevents.Statements.takeTurn
+-- parkedevents.Statements.takeLock
 insert into `shop`.idempotency_parked_name (name, revision) values ($1, timestampdiff(microsecond, 19700101, utc_timestamp(6)))
 	on duplicate key update revision = idempotency_parked_name.revision + 1;
 select revision, events, bytes from `shop`.idempotency_parked_name where name = $1 limit 1;

@@ -23,9 +23,9 @@ const (
 	repeatable
 )
 
-// turn is a transaction that has locked the row of a name. That keeps totals and lines exact without counting rows. A transaction
-// that needs claims takes them first, so that no turn waits for a handler.
-type turn struct {
+// nameTx is a transaction that has locked the row of a name. That keeps totals and lines exact without counting rows. A transaction
+// that needs claims takes them first, so that it never waits for a handler while it has the lock.
+type nameTx struct {
 	*Table
 	conn     tables.Conn
 	name     string
@@ -33,9 +33,9 @@ type turn struct {
 	total    usage
 }
 
-// queue lets the frequent transactions of a name wait in the process. PostgreSQL would wake all that wait for its row after each turn.
+// queue lets the frequent transactions of a name wait in the process. PostgreSQL would wake all that wait for its row after each commit.
 type queue struct {
-	// parker has an element from when [Table.Park] asks for its turn until it sends COMMIT.
+	// parker has an element from when [Table.Park] asks for the lock until it sends COMMIT.
 	parker chan struct{}
 	// leader has an element while [Table.Finish] runs a transaction. Other workers offer it their events through waiting.
 	leader  chan struct{}
@@ -70,10 +70,10 @@ func scanRow(rows *sql.Rows, r *row) error {
 		&r.claim.SubscriberID, &r.claim.EventID, encodedText{&r.claim.Topic}, tables.Bytes{To: &r.claim.Fingerprint})
 }
 
-// inTurn runs do in a turn of its own.
-func (p *Table) inTurn(ctx context.Context, name string, d durability, do func(t turn) error) error {
+// withLock runs do in a new transaction that has locked the name.
+func (p *Table) withLock(ctx context.Context, name string, d durability, do func(t nameTx) error) error {
 	return p.transact(ctx, p.tables.Writers, d, func(conn tables.Conn) error {
-		t, err := p.awaitTurn(ctx, conn, name)
+		t, err := p.lockName(ctx, conn, name)
 		if err != nil {
 			return err
 		}
@@ -81,9 +81,9 @@ func (p *Table) inTurn(ctx context.Context, name string, d durability, do func(t
 	})
 }
 
-func (p *Table) awaitTurn(ctx context.Context, conn tables.Conn, name string) (turn, error) {
-	t := turn{Table: p, conn: conn, name: name}
-	err := conn.Scan(ctx, p.takeTurn, []any{name}, &t.revision, &t.total.events, &t.total.bytes)
+func (p *Table) lockName(ctx context.Context, conn tables.Conn, name string) (nameTx, error) {
+	t := nameTx{Table: p, conn: conn, name: name}
+	err := conn.Scan(ctx, p.takeLock, []any{name}, &t.revision, &t.total.events, &t.total.bytes)
 	return t, err
 }
 
@@ -118,8 +118,8 @@ func (p *Table) transact(ctx context.Context, limit conns.Limit, d durability, d
 	})
 }
 
-// look runs queries that lock nothing. Only PostgreSQL needs a transaction, for the settings of its planner.
-func (p *Table) look(ctx context.Context, do func(conn tables.Conn) error) error {
+// readOnly runs queries that lock nothing. Only PostgreSQL needs a transaction, for the settings of its planner.
+func (p *Table) readOnly(ctx context.Context, do func(conn tables.Conn) error) error {
 	if p.tables.Dialect == (tables.PostgreSQL{}) {
 		return p.transact(ctx, nil, repeatable, do)
 	}
@@ -129,14 +129,14 @@ func (p *Table) look(ctx context.Context, do func(conn tables.Conn) error) error
 	})
 }
 
-func (t turn) exec(ctx context.Context, text string, args ...any) error {
+func (t nameTx) exec(ctx context.Context, text string, args ...any) error {
 	_, err := t.conn.ExecContext(ctx, text, args...)
 	return err
 }
 
 // findRow returns nil if the query finds none.
-func (t turn) findRow(ctx context.Context, text string, args ...any) (*row, error) {
-	rows, err := collect(ctx, t.conn, scanRow, text, args...)
+func (t nameTx) findRow(ctx context.Context, text string, args ...any) (*row, error) {
+	rows, err := queryAll(ctx, t.conn, scanRow, text, args...)
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
@@ -144,7 +144,7 @@ func (t turn) findRow(ctx context.Context, text string, args ...any) (*row, erro
 }
 
 // closeUp mends a line that rows have just left. They are in their order. It returns the line's first row, or nil.
-func (t turn) closeUp(ctx context.Context, gone ...row) (*row, error) {
+func (t nameTx) closeUp(ctx context.Context, gone ...row) (*row, error) {
 	var total usage
 	for _, r := range gone {
 		total = total.plus(r.lineTotal).minus(usage{1, r.bytes})
@@ -165,7 +165,7 @@ func (t turn) closeUp(ctx context.Context, gone ...row) (*row, error) {
 }
 
 // lead saves the totals in the first row of a line. If that row was behind another, it becomes due.
-func (t turn) lead(ctx context.Context, first *row, total usage) error {
+func (t nameTx) lead(ctx context.Context, first *row, total usage) error {
 	if first.state == parked.Behind {
 		return t.exec(ctx, t.promote, total.events, total.bytes, t.revision, first.id)
 	}
