@@ -24,8 +24,8 @@ type (
 	KafkaKey = struct{ IdempotencyKafka bool }
 )
 
-// PositionKey finds a map[string]string in the context of a message. The middleware adds it to the metadata of a message that fails,
-// so that a dead letter keeps the key and the position of its record.
+// PositionKey finds a map[string]string in the context of a message. The middleware adds it to the metadata of a message that fails.
+// A dead letter then keeps the key and the position of its record.
 const PositionKey = "idempotency.position"
 
 // CapacityKey finds a [CapacityFunc], which package parking puts into the context of Subscribe.

@@ -160,11 +160,13 @@ func (d mySQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, 
 		return err
 	}
 	version, err := d.version(ctx, db, set, quoted)
+	switch number, _ := drivers.MySQLCode(err); {
+	// An unreadable comment does not matter if the set has only one step.
+	case version >= latest(steps):
+		return nil
 	// The server hides whether a table exists from a user who may not read it. That user may still be allowed to create it.
-	if number, _ := drivers.MySQLCode(err); number == sqlstate.Denied && !set.isStore() {
-		err = nil
-	}
-	if err != nil || version >= latest(steps) {
+	case number == sqlstate.Denied && !set.isStore():
+	case err != nil:
 		return err
 	}
 	return ExecuteOnMySQL(ctx, db, quoted, textsAfter(version, steps, quoted)...)

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/goldentest"
 )
 
 func TestEachFolderHasEachStep(t *testing.T) {
@@ -56,4 +57,14 @@ func TestUnquote(t *testing.T) {
 	for quoted, name := range map[string]string{"shop.": "shop", `"a""b.".`: `a"b.`, "`a``\"\"`.": "a`\"\""} {
 		require.Equal(t, name, unquote(quoted))
 	}
+}
+
+// A proxy may hide information_schema, which a service with tables of version 1 does not need.
+func TestFirstVersionNeedsNoComment(t *testing.T) {
+	t.Parallel()
+	server, set := goldentest.NewServer(t, "mysql"), Parking
+	server.Answer(goldentest.Answers{"select count(*)": {0}, "select table_comment": nil})
+	set.Files = fstest.MapFS{"parking/mysql/1_tables.sql": {}}
+
+	require.NoError(t, set.Migrate(t.Context(), tables.MySQL{}, server.DB, tables.Config{RequireLatest: true}))
 }
