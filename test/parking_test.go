@@ -16,11 +16,11 @@ import (
 // retryTicket marks a message as the retry of a parked event. Package parking would need a database.
 type retryTicket struct{ parked.Ticket }
 
-func (retryTicket) Begin(*message.Message) bool                  { return true }
-func (retryTicket) Turn(context.Context, string) (func(), error) { return func() {}, nil }
-func (retryTicket) Gate() *parked.Gate                           { return &parked.Gate{IsAnswered: true} }
-func (retryTicket) NotPublished(error)                           {}
-func (retryTicket) End(bool)                                     {}
+func (retryTicket) Begin(*message.Message) bool                         { return true }
+func (retryTicket) AwaitPermit(context.Context, string) (func(), error) { return func() {}, nil }
+func (retryTicket) Gate() *parked.Gate                                  { return &parked.Gate{IsAnswered: true} }
+func (retryTicket) NotPublished(error)                                  {}
+func (retryTicket) End(bool)                                            {}
 
 func (retryTicket) Retry() *parked.Leased {
 	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}

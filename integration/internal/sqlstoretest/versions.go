@@ -78,7 +78,7 @@ func testOlderTables(t *testing.T, d dbtest.Driver) {
 		require.NoError(t, sqlstore.Migrate(ctx, o.service, o.dialect))
 		require.Len(t, log.With(o.schema, "not updated", "denied"), 1)
 	}
-	logged := len(log.With(o.schema, "failed events"))
+	logged, warned := len(log.With(o.schema, "failed events")), len(log.With(o.schema, "features are off"))
 	store, err := sqlstore.New(ctx, o.service, o.dialect)
 	require.NoError(t, err)
 	command := func(args ...string) string {
@@ -110,7 +110,7 @@ func testOlderTables(t *testing.T, d dbtest.Driver) {
 	require.Contains(t, command("status"), "out of paper", "without a restart")
 	_, err = sqlstore.New(ctx, o.service, o.dialect)
 	require.NoError(t, err)
-	require.Len(t, log.With(o.schema, "features are off"), logged+1)
+	require.Len(t, log.With(o.schema, "features are off"), warned+1)
 }
 
 // testMigrateWithoutTheIndexPrivilege has the privileges that were enough to create version 4.
