@@ -81,6 +81,7 @@ services:
 
   rabbitmq: &rabbitmq-server
     image: rabbitmq:4.3
+    user: rabbitmq # As root, an early health check writes a cookie that the server cannot read.
     ports: ["127.0.0.1:${rabbitmq_port:-26672}:5672"]
     healthcheck:
       test: ["CMD", "rabbitmq-diagnostics", "-q", "check_port_connectivity"]

@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
-# Installs packages on Debian or Ubuntu, and waits while another process holds apt's locks:
+# Installs packages on Debian or Ubuntu, and never removes one. It waits while another process holds apt's locks:
 #
 #	integration/services/install.sh PACKAGE...
 set -euo pipefail
 
-echo "installing $*"
-command -v apt-get >/dev/null || {
-	echo 'install.sh needs apt-get; install these packages yourself' >&2
-	exit 1
-}
-sudo=()
-[ "$(id -u)" = 0 ] || sudo=(sudo)
+# shellcheck source=SCRIPTDIR/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+
+packages=$* sudo=()
+command -v apt-get >/dev/null || die "this machine has no apt-get; install $packages yourself"
+if [ "$(id -u)" != 0 ]; then
+	command -v sudo >/dev/null || die "this machine has no sudo; run as root: apt-get install --no-remove $packages"
+	sudo=(sudo)
+fi
 
 # apt COMMAND... runs apt-get, again every 2 seconds for 10 minutes if a lock is held.
 apt() {
@@ -22,8 +24,11 @@ apt() {
 		sleep 2
 	done
 	echo "$output" >&2
-	return 1
+	[[ $output != *'remove is disabled'* ]] ||
+		die "apt would remove packages of yours to install $packages; run these tests in a Debian container, or choose other PARTS"
+	die "apt-get failed; read the error above, or install $packages yourself"
 }
 
+echo "installing $packages"
 apt update
-apt install -y --no-install-recommends "$@"
+apt install -y --no-remove --no-install-recommends "$@"

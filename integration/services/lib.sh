@@ -1,5 +1,8 @@
-# This file has what the other scripts share.
+# This file has what the other scripts share. All that "make test" runs must work on macOS, which has bash 3.2, BSD tools and no /proc.
 # shellcheck shell=bash disable=SC2034
+
+# Older versions of bash take an empty array for an unset variable.
+[ "${BASH_VERSINFO[0]}" -ge 5 ] || set +u
 
 all=(rabbitmq kafka nats postgres postgres18 mariadb redis) # the slowest first: they start while the others do
 optional=(mysql mysql84 mysql80 postgres13 rabbitmq42 rabbitmq313 kafka1 kafka2 kafka3) # these run only if they are named
@@ -33,18 +36,22 @@ read_names() {
 # open_state lets one script at a time use the folder. Servers must not inherit file descriptor 9.
 open_state() {
 	mkdir -p "$state"
+	exec 9>"$state/lock"
 	if command -v flock >/dev/null; then # not on macOS
-		exec 9>"$state/lock"
 		flock -n 9 || {
 			echo 'waiting for another start.sh or stop.sh'
 			flock -w 600 9 || die "$state/lock is still held after 10 minutes; end the process that holds it"
 		}
 	fi
-	data=$(readlink -f "$state/data")
-	kind=$(cat "$state/kind" 2>/dev/null) || kind=''
+	data=$(cd "$state" && pwd -P)/data
+	[ ! -d "$data" ] || data=$(cd "$data" && pwd -P)
 }
 
 port_of() { cat "$data/$1/port"; }
+
+# way_of NAME prints how a server last started: "docker", "native", or the folder of PostgreSQL's programs. It fails if the server has
+# never started, so a failed try does not decide the next.
+way_of() { cat "$data/$1/way" 2>/dev/null; }
 
 # address_of NAME prints the commands that set the variables of a server.
 address_of() {
@@ -63,7 +70,7 @@ address_of() {
 	nats) echo "export IDEMPOTENCY_NATS_URL='nats://127.0.0.1:$port'" ;;
 	redis) echo "export IDEMPOTENCY_REDIS_URL='redis://127.0.0.1:$port'" ;;
 	esac
-	[[ $1-$kind != mysql*-native ]] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/$1/pid")/exe")'" # to start more
+	[[ $1-$(way_of "$1") != mysql*-native ]] || echo "export IDEMPOTENCY_MYSQLD='$(readlink "/proc/$(cat "$data/$1/pid")/exe")'" # to start more
 }
 
 compose() {

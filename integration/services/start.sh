@@ -10,8 +10,9 @@
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
 # kafka1, kafka2 and kafka3 form a cluster, so name all three the first time.
 #
-# If a Docker engine answers, the servers are containers (compose.yml). Otherwise they are processes of this machine,
-# which must run Debian: PostgreSQL, MariaDB and Redis come from its packages, RabbitMQ and MySQL from those of its next release,
+# The server postgres uses the first of these that works: an installed PostgreSQL, Docker, and Debian's package.
+# If a Docker engine answers, the other servers are containers (compose.yml). Otherwise they are processes of this machine,
+# which must run Debian: MariaDB and Redis come from its packages, RabbitMQ and MySQL from those of its next release,
 # PostgreSQL 18 and Kafka from Maven Central, and NATS from its Go module. Ubuntu works if RabbitMQ 4.3 or newer is installed.
 #
 # IDEMPOTENCY_SERVICES_DIR replaces the folder .services. Each folder has its own servers, data and ports.
@@ -25,39 +26,38 @@ nats_version=2.15.3
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 main() {
+	local name containers=() processes=()
 	read_names "$@"
 	open_state
-	choose_kind
-	install_packages
+	for name in "${names[@]}"; do
+		[ "$name" != postgres ] || continue
+		case $(way_of "$name" || { docker_answers && echo docker; }) in
+		docker) containers+=("$name") ;;
+		*) processes+=("$name") ;;
+		esac
+	done
+	[[ ${#processes[@]} = 0 || $(uname -s) = Linux ]] || die "no Docker engine answers; start one for ${processes[*]}"
+	install_packages "${programs[@]}" "${processes[@]}"
 	make_folders
-	[ ${#names[@]} = 0 ] || "start_$kind"
+	[[ " ${names[*]} " != *' postgres '* ]] || start_postgres
+	[ ${#containers[@]} = 0 ] || start_docker "${containers[@]}"
+	start_native "${processes[@]}"
 	write_addresses
-}
-
-# A folder keeps its kind of servers until stop.sh --purge.
-choose_kind() {
-	[ -z "$kind" ] || return 0
-	kind=native
-	if docker info && docker compose version; then kind=docker; fi >/dev/null 2>&1
-	echo "$kind" >"$state/kind"
 }
 
 # ---------------------------------------------------------------- installation
 
+# install_packages NAME...
 install_packages() {
-	local name packages=() wanted=("${programs[@]}")
+	local name packages=()
 	need() { PATH=$PATH:/usr/sbin command -v "$2" >/dev/null || packages+=("$1"); } # need PACKAGE COMMAND
 
-	if [ "$kind" = native ]; then
-		[ "$(uname -s)" = Linux ] || die 'no Docker engine answers; start one'
-		wanted+=("${names[@]}")
-	fi
-	for name in "${wanted[@]}"; do
+	for name in "$@"; do
+		# Other versions need the package too, because it adds the user postgres.
+		[[ $name != postgres* ]] || has_debian_postgres || packages+=(postgresql)
 		case $name in
-		postgres) need postgresql "$(postgres_bin)/initdb" ;;
-		postgres13) need postgresql "$(postgres_bin)/initdb" ;; # It adds the user postgres.
-		postgres18) need postgresql "$(postgres_bin)/initdb"; need default-jre-headless java; need maven mvn; need unzip unzip; need xz-utils xz ;;
-		postgres-tools) need postgresql "$(postgres_bin)/initdb"; need pgbouncer pgbouncer; need locales locale-gen ;;
+		postgres18) need default-jre-headless java; need maven mvn; need unzip unzip; need xz-utils xz ;;
+		postgres-tools) need pgbouncer pgbouncer; need locales locale-gen ;;
 		mariadb) need mariadb-client-core my_print_defaults; need mariadb-server-core mariadbd ;;
 		mysql-tools) need mariadb-client-core my_print_defaults; need mariadb-server-core mariadbd; need default-mysql-client mysqldump ;;
 		mysql | rabbitmq) need patchelf patchelf ;;
@@ -121,7 +121,7 @@ unpack_package() {
 		APT::Sandbox::User "root";
 	EOF
 	APT_CONFIG=$1/apt/config apt-get -qq update
-	APT_CONFIG=$1/apt/config apt-get -qq install -y --no-install-recommends --download-only "$2"
+	APT_CONFIG=$1/apt/config apt-get -qq install -y --no-remove --no-install-recommends --download-only "$2"
 	for package in "$1"/apt/archives/*.deb; do
 		dpkg-deb -x "$package" "$1"
 	done
@@ -168,7 +168,7 @@ build_nats() {
 
 make_folders() {
 	# The user postgres cannot enter root's home folder.
-	if [ ! -d "$data" ] && [ "$kind" = native ] && ! as_postgres test -x "$state"; then
+	if [ ! -d "$data" ] && ! as_postgres test -x "$state" 2>/dev/null; then
 		data=$(mktemp -d /var/tmp/watermill-idempotency.XXXXXX)
 		chmod 755 "$data"
 		ln -sfn "$data" "$state/data"
@@ -200,26 +200,41 @@ take_port() {
 
 # ---------------------------------------------------------------- containers
 
+docker_answers() { docker info && docker compose version; } >/dev/null 2>&1
+
+# start_docker NAME...
 start_docker() {
 	local name
-	for name in "${names[@]}"; do
+	for name in "$@"; do
 		export "${name}_port=$(port_of "$name")"
 	done
 	export kafka_login_port=$((${kafka_port:-0} + 2))
-	compose up -d --wait --wait-timeout 300 "${names[@]}"
-	[[ " ${names[*]} " != *' kafka '* ]] || await_coordinator localhost:9092 compose exec -T kafka /opt/kafka/bin/kafka-consumer-groups.sh
+	if ! compose up -d --wait --wait-timeout 300 "$@"; then
+		compose logs --tail 30 "$@" >&2
+		# A new container would keep its port, and stop.sh would not know of it.
+		for name in "$@"; do
+			way_of "$name" >/dev/null || compose down --volumes "$name"
+		done
+		die "Docker did not start $*; read its error above"
+	fi
+	for name in "$@"; do
+		echo docker >"$data/$name/way"
+	done
+	[[ " $* " != *' kafka '* ]] || await_coordinator localhost:9092 compose exec -T kafka /opt/kafka/bin/kafka-consumer-groups.sh
 }
 
 # ---------------------------------------------------------------- processes
 
+# start_native NAME...
 start_native() {
 	local name starting=()
-	for name in "${names[@]}"; do
+	for name in "$@"; do
 		listens "$(port_of "$name")" && continue
 		echo "starting $name on port $(port_of "$name")"
 		{
 			"start_$name" "$data/$name" "$(port_of "$name")"
 			await "$name"
+			echo native >"$data/$name/way"
 			[[ $name != kafka || -d $data/kafka/logs/__consumer_offsets-0 ]] || await_coordinator "127.0.0.1:$(port_of kafka)" \
 				java -XX:TieredStopAtLevel=1 -cp "$cached/*" org.apache.kafka.tools.consumer.group.ConsumerGroupCommand
 		} &
@@ -409,6 +424,54 @@ start_redis() {
 	background "$1" redis-server --bind 127.0.0.1 --port "$2" --save '' --appendonly yes --appendfsync always
 }
 
+# ---------------------------------------------------------------- PostgreSQL
+
+# The way that last worked comes first, because it has the data.
+start_postgres() {
+	local way
+	way=$(way_of postgres) && try_postgres "$way" && return
+	try_installed_postgres && return
+	try_postgres docker && return
+	! has_debian_postgres && "$here/install.sh" postgresql 9>&- && try_installed_postgres && return
+	rm -rf "$data/postgres"
+	die "found no way to start PostgreSQL; do one of these and try again:
+  - set IDEMPOTENCY_POSTGRES_URL to the URL of a superuser, such as postgres://user:password@localhost/postgres?sslmode=disable
+  - install PostgreSQL 13 or newer with apt or Homebrew, or add the folder of its server to the PATH
+  - start Docker, with its plugin Compose
+  - on Debian or Ubuntu, run this as a user who may call sudo, so that it installs the package
+To run only the tests that need no server, use: go test -short ./..."
+}
+
+has_debian_postgres() { compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; }
+
+try_installed_postgres() {
+	local bin bins
+	IFS=: read -ra bins <<<"$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin \
+		{/opt/homebrew,/usr/local,/home/linuxbrew/.linuxbrew}/opt/postgresql*/bin | sort -rV | tr '\n' :)"
+	for bin in "${bins[@]}"; do
+		has_server "$bin" && try_postgres "$bin" && return
+	done
+	return 1
+}
+
+# has_server BIN reports whether a folder has PostgreSQL 13 or newer. It asks the server, because Homebrew's client has initdb too.
+has_server() { [[ $("$1/postgres" --version 2>/dev/null) =~ [0-9]+ ]] && [ "${BASH_REMATCH[0]}" -ge 13 ]; }
+
+# try_postgres WAY keeps only the port if it fails, because another version could not read the data.
+try_postgres() {
+	local port
+	port=$(port_of postgres)
+	if [ "$1" = docker ]; then
+		docker_answers && (start_docker postgres) && return
+	elif listens "$port" || (has_server "$1" && echo "starting $1/postgres on port $port" && run_postgres postgres "$port" "$1"); then
+		echo "$1" >"$data/postgres/way"
+		return
+	fi
+	! way_of postgres >/dev/null || echo "PostgreSQL no longer starts with $1; trying a new, empty server"
+	rm -rf "$data"/postgres/{way,cluster,log}
+	return 1
+}
+
 # as_postgres COMMAND... runs a command as the user postgres if this is root: PostgreSQL refuses to run as root.
 as_postgres() {
 	if [ "$(id -u)" = 0 ]; then
@@ -417,11 +480,6 @@ as_postgres() {
 		"$@" 9>&-
 	fi
 }
-
-# postgres_bin prints the folder of Debian's newest PostgreSQL.
-postgres_bin() { printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1; }
-
-start_postgres() { run_postgres postgres "$2" "$(postgres_bin)"; }
 
 start_postgres18() {
 	if [ ! -d "$1/dist" ]; then
@@ -443,14 +501,18 @@ start_postgres13() {
 	run_postgres postgres13 "$2" "$1/dist/bin"
 }
 
-# run_postgres NAME PORT BIN
+# run_postgres NAME PORT BIN checks its own steps, because bash ignores "set -e" in the condition of a caller.
 run_postgres() {
-	local dir=$data/$1
-	[ "$(id -u)" != 0 ] || chown postgres "$dir"
+	local dir=$data/$1 locale=C tries=30
+	export LC_ALL=C # On macOS, the server does not start without a valid locale.
+	[ "$(id -u)" != 0 ] || chown postgres "$dir" || die 'PostgreSQL refuses to run as root; add the user postgres or run this as another user'
 	if [ ! -d "$dir/cluster" ]; then
+		tries=1
 		rm -rf "$dir/new"
 		echo idempotency >"$dir/password"
-		as_postgres "$3/initdb" -D "$dir/new" -U idempotency --locale=C.UTF-8 -A scram-sha-256 --pwfile="$dir/password" >/dev/null
+		[[ $(locale -a 2>/dev/null) != *C.[Uu][Tt][Ff]* ]] || locale=C.UTF-8
+		as_postgres "$3/initdb" -D "$dir/new" -U idempotency -E UTF8 --locale=$locale -A scram-sha-256 --pwfile="$dir/password" >/dev/null ||
+			die "$3/initdb failed; read its error above"
 		cat >>"$dir/new/postgresql.conf" <<-EOF
 			listen_addresses = '127.0.0.1'
 			unix_socket_directories = ''
@@ -459,11 +521,10 @@ run_postgres() {
 		mv "$dir/new" "$dir/cluster"
 	fi
 	# After a SIGKILL, processes of the old server keep its memory for a moment, and the first try fails.
-	for _ in {1..30}; do
-		as_postgres "$3/pg_ctl" start -D "$dir/cluster" -l "$dir/log" -o "-p $2" >/dev/null 2>&1 && return
+	until as_postgres "$3/pg_ctl" start -D "$dir/cluster" -l "$dir/log" -o "-p $2" >/dev/null 2>&1; do
+		((--tries)) || fail "$1"
 		sleep 1
 	done
-	fail "$1"
 }
 
 # ---------------------------------------------------------------- addresses
