@@ -13,43 +13,40 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  test:
+  check:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: test
+            image: golang:bookworm
+            command: .ci/run
+          - name: oldest-go
+            image: golang:1.25-bookworm
+            command: make test-all PARTS=modules
+          - name: release
+            image: golang:bookworm
+            # A first push has no previous commit, and that of a forced push may be gone.
+            command: make release-check LAST_RELEASE="$(git rev-parse --quiet --verify "$PREVIOUS^{commit}" || git rev-parse HEAD^)"
     runs-on: ubuntu-latest
-    timeout-minutes: 50
+    container: # The runner's own MySQL conflicts with Debian's packages. The image has git, make and a C compiler.
+      image: ${{ matrix.image }}
+      # Killed servers need an init process that reaps them. PostgreSQL and Chromium need more shared memory than the default.
+      options: --init --shm-size=1g
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # modules require earlier commits
-      - run: git switch --create ci # the go command finds commits of branches only
-      - uses: actions/setup-go@v5
+          fetch-depth: 0 # Modules require earlier commits.
+      # The checkout belongs to another user, and the go command finds only commits of branches.
+      - run: git config --system safe.directory '*' && git switch --create ci
+      - if: matrix.name == 'test'
+        run: integration/services/install.sh bzip2
+      - if: matrix.name == 'test'
+        uses: mamba-org/setup-micromamba@v2
         with:
-          go-version: stable
-          cache-dependency-path: "**/go.sum"
-      - run: .ci/run
-
-  oldest-go: # that go.mod allows
-    runs-on: ubuntu-latest
-    timeout-minutes: 10
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # modules require earlier commits
-      - run: git switch --create ci # the go command finds commits of branches only
-      - uses: actions/setup-go@v5
-        with:
-          go-version-file: go.mod
-      - run: make test-all PARTS=modules
-
-  release:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # it compares with earlier commits
-      - run: git switch --create ci # the go command finds commits of branches only
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache-dependency-path: "**/go.sum"
-      - run: make release-check LAST_RELEASE=${{ github.event.pull_request.base.sha || github.event.before }}
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: ${{ matrix.command }}
+        env:
+          PREVIOUS: ${{ github.event.pull_request.base.sha || github.event.before }}

@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-latest
     container: # Vitess and Galera come from Debian and conda-forge, and some tests need the rights of root.
       image: golang:bookworm
-      options: --privileged --init
+      options: --privileged --init --shm-size=1g
     timeout-minutes: 240
     strategy:
       fail-fast: false
@@ -34,7 +34,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # modules require earlier commits
-      - run: git config --global safe.directory '*' && git switch --create ci # the go command finds commits of branches only
+      - run: git config --system safe.directory '*' && git switch --create ci # the go command finds commits of branches only
       - run: integration/services/install.sh bzip2
       - uses: mamba-org/setup-micromamba@v2
         with:
