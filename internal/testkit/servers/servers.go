@@ -25,7 +25,7 @@ func Address(tb testing.TB, s Server) string {
 	SkipIfShort(tb)
 	address := os.Getenv(string(s))
 	if address == "" {
-		tb.Fatalf("%s is not set; use -short, or run: make services && . .services/env", s)
+		tb.Fatalf("%s is not set; run: make services && . .services/env", s)
 	}
 	return address
 }
