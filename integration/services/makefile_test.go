@@ -5,10 +5,13 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // The Makefile chooses tests by their folders, so the tests of a folder that it does not name would never run.
@@ -26,11 +29,48 @@ func TestMakefileNamesEachFolderWithTests(t *testing.T) {
 	require.Subset(t, packagesWithTests(t, patterns...), packagesWithTests(t, "work"))
 }
 
+func TestMakeTestCompilesNoBrokerClientAndNoCgo(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+	command := words(t, "make", "-n", "test")
+	require.NotContains(t, command, "-race")
+
+	// The standard library has a replacement for each of its cgo files.
+	list := []string{"list", "-deps", "-test", "-f", "{{with .Module}}{{.Path}}{{if $.CgoFiles}}:cgo{{end}}{{end}}"}
+	modules := words(t, "go", append(list, folders(command)...)...)
+
+	require.Contains(t, modules, "github.com/jackc/pgx/v5")
+	for _, module := range modules {
+		require.NotRegexp(t, `:cgo|sarama|franz|kafka|amqp|nats|redis`, module, "move the test that imports it to another part")
+	}
+}
+
+func TestPartMainRunsTheSameTestsWithRaceDetector(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+
+	command := words(t, "make", "-n", "test-all", "PARTS=main")
+
+	require.Contains(t, command, "-race")
+	require.Equal(t, folders(words(t, "make", "-n", "test")), folders(command))
+}
+
+func folders(command []string) []string {
+	return slices.DeleteFunc(slices.Clone(command), func(word string) bool { return !strings.HasPrefix(word, "./") })
+}
+
 func packagesWithTests(t *testing.T, patterns ...string) []string {
 	t.Helper()
-	list := exec.Command("go", append([]string{"list", "-e", "-find", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"}, patterns...)...)
-	list.Dir, list.Stderr = "../..", t.Output()
-	out, err := list.Output()
+	return words(t, "go", append([]string{"list", "-e", "-find", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}"}, patterns...)...)
+}
+
+// words returns the output of a program that runs in the top folder, without the flags of the make that runs this test.
+func words(t *testing.T, program string, args ...string) []string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Dir, cmd.Stderr = "../..", t.Output()
+	cmd.Env = append(cmd.Environ(), "MAKEFLAGS=", "TESTFLAGS=", "CGO_ENABLED=1")
+	out, err := cmd.Output()
 	require.NoError(t, err)
 	require.NotEmpty(t, out)
 	return strings.Fields(string(out))

@@ -155,6 +155,7 @@ conda_package() {
 # fetch_conda PACKAGE=VERSION sets the variable cached to a folder with the package.
 fetch_conda() {
 	local package=$1
+	# shellcheck disable=SC2317,SC2329 # fill_cache calls it.
 	unpack_conda() { conda_package "$package" "$cached" "$1"; }
 	fill_cache "${package/=/-}" unpack_conda
 }
