@@ -175,26 +175,15 @@ func TestTroubleshooting(t *testing.T) {
 func TestVersions(t *testing.T) {
 	t.Parallel()
 	page := pages(t)["docs/versions.md"]
-	module := regexp.MustCompile(`(?m)^\t(github.com/(?:ThreeDotsLabs/\S+|jackc/pgx/v5|lib/pq|mattn/go-sqlite3|uptrace/bun/driver/pgdriver)|modernc.org/sqlite) (v\S+)$`)
-	versions := make(map[string][]string) // by module
-	for _, pattern := range []string{"go.mod", "*/go.mod", "*/*/go.mod"} {
-		files, err := filepath.Glob(filepath.Join(root, pattern))
-		require.NoError(t, err)
-		for _, file := range files {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
-			for _, match := range module.FindAllStringSubmatch(string(text), -1) {
-				versions[match[1]] = append(versions[match[1]], match[2])
-			}
+	isListed := regexp.MustCompile(`ThreeDotsLabs/|/(sarama|go-sql-driver/mysql|pgx/v5|pq|go-sqlite3|pgdriver)$|^modernc.org/sqlite$`)
+	var rows []string
+	for module, versions := range builtVersions(t) {
+		if isListed.MatchString(module) {
+			slices.Sort(versions)
+			rows = append(rows, fmt.Sprintf("| `%s` | %s |", module, strings.Join(slices.Compact(versions), ", ")))
 		}
 	}
-	require.Greater(t, len(versions), 5)
-	for path, tested := range versions {
-		slices.Sort(tested)
-		if row := fmt.Sprintf("| `%s` | %s |\n", path, strings.Join(slices.Compact(tested), ", ")); !strings.Contains(page, row) {
-			t.Errorf("docs/versions.md lacks the row %s", row)
-		}
-	}
+	require.ElementsMatch(t, rows, regexp.MustCompile(`(?m)^.* \| v\d.*$`).FindAllString(page, -1), "docs/versions.md must have the rows of list A")
 
 	services, err := os.ReadFile(filepath.Join(root, "integration/services/compose.yml"))
 	require.NoError(t, err)
@@ -203,6 +192,58 @@ func TestVersions(t *testing.T) {
 			t.Errorf("docs/versions.md lacks %s %s", image[1], image[2])
 		}
 	}
+}
+
+// builtVersions returns the versions of each module that the tests compile. The workspace selects the newest that any go.mod names,
+// and the part "modules" builds each released module alone.
+func builtVersions(t *testing.T) map[string][]string {
+	t.Helper()
+	servers.SkipIfShort(t)
+	clone, err := filepath.Abs(root)
+	require.NoError(t, err)
+	list := func(dir, workspace string, args ...string) string {
+		const library = "github.com/watermill-idempotency/idempotency"
+		cmd := exec.CommandContext(t.Context(), "go", append([]string{"list"}, args...)...)
+		cmd.Dir, cmd.Stderr = dir, t.Output()
+		// The released modules require an earlier commit, which only this clone has.
+		cmd.Env = append(cmd.Environ(), "GOWORK="+workspace, "GOPRIVATE="+library,
+			"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url."+clone+".insteadOf", "GIT_CONFIG_VALUE_0=https://"+library)
+		out, err := cmd.Output()
+		require.NoError(t, err)
+		return string(out)
+	}
+	compiled := []string{"-deps", "-test", "-f", "{{with .Module}}{{.Path}}@{{(or .Replace .).Version}}{{end}}", "work"}
+
+	built := list(root, "auto", compiled...)
+	for file := range strings.Lines(list(root, "auto", "-m", "-f", "{{.GoMod}}")) {
+		text, err := os.ReadFile(strings.TrimSpace(file))
+		require.NoError(t, err)
+		if !strings.Contains(string(text), "\nreplace") {
+			built += list(filepath.Dir(file), "off", compiled...)
+		}
+	}
+	versions := make(map[string][]string)
+	for word := range strings.FieldsSeq(built) {
+		module, version, _ := strings.Cut(word, "@")
+		versions[module] = append(versions[module], version)
+	}
+	return versions
+}
+
+func TestGoVersions(t *testing.T) {
+	t.Parallel()
+	read := func(name string) string {
+		text, err := os.ReadFile(filepath.Join(root, name))
+		require.NoError(t, err)
+		return string(text)
+	}
+	directive := regexp.MustCompile(`(?m)^go (\d+\.\d+)`)
+	library, clone := directive.FindStringSubmatch(read("go.mod"))[1], directive.FindStringSubmatch(read("go.work"))[1]
+
+	require.Contains(t, read("README.md"), "The library needs Go "+library)
+	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+library)
+	require.Contains(t, read("README.md"), "A clone of this repository needs Go "+clone)
+	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+clone)
 }
 
 // pages returns the documentation by path from the root.
