@@ -379,7 +379,8 @@ start_nats() {
 start_mariadb() {
 	if [ ! -d "$1/data" ]; then
 		rm -rf "$1/new"
-		mariadb-install-db --no-defaults --datadir="$1/new" --tmpdir="$1" --user="$(id -un)" --skip-test-db >"$1/log" 2>&1 9>&- || fail mariadb
+		# With --tmpdir or --user, this script splits a path at its spaces.
+		TMPDIR=$1 mariadb-install-db --no-defaults --datadir="$1/new" --skip-test-db >"$1/log" 2>&1 9>&- || fail mariadb
 		mv "$1/new" "$1/data"
 	fi
 	PATH=$PATH:/usr/sbin run_mysql "$@" mariadbd --log-bin=binlog --sync-binlog=1
@@ -446,9 +447,9 @@ To run only the tests that need no server, use: go test -short ./..."
 has_debian_postgres() { compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; }
 
 try_installed_postgres() {
-	local bin bins
-	IFS=: read -ra bins <<<"$PATH:$(printf '%s\n' /usr/lib/postgresql/*/bin \
-		{/opt/homebrew,/usr/local,/home/linuxbrew/.linuxbrew}/opt/postgresql*/bin | sort -rV | tr '\n' :)"
+	local bin bins folders
+	folders=$(printf '%s\n' /usr/lib/postgresql/*/bin {/opt/homebrew,/usr/local,/home/linuxbrew/.linuxbrew}/opt/postgresql*/bin | sort -rV | tr '\n' :)
+	IFS=: read -ra bins <<<"$PATH:$folders"
 	for bin in "${bins[@]}"; do
 		has_server "$bin" && try_postgres "$bin" && return
 	done
