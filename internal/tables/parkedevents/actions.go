@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// seenFormat is that of a token, which holds a name, a revision and a group. Transactions commit in the order of their revisions, so an event that joins the
-	// group after a person's look has a greater one.
+	// seenFormat is that of a token, which holds a name, a revision and a group. Transactions commit in the order of their revisions,
+	// so an event that joins the group after a person's look has a greater one.
 	seenFormat = "%x.%d.%s"
 	// batchSize is how many events one transaction changes, while consumers wait for the lock of the name.
 	batchSize = 200

@@ -162,7 +162,7 @@ func (p *Table) awaitClaim(ctx context.Context, conn tables.Conn, key idempotenc
 	return inserted == 0, err
 }
 
-// admit inserts the event unless it has a copy. The lock has written a row in any case, so its COMMIT waits for the standbys.
+// admit inserts the event unless it has a copy. Taking the lock has written a row in any case, so COMMIT waits for the standbys.
 func (t nameTx) admit(ctx context.Context, a arrival, limits parked.Limits) error {
 	if a.EventID != "" {
 		var copies, inLine int
