@@ -213,6 +213,20 @@ func TestSpareSavepoint(t *testing.T) {
 		require.NoError(t, err)
 	})
 
+	t.Run("HidesNoEndOfTheTransaction", func(t *testing.T) {
+		t.Parallel()
+		b := openBeginner(t, &pgtest.Wire{})
+		var ofRepository error
+
+		err := b.handle(func(ctx context.Context, _ pgx.Tx) error {
+			ofRepository = b.inTx(ctx, "commit and chain")
+			return nil
+		})
+
+		require.ErrorContains(t, ofRepository, "savepoint")
+		require.Error(t, err)
+	})
+
 	t.Run("HidesNoFailureOnTheConnectionOfRows", func(t *testing.T) {
 		t.Parallel()
 		b := openBeginner(t, &pgtest.Wire{})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -284,6 +285,28 @@ func TestDelivery(t *testing.T) {
 			require.Equal(t, []idempotency.Outcome{idempotency.Returned}, b.outcomes())
 		})
 	}
+
+	inBubble(t, "RollsBackIfTheHandlerNacks/ACopy", func(t *testing.T) {
+		b, r := setup(t, subscriber), newRouter(t)
+		var runs atomic.Int32
+		b.Install(r.Router)
+		r.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) { return next(msg.CopyWithContext()) }
+		})
+		r.addConsumer("shipping", "orders", writeThen(func(msg *message.Message) ([]*message.Message, error) {
+			if runs.Add(1) == 1 {
+				msg.Nack()
+			}
+			return nil, nil
+		}))
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+		wait(time.Minute)
+
+		require.Equal(t, []idempotency.Outcome{idempotency.Returned, idempotency.Processed}, b.outcomes())
+		require.Len(t, b.store.Effects(), 1)
+	})
 
 	inBubble(t, "LogsAnEarlyAck", func(t *testing.T) {
 		b := setup(t, subscriber, idempotency.WithRetries(0))

@@ -3,7 +3,6 @@ package idempotency_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -27,36 +26,44 @@ func (retryTicket) Retry() *parked.Leased {
 }
 
 type (
-	parkingStore struct{ *faultyStore }
-	emptyTable   struct{ parked.Table }
+	parkingStore struct {
+		*faultyStore
+		table emptyTable
+	}
+	emptyTable struct {
+		parked.Table
+		err error
+	}
 )
 
-func (parkingStore) ParkingTable() parked.Table { return emptyTable{} }
-func (emptyTable) Names(context.Context) ([]parked.Name, error) {
-	return []parked.Name{{Name: "shipping", HasClaims: true}}, nil
+func (s parkingStore) ParkingTable() parked.Table { return s.table }
+func (t emptyTable) Names(context.Context) ([]parked.Name, error) {
+	return []parked.Name{{Name: "shipping", HasClaims: true}}, t.err
 }
 
 func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		b, r := setup(t), newRouter(t)
-		idem, err := idempotency.New(parkingStore{b.store}, idempotency.WithSubscriberID("shipping"), idempotency.WithRetention(24*time.Hour))
-		require.NoError(t, err)
-		r.addConsumer("shipping", "orders", createLabel)
-		idem.Install(r.Router)
-		r.start(t)
-		r.publish(t, "orders", order("unacked"))
-		wait(48 * time.Hour)
-		retry := order("parked")
-		retry.SetContext(context.WithValue(t.Context(), parked.TicketKey{}, retryTicket{}))
+	for name, table := range map[string]emptyTable{"Readable": {}, "Unreadable": {err: errPaper}} {
+		inBubble(t, name, func(t *testing.T) {
+			b, r := setup(t), newRouter(t)
+			idem, err := idempotency.New(parkingStore{b.store, table}, idempotency.WithSubscriberID("shipping"), idempotency.WithRetention(24*time.Hour))
+			require.NoError(t, err)
+			r.addConsumer("shipping", "orders", createLabel)
+			idem.Install(r.Router)
+			r.start(t)
+			r.publish(t, "orders", order("unacked"))
+			wait(48 * time.Hour)
+			retry := order("parked")
+			retry.SetContext(context.WithValue(t.Context(), parked.TicketKey{}, retryTicket{}))
 
-		_, err = idem.Middleware(createLabel)(retry)
-		wait(24 * time.Hour)
+			_, err = idem.Middleware(createLabel)(retry)
+			wait(24 * time.Hour)
 
-		require.NoError(t, err)
-		require.Len(t, b.store.Effects(), 2)
-		record, err := b.store.Lookup(t.Context(), idempotency.Key{SubscriberID: "shipping", EventID: "unacked"})
-		require.NoError(t, err)
-		require.NotNil(t, record)
-	})
+			require.NoError(t, err)
+			require.Len(t, b.store.Effects(), 2)
+			record, err := b.store.Lookup(t.Context(), idempotency.Key{SubscriberID: "shipping", EventID: "unacked"})
+			require.NoError(t, err)
+			require.NotNil(t, record)
+		})
+	}
 }
