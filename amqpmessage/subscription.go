@@ -155,7 +155,7 @@ func (s *subscription) try(ctx context.Context, c *consumer, delivery amqp091.De
 	h.msg = msg.Copy()
 	h.msg.Payload = bytes.Clone(msg.Payload)
 	var isKept atomic.Bool
-	keep := keepFunc(func() { isKept.Store(true) })
+	keep := keepFunc(func() { isKept.Store(true) }) //nolint:unconvert // The compiler checks the contract.
 	acked := s.attempt(context.WithValue(context.WithValue(ctx, lineKey{}, h), keepKey{}, keep), c, h.msg)
 	if !acked && (!s.config.Consume.NoRequeueOnNack || isKept.Load() || h.isPostponed.Load()) {
 		return false

@@ -48,6 +48,7 @@ func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
 func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
 	// Only the outermost subscriber counts, because it may subscribe several times to another.
 	var once sync.Once
+	//nolint:unconvert // The compiler checks the contract.
 	announce := contract.CapacityFunc(func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) })
 	received, err := inner.Subscribe(context.WithValue(ctx, contract.CapacityKey{}, announce), s.topic)
 	announce(nil, 0)
