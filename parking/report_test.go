@@ -127,6 +127,8 @@ func TestIdleHandlersShareOnePoll(t *testing.T) {
 				const handlers, seconds = 30, 90
 				config, sent := pgtest.Config(t, handlers+1), &statements{}
 				config.ConnConfig.Tracer = sent
+				// The health check borrows all idle connections, so a poll at the same simulated moment would open another.
+				config.HealthCheckPeriod = time.Hour
 				s := newShopOn(t, config, parking.WithBackoff(time.Second, time.Hour))
 				var feeds []*feed
 				s.run(func(router *message.Router) {
