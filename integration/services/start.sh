@@ -25,6 +25,9 @@ nats_version=2.15.3
 # shellcheck source=SCRIPTDIR/lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
+# Debian has runuser and some servers in this folder. Users lack it on their PATH, and so does root after a plain "su".
+PATH=$PATH:/usr/sbin
+
 main() {
 	local name containers=() processes=()
 	read_names "$@"
@@ -50,7 +53,7 @@ main() {
 # install_packages NAME...
 install_packages() {
 	local name packages=()
-	need() { PATH=$PATH:/usr/sbin command -v "$2" >/dev/null || packages+=("$1"); } # need PACKAGE COMMAND
+	need() { command -v "$2" >/dev/null || packages+=("$1"); } # need PACKAGE COMMAND
 
 	for name in "$@"; do
 		# Other versions need the package too, because it adds the user postgres.
@@ -383,7 +386,7 @@ start_mariadb() {
 		TMPDIR=$1 mariadb-install-db --no-defaults --datadir="$1/new" --skip-test-db >"$1/log" 2>&1 9>&- || fail mariadb
 		mv "$1/new" "$1/data"
 	fi
-	PATH=$PATH:/usr/sbin run_mysql "$@" mariadbd --log-bin=binlog --sync-binlog=1
+	run_mysql "$@" mariadbd --log-bin=binlog --sync-binlog=1
 }
 
 start_mysql() {

@@ -49,6 +49,19 @@ func TestInstalledPostgresComesBeforeDocker(t *testing.T) {
 	}
 }
 
+func TestRootNeedsNoSbinOnItsPath(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
+	m.addPostgres("bin")
+	m.add("bin/id", "echo 0")
+	m.add("bin/chown", "")
+	m.add("usr/sbin/runuser", `shift 3; cd "$HOME"; "$@"`)
+
+	m.run("./start.sh postgres")
+
+	require.Regexp(t, "runuser -u postgres -- .*pg_ctl start", m.calls())
+}
+
 func TestUnusablePostgresIsPassedOver(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(machine){
@@ -164,7 +177,7 @@ func newMachine(t *testing.T) machine {
 	t.Helper()
 	servers.SkipIfShort(t)
 	m := machine{t, filepath.Join(t.TempDir(), "my machine")}
-	moved := strings.NewReplacer("/usr/lib/", "usr/lib/", "/usr/local", "usr/local", "/opt/homebrew", "opt/homebrew", "/home/", "home/", "/proc/", "proc/")
+	moved := strings.NewReplacer("/usr/sbin", "$HOME/usr/sbin", "/usr/lib/", "usr/lib/", "/usr/local", "usr/local", "/opt/homebrew", "opt/homebrew", "/home/", "home/", "/proc/", "proc/")
 	for _, name := range []string{"install.sh", "lib.sh", "start.sh", "stop.sh", "with.sh"} {
 		script, err := os.ReadFile(name)
 		require.NoError(t, err)
