@@ -51,7 +51,7 @@ func (mySQL) locate(ctx context.Context, db *sql.DB, _ Set, schema string) (stri
 func (mySQL) version(ctx context.Context, db queryer, set Set, quoted string) (version int, err error) {
 	if set.isStore() {
 		err = db.QueryRowContext(ctx, tables.In(quoted)("select coalesce(max(version), 0) from {schema}idempotency_schema limit 1")).Scan(&version)
-	} else if err = db.QueryRowContext(ctx, set.query(set.probe, quoted)).Scan(new(int)); err == nil {
+	} else if err = db.QueryRowContext(ctx, set.Probe(quoted)).Scan(new(int)); err == nil {
 		return commentedVersion(ctx, db, set, quoted)
 	}
 	if isMissing(err) {

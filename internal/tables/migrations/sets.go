@@ -96,6 +96,9 @@ func (s Set) marks(concurrently string) tables.Marks {
 	return tables.Marks{"table": "{schema}" + s.Table, "concurrently": concurrently}
 }
 
+// Probe returns a query for MySQL or SQLite that returns a row if the tables of parking or of an outbox exist.
+func (s Set) Probe(quoted string) string { return s.query(s.probe, quoted) }
+
 // query returns a statement on the tables in a quoted schema.
 func (s Set) query(text, quoted string) string { return tables.In(quoted)(s.marks("").Expand(text)) }
 

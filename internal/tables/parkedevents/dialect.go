@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 // dialect holds what parking does differently on each database. Schemas are quoted and end with a dot.
@@ -134,10 +135,8 @@ func (mySQL) gate(line, event string) string {
 			(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) where event_hash = ` + event + ` and line is not null limit 1 {arg}), 0)`
 }
 
-const touchParking = "select count(*) from {schema}idempotency_parked, {schema}idempotency_parked_name where id = 0 limit 1"
-
 func (mySQL) find(ctx context.Context, db *sql.DB, schema string) error {
-	err := db.QueryRowContext(ctx, tables.In(schema)(touchParking)).Scan(new(int))
+	err := db.QueryRowContext(ctx, migrations.Parking.Probe(schema)).Scan(new(int))
 	switch number, _ := drivers.MySQLCode(err); number {
 	case sqlstate.NoTable:
 		return errNoParking
@@ -174,7 +173,7 @@ func (sqlite) gate(line, event string) string {
 }
 
 func (sqlite) find(ctx context.Context, db *sql.DB, schema string) error {
-	err := tables.UntilFree(ctx, func() error { return db.QueryRowContext(ctx, tables.In(schema)(touchParking)).Scan(new(int)) })
+	err := tables.UntilFree(ctx, func() error { return db.QueryRowContext(ctx, migrations.Parking.Probe(schema)).Scan(new(int)) })
 	// SQLite reports a missing table with its generic code.
 	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
 		return errNoParking
