@@ -41,7 +41,12 @@ func open(t *testing.T, d dbtest.Driver) backend {
 	if d == dbtest.PGXPool {
 		return onPgxpool(t, d.Open(t), pgtest.Config(t, 4))
 	}
-	return onSQL(d.Open(t))
+	subject := d.Open(t)
+	// The scenarios count the handler's calls. Without WAL, a read in the background makes COMMIT fail, and the handler runs again.
+	if d.Is("SQLite") {
+		subject.Exec(t, "pragma journal_mode = wal")
+	}
+	return onSQL(subject)
 }
 
 func onSQL(s dbtest.Subject) backend {
