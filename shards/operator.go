@@ -6,6 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // Lookup implements [idempotency.Operator].
@@ -73,4 +74,28 @@ func (s *Store) Purge(ctx context.Context, subscriberID string, olderThan time.D
 		deleted += n
 	}
 	return deleted, err
+}
+
+// VisitTables connects the store with package operator. Programs have no use for it.
+func (s *Store) VisitTables(ctx context.Context, id string, visit stores.Visitor) error {
+	var only string
+	if id != "" {
+		only = s.nameOf(id)
+	}
+	_, err := atOnce(s, func(m *member) ([]struct{}, error) {
+		q := func(ctx context.Context, shard Shard) ([]struct{}, error) {
+			return stores.Gather(ctx, shard, id, func(ctx context.Context, db stores.Database) ([]struct{}, error) {
+				db.Shard = m.name
+				return nil, visit(ctx, db)
+			})
+		}
+		switch {
+		case id == "":
+			return askBriefly(ctx, m, q)
+		case m.name == only:
+			return ask(ctx, m, q)
+		}
+		return nil, nil
+	})
+	return err
 }
