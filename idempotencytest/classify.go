@@ -6,7 +6,7 @@ import (
 )
 
 // libraryTables has exact names, because tables and columns of a service may begin with "idempotency_" as well.
-const libraryTables = `idempotency_(claim|produced_message|call|failure|parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease)?)`
+const libraryTables = `idempotency_(claim|produced_message|call|failure|change|parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease)?)`
 
 // libraryCalls matches the library's statements that name no table. They prepare a session, wait for standbys or lock an outbox.
 const libraryCalls = `'idempotency\.encoding'|pg_logical_emit_message\(true, 'idempotency'|pg_try_advisory_xact_lock\(hashtextextended\(`

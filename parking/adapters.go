@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // This file has all that the package knows of Watermill's subscribers. It imports none, so that a service compiles only its own.
@@ -23,17 +24,8 @@ const (
 // maxContexts ends the search in a context that refers to itself.
 const maxContexts = 100
 
-// kafkaRecord has what kafka.MessageKeyFromCtx and the like return. It is stored with the event.
-type kafkaRecord struct {
-	Partition int32 `json:"partition"`
-	Offset    int64 `json:"offset"`
-	// Timestamp is in milliseconds, because JSON has no text for some times that Kafka allows.
-	Timestamp int64  `json:"timestamp"`
-	Key       []byte `json:"key"`
-}
-
 // kafkaRecordOf returns nil if the message is not from Kafka.
-func kafkaRecordOf(ctx context.Context) *kafkaRecord {
+func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 	keyType := kafkaKeyType(ctx)
 	if keyType == nil {
 		return nil
@@ -46,7 +38,7 @@ func kafkaRecordOf(ctx context.Context) *kafkaRecord {
 	if !ok {
 		return nil
 	}
-	return &kafkaRecord{partition, offset, timestamp.UnixMilli(), key}
+	return &parked.KafkaRecord{Partition: partition, Offset: offset, Timestamp: timestamp.UnixMilli(), Key: key}
 }
 
 // kafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
@@ -80,8 +72,8 @@ func belongsTo(keyType reflect.Type, adapter string) bool {
 	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/"+adapter+"/")
 }
 
-// order returns the key that the record is parked with. Kafka keeps records without one in the order of their partition.
-func (r *kafkaRecord) order() string {
+// orderOf returns the key that the record is parked with. Kafka keeps records without one in the order of their partition.
+func orderOf(r *parked.KafkaRecord) string {
 	if len(r.Key) == 0 {
 		return fmt.Sprint("partition ", r.Partition)
 	}
@@ -91,7 +83,7 @@ func (r *kafkaRecord) order() string {
 // retryContext stands in for the context that the subscriber gave to a message.
 type retryContext struct {
 	context.Context //nolint:containedctx // It is a context itself.
-	record          *kafkaRecord
+	record          *parked.KafkaRecord
 	log             *sparseLog
 }
 

@@ -93,7 +93,7 @@ func (s *subscription) send(ctx, closing context.Context, t *ticket) (isAcked bo
 	defer cancel()
 	renewal.Go(func() { s.renew(ctx, *t.retry) })
 
-	msg := message.NewMessage(t.event.Message.UUID, t.event.Message.Payload)
+	msg := message.NewMessage(t.event.Message.UUID, t.notes.Payload(t.event.Message.Payload))
 	maps.Copy(msg.Metadata, t.event.Message.Metadata)
 	msg.SetContext(context.WithValue(retryContext{ctx, t.notes.Kafka, s.log}, parked.TicketKey{}, t)) //nolint:contextcheck // It wraps ctx.
 	select {

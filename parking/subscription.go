@@ -109,7 +109,7 @@ func (s *subscription) ticketFor(msg *message.Message) *ticket {
 	return t
 }
 
-func (s *subscription) keyOf(msg *message.Message, record *kafkaRecord) string {
+func (s *subscription) keyOf(msg *message.Message, record *parked.KafkaRecord) string {
 	if s.key != nil {
 		defer func() {
 			if r := recover(); r != nil {
@@ -122,7 +122,7 @@ func (s *subscription) keyOf(msg *message.Message, record *kafkaRecord) string {
 		return key
 	}
 	if record != nil {
-		return record.order()
+		return orderOf(record)
 	}
 	return ""
 }

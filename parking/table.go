@@ -55,7 +55,7 @@ func (t *Table) List(ctx context.Context, q Query) ([]Event, error) {
 }
 
 // Content returns the stored message of a parked event. It returns nil if the event has been processed or discarded meanwhile.
-// The UUID, the metadata and the payload are each truncated to maxBytes.
+// The UUID, the metadata, the payload and its correction are each truncated to maxBytes.
 func (t *Table) Content(ctx context.Context, id int64, maxBytes int) (*Content, error) {
 	content, err := t.table.Content(ctx, id, maxBytes)
 	return (*Content)(content), err
@@ -97,7 +97,7 @@ func (t *Table) DiscardGroup(ctx context.Context, token string) (int64, error) {
 	return t.table.Discard(ctx, parked.Selection{Token: token})
 }
 
-// IsDiscarded reports whether a claim belongs to an event that was discarded with [Table.Discard] instead of being processed.
+// IsDiscarded reports whether a claim belongs to an event that was discarded or skipped instead of being processed.
 // The topic of such a claim begins with "(discarded) ".
 func IsDiscarded(record *idempotency.Record) bool {
 	return record != nil && strings.HasPrefix(record.Topic, parked.DiscardedPrefix)
@@ -199,6 +199,10 @@ type Content struct {
 	PayloadBytes int64
 	// IsCut reports whether a part of the message is left out here.
 	IsCut bool
+	// Correction is nil unless a person has corrected the event. The handler then gets it in place of Payload.
+	Correction []byte `json:",omitempty"`
+	// Position says where Kafka had the message, such as "topic orders, partition 3, offset 17". It is empty for other brokers.
+	Position string `json:",omitempty"`
 }
 
 func findTable(store any) (parked.Table, error) {

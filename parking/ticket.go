@@ -20,7 +20,7 @@ import (
 type ticket struct {
 	sub   *subscription
 	event parked.Event
-	notes notes
+	notes parked.Notes
 	// retry is nil if the message comes from the broker.
 	retry   *parked.Leased
 	isProbe bool
@@ -41,11 +41,6 @@ type ticket struct {
 	notPublished error
 }
 
-// notes are stored with an event, as JSON.
-type notes struct {
-	Kafka *kafkaRecord `json:"kafka,omitempty"`
-}
-
 func newTicket(s *subscription) *ticket {
 	return &ticket{sub: s, begun: make(chan struct{}), ended: make(chan struct{})}
 }
@@ -63,6 +58,9 @@ func (t *ticket) Begin(msg *message.Message) bool {
 
 // Retry implements [parked.Ticket].
 func (t *ticket) Retry() *parked.Leased { return t.retry }
+
+// IsCorrected implements [parked.Ticket].
+func (t *ticket) IsCorrected() bool { return t.notes.Correction != nil }
 
 // AwaitPermit implements [parked.Ticket].
 func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {

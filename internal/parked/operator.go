@@ -2,13 +2,23 @@ package parked
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
 )
 
-// DiscardedPrefix begins the topic in the claim of a discarded event. Older releases show it as it is.
-const DiscardedPrefix = "(discarded) "
+// DiscardedPrefix begins the topic in the claim of a discarded event.
+const DiscardedPrefix = event.DiscardedPrefix
+
+// These errors say that the person has to do something else. After ErrChanged, they have to look again.
+var (
+	ErrDeclined = errors.New("nothing was changed")
+	ErrChanged  = fmt.Errorf("%w: it has changed since you looked; check it again", ErrDeclined)
+)
 
 // Operator is the part of a [Table] for people. Package parking documents the methods and types that it exports.
 type Operator interface {
@@ -19,6 +29,8 @@ type Operator interface {
 	Retry(ctx context.Context, s Selection) (int64, error)
 	Discard(ctx context.Context, s Selection) (int64, error)
 
+	// Correct stores a payload beside the original. The event becomes due, unless it waits behind another.
+	Correct(ctx context.Context, c Correction) error
 	// Errors returns up to limit different errors of the events that the token of a group stands for.
 	Errors(ctx context.Context, token string, limit int) (Errors, error)
 	// Progress counts the events of a name that were parked before since, which is an earlier [Progress.Now].
@@ -29,6 +41,14 @@ type Operator interface {
 type Selection struct {
 	IDs         []int64
 	Token, Name string
+}
+
+// Correction is a new payload for a parked event.
+type Correction struct {
+	Name string
+	ID   int64
+	// Payload is not empty. Replaces is the payload that the person has seen, which may be an earlier correction.
+	Payload, Replaces []byte
 }
 
 // Progress says how far the retries since a moment have got.
@@ -89,4 +109,6 @@ type Content struct {
 	Payload      []byte
 	PayloadBytes int64
 	IsCut        bool
+	Correction   []byte
+	Position     string
 }

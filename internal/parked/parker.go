@@ -17,7 +17,7 @@ import (
 // ErrBehind ends an attempt before its handler.
 var ErrBehind = errors.New("an earlier event with the same ordering key is parked")
 
-// ErrAskAgain comes from [Parker.Park] if the event should have another attempt at once, because its key may be open by now.
+// ErrAskAgain comes from [Parker.Park] if the event should have another attempt at once, for example because its key may be open by now.
 var ErrAskAgain = errors.New("the ordering key may have no parked events by now")
 
 // Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
@@ -27,6 +27,8 @@ type Parker struct {
 	gate *Gate
 	// isAdmitted reports whether the last attempt reached the handler, whose errors may wrap the refusals of other events.
 	isAdmitted bool
+	// identity is the result of [Parker.Identity].
+	identity *event.Claim
 }
 
 // IsSameTicket reports whether two contexts lead to one ticket, or both to none.
@@ -38,8 +40,17 @@ func NewParker(ctx context.Context, msg *message.Message) Parker {
 	if !ok || !ticket.Begin(msg) {
 		return Parker{}
 	}
-	return Parker{ticket: ticket}
+	p := Parker{ticket: ticket}
+	// A message that had no event ID may get one from its correction.
+	if original := ticket.Retry(); ticket.IsCorrected() && original.EventID != "" {
+		p.identity = &event.Claim{Key: event.Key{EventID: original.EventID}, Fingerprint: original.Fingerprint}
+	}
+	return p
 }
+
+// Identity returns the event ID and the fingerprint to claim with, or nil if they come from the message. A corrected event has those
+// of its original, so that a later copy of the original is a duplicate.
+func (p *Parker) Identity() *event.Claim { return p.identity }
 
 // End gives the ticket back when the middleware returns.
 func (p *Parker) End(isProcessed bool) {
@@ -109,7 +120,7 @@ func (p *Parker) Admit(retention *time.Duration) error {
 		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
-		return fmt.Errorf("%w: the first event's claim is gone; discard this one, or publish it with a new ID", fault.ErrConflict)
+		return fmt.Errorf("%w: the first event's claim is gone; look up this one on the operator page for the next steps", fault.ErrConflict)
 	// Within the retention, a missing claim means that a person wants the event processed again.
 	case retry != nil && retry.DespiteClaim && retention != nil && retry.Waited >= *retention:
 		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; check its effects, and discard it", fault.ErrTooOld)
@@ -127,12 +138,18 @@ func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause
 	verdict := decide(c, kind, cause, p.isAdmitted)
 	verdict.Logger = logger
 	state, err := p.ticket.Park(ctx, verdict)
-	// A message that fails before its claim would never be recognised as a duplicate, so it is kept like a conflict.
-	if errors.Is(err, ErrClaimed) && p.gate == nil {
-		verdict.IsAside, verdict.DespiteClaim = true, true
-		return p.ticket.Park(ctx, verdict)
+	if !errors.Is(err, ErrClaimed) || p.gate != nil {
+		return state, err
 	}
-	return state, err
+	// The message has failed before its claim. The function of WithFingerprint may do that for each copy of an event that was
+	// corrected or discarded, so the next attempt leaves it out.
+	if p.identity == nil {
+		p.identity = &c
+		return "", ErrAskAgain
+	}
+	// The message would never be recognised as a duplicate, so it is kept like a conflict.
+	verdict.IsAside, verdict.DespiteClaim = true, true
+	return p.ticket.Park(ctx, verdict)
 }
 
 // IsFull reports whether an error of [Parker.Park] means that there is no room.

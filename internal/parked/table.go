@@ -130,7 +130,7 @@ type Event struct {
 	Fingerprint           []byte
 	Topic                 string
 	Message               *message.Message
-	// Context holds encoded values of the message's context.
+	// Context holds the encoded [Notes].
 	Context []byte
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -45,6 +46,15 @@ func (m Marks) Expand(statement string) string {
 		}
 		return found
 	})
+}
+
+// Numbered turns the question marks of a statement into $1, $2 and so on.
+func Numbered(text string) string {
+	parts := strings.Split(text, "?")
+	for i := 1; i < len(parts); i++ {
+		parts[i] = "$" + strconv.Itoa(i) + parts[i]
+	}
+	return strings.Join(parts, "")
 }
 
 // Filler fills in the schema and the marks of a statement. Name the marks as required without which the statement would still

@@ -247,6 +247,10 @@ func (d *delivery) identify() (err error) {
 	if d.claim.SubscriberID, err = d.from.SubscriberID(d.handler); err != nil {
 		return err
 	}
+	if known := d.parker.Identity(); known != nil {
+		d.claim.EventID, d.plainID, d.claim.Fingerprint = known.EventID, known.EventID, known.Fingerprint
+		return nil
+	}
 	if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
 		return err
 	}

@@ -22,6 +22,9 @@ type Claim struct {
 	Fingerprint []byte
 }
 
+// DiscardedPrefix begins the topic in the claim of an event that a person has discarded or skipped. Older releases show it as it is.
+const DiscardedPrefix = "(discarded) "
+
 // Record is a committed claim.
 type Record struct {
 	Claim

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -145,6 +146,9 @@ func firstSet(metadata message.Metadata, names []string) string {
 func (c *Comparison) CheckConflict(msg *message.Message, received []byte, record *Record) error {
 	if !c.isConflict(msg, received, record.Fingerprint) {
 		return nil
+	}
+	if strings.HasPrefix(record.Topic, DiscardedPrefix) {
+		return fault.ErrConflictWithDiscarded
 	}
 	return fmt.Errorf("%w: type, source or payload differ from what was processed at %s; give each event its own ID, "+
 		"use WithIgnoredFields or WithProtobuf, or compare other content by WithFingerprint",

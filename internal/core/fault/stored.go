@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// The four texts in this file are stored formats. Parked and failed events keep only the text of their error, and the library
+// The texts in this file are stored formats. Parked and failed events keep only the text of their error, and the library
 // recognises these errors by it. If you reword one, go on recognising the old words.
 
 // HalfDoneText is the part of [ErrHalfDone] that is recognised, here and in SQL.
@@ -26,6 +26,16 @@ var ErrConflict = errors.New("event ID reused with different content")
 // IsConflict reports whether a stored error is [ErrConflict]. It is false if a handler has added its own words to the conflict of
 // another event.
 func IsConflict(text string) bool { return strings.HasPrefix(text, ErrConflict.Error()) }
+
+const discardedText = "the first event with this ID was discarded"
+
+// ErrConflictWithDiscarded mostly comes from a producer that has corrected a discarded event.
+var ErrConflictWithDiscarded = fmt.Errorf("%w: %s; look it up on the operator page for the next steps", ErrConflict, discardedText)
+
+// IsConflictWithDiscarded reports whether a stored error is [ErrConflictWithDiscarded].
+func IsConflictWithDiscarded(text string) bool {
+	return IsConflict(text) && strings.Contains(text, discardedText)
+}
 
 const uncertainText = "the call may have been executed"
 

@@ -8,10 +8,12 @@ import (
 
 // Callers handle these SQLSTATEs one by one.
 const (
-	DivisionByZero       = "22012"
-	InFailedTransaction  = "25P02"
-	SerializationFailure = "40001"
-	LockNotAvailable     = "55P03"
+	DivisionByZero        = "22012"
+	InFailedTransaction   = "25P02"
+	SerializationFailure  = "40001"
+	InsufficientPrivilege = "42501"
+	UndefinedTable        = "42P01"
+	LockNotAvailable      = "55P03"
 
 	featureNotSupported = "0A000"
 )

@@ -30,12 +30,14 @@ const (
 	FailuresVersion = 4
 	// Only MySQL needs this step.
 	openCallsVersion = 5
+	changesVersion   = 6
 )
 
 // features says what is off before each version of the store.
 var features = map[int]string{
 	FailuresVersion:  "the list of failed events",
 	openCallsVersion: "the index of open calls",
+	changesVersion:   "the record of changes by people",
 }
 
 // versionComment is the comment of a table that records its version.

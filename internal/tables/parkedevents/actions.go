@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 const (
@@ -39,12 +40,8 @@ func (p *Table) Retry(ctx context.Context, s parked.Selection) (int64, error) {
 // Discard implements [parked.Operator].
 func (p *Table) Discard(ctx context.Context, s parked.Selection) (int64, error) {
 	n, err := p.act(ctx, s, func(c choice) (int64, error) {
-		return c.inBatches(func(batch choice) (n int64, err error) {
-			err = p.transact(ctx, p.events, durable, func(conn tables.Conn) error {
-				n, err = p.discard(ctx, conn, batch)
-				return err
-			})
-			return n, err
+		return c.inBatches(func(batch choice) (int64, error) {
+			return p.change(ctx, p.events, func(conn tables.Conn) ([]audit.Subject, error) { return p.discard(ctx, conn, batch) })
 		})
 	})
 	return n, tables.Describe("discard parked events", err)
@@ -126,17 +123,25 @@ func (p *Table) chosen(ctx context.Context, conn tables.Conn, c choice) ([]row, 
 	return slices.DeleteFunc(rows, func(r row) bool { return !c.applies(r) }), err
 }
 
+const makeDue = "update {schema}idempotency_parked {byID} set state = 'retrying', due_at = {now}"
+
 func (p *Table) retry(ctx context.Context, c choice) (int64, error) {
-	return c.inBatches(func(batch choice) (n int64, err error) {
-		err = p.withLock(ctx, c.name, durable, func(t nameTx) error {
-			rows, err := p.chosen(ctx, t.conn, batch)
-			rows = slices.DeleteFunc(rows, func(r row) bool { return r.state == parked.Behind })
-			if n = int64(len(rows)); err != nil || n == 0 {
-				return err
+	return c.inBatches(func(batch choice) (int64, error) {
+		return p.change(ctx, p.tables.Writers, func(conn tables.Conn) ([]audit.Subject, error) {
+			t, err := p.lockName(ctx, conn, c.name)
+			if err != nil {
+				return nil, err
 			}
-			return t.execOn(ctx, rows, "update {schema}idempotency_parked {byID} set state = 'retrying', due_at = {now}")
+			rows, err := p.chosen(ctx, conn, batch)
+			rows = slices.DeleteFunc(rows, func(r row) bool { return r.state == parked.Behind })
+			if err != nil || len(rows) == 0 {
+				return nil, err
+			}
+			if err := t.execOn(ctx, rows, makeDue); err != nil {
+				return nil, err
+			}
+			return t.subjects(ctx, rows)
 		})
-		return n, err
 	})
 }
 
@@ -145,28 +150,28 @@ func (t nameTx) execOn(ctx context.Context, rows []row, text string) error {
 	return t.exec(ctx, t.expand(text+" where id in "+list+" {bounded}"), args...)
 }
 
-func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) (int64, error) {
+func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audit.Subject, error) {
 	before, err := p.chosen(ctx, conn, c)
 	if err != nil || len(before) == 0 {
-		return 0, err
+		return nil, err
 	}
 	if err := p.claimDiscarded(ctx, conn, before); err != nil {
-		return 0, err
+		return nil, err
 	}
 	t, err := p.lockName(ctx, conn, c.name)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	rows, err := p.chosen(ctx, conn, c)
 	if err != nil || len(rows) != len(before) {
-		return 0, cmp.Or(err, errChanged)
+		return nil, cmp.Or(err, errChanged)
 	}
-	processed, err := t.countProcessed(ctx, rows)
+	discarded, err := t.subjectsIf(ctx, rows, isUnprocessed, parked.DiscardedPrefix+"%")
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	_, err = t.removeAll(ctx, rows)
-	return int64(len(rows)) - processed, err
+	return discarded, err
 }
 
 // claimDiscarded waits for running attempts. It leaves the claim to a correction with the same event ID that stays parked.
@@ -202,14 +207,10 @@ func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row
 	return err
 }
 
-// countProcessed counts the events whose handler was faster than their discard.
-func (t nameTx) countProcessed(ctx context.Context, rows []row) (n int64, err error) {
-	list, args := listOf(rows, func(r row) any { return r.id })
-	err = t.conn.Scan(ctx, t.expand(`select count(*) from {schema}idempotency_parked p {byID} where id in `+list+` and not despite_claim and (
-			select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-		) not like ? limit 1`), append(args, parked.DiscardedPrefix+"%"), &n)
-	return n, err
-}
+// isUnprocessed is false for an event whose handler was faster than its discard.
+const isUnprocessed = `(despite_claim or coalesce((
+		select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) like ?, true))`
 
 // removeAll returns the first row that is left of each line.
 func (t nameTx) removeAll(ctx context.Context, rows []row) (firsts map[string]*row, err error) {

@@ -5,8 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -41,16 +39,7 @@ type (
 
 // expand finishes a statement that is assembled for each call.
 func (p *Table) expand(text string) string {
-	return tables.In(p.tables.Schema)(numbered(p.marks.Expand(text)))
-}
-
-// numbered turns the question marks of a statement into $1, $2 and so on.
-func numbered(text string) string {
-	parts := strings.Split(text, "?")
-	for i := 1; i < len(parts); i++ {
-		parts[i] = "$" + strconv.Itoa(i) + parts[i]
-	}
-	return strings.Join(parts, "")
+	return tables.In(p.tables.Schema)(tables.Numbered(p.marks.Expand(text)))
 }
 
 func (postgreSQL) marks() tables.Marks {

@@ -111,17 +111,21 @@ func (p *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, err
 func (p *Table) Content(ctx context.Context, id int64, maxBytes int) (*parked.Content, error) {
 	maxBytes = min(max(0, maxBytes), maxMessageBytes)
 	scan := func(rows *sql.Rows, c *parked.Content) error {
-		var metadata []byte
-		if err := rows.Scan(encodedText{&c.UUID}, tables.Bytes{To: &metadata}, tables.Bytes{To: &c.Payload}, &c.PayloadBytes); err != nil {
+		var topic string
+		var metadata, stored []byte
+		if err := rows.Scan(encodedText{&c.UUID}, tables.Bytes{To: &metadata}, tables.Bytes{To: &c.Payload}, &c.PayloadBytes, encodedText{&topic}, tables.Bytes{To: &stored}); err != nil {
 			return err
 		}
+		notes := notesOf(stored)
 		c.Metadata = message.Metadata{}
 		err := tables.DecodeMetadata(metadata, c.Metadata)
-		c.IsCut = cutMetadata(c.Metadata, maxBytes) || len(c.UUID) > maxBytes || c.PayloadBytes > int64(maxBytes)
+		c.IsCut = cutMetadata(c.Metadata, maxBytes) || len(c.UUID) > maxBytes || c.PayloadBytes > int64(maxBytes) || len(notes.Correction) > maxBytes
+		c.Position, c.Correction = notes.Position(topic), notes.Correction[:min(len(notes.Correction), maxBytes)]
 		c.UUID = c.UUID[:min(len(c.UUID), maxBytes)]
 		return err
 	}
-	found, err := readIfExists(ctx, p, scan, `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0)
+	found, err := readIfExists(ctx, p, scan, `select {bytes uuid}, {bytes metadata}, {bytes substr(payload, 1, ?)}, coalesce(length(payload), 0),
+			{bytes topic}, {bytes context}
 		from {schema}idempotency_parked where id = ? limit 1`, maxBytes, id)
 	if err != nil || len(found) == 0 {
 		return nil, err

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 const (
@@ -30,6 +31,7 @@ const (
 type Table struct {
 	Statements
 	tables  *tables.Tables
+	audit   *audit.Table
 	dialect dialect
 	marks   tables.Marks
 	// events bounds transactions that wait for a claim. They must leave the last connection to the handler that holds it.
@@ -43,13 +45,13 @@ type Table struct {
 var _ parked.Table = (*Table)(nil)
 
 // New returns the parked events in the tables. events is the limit of their pool.
-func New(t *tables.Tables, events conns.Limit) (*Table, error) {
+func New(t *tables.Tables, a *audit.Table, events conns.Limit) (*Table, error) {
 	d := tables.Choose[dialect](t.Dialect, postgreSQL{}, mySQL{}, sqlite{})
 	marks := d.marks()
 	marks["gate"], marks["gateOfPair"] = d.gate("?", "?"), d.gate("asked_line", "asked_event")
 	s, err := tables.Build(t, nil, func(in tables.Filler) Statements {
 		// Some marks have question marks, so those are numbered afterwards.
-		expand := func(text string) string { return in(numbered(marks.Expand(text))) }
+		expand := func(text string) string { return in(tables.Numbered(marks.Expand(text))) }
 		s := statements(expand)
 		if t.Dialect == (tables.PostgreSQL{}) {
 			s.Gates, s.finish = expand(gatesOnPostgreSQL), expand(finishOnPostgreSQL)
@@ -57,7 +59,7 @@ func New(t *tables.Tables, events conns.Limit) (*Table, error) {
 		}
 		return s
 	})
-	return &Table{Statements: s, tables: t, dialect: d, marks: marks, events: events}, err
+	return &Table{Statements: s, tables: t, audit: a, dialect: d, marks: marks, events: events}, err
 }
 
 // Pool implements [parked.Table].

@@ -38,12 +38,34 @@ func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time
 		return 0, err
 	}
 	deleted, err = q.purgeClaims(ctx, subscriberID, olderThan)
-	if _, skipsLocked := q.tables.Dialect.(tables.MySQL); err != nil || !skipsLocked {
+	if _, skipsLocked := q.tables.Dialect.(tables.MySQL); err == nil && skipsLocked {
+		// Instances that purge at once can all skip the same claim, so a second pass collects it.
+		var skipped int64
+		skipped, err = q.purgeClaims(ctx, subscriberID, olderThan)
+		deleted += skipped
+	}
+	if err != nil {
 		return deleted, err
 	}
-	// Instances that purge at once can all skip the same claim, so a second pass collects it.
-	skipped, err := q.purgeClaims(ctx, subscriberID, olderThan)
-	return deleted + skipped, err
+	return deleted, q.purgeChanges(ctx, subscriberID, olderThan)
+}
+
+// purgeChanges also deletes old changes of calls and outboxes. Those belong to no subscriber, so they last as long as the oldest claim.
+func (q *Queries) purgeChanges(ctx context.Context, subscriberID string, olderThan time.Duration) error {
+	if err := q.audit.Purge(ctx, subscriberID, olderThan); err != nil {
+		return err
+	}
+	if hasOld, err := q.audit.HasOld(ctx, "", olderThan); !hasOld {
+		return err
+	}
+	subscribers, err := q.Stats(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range subscribers {
+		olderThan = max(olderThan, time.Since(s.Oldest))
+	}
+	return q.audit.Purge(ctx, "", olderThan)
 }
 
 func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {

@@ -8,7 +8,7 @@
 //   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only the rows with their IDs.
 //   - Find reads a few rows for each subscriber.
 //   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate has added their index.
-//   - Purge reads the expired claims and the subscriber's failures.
+//   - Purge reads the expired claims and changes, and the subscriber's failures.
 //   - SaveFailure and Failed read the failures, of which a subscriber keeps 1,000.
 //   - Unpublished reads all unpublished messages.
 //   - Activity reads up to 120 claims for each part of the period.
@@ -29,6 +29,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
@@ -39,6 +40,7 @@ type Queries struct {
 	tables   *tables.Tables
 	claims   *claims.Table
 	failures *failurelog.Table
+	audit    *audit.Table
 }
 
 // Statements are the texts of the queries. Package costtest must execute each of them.
@@ -60,13 +62,13 @@ type Statements struct {
 }
 
 // New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].
-func New(t *tables.Tables, c *claims.Table, f *failurelog.Table) (*Queries, error) {
+func New(t *tables.Tables, c *claims.Table, f *failurelog.Table, a *audit.Table) (*Queries, error) {
 	statements := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	if _, isVitess := t.Dialect.(tables.Vitess); isVitess {
 		statements = vitessStatements
 	}
 	s, err := tables.Build(t, nil, statements)
-	return &Queries{s, t, c, f}, err
+	return &Queries{s, t, c, f, a}, err
 }
 
 // Lookup implements [idempotency.Operator].

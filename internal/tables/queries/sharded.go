@@ -88,6 +88,6 @@ func (s Sharded) Purge(ctx context.Context, subscriberID string, olderThan time.
 
 func (s Sharded) each(ctx context.Context, do func(shard *Queries) error) error {
 	return s.tables.EachShard(ctx, func(shard *tables.Tables) error {
-		return do(&Queries{s.Statements, shard, s.claims, s.failures.On(shard)})
+		return do(&Queries{s.Statements, shard, s.claims, s.failures.On(shard), s.audit.On(shard)})
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 	"github.com/watermill-idempotency/idempotency/internal/tables/ledger"
@@ -31,6 +32,7 @@ type Parts struct {
 	Calls    *ledger.Table
 	Failures *failurelog.Table
 	Queries  *queries.Queries
+	Audit    *audit.Table
 	Parked   *parkedevents.Table
 }
 
@@ -72,12 +74,13 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	p := Parts{Tables: t}
-	var errs [5]error
+	var errs [6]error
 	p.Claims, errs[0] = claims.New(t)
 	p.Calls, errs[1] = ledger.New(t)
 	p.Failures, errs[2] = failurelog.New(t, version)
-	p.Queries, errs[3] = queries.New(t, p.Claims, p.Failures)
-	p.Parked, errs[4] = parkedevents.New(t, limit)
+	p.Audit, errs[3] = audit.New(t)
+	p.Queries, errs[4] = queries.New(t, p.Claims, p.Failures, p.Audit)
+	p.Parked, errs[5] = parkedevents.New(t, p.Audit, limit)
 	return p, errors.Join(errs[:]...)
 }
 

@@ -1,0 +1,103 @@
+package parkedevents
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+)
+
+// Correct implements [parked.Operator].
+func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
+	// A correction that is declined is not an error of the transaction, which would cost its connection.
+	var declined error
+	_, err := p.change(ctx, p.tables.Writers, func(conn tables.Conn) ([]audit.Subject, error) {
+		t, err := p.lockName(ctx, conn, c.Name)
+		if err != nil {
+			return nil, err
+		}
+		r, err := t.findRow(ctx, p.readRow, c.ID)
+		if declined = parked.ErrChanged; r == nil || r.name != c.Name {
+			return nil, err
+		}
+		var m storedMessage
+		err = conn.Scan(ctx, p.expand("select held_until > {now}, despite_claim, {bytes context}, {bytes payload} from {schema}idempotency_parked where id = ? limit 1"),
+			[]any{c.ID}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
+		if declined = m.check(*r, c); err != nil || declined != nil {
+			return nil, err
+		}
+		if err := t.correct(ctx, *r, m.notes, c.Payload); err != nil {
+			return nil, err
+		}
+		return t.subjects(ctx, []row{*r})
+	})
+	if errors.Is(err, tables.ErrTooLong) {
+		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; shorten it, or raise that", parked.ErrDeclined)
+	}
+	return cmp.Or(tables.Describe("correct a parked event", err), declined)
+}
+
+// storedMessage has what a correction needs besides a [row].
+type storedMessage struct {
+	isRunning, hasClaim bool
+	notes, payload      []byte
+}
+
+// check returns why the event cannot be corrected now, or nil.
+func (m storedMessage) check(r row, c parked.Correction) error {
+	switch {
+	case m.isRunning:
+		return fmt.Errorf("%w: a retry of the event is running; try again when it has ended", parked.ErrDeclined)
+	// The retry of an event with a claim is a duplicate. A new time in the payload could take an old event past the replay horizon.
+	case m.hasClaim, r.line == "" && r.claim.EventID != "":
+		return fmt.Errorf("%w: the handler may have processed this event ID before; look up the event, and follow its advice", parked.ErrDeclined)
+	case !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces):
+		return parked.ErrChanged
+	}
+	return nil
+}
+
+// correct adds the payload to the notes of a row, and lets it count for the limits.
+func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error {
+	corrected := withCorrection(notes, payload)
+	growth := usage{bytes: int64(len(corrected) - len(notes))}
+	if err := t.exec(ctx, t.expand("update {schema}idempotency_parked set context = ?, bytes = bytes + ? where id = ?"), corrected, growth.bytes, r.id); err != nil {
+		return err
+	}
+	first, err := &r, error(nil)
+	if r.state == parked.Behind {
+		first, err = t.findRow(ctx, t.readFirst, r.line, 0)
+	} else {
+		err = t.execOn(ctx, []row{r}, makeDue)
+	}
+	if err != nil || first == nil {
+		return cmp.Or(err, errChanged)
+	}
+	if err := t.lead(ctx, first, first.lineTotal.plus(growth)); err != nil {
+		return err
+	}
+	return t.exec(ctx, t.addUsage, 0, growth.bytes, t.name)
+}
+
+// withCorrection sets [parked.Notes.Correction], and keeps the fields that only a later release knows.
+func withCorrection(notes, payload []byte) []byte {
+	var stored map[string]json.RawMessage
+	// Notes that cannot be read are of no use, and marshaling cannot fail for these types.
+	_ = json.Unmarshal(notes, &stored)
+	correction, _ := json.Marshal(parked.Notes{Correction: payload})
+	_ = json.Unmarshal(correction, &stored)
+	notes, _ = json.Marshal(stored)
+	return notes
+}
+
+// notesOf ignores notes that cannot be read, so that their event can still be shown and discarded. Each retry logs them.
+func notesOf(stored []byte) (n parked.Notes) {
+	_ = json.Unmarshal(stored, &n)
+	return n
+}
