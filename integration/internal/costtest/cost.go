@@ -41,6 +41,7 @@ func (m *Meter) Grow(t *testing.T) {
 	for _, statements := range []any{m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements} {
 		require.Empty(t, Unsent(statements, m.Sent), "add an operation that executes these statements")
 	}
+	require.Empty(t, Unsent(m.parts.Search.Statements, m.Sent), "add an operation that executes these statements")
 	stats, err := m.Stats(t.Context())
 	require.NoError(t, err)
 	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
@@ -122,6 +123,9 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		}},
 		{"SelfWait", few, func() error { return m.parts.Claims.SelfWait(ctx, "0", nil) }},
 		{"Find", 2000, func() error { return dbtest.ErrorOf(m.Find(ctx, key.EventID)) }},
+		{"search of all claims, which reads each twice", 5 * manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Claims(ctx, "104", 10)) }},
+		{"search of all calls", manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Calls(ctx, "104", 10)) }},
+		{"Subscribers of a topic", 2000, func() error { return dbtest.ErrorOf(m.parts.Search.Subscribers(ctx, "orders")) }},
 		{"Unpublished", 20 * backlog, func() error { return dbtest.ErrorOf(m.Unpublished(ctx, "", 0, 10)) }},
 		{"Stats", 25_000, func() error { return dbtest.ErrorOf(m.Stats(ctx)) }},
 		{"Activity", 6000, func() error { return dbtest.ErrorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},

@@ -44,6 +44,7 @@ func TestGolden(t *testing.T) {
 
 				start.Check(t, name+"/start")
 				recordEvents(t, server, parts).Check(t, name+"/events")
+				recordSearch(t, server, parts).Check(t, name+"/search")
 				if test.shardKey == nil {
 					recordParking(t, server, parts).Check(t, name+"/parking")
 				}
@@ -114,6 +115,15 @@ func recordEvents(t *testing.T, server *goldentest.Server, p stores.Parts) *gold
 	f.Add("Failed")(p.Failures.Failed(ctx, "", 10))
 	f.Add("Find")(p.Operator().Find(ctx, "1"))
 	f.Add("Stats")(p.Operator().Stats(ctx))
+	return f
+}
+
+func recordSearch(t *testing.T, server *goldentest.Server, p stores.Parts) *goldentest.File {
+	t.Helper()
+	f := server.NewFile()
+
+	f.AddFields(p.Search.Statements)
+	f.Add("Calls")(p.Search.Calls(t.Context(), "O-104", 10))
 	return f
 }
 

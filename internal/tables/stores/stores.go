@@ -22,6 +22,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/tables/parkedevents"
 	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
+	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 )
 
 // Parts are the subjects of one store, all on the same tables.
@@ -34,6 +35,7 @@ type Parts struct {
 	Queries  *queries.Queries
 	Audit    *audit.Table
 	Parked   *parkedevents.Table
+	Search   *search.Searcher
 }
 
 // Open finds the tables. Its errors wrap [idempotency.ErrSetup] if claims could not be written or would get lost. limit is that
@@ -74,13 +76,14 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	p := Parts{Tables: t}
-	var errs [6]error
+	var errs [7]error
 	p.Claims, errs[0] = claims.New(t)
 	p.Calls, errs[1] = ledger.New(t)
 	p.Failures, errs[2] = failurelog.New(t, version)
 	p.Audit, errs[3] = audit.New(t)
 	p.Queries, errs[4] = queries.New(t, p.Claims, p.Failures, p.Audit)
 	p.Parked, errs[5] = parkedevents.New(t, p.Audit, limit)
+	p.Search, errs[6] = search.New(t)
 	return p, errors.Join(errs[:]...)
 }
 
