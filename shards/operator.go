@@ -76,6 +76,17 @@ func (s *Store) Purge(ctx context.Context, subscriberID string, olderThan time.D
 	return deleted, err
 }
 
+// ListOutboxes implements [idempotency.OutboxLister]. Each name begins with that of its shard and a slash.
+func (s *Store) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, error) {
+	return stores.Gather(ctx, s, "", func(ctx context.Context, db stores.Database) ([]idempotency.OutboxStats, error) {
+		all, err := db.Outboxes.ListOutboxes(ctx)
+		for i := range all {
+			all[i].Name = db.Shard + "/" + all[i].Name
+		}
+		return all, err
+	})
+}
+
 // VisitTables connects the store with package operator. Programs have no use for it.
 func (s *Store) VisitTables(ctx context.Context, id string, visit stores.Visitor) error {
 	var only string

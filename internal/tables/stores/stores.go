@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 	"github.com/watermill-idempotency/idempotency/internal/tables/ledger"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/parkedevents"
 	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
@@ -32,6 +33,7 @@ type Parts struct {
 	Claims   *claims.Table
 	Calls    *ledger.Table
 	Failures *failurelog.Table
+	Outboxes *outboxes.Tables
 	Queries  *queries.Queries
 	Audit    *audit.Table
 	Parked   *parkedevents.Table
@@ -75,7 +77,7 @@ func Open(ctx context.Context, d tables.Dialect, access tables.Access, config ta
 }
 
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
-	p := Parts{Tables: t}
+	p := Parts{Tables: t, Outboxes: outboxes.New(t)}
 	var errs [7]error
 	p.Claims, errs[0] = claims.New(t)
 	p.Calls, errs[1] = ledger.New(t)
@@ -93,17 +95,18 @@ func (p Parts) Operator() idempotency.Operator {
 	type others struct {
 		*ledger.Table
 		idempotency.FailureLog
+		idempotency.OutboxLister
 	}
 	if p.Tables.Sharding != nil {
 		return struct {
 			queries.Sharded
 			others
-		}{queries.Sharded{Queries: p.Queries}, others{p.Calls, p.Failures}}
+		}{queries.Sharded{Queries: p.Queries}, others{p.Calls, p.Failures, p.Outboxes}}
 	}
 	return struct {
 		*queries.Queries
 		others
-	}{p.Queries, others{p.Calls, p.Failures}}
+	}{p.Queries, others{p.Calls, p.Failures, p.Outboxes}}
 }
 
 func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn, log *slog.Logger) error {
