@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -14,7 +15,8 @@ type action struct {
 	Question    string
 	Consequence string
 	Button      string
-	done        string
+	// done is the notice after the change, and did follows the name of the user in its record.
+	done, did   string
 	NeedsAnswer bool
 	// IsDiscard says that the action deletes messages, which nobody can undo.
 	IsDiscard bool
@@ -36,6 +38,7 @@ type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 const (
 	takesParked = "a subscriber ID and the event ID, number or group of a parked event"
 	takesGroup  = "a subscriber ID and a group of parked events"
+	takesOutbox = "the name of an outbox and the number of a message in it"
 	takesCall   = "the name and the operation key of a call"
 )
 
@@ -44,18 +47,20 @@ var actions = map[string]action{
 		Question:    "Process this event again?",
 		Consequence: "The next delivery runs the handler once more. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
-		done:        "The claim was deleted, so the next delivery runs the handler. To get the event delivered, publish it again, or move it from the dead-letter queue back to its topic.",
+		done:        "The claim was deleted, so the next delivery runs the handler. To get the event delivered, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
+		did:         "chose to process the event again",
 		takes:       "a subscriber ID and the whole event ID of a processed event",
 		read:        readRecord,
-		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
+		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.Forget(ctx, c.Record.Key)
-		},
+		}),
 	},
 	"discard": {
 		Question:    "Discard the messages of this event?",
 		Consequence: "The messages that the handler returned are deleted and never published. The event stays processed.",
 		Button:      "Discard the messages",
 		done:        "The messages were deleted.",
+		did:         "discarded the unpublished messages",
 		IsDiscard:   true,
 		takes:       "a subscriber ID and an event with unpublished messages; for a parked event, use discard-parked",
 		read: func(ctx context.Context, s Store, c *change) error {
@@ -65,15 +70,16 @@ var actions = map[string]action{
 			}
 			return err
 		},
-		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
+		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
 			return true, s.DeleteProduced(ctx, []idempotency.Key{c.Record.Key})
-		},
+		}),
 	},
 	"dismiss": {
 		Question:    "Take this event off the list?",
 		Consequence: "Only its error is deleted. If the event has to be processed, replay it first, and it leaves the list by itself.",
 		Button:      "Take it off the list",
 		done:        "The event was taken off the list.",
+		did:         "took the event off the list",
 		takes:       "a subscriber ID and the event ID or group of a failed event; for a parked event, use discard-parked",
 		forGroup:    "dismiss-group",
 		read: func(ctx context.Context, s Store, c *change) error {
@@ -85,15 +91,16 @@ var actions = map[string]action{
 			}
 			return err
 		},
-		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
+		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
 			return failureLogOf(s).ForgetFailure(ctx, c.Failure.Key)
-		},
+		}),
 	},
 	"dismiss-group": {
 		Question:    "Take these events off the list?",
 		Consequence: "Only their errors are deleted. Events that fail from now on stay on the list.",
 		Button:      "Take them off the list",
 		done:        "Taken off the list:",
+		did:         "took the event off the list with its group",
 		takes:       "a subscriber ID and a group of failed events",
 		isForGroup:  true,
 		read: func(ctx context.Context, s Store, c *change) error {
@@ -108,6 +115,7 @@ var actions = map[string]action{
 		Consequence: "A running instance passes it to the handler. If it succeeds, the events behind it follow.",
 		Button:      "Retry it",
 		done:        "The retry was requested.",
+		did:         "retried the event",
 		takesNumber: true,
 		takes:       takesParked,
 		forGroup:    "retry-group",
@@ -125,6 +133,7 @@ var actions = map[string]action{
 		Consequence: "A running instance passes them to the handler. If they succeed, the events behind them follow.",
 		Button:      "Retry them",
 		done:        "A retry was requested for",
+		did:         "retried the event with its group",
 		isForGroup:  true,
 		takes:       takesGroup,
 		read:        readParkedGroup,
@@ -135,6 +144,7 @@ var actions = map[string]action{
 		Consequence: "A running instance passes them to the handler. Events with the same ordering key stay in order. If the handler committed only a part of its work for an event, that event is left out, because you must repair it first.",
 		Button:      "Retry all",
 		done:        "A retry was requested for",
+		did:         "retried the event with all others",
 		isForAll:    true,
 		takes:       "a subscriber ID that has parked events",
 		read:        readParkedName,
@@ -145,6 +155,7 @@ var actions = map[string]action{
 		Consequence: "Its message is deleted and never processed. The events behind it go on without it. You cannot undo this.",
 		Button:      "Discard it",
 		done:        "The event was discarded.",
+		did:         "discarded the event",
 		IsDiscard:   true,
 		takesNumber: true,
 		takes:       takesParked,
@@ -154,37 +165,73 @@ var actions = map[string]action{
 	},
 	"discard-group": {
 		Question:    "Discard these events?",
-		Consequence: "The messages of all these events are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this.",
+		Consequence: "The messages of all these events are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this. To keep a copy, first run the command group with --json.",
 		Button:      "Discard them",
 		done:        "Discarded:",
+		did:         "discarded the event with its group",
 		IsDiscard:   true,
 		isForGroup:  true,
 		takes:       takesGroup,
 		read:        readParkedGroup,
 		apply:       applyToGroup((*parking.Table).DiscardGroup),
 	},
+	"correct": {
+		Question:    "Correct this event and retry it?",
+		Consequence: "Only this handler gets the new payload. The event keeps its ID and its place in the order. Do not change what the operation key of a call comes from, or the call is made again.",
+		Button:      "Save and retry",
+		done:        "The correction was saved. The event runs as soon as no earlier one with its ordering key is parked.",
+		did:         "corrected the payload",
+		takesNumber: true,
+		takes:       "a subscriber ID and the event ID or number of a parked event",
+		read:        readCorrection,
+		apply:       applyCorrection,
+	},
+	"skip": {
+		Question:    "Skip this event?",
+		Consequence: "The event then has no effect in this handler, unless you choose Process again (the command forget) and it is sent again. A call that the handler has already made is not undone.",
+		Button:      "Skip it",
+		done:        "The event is skipped. Its deliveries are acked without running the handler.",
+		did:         "skipped the event",
+		IsDiscard:   true,
+		takes:       "a subscriber ID and a whole event ID",
+		read:        readSkip,
+		apply:       recorded(applySkip),
+	},
+	"discard-outbox": {
+		Question:    "Discard this message?",
+		Consequence: "It is deleted, and the messages behind it go on without it. If an instance is sending it at this moment, it may still arrive. You cannot undo this. To keep a copy, first run the command outbox with --json.",
+		Button:      "Discard it",
+		done:        "The message was discarded.",
+		did:         "discarded the message from the outbox",
+		IsDiscard:   true,
+		takes:       takesOutbox,
+		read:        readOutboxChange,
+		apply:       discardFromOutbox,
+	},
 	"executed": {
 		Question:    "Was this call executed?",
 		Consequence: "The handler continues with the answer that you enter. Look it up at the other service first.",
 		Button:      "It was executed",
 		done:        "The answer was saved. Now retry the events that wait for it, or replay them from the dead-letter queue.",
+		did:         "entered the answer of the call",
 		NeedsAnswer: true,
 		takes:       takesCall,
 		read:        readCall,
-		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
+		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.AnswerCall(ctx, c.Call.CallID, []byte(c.Answer))
-		},
+		}),
 	},
 	"not-executed": {
 		Question:    "Was this call not executed?",
 		Consequence: "The next delivery makes the call again. If it was executed after all, it happens twice, so look it up at the other service first.",
 		Button:      "It was not executed",
 		done:        "The next delivery makes the call again. Now retry the events that wait for it, or replay them from the dead-letter queue.",
+		did:         "marked the call as not executed",
 		takes:       takesCall,
 		read:        readCall,
-		apply: func(ctx context.Context, s Store, c *change) (bool, error) {
+		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
 			return s.ForgetCall(ctx, c.Call.CallID)
-		},
+		}),
 	},
 }
 
@@ -300,6 +347,7 @@ func dismissGroup(ctx context.Context, s Store, c *change) (bool, error) {
 		}
 		if existed {
 			c.events++
+			record(ctx, s, f.EventID, audit.Subject{SubscriberID: f.SubscriberID, EventID: f.EventID})
 		}
 	}
 	return c.events > 0, nil

@@ -5,9 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"net/url"
 	"slices"
@@ -16,6 +14,8 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -28,8 +28,8 @@ const (
 // errRefused means that the person has to do something else. With errChanged, they have to look again, and with errAnswer, to check
 // the answer.
 var (
-	errRefused  = errors.New("nothing was changed")
-	errChanged  = fmt.Errorf("%w: it has changed since you looked; check it again", errRefused)
+	errRefused  = parked.ErrDeclined
+	errChanged  = parked.ErrChanged
 	errNothing  = fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
 	errAnswer   = fmt.Errorf("%w, because the answer", errRefused)
 	errAnswered = fmt.Errorf("%w: the call already has", errRefused)
@@ -41,22 +41,27 @@ type change struct {
 	action
 	Name string
 	// Of and ID are the subscriber ID and the event ID, or the name and the operation key of a call.
-	// ID may also be the number of a parked event, or a group.
+	// ID may also be the number of a parked event, or a group. For an outbox, they are its name and the number of a message.
 	Of, ID string
 
-	// Answer is what the person has entered.
+	// Answer is what the person has entered, for a call or a correction.
 	Answer string
 	// IsRefused says that the change was refused because of Answer.
 	IsRefused bool
 
 	// One of these is set.
-	Record      *idempotency.Record
-	Failure     *failure
-	Call        *call
-	Parked      *parkedEvent
-	ParkedGroup *parkedGroup
-	FailedGroup failureGroup
-	Parking     *parking.Stats
+	Record        *idempotency.Record
+	Failure       *failure
+	Call          *call
+	Parked        *parkedEvent
+	ParkedGroup   *parkedGroup
+	FailedGroup   failureGroup
+	Parking       *parking.Stats
+	Skip          *skip
+	OutboxMessage *outboxMessage
+
+	// Correction comes with Parked.
+	Correction *correction
 
 	// token stands for the events of the group that the person saw, and events counts those that were changed.
 	token  string
@@ -74,10 +79,13 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 		}
 	}
 	switch {
-	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0 && c.Parking == nil:
+	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0 &&
+		c.Parking == nil && c.Skip == nil && c.OutboxMessage == nil:
 		return nil, errNothing
 	case c.Failure != nil && c.Failure.IsOverflow():
 		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
+	case parking.IsDiscarded(c.Record):
+		c.Consequence = "The event was discarded or skipped, so it has had no effect in this handler. The next delivery runs the handler."
 	case c.Call == nil:
 	case c.Call.IsUnderWay:
 		return nil, fmt.Errorf("%w: a consumer may be making this call at the moment; try again in a minute", errRefused)
@@ -94,7 +102,7 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 // result returns the query of the page that shows what the change did.
 func (c *change) result() url.Values {
 	query := url.Values{"done": {c.Name}}
-	if c.Name == "retry" {
+	if c.Name == "retry" || c.Correction != nil && c.Parked.MayRetry() {
 		query.Set("of", c.Parked.Name)
 		query.Set("subscriber", c.Parked.SubscriberID)
 		query.Set("parked", c.ID)
@@ -108,6 +116,8 @@ func (c *change) result() url.Values {
 		query.Set("events", strconv.FormatInt(c.events, 10))
 	case c.Failure != nil && c.Failure.IsOverflow():
 		return nil
+	case c.OutboxMessage != nil:
+		// The overview shows whether the outbox moves again.
 	case c.Call != nil:
 		query.Set("event", c.Call.String())
 	case c.Parked == nil:
@@ -120,7 +130,7 @@ func (c *change) result() url.Values {
 	return query
 }
 
-// Seen identifies what the person sees. A parked event needs no state, because its number always stands for the same message.
+// Seen identifies what the person sees. A number needs no state, because it always stands for the same message.
 func (c *change) Seen() string {
 	var state string
 	switch {
@@ -134,8 +144,14 @@ func (c *change) Seen() string {
 		state = fmt.Sprint(c.Failure.FailedAt.UnixNano())
 	case c.Call != nil:
 		state = fmt.Sprint(c.Call.BegunAt.UnixNano(), c.Call.Attempts, string(c.Call.Answer))
+	case c.Correction != nil:
+		state = string(c.Correction.before)
 	}
-	sum := sha256.Sum256([]byte(state))
+	return digest(state)
+}
+
+func digest(text string) string {
+	sum := sha256.Sum256([]byte(text))
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -166,7 +182,7 @@ func (c *change) Problem() string {
 
 // run applies a change that was just read. seen is what the person saw when they decided, or "" if they did not look. isSure says
 // that they know of the problem with their answer.
-func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) error {
+func (c *change) run(ctx context.Context, s Store, user, seen string, isSure bool) error {
 	timeout := changeTimeout
 	switch {
 	case c.isForGroup && seen == "":
@@ -177,6 +193,8 @@ func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) err
 		c.token, timeout = seen, groupTimeout
 	case c.isForAll:
 		timeout = groupTimeout
+	case c.Skip != nil:
+		timeout = c.Skip.maxWait
 	case !c.IsJSON():
 		return errNotJSON
 	case seen == "" && c.Call != nil && c.Call.Answer != nil:
@@ -186,6 +204,7 @@ func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) err
 	case !isSure && c.Problem() != "":
 		return fmt.Errorf("%w %s; correct it, or confirm the question", errAnswer, c.Problem())
 	}
+	ctx = audit.WithAuthor(ctx, newAuthor(ctx, s, user, c.Name))
 	return within(ctx, timeout, func(ctx context.Context) error {
 		changed, err := c.apply(ctx, s, c)
 		if err == nil && !changed {
@@ -199,27 +218,6 @@ func (c *change) run(ctx context.Context, s Store, seen string, isSure bool) err
 func isSameGroup(token, other string) bool {
 	a, b := strings.Split(token, "."), strings.Split(other, ".")
 	return len(a) == len(b) && a[0] == b[0] && a[len(a)-1] == b[len(b)-1]
-}
-
-func log(ctx context.Context, s Store, user, action, of, id string, c *change, err error) {
-	level := slog.LevelInfo
-	if err != nil {
-		level = slog.LevelError
-	}
-	args := []any{"user", user, "action", action, "of", of, "id", id, "error", err}
-	if actions[action].takes != takesCall {
-		args = append(args, "subscriber", of)
-	}
-	if c != nil && c.NeedsAnswer {
-		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
-	}
-	if c != nil && c.Parked != nil {
-		args = append(args, "event_id", c.Parked.EventID)
-	}
-	if c != nil && c.isForMany() {
-		args = append(args, "events", c.events, "token", c.token)
-	}
-	loggerOf(s).Log(ctx, level, "idempotency: operator made a change", args...)
 }
 
 // difference says how the fields of an answer differ from those of an example. Both are JSON.

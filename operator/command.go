@@ -2,6 +2,7 @@ package operator
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -31,21 +32,41 @@ const Usage = `  status                          what needs a person, and what e
 const legend = "  SUBSCRIBER is a subscriber ID, and ID is an event ID. NAME and KEY are the name and the operation key of a call.\n\n"
 
 // help lists all commands. [Usage] cannot grow, because the value of a constant is a part of the API.
-const help = legend + Usage + `
+const help = legend + `  Look:
+  status                          what needs a person, and what each subscriber did lately
+  event ID                        which subscribers have processed an event, and what people did with it
   event NAME/KEY                  the request and the answer of a call
-  dismiss SUBSCRIBER ID           take a failed event off the list
-  event TEXT                      failed and parked events whose ID, subscriber or error contains the text
+  event TEXT                      events and calls whose ID contains the text, and errors that do
   parked ID                       the message of a parked event with this ID or number, and what waits behind it
+  group SUBSCRIBER GROUP          the events of a group that status names; with --json, all with their messages
+  outbox OUTBOX [NUMBER]          the first message of an outbox, or the one with this number
+  version                         the version of this program
+
+  Repair parked events:
   retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
-  retry-all SUBSCRIBER            retry all parked events of a subscriber now
-  discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
-  group SUBSCRIBER GROUP          the events of a group that status names
   retry-group SUBSCRIBER GROUP    retry the parked events of a group now
+  retry-all SUBSCRIBER            retry all parked events of a subscriber now
+  correct SUBSCRIBER ID FILE      retry a parked event with the payload in a file, or in the standard input for -
+  discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
   discard-group SUBSCRIBER GROUP  delete the parked events of a group
+
+  Repair other events:
+  skip SUBSCRIBER ID              never process an event, because it kills or hangs the process
+  forget SUBSCRIBER ID            process an event again
+  dismiss SUBSCRIBER ID           take a failed event off the list
   dismiss-group SUBSCRIBER GROUP  take the failed events of a group off the list
 
+  Repair calls and outgoing messages:
+  executed NAME KEY ANSWER        settle an uncertain call with its answer, as JSON
+  not-executed NAME KEY           let an uncertain call be made again
+  discard SUBSCRIBER ID           delete the unpublished messages of an event
+  discard-outbox OUTBOX NUMBER    delete a message that blocks an outbox
+
+  Flags:
+  --json                          print what you look at as JSON
+  --yes                           do not ask before a change
   --token TOKEN                   with --yes, change only the events that the group had when it printed the token
-  --no-payloads                   leave out the payloads and metadata of parked events
+  --no-payloads                   leave out the payloads and metadata of messages, and the requests and answers of calls
   --                              end the flags, if an ID begins with a dash
 `
 
@@ -60,8 +81,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //	retry-all shipping.create-label
 //	discard-parked shipping.create-label order-placed/O-104
 //
-// Before a change, Run describes it and waits for the line "yes" on in. It logs each change with the name of the operating
-// system's user; see [WithLogger].
+// Before a change, Run describes it and waits for the line "yes" on in. It records and logs each change as the page does, with
+// the name of the operating system's user.
 //
 // Run returns an error if it did not do what you asked. If status cannot read a part of the data, it prints the other parts and then
 // returns an error.
@@ -69,7 +90,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // # Choosing a parked event
 //
 // Each parked event has a number, because its event ID may be missing or shared with another parked event. The commands retry and
-// discard-parked take an event ID, a number or a group. If several events match, they change nothing and list the numbers to choose from.
+// discard-parked take an event ID, a number or a group, and correct takes the first two. If several events match, they change nothing and
+// list the numbers to choose from. With a sign, as in +17, a number never matches an event ID.
 //
 // The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
 // numbers, and a retry of the wrong event loses no data.
@@ -80,16 +102,17 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // answer of a call. The other is to save an answer whose fields differ from those of other answers.
 //
 // The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
-// to a command for groups, events that have failed since are not changed.
+// to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
+// messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
 //
 // The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
 // 10,000 entries of each other list.
 //
-// The command event --json matches only the whole event ID. It prints a list, in which Kind is "processed", "discarded", "failed" or
-// "parked". A processed event has its fields beside Kind. The others have theirs under Discarded, Failed or Parked, so that a script
-// cannot mistake them for processed events.
+// The command event --json matches only a whole event ID, or NAME/KEY of a call. It prints a list, in which Kind is "processed",
+// "discarded", "failed", "parked" or "call". A processed event has its fields beside Kind. The others have theirs under Discarded, Failed,
+// Parked or Call, so that a script cannot mistake them for processed events. Changes has what people did with an entry.
 //
-// The command parked prints the first 16 KiB of a payload, or 16 MiB with --json.
+// The commands parked and outbox print the first 16 KiB of a payload, or 16 MiB with --json.
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)
@@ -112,10 +135,20 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.event(ctx, words[1])
 	case name == "parked" && len(words) == 2:
 		return c.parked(ctx, words[1])
+	case name == "version" && len(words) == 1:
+		return c.version()
+	case name == "outbox" && (len(words) == 2 || len(words) == 3):
+		return c.show(c.finder().outbox(ctx, words[1], cmp.Or(words[2:]...)))
+	case name == "group" && len(words) == 3 && c.asJSON:
+		return c.export(ctx, words[1], words[2])
 	case name == "group" && len(words) == 3:
 		return c.show(c.finder().group(ctx, words[1], words[2]))
 	case c.token != "" && (!c.isSure || !a.isForGroup):
 		return fmt.Errorf("%w; use --token only for a group, and with --yes", errRefused)
+	case name == "correct" && len(words) == 4:
+		return c.correct(ctx, words[1], words[2], words[3])
+	case name == "correct":
+		// The file is missing.
 	case a.isForAll && len(words) == 2:
 		return c.change(ctx, name, words[1], "", "")
 	case isAction && !a.isForAll && !a.NeedsAnswer && len(words) == 3:
@@ -158,11 +191,14 @@ func (c *command) parse(args []string) (words []string, err error) {
 
 func (c *command) status(ctx context.Context) error {
 	s := readStatus(ctx, c.store, 1)
+	if c.hidesPayloads {
+		s.hideContents()
+	}
 	if c.asJSON {
 		return errors.Join(c.print(s), s.err())
 	}
 	fmt.Fprintln(c.out, s.Headline())
-	if err := c.list(s); err != nil {
+	if err := c.list(s, "To get more, use --json."); err != nil {
 		return err
 	}
 	table := newTable(c.out, "SUBSCRIBER", "CLAIMS", "LAST EVENT")
@@ -177,8 +213,7 @@ func (c *command) status(ctx context.Context) error {
 func (c *command) finder() finder {
 	find := finder{store: c.store, page: 1, payloadBytes: maxPayload}
 	if c.asJSON {
-		// JSON has all that comes before the last page.
-		find.page, find.payloadBytes = maxParked/perPage, maxPrintedPayload
+		find.payloadBytes = maxPrintedPayload
 	}
 	if c.hidesPayloads {
 		find.payloadBytes = 0
@@ -190,9 +225,12 @@ func (c *command) event(ctx context.Context, id string) error {
 	if !c.asJSON {
 		return c.show(c.finder().search(ctx, id))
 	}
-	// A script gets only the event that it names.
+	// A script gets only the event or the call that it names.
 	f := &found{finder: c.finder(), Text: id, Open: &status{}}
-	f.readEvent(ctx)
+	if f.readExact(ctx); len(f.Calls) > 0 {
+		id = f.Calls[0].Key
+	}
+	f.readChanges(ctx, id)
 	return c.show(f)
 }
 
@@ -208,6 +246,9 @@ func (c *command) parked(ctx context.Context, id string) error {
 
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {
 	change, err := findChange(ctx, c.store, name, of, id, answer, c.isSure)
+	if err == nil && change.Correction != nil {
+		err = change.Correction.check()
+	}
 	if err != nil {
 		return err
 	}
@@ -215,24 +256,14 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 	if seen == "" && change.isForGroup {
 		seen = change.Seen()
 	}
+	if change.Skip != nil && change.Skip.Caution != "" {
+		fmt.Fprintln(c.out, change.Skip.Caution)
+	}
 	if !c.isSure && change.IsJSON() {
 		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, visible(of), visible(id))
-		if change.Call != nil {
-			c.describe(*change.Call)
-		}
-		if change.Parked != nil {
-			c.describeParked(*change.Parked)
-		}
-		if change.Parking != nil {
-			c.field("parked", plural(change.Parking.Events, "event"))
-		}
-		c.describeGroup(change.ParkedGroup, change.FailedGroup)
-		if change.Parked != nil && change.Parked.IsConflict() || change.ParkedGroup != nil && change.ParkedGroup.IsConflict() {
-			fmt.Fprintln(c.out, parkedConflict)
-		}
-		fmt.Fprintln(c.out, change.Consequence)
-		if change.NeedsAnswer {
-			c.advise(change)
+		c.describeChange(c.shown(change))
+		if problem := change.Problem(); problem != "" {
+			fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
 		}
 		fmt.Fprintf(c.out, "Type yes to continue: ")
 		if !c.confirms(ctx) {
@@ -244,25 +275,25 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 			return err
 		}
 	}
-	err = change.run(ctx, c.store, seen, seen != "")
+	err = c.run(ctx, change, seen)
 	// An error may come after a part of a group was changed.
 	if err == nil || change.events > 0 {
-		log(ctx, c.store, userName(), change.Name, change.Of, change.ID, change, nil)
+		log(ctx, c.store, userName(), change.Name, change.Of, change.ID, c.shown(change), nil)
 		fmt.Fprintln(c.out, change.notice(change.events))
 	}
 	return err
 }
 
-// advise says which answer the change needs, and what is wrong with the one that it has.
-func (c *command) advise(change *change) {
-	fmt.Fprintln(c.out, change.Fields())
-	if change.Call.Example != nil {
-		fmt.Fprintf(c.out, "  example  %s\n", visible(string(change.Call.Example)))
+func (c *command) run(ctx context.Context, change *change, seen string) error {
+	if change.Skip != nil {
+		change.Skip.maxWait = skipWaitOfCommand
+		defer c.askForRestart()()
 	}
-	fmt.Fprintf(c.out, "  yours    %s\n", visible(change.Answer))
-	if problem := change.Problem(); problem != "" {
-		fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
+	err := change.run(ctx, c.store, userName(), seen, seen != "")
+	if c.hidesPayloads && errors.Is(err, errAnswered) {
+		return fmt.Errorf("%w an answer; to replace it, confirm the question", errAnswered)
 	}
+	return err
 }
 
 // confirms waits for an answer, or until ctx is done, as after Ctrl+C. Without a terminal, there is none.

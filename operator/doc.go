@@ -1,6 +1,6 @@
-// Package operator provides a web page and a command for people on call. Both list parked and failed events, uncertain calls and
-// unpublished messages, and let you retry, settle or discard them. The middleware works without this package. You need it only if you
-// want to see and repair these problems without writing SQL.
+// Package operator provides a web page and a command for people on call. Both list parked and failed events, uncertain calls,
+// unpublished messages and outboxes, and let you retry, correct, settle or discard them. The middleware works without this package. You
+// need it only if you want to see and repair these problems without writing SQL.
 //
 // [Handler] returns the page, which you mount in your own HTTP server:
 //

@@ -77,7 +77,7 @@ func (f failure) Advice() string {
 	case f.Call != "":
 		return "Settle the call " + visible(f.Call) + " first. " + next
 	case f.Outcome == idempotency.Conflict:
-		return conflict + " Then take it off the list."
+		return conflict(f.Error, "take it off the list")
 	}
 	return "Fix the cause of the error. " + next
 }

@@ -284,6 +284,9 @@ func TestSearchDoesNotDenyAProcessedEvent(t *testing.T) {
 	s.Exec(t, `insert into idempotency_claim values ('billing', '/shop E-7', now(), 'orders')`)
 
 	for _, out := range []string{s.get(t, "?event=E-7"), s.run(t, "event", "E-7")} {
+		require.Contains(t, out, "/shop E-7")
+	}
+	for _, out := range []string{s.get(t, "?event=E-8"), s.run(t, "event", "E-8")} {
 		require.Contains(t, out, "the event may have been processed")
 		require.Contains(t, out, "its source, a space and its id")
 	}

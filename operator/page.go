@@ -30,7 +30,7 @@ var (
 	partsHTML string
 
 	page                = parsePage(indented)
-	pageWithoutPayloads = parsePage(func(int, []byte) string { return "(hidden)" })
+	pageWithoutPayloads = parsePage(func(int, []byte) string { return hidden })
 
 	contentPolicy = func() string {
 		sum := sha256.Sum256([]byte(pageCSS))
@@ -38,16 +38,25 @@ var (
 	}()
 )
 
-// Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name is only used in
-// the log. A user for whom ok is false can still read the page.
+// Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name goes into the
+// record of each change. A user for whom ok is false can still read the page.
 type Authorise func(r *http.Request) (user string, ok bool)
 
 // Handler returns the operator page. Mount it at any path. The page has no login and shows event IDs, errors and messages, so protect
 // it like your other internal pages. It works on a phone, with a keyboard and without JavaScript.
 //
-// If authorise is nil, the page is read-only. Otherwise, the users whom it accepts can make changes, and only they see the payloads and
-// metadata of parked events. The page logs each change with the name of the user; see [WithLogger]. If the change is to the answer of
-// a call, the line contains the old and the new answer.
+// If authorise is nil, the page is read-only. Otherwise, the users whom it accepts can make changes. Only they see contents, which are
+// the payloads and metadata of all messages, and the requests and answers of calls. [WithoutPayloads] hides those from everybody, and
+// [WithCorrections] lets users edit a parked payload.
+//
+// # The record of changes
+//
+// Each change leaves a record for each of its events, which a search for the event ID shows. It has the user, the time and the action,
+// and for a parked event its position at the broker. It has no contents, and ends with the retention. If the table idempotency_change is
+// missing or closed to the role, the change still works, and its record goes to the log.
+//
+// The page also logs one line for each change; see [WithLogger]. If the change is to the answer of a call, the line contains the old and
+// the new answer.
 //
 // # The overview
 //
@@ -58,6 +67,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //   - Events that failed and are not parked. An event leaves this list when it is processed, or when its error expires with the
 //     retention. The store keeps 1,000 errors for each subscriber ID, and the page says how many older ones were dropped.
 //   - Events whose handler returned messages that have been unpublished for 20 minutes.
+//   - Outboxes whose oldest message has waited for 5 minutes. You can discard a message that blocks one. The other outboxes are listed too.
 //
 // Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
 // only in the memory of a consumer.
@@ -68,14 +78,21 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //
 // # Search
 //
-// The search finds a processed event only by its whole event ID. For a CloudEvent, that is its source, a space and its id. The result
-// shows which subscribers processed the event, when, and from which topic. To find a call, enter its name and its operation key, as in
-// payment.capture/O-104.
+// A whole event ID shows which subscribers processed the event, when, and which others of its topic have not. For a CloudEvent, that ID
+// is its source, a space and its id. To find a call, enter its name and its operation key, as in payment.capture/O-104.
+//
+// A part of an event ID or operation key, such as O-104, lists all that contain it. No index helps there, so the search reads from the
+// newest claim backwards for 3 seconds, and says how far it got.
 //
 // On a processed event, the button "Process again" deletes the claim, so that the next delivery runs the handler again. Undo what the
 // handler wrote before you use it.
 //
 // For the problems in the overview, a part of the event ID, the subscriber ID or the error is enough.
+//
+// # Events that kill or hang the process
+//
+// Look up the event ID from the log, and choose Skip. That writes a claim, so deliveries are acked without running the handler. A hanging
+// handler holds that claim, so the page waits for up to 50 seconds while you restart its instance. The command waits for 5 minutes.
 //
 // # Parked events
 //
@@ -134,9 +151,9 @@ type handler struct {
 
 // view is what the template gets.
 type view struct {
-	MayChange bool
-	Title     string
-	Search    string
+	MayChange, MayCorrect, HidesPayloads bool
+	Title                                string
+	Search                               string
 	// Notice says what the last request did.
 	Notice string
 
@@ -146,8 +163,8 @@ type view struct {
 	Message string
 	Detail  string
 
+	code           int
 	query          url.Values
-	hidesPayloads  bool
 	isRetryPending bool
 }
 
@@ -170,59 +187,79 @@ func (v view) AwaitsRetry() bool {
 // ServeHTTP implements [http.Handler].
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
-	query := r.URL.Query()
-	v := view{Title: "Idempotency", query: query, hidesPayloads: ctx.Value(withoutPayloads{}) != nil}
+	v := view{Title: "Idempotency", code: http.StatusOK, query: r.URL.Query()}
 	user := ""
 	if h.authorise != nil {
 		user, v.MayChange = h.authorise(r)
 	}
+	v.HidesPayloads = !v.MayChange || ctx.Value(withoutPayloads{}) != nil
+	v.MayCorrect = !v.HidesPayloads && ctx.Value(withCorrections{}) != nil
 
-	code := http.StatusOK
-	name, of, id := query.Get("do"), query.Get("of"), query.Get("id")
+	name := v.query.Get("do")
 	_, isAction := actions[name]
-	var err error
 	switch {
 	case !h.isSameOrigin(r):
-		code, v.Message, v.Detail = http.StatusForbidden, "Nothing was changed.", otherOrigin
-	case name != "" && !isAction:
-		code, v.Message = http.StatusNotFound, "This page does not exist."
-	case isAction && !v.MayChange:
-		code, v.Message = http.StatusForbidden, "You may look, but not change anything."
-	case isAction:
-		v.Confirm, err = newChange(ctx, h.store, name, of, id, r.PostFormValue("answer"))
-		if r.Method != http.MethodPost {
-			break
-		}
-		if err == nil {
-			err = v.Confirm.run(ctx, h.store, r.PostFormValue("seen"), r.PostFormValue("anyway") != "")
-		}
-		log(ctx, h.store, user, name, of, id, v.Confirm, err)
+		v.code, v.Message, v.Detail = http.StatusForbidden, "Nothing was changed.", otherOrigin
+	case name == "":
+		h.look(ctx, &v)
+	case !isAction:
+		v.code, v.Message = http.StatusNotFound, "This page does not exist."
+	case !v.MayChange:
+		v.code, v.Message = http.StatusForbidden, "You may look, but not change anything."
+	case name == "correct" && !v.MayCorrect:
+		v.code, v.Message, v.Detail = http.StatusForbidden, "This page does not correct events.", noCorrections
+	case name == "correct" && r.ParseForm() != nil:
+		v.code, v.Message, v.Detail = http.StatusRequestEntityTooLarge, "Nothing was changed.", formTooLarge
+	default:
+		isDone, err := h.act(r, &v, user)
 		// The redirect keeps a reload from repeating the change.
-		if err == nil {
+		if isDone {
 			w.Header().Set("Location", "?"+v.Confirm.result().Encode())
 			w.WriteHeader(http.StatusSeeOther)
 			return
 		}
-		// The form itself shows what is wrong with the answer.
-		if errors.Is(err, errAnswer) {
-			code, err, v.Confirm.IsRefused = http.StatusUnprocessableEntity, nil, true
-		}
-		// The text of errAnswered would reveal a hidden answer.
-		if errors.Is(err, errChanged) || v.hidesPayloads && errors.Is(err, errAnswered) {
-			code, v.Notice = http.StatusConflict, "This has changed since you looked, so nothing was changed. Check it again."
-			v.Confirm, err = newChange(ctx, h.store, name, of, id, r.PostFormValue("answer"))
-		}
-	default:
-		h.look(ctx, &v)
-	}
-	if err != nil {
-		v = view{Title: "Idempotency", Message: "The database did not confirm this.", Detail: err.Error() + ". Look again to see whether something has changed."}
-		code = http.StatusInternalServerError
-		if errors.Is(err, errRefused) {
-			code, v.Message, v.Detail = http.StatusConflict, "That is not possible.", err.Error()
+		if err != nil {
+			v = errorView(err)
 		}
 	}
-	write(w, code, v)
+	write(w, v)
+}
+
+// act fills in the question before a change, or makes the change.
+func (h *handler) act(r *http.Request, v *view, user string) (isDone bool, err error) {
+	ctx, name, of, id := r.Context(), v.query.Get("do"), v.query.Get("of"), v.query.Get("id")
+	v.Confirm, err = newChange(ctx, h.store, name, of, id, r.PostFormValue("answer"))
+	switch {
+	case err == nil && v.Confirm.Correction != nil:
+		return h.correct(r, v, user)
+	case r.Method != http.MethodPost:
+		return false, err
+	case err == nil:
+		err = v.Confirm.run(ctx, h.store, user, r.PostFormValue("seen"), r.PostFormValue("anyway") != "")
+	}
+	log(ctx, h.store, user, name, of, id, v.Confirm, err)
+	switch {
+	// The form itself shows what is wrong with the answer.
+	case errors.Is(err, errAnswer):
+		v.code, v.Confirm.IsRefused = http.StatusUnprocessableEntity, true
+		return false, nil
+	// The text of errAnswered would reveal a hidden answer.
+	case errors.Is(err, errChanged), v.HidesPayloads && errors.Is(err, errAnswered):
+		v.code, v.Notice = http.StatusConflict, "This has changed since you looked, so nothing was changed. Check it again."
+		v.Confirm, err = newChange(ctx, h.store, name, of, id, r.PostFormValue("answer"))
+		return false, err
+	}
+	return err == nil, err
+}
+
+func errorView(err error) view {
+	if errors.Is(err, errRefused) {
+		return view{Title: "Idempotency", code: http.StatusConflict, Message: "That is not possible.", Detail: err.Error()}
+	}
+	return view{
+		Title: "Idempotency", code: http.StatusInternalServerError,
+		Message: "The database did not confirm this.", Detail: err.Error() + ". Look again to see whether something has changed.",
+	}
 }
 
 // look fills in a page that changes nothing.
@@ -232,7 +269,7 @@ func (h *handler) look(ctx context.Context, v *view) {
 	v.Notice = cmp.Or(v.Notice, actions[v.query.Get("done")].notice(parseNumber(v.query.Get("events"))))
 	number, _ := strconv.Atoi(v.query.Get("page"))
 	find := finder{store: h.store, page: min(max(number, 1), maxItems)}
-	if v.MayChange && !v.hidesPayloads {
+	if !v.HidesPayloads {
 		find.payloadBytes = maxPayload
 	}
 	switch {
@@ -241,6 +278,8 @@ func (h *handler) look(ctx context.Context, v *view) {
 		v.Found = find.search(ctx, v.Search)
 	case v.query.Has("parked"):
 		v.Found = find.parked(ctx, v.query.Get("parked"))
+	case v.query.Has("outbox"):
+		v.Found = find.outbox(ctx, v.query.Get("outbox"), v.query.Get("number"))
 	case v.query.Has("group"):
 		v.Found = find.group(ctx, v.query.Get("of"), v.query.Get("group"))
 	default:
@@ -267,10 +306,10 @@ func (h *handler) isSameOrigin(r *http.Request) bool {
 	return h.origins.Check(forwarded) == nil
 }
 
-func write(w http.ResponseWriter, code int, v view) {
+func write(w http.ResponseWriter, v view) {
 	var b bytes.Buffer
 	t := page
-	if v.hidesPayloads {
+	if v.HidesPayloads {
 		t = pageWithoutPayloads
 	}
 	if err := t.Execute(&b, v); err != nil {
@@ -280,7 +319,7 @@ func write(w http.ResponseWriter, code int, v view) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", contentPolicy)
 	w.Header().Set("Cache-Control", "no-store")
-	w.WriteHeader(code)
+	w.WriteHeader(v.code)
 	_, _ = b.WriteTo(w)
 }
 
@@ -289,13 +328,15 @@ func parsePage(show func(limit int, text []byte) string) *template.Template {
 	return template.Must(template.New("page").Funcs(template.FuncMap{
 		"ago": ago, "amount": amount, "claimCount": claimCount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
 		"visible": visible, "name": eventName, "summary": summary, "headers": headers, "moreErrors": moreErrors,
-		"conflict": func() string { return parkedConflict },
-		"payload":  func(text []byte) string { return show(maxPayload, text) },
-		"excerpt":  func(text []byte) string { return show(maxLine, text) },
-		"lines":    func(text string) string { return lines(maxPayload, text) },
-		"plural":   func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
-		"first":    func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
-		"beyond":   func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
-		"css":      func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
+		"conflict": parkedConflict, "whoDidWhat": whoDidWhat, "outcome": outcome, "topic": topicOf,
+		"unfinished":  func() string { return unfinished },
+		"stuckOutbox": func() string { return stuckOutbox },
+		"payload":     func(text []byte) string { return show(maxPayload, text) },
+		"excerpt":     func(text []byte) string { return show(maxLine, text) },
+		"lines":       func(text string) string { return lines(maxPayload, text) },
+		"plural":      func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
+		"first":       func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
+		"beyond":      func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
+		"css":         func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
 	}).Parse(strings.TrimSpace(partsHTML) + pageHTML))
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -201,6 +202,9 @@ type parkedEvent struct {
 	Call string `json:",omitempty"`
 	// Content is nil if payloads are hidden.
 	Content *parking.Content `json:",omitempty"`
+	// BinaryKey and BinaryMetadata repeat the values that are not UTF-8, because JSON changes those in a string.
+	BinaryKey      []byte            `json:",omitempty"`
+	BinaryMetadata map[string][]byte `json:",omitempty"`
 	// Ahead is the first event of the ordering key, if that is another one. Next has the first events behind this one.
 	Ahead *parkedEvent  `json:",omitempty"`
 	Next  []parkedEvent `json:",omitempty"`
@@ -240,9 +244,25 @@ func (e *parkedEvent) readDetails(ctx context.Context, table *parking.Table, pay
 		e.Next, err = listParked(ctx, table, parking.Query{SameKeyAs: e.ID, After: e.ID, Limit: perPage})
 	}
 	if err == nil && payloadBytes > 0 {
-		e.Content, err = table.Content(ctx, e.ID, payloadBytes)
+		err = e.readContent(ctx, table, payloadBytes)
 	}
 	return err
+}
+
+func (e *parkedEvent) readContent(ctx context.Context, table *parking.Table, payloadBytes int) (err error) {
+	if e.Content, err = table.Content(ctx, e.ID, payloadBytes); e.Content == nil {
+		return err
+	}
+	if !utf8.ValidString(e.Key) {
+		e.BinaryKey = []byte(e.Key)
+	}
+	e.BinaryMetadata = make(map[string][]byte)
+	for name, value := range e.Content.Metadata {
+		if !utf8.ValidString(value) {
+			e.BinaryMetadata[name] = []byte(value)
+		}
+	}
+	return nil
 }
 
 // Label says what the event waits for.
@@ -253,6 +273,11 @@ func (e parkedEvent) IsStuck() bool { return e.State == parking.Stuck }
 
 // MayRetry reports whether a retry would keep the events of its ordering key in order.
 func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
+
+// MayCorrect reports whether the page offers a correction. The table decides, because only it knows of all claims.
+func (e parkedEvent) MayCorrect() bool {
+	return (!e.IsAside || e.EventID == "") && !fault.IsHalfDone(e.Error)
+}
 
 // IsConflict reports whether the event was refused because another one has its ID.
 func (e parkedEvent) IsConflict() bool { return e.IsAside && fault.IsConflict(e.Error) }
@@ -282,9 +307,11 @@ func (e parkedEvent) Advice() string {
 	case e.Call != "":
 		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
 	case e.IsConflict():
-		return parkedConflict
+		return parkedConflict(e.Error)
 	case e.IsAside:
-		return "This event was refused and is parked. It does not block later events. If it is valid and has had no effect, publish it with a new event ID. Then discard this one."
+		return "This event was refused and is parked. It does not block later events. " +
+			"A new event ID reaches every handler of the topic, so publish it with one only if it has had no effect in any of them. Then discard this one."
 	}
-	return "This event is parked and waits for you. Fix the cause of the error, then retry it."
+	return "This event is parked and waits for you. Fix the cause of the error, then retry it. " +
+		"If its payload is wrong, let the handler tolerate that, or correct the event. Do not send it again with a new event ID, because the other handlers would run twice."
 }

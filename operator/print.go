@@ -1,22 +1,25 @@
 package operator
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // This file has the output of the command.
 
-// list prints the first page of the items that need a person.
-func (c *command) list(s *status) error {
+// list prints the first page of the items that need a person. ifCut says how to get the others.
+func (c *command) list(s *status, ifCut string) error {
 	for _, warning := range s.Warnings() {
 		fmt.Fprintln(c.out, warning)
 	}
@@ -52,17 +55,60 @@ func (c *command) list(s *status) error {
 	for _, e := range s.ShownUnpublished() {
 		unpublished.row(visible(e.EventID), visible(e.SubscriberID), ago(e.ClaimedAt), fmt.Sprint(e.Messages))
 	}
-	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush())
+	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush(), c.listOutboxes(s))
 	for _, p := range onPage(s.InManyGroups(), 1) {
 		fmt.Fprintf(c.out, "\nTo retry all groups of %s, use the command retry-all %q\n", visible(p.Name), p.Name)
 	}
 	if s.Next() > 0 {
-		fmt.Fprintf(c.out, "\nThese are the first %d of each. To get all, use --json.\n", perPage)
+		fmt.Fprintf(c.out, "\nThese are the first %d of each. %s\n", perPage, ifCut)
 	}
 	return err
 }
 
+func (c *command) listOutboxes(s *status) error {
+	list := newTable(c.out, "OUTBOX", "WAITING", "OLDEST", "FIRST MESSAGE")
+	for _, o := range s.Outboxes {
+		oldest, first := "-", "-"
+		if o.Messages > 0 {
+			oldest = ago(o.Oldest)
+		}
+		if m := o.First; m != nil {
+			first = fmt.Sprintf("number %d, %s, for topic %s, %s", m.Number, eventName(m.ID()), visible(m.Topic), plural(m.Bytes, "byte"))
+		}
+		list.row(visible(o.Name), o.Count(), oldest, first)
+	}
+	err := list.Flush()
+	if len(s.StuckOutboxes()) > 0 {
+		fmt.Fprintln(c.out, stuckOutbox, "The command for that is discard-outbox.")
+	}
+	return err
+}
+
+func (c *command) listMatches(m *matches) error {
+	if m == nil {
+		return nil
+	}
+	claims := newTable(c.out, "EVENT THAT CONTAINS THE TEXT", "SUBSCRIBER", "STATE")
+	for _, e := range m.Claims.Found {
+		claims.row(visible(e.EventID), visible(e.SubscriberID), outcome(e.Topic)+" at "+exactTime(e.ClaimedAt))
+	}
+	calls := newTable(c.out, "CALL THAT CONTAINS THE TEXT", "BEGUN", "STATE")
+	for _, call := range m.Calls.Found {
+		state := "no answer"
+		if call.IsAnswered {
+			state = "answered"
+		}
+		calls.row(visible(call.String()), exactTime(call.BegunAt), state)
+	}
+	err := errors.Join(claims.Flush(), calls.Flush())
+	fmt.Fprintln(c.out, "\n"+m.Reach())
+	return err
+}
+
 func (c *command) show(f *found) error {
+	if c.hidesPayloads {
+		f.hideContents()
+	}
 	if c.asJSON {
 		return errors.Join(c.print(f.entries()), f.Open.err())
 	}
@@ -72,7 +118,7 @@ func (c *command) show(f *found) error {
 	}
 	c.describeGroup(f.ParkedGroup, f.FailedGroup)
 	for _, r := range f.Records {
-		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", f.Heading(r.Key), recordState(r, "it"), exactTime(r.ClaimedAt), visible(r.Topic))
+		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", f.Heading(r.Key), recordState(r, "it"), exactTime(r.ClaimedAt), cmp.Or(visible(topicOf(r)), "unknown"))
 		if len(r.Produced) > 0 {
 			fmt.Fprintf(c.out, "  %s not published yet\n", plural(len(r.Produced), "message"))
 		}
@@ -86,10 +132,21 @@ func (c *command) show(f *found) error {
 		fmt.Fprintln(c.out, call.State())
 		c.describe(call)
 	}
+	c.describeOutboxMessage(f.OutboxMessage)
+	for _, change := range f.Changes {
+		fmt.Fprintln(c.out, whoDidWhat(change))
+	}
+	if len(f.Unfinished) > 0 {
+		fmt.Fprintf(c.out, "%s\n  %s\n", unfinished, visible(strings.Join(f.Unfinished, ", ")))
+	}
 	if text := f.NotFound(); text != "" {
 		fmt.Fprintln(c.out, text)
 	}
-	return errors.Join(c.list(f.Open), f.Open.err())
+	ifCut := "To get others, enter a longer text."
+	if f.ParkedGroup != nil || len(f.FailedGroup) > 0 {
+		ifCut = "To get all, use --json."
+	}
+	return errors.Join(c.list(f.Open, ifCut), c.listMatches(f.Matches), f.Open.err())
 }
 
 // entry is an event in JSON. Only a processed one has its fields at the top, because scripts take a subscriber ID there as proof.
@@ -99,25 +156,81 @@ type entry struct {
 	Discarded *idempotency.Record `json:",omitempty"`
 	Failed    *failure            `json:",omitempty"`
 	Parked    *parkedEvent        `json:",omitempty"`
+	Call      *call               `json:",omitempty"`
+	Outbox    *outboxMessage      `json:",omitempty"`
+	Changes   []audit.Change      `json:",omitempty"`
 }
 
 func (f *found) entries() []entry {
 	// An empty list must be [] in JSON, not null.
 	entries := []entry{}
+	add := func(subscriberID string, e entry) {
+		e.Changes = slices.DeleteFunc(slices.Clone(f.Changes), func(c audit.Change) bool { return c.SubscriberID != subscriberID })
+		entries = append(entries, e)
+	}
 	for _, r := range f.Records {
 		if parking.IsDiscarded(r) {
-			entries = append(entries, entry{Kind: "discarded", Discarded: r})
+			add(r.SubscriberID, entry{Kind: "discarded", Discarded: r})
 		} else {
-			entries = append(entries, entry{Kind: "processed", Record: r})
+			add(r.SubscriberID, entry{Kind: "processed", Record: r})
 		}
 	}
-	for _, e := range append(f.Failed, f.FailedGroup...) {
-		entries = append(entries, entry{Kind: "failed", Failed: &e})
+	for _, e := range f.Failed {
+		add(e.SubscriberID, entry{Kind: "failed", Failed: &e})
 	}
-	for _, e := range append(f.Parked, f.Open.parkedEvents...) {
-		entries = append(entries, entry{Kind: "parked", Parked: &e})
+	for _, e := range f.Parked {
+		add(e.SubscriberID, entry{Kind: "parked", Parked: &e})
+	}
+	for _, c := range f.Calls {
+		add("", entry{Kind: "call", Call: &c})
+	}
+	if f.OutboxMessage != nil {
+		add("", entry{Kind: "outbox", Outbox: f.OutboxMessage})
 	}
 	return entries
+}
+
+// describeChange prints what a person has to see before they decide.
+func (c *command) describeChange(change *change) {
+	if change.Call != nil {
+		c.describe(*change.Call)
+	}
+	if change.Parking != nil {
+		c.field("parked", plural(change.Parking.Events, "event"))
+	}
+	c.describeOutboxMessage(change.OutboxMessage)
+	c.describeGroup(change.ParkedGroup, change.FailedGroup)
+	if g := change.ParkedGroup; g != nil && g.IsConflict() {
+		fmt.Fprintln(c.out, parkedConflict(g.Error))
+	}
+	if e := change.Parked; e != nil {
+		if c.describeParked(*e); e.IsConflict() {
+			fmt.Fprintln(c.out, parkedConflict(e.Error))
+		}
+	}
+	if change.Correction != nil {
+		for _, line := range change.Correction.Difference() {
+			fmt.Fprintln(c.out, " ", line.Sign, line.Text)
+		}
+	}
+	fmt.Fprintln(c.out, change.Consequence)
+	if change.NeedsAnswer {
+		fmt.Fprintln(c.out, change.Fields())
+		if change.Call.Example != nil {
+			fmt.Fprintf(c.out, "  example  %s\n", visible(string(change.Call.Example)))
+		}
+		fmt.Fprintf(c.out, "  yours    %s\n", visible(change.Answer))
+	}
+}
+
+func (c *command) describeOutboxMessage(m *outboxMessage) {
+	if m == nil {
+		return
+	}
+	c.field("stored", fmt.Sprintf("%s as number %d, with %s", exactTime(m.StoredAt), m.Number, plural(m.Bytes, "byte")))
+	c.field("event", visible(m.EventID))
+	c.field("topic", visible(m.Topic))
+	c.describeContent(parking.Content{UUID: m.UUID, Metadata: m.Metadata, Payload: m.Payload, IsCut: m.IsCut})
 }
 
 func (c *command) describe(call call) {
@@ -145,13 +258,19 @@ func (c *command) describeParked(e parkedEvent) {
 	for _, next := range e.Next {
 		c.field("", fmt.Sprintf("%s, number %d", eventName(next.EventID), next.ID))
 	}
-	if m := e.Content; m != nil {
-		c.field("uuid", visible(m.UUID))
-		c.field("metadata", string(headers(m.Metadata)))
-		c.escapedField("payload", indented(maxPayload, m.Payload))
-		if m.IsCut {
-			c.field("", "A part of the message is left out. To get more, use --json.")
-		}
+	if e.Content != nil {
+		c.describeContent(*e.Content)
+	}
+}
+
+func (c *command) describeContent(m parking.Content) {
+	c.field("position", visible(m.Position))
+	c.field("uuid", visible(m.UUID))
+	c.field("metadata", string(headers(m.Metadata)))
+	c.escapedField("payload", indented(maxPayload, m.Payload))
+	c.escapedField("corrected to", indented(maxPayload, m.Correction))
+	if m.IsCut {
+		c.field("", "A part of the message is left out. To get more, use --json.")
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -15,7 +16,7 @@ import (
 type finder struct {
 	store Store
 	page  int
-	// payloadBytes is how much of a parked message the person gets.
+	// payloadBytes is how much of a stored message the person gets.
 	payloadBytes int
 }
 
@@ -29,9 +30,16 @@ type found struct {
 	Parked  []parkedEvent
 	// Calls are those whose ID is Text.
 	Calls []call
+	// Changes are those of the event or the call.
+	Changes []audit.Change
+	// Unfinished has the other subscribers of the event's topic.
+	Unfinished []string
+	// Matches is nil if there is nothing to say about the search for a part of an ID.
+	Matches *matches
 
-	ParkedGroup *parkedGroup
-	FailedGroup failureGroup
+	ParkedGroup   *parkedGroup
+	FailedGroup   failureGroup
+	OutboxMessage *outboxMessage
 
 	// Open has the other items that contain Text, or the events of the group.
 	Open *status
@@ -39,7 +47,8 @@ type found struct {
 	ifEmpty string
 }
 
-// search finds events by their ID and calls by "name/key". Of those that need a person, it also finds parts of ID, subscriber and error.
+// search finds events by their ID and calls by "name/key", or by a part of the ID. Of those that need a person, it also finds
+// parts of the subscriber and the error.
 func (by finder) search(ctx context.Context, text string) *found {
 	open := readOpen(ctx, by.store, by.page)
 	f := &found{finder: by, Text: text, Open: open, ifEmpty: notFound}
@@ -49,6 +58,7 @@ func (by finder) search(ctx context.Context, text string) *found {
 		f.Text = pasted
 		f.readExact(ctx)
 	}
+	f.readChanges(ctx, "")
 	attach(f.Calls, open.allFailed)
 
 	isOther := func(id string, more ...string) bool {
@@ -65,6 +75,10 @@ func (by finder) search(ctx context.Context, text string) *found {
 		})
 	}
 	open.missClosedParking()
+	// A stuck outbox may hold the messages of any event.
+	open.Outboxes = open.StuckOutboxes()
+	f.readUnfinished(ctx)
+	f.readMatches(ctx)
 	if f.hasExact() {
 		open.Dropped = nil
 	} else if len(open.Dropped) > 0 {
@@ -80,7 +94,9 @@ func (by finder) parked(ctx context.Context, number string) *found {
 		f.readParked(ctx, parking.Query{ID: id})
 	}
 	if len(f.Parked) > 0 {
-		f.Text = f.Parked[0].EventID
+		if f.Text = f.Parked[0].EventID; f.Text != "" {
+			f.readChanges(ctx, f.Text)
+		}
 	}
 	return f
 }
@@ -178,11 +194,13 @@ func (by finder) confirmCall(ctx context.Context, id string) string {
 	return id
 }
 
-func (f *found) hasExact() bool { return len(f.Records)+len(f.Failed)+len(f.Parked)+len(f.Calls) > 0 }
+func (f *found) hasExact() bool {
+	return len(f.Records)+len(f.Failed)+len(f.Parked)+len(f.Calls)+len(f.Changes) > 0 || f.OutboxMessage != nil
+}
 
 // NotFound explains why nothing was found. It is empty if something was, or may have been missed.
 func (f *found) NotFound() string {
-	if f.hasExact() || f.Open.longestList() > 0 || len(f.Open.Missing) > 0 {
+	if f.hasExact() || !f.Matches.isEmpty() || f.Open.longestList() > 0 || len(f.Open.Missing) > 0 {
 		return ""
 	}
 	return f.ifEmpty

@@ -43,6 +43,9 @@ type status struct {
 	Dropped      []failure       `json:",omitempty"`
 	Parking      []parking.Stats `json:",omitempty"`
 	ParkedGroups []parkedGroup   `json:",omitempty"`
+	Outboxes     []outbox        `json:",omitempty"`
+	// HasClosedOutbox reports whether the role may not read a further outbox.
+	HasClosedOutbox bool `json:",omitempty"`
 	// Missing says what could not be read, and why.
 	Missing []string
 
@@ -145,6 +148,7 @@ func readOpen(ctx context.Context, s Store, page int) *status {
 		st.hasMore = st.hasMore || len(unpublished) == limit
 		return err
 	})
+	st.readOutboxes(ctx, s)
 	return st
 }
 
@@ -159,8 +163,8 @@ func within(ctx context.Context, limit time.Duration, do func(ctx context.Contex
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := do(ctx)
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("the database took longer than %v; look for a lock on the table", limit)
+	if err != nil && !errors.Is(err, errRefused) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("the database took longer than %v; look for a lock on the table, or a high load", limit)
 	}
 	return err
 }
@@ -203,8 +207,8 @@ func attach(calls []call, failed []failure) map[string]bool {
 // Headline says how much needs a person.
 func (s *status) Headline() string {
 	parked, n := s.countParked()
-	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped)
-	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0
+	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
+	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.HasClosedOutbox
 	switch {
 	case n == 0 && isPart:
 		return "This page is incomplete"
@@ -220,10 +224,14 @@ func (s *status) Headline() string {
 
 // Elsewhere says what is not in the database.
 func (s *status) Elsewhere() string {
+	text := heldEvents + "Events that failed, or that are held," + elsewhere
 	if s.keepsFailures {
-		return heldEvents + "Held events" + elsewhere + s.parkingDoubt()
+		text = heldEvents + "Held events" + elsewhere
 	}
-	return heldEvents + "Events that failed, or that are held," + elsewhere + s.parkingDoubt()
+	if s.HasClosedOutbox {
+		text = "This database role may not read an outbox, so messages may wait there unseen; grant SELECT on its table. " + text
+	}
+	return text + s.parkingDoubt()
 }
 
 // ShownCalls returns the uncertain calls on this page.

@@ -57,23 +57,34 @@ func lines(limit int, text string) string {
 
 // indented is [lines] for a payload. It indents JSON, and changes nothing but its white space. A payload that is cut stays as it is.
 func indented(limit int, payload []byte) string {
-	// The lines are indented below, because Indent would need over 100 MB for 16 KiB of brackets.
-	var flat bytes.Buffer
-	if len(payload) > limit || json.Indent(&flat, bytes.TrimRight(payload, " \t\r\n"), "", "") != nil {
+	if len(payload) > limit || !json.Valid(payload) {
 		return lines(limit, string(payload))
 	}
-	var parts []string
+	parts := payloadLines(payload)
+	for i, part := range parts {
+		parts[i] = escape(part)
+	}
+	return strings.Join(parts, "\n")
+}
+
+// payloadLines splits a payload, and indents it if it is JSON. It escapes nothing.
+func payloadLines(payload []byte) (parts []string) {
+	// The lines are indented below, because Indent would need over 100 MB for 16 KiB of brackets.
+	var flat bytes.Buffer
+	if json.Indent(&flat, bytes.TrimRight(payload, " \t\r\n"), "", "") != nil {
+		return strings.Split(string(payload), "\n")
+	}
 	depth := 0
 	for line := range strings.SplitSeq(flat.String(), "\n") {
 		if line[0] == '}' || line[0] == ']' {
 			depth--
 		}
-		parts = append(parts, strings.Repeat("  ", min(depth, maxIndent))+escape(line))
+		parts = append(parts, strings.Repeat("  ", min(depth, maxIndent))+line)
 		if last := line[len(line)-1]; last == '{' || last == '[' {
 			depth++
 		}
 	}
-	return strings.Join(parts, "\n")
+	return parts
 }
 
 // headers returns a line for each entry.

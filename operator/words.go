@@ -8,21 +8,22 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
-	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only by its whole event ID, such as " +
-		"order-placed/O-104, and only within the retention. The event ID of a CloudEvent is its source, a space and its id. " +
-		"To find a call, enter its name and operation key, such as payment.capture/O-104."
+	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only within the retention, " +
+		"and surely only by its whole event ID, such as order-placed/O-104. The event ID of a CloudEvent is its source, a space and its id. " +
+		"A call is surely found by its name and operation key, such as payment.capture/O-104."
 
 	maybeDropped = " The event may also have failed and been dropped from a full list."
 
-	conflict = "Another event with this event ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
-		"If so, name the fields that change in WithIgnoredFields. If not, publish this one with an event ID of its own."
+	unfinished = "These subscribers of the topic have no claim for the event. It may be waiting or running there, or be older than their retention."
 
-	parkedConflict = conflict + " Then discard it here."
+	stuckOutbox = "An outbox has messages that are not being published. If the broker is down or no instance calls Forward, repair that, and they follow. " +
+		"If the log says that the broker refuses the first message, raise the broker's limit or discard that message."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."
 
@@ -32,9 +33,49 @@ const (
 
 	heldEvents = "An event is held in memory while it waits for the database, a lock or a corrected setting. "
 
+	noCorrections = "Use the command idempotency correct. To allow it here, a service wraps the page in operator.WithCorrections, and does not hide payloads."
+
+	formTooLarge = "The form is too large or incomplete. Go back to get your text, and use the command idempotency correct."
+
 	otherOrigin = "Your browser says that the form came from another address than this one. If you came here through a proxy, it must pass on the " +
 		"Host header. For nginx, that is: proxy_set_header Host $http_host;"
 )
+
+// conflict returns the advice for an event whose ID has a claim. remove says how the person gets rid of it.
+func conflict(errorText, remove string) string {
+	const newID = " Never send a correction with a new event ID, because the other handlers would run twice."
+	if fault.IsConflictWithDiscarded(errorText) {
+		return "An event with this event ID was discarded, so a retry fails again. If this is its correction, first " + remove + ". " +
+			"Then choose Process again on the discarded event, and have the correction sent once more. It runs after the events that have come since." + newID
+	}
+	return "Another event with this event ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
+		"If copies differ in a field such as a time, name that in WithIgnoredFields. " +
+		"Only if they are different events, publish this one with an event ID of its own. In any case, then " + remove + "." + newID
+}
+
+func parkedConflict(errorText string) string { return conflict(errorText, "discard it here") }
+
+// sentence returns an error as the page shows it.
+func sentence(err error) string {
+	text := visible(err.Error())
+	return strings.ToUpper(text[:1]) + text[1:] + "."
+}
+
+// topicOf returns "" for an event that was skipped, because nobody has seen its message.
+func topicOf(r *idempotency.Record) string {
+	return strings.TrimPrefix(r.Topic, parked.DiscardedPrefix)
+}
+
+// outcome says how a claim with this topic came about.
+func outcome(topic string) string {
+	switch {
+	case topic == parked.DiscardedPrefix:
+		return "skipped"
+	case strings.HasPrefix(topic, parked.DiscardedPrefix):
+		return "discarded"
+	}
+	return "processed"
+}
 
 // State describes a call in a sentence.
 func (c call) State() string {
@@ -50,7 +91,7 @@ func (c call) State() string {
 // recordState says why a subscriber skips an event.
 func recordState(r *idempotency.Record, subscriber string) string {
 	if parking.IsDiscarded(r) {
-		return "somebody discarded the event " + ago(r.ClaimedAt)
+		return "somebody " + outcome(r.Topic) + " the event " + ago(r.ClaimedAt)
 	}
 	return subscriber + " processed the event " + ago(r.ClaimedAt)
 }

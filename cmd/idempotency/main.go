@@ -21,7 +21,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const usage = `  migrate                         create the tables or bring them up to date
+const usage = `
+  Set up:
+  migrate                         create the tables or bring them up to date
 
 DATABASE_URL names the database:
 
@@ -67,6 +69,10 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 		err := operator.Run(ctx, nil, []string{"--help"}, in, out)
 		fmt.Fprintln(out, usage)
 		return err
+	}
+	// The version needs no database.
+	if strings.TrimLeft(args[0], "-") == "version" {
+		return operator.Run(ctx, nil, append([]string{"version"}, args[1:]...), in, out)
 	}
 	isMigration := len(args) == 1 && args[0] == "migrate"
 	opening, cancel := ctx, func() {}

@@ -80,9 +80,9 @@ func run(ctx context.Context, listener net.Listener, file string) error {
 	registry.MustRegister(m)
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
-	mux.Handle("/idempotency/", operator.Handler(view, func(*http.Request) (user string, ok bool) {
+	mux.Handle("/idempotency/", operator.WithCorrections(operator.Handler(view, func(*http.Request) (user string, ok bool) {
 		return "demo", true // a real service checks who it is
-	}))
+	})))
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	go func() { _ = server.Serve(listener) }()
 	defer func() { _ = server.Close() }()

@@ -122,3 +122,51 @@ func TestRetryInBrowser(t *testing.T) {
 	b.eval("void [...document.querySelectorAll('button')].find(e => e.textContent == 'Retry all').click()")
 	b.wait("document.body.innerText.includes('The retry of 2 events has ended, and none failed')")
 }
+
+func TestRepairsInBrowser(t *testing.T) {
+	t.Parallel()
+	site, b := operatortest.NewSite(t), startBrowser(t)
+	s := operatortest.NewShop(t, site)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": true})
+	hostile := "</textarea>" + operatortest.Hostile[0] + operatortest.Hostile[1]
+	requireText := func(want string) {
+		t.Helper()
+		require.Contains(t, b.text(), want)
+		require.Zero(t, b.eval("document.querySelectorAll('script, img').length"))
+	}
+
+	// Browsers drop the first line break of a text area, and change the others.
+	s.Send(t, "placed/1", "O-1", "\n"+hostile+"\nzip: none\n")
+	b.open(site.URL + "?event=placed/1")
+	b.click("Correct")
+	b.eval("const area = document.querySelector('textarea'); area.value = area.value.replace('none', '5003')")
+	b.click("Show the difference")
+	requireText(hostile + "\n- zip: none\n+ zip: 5003")
+	b.eval("void document.querySelector('button.primary').click()")
+	b.wait("document.body.innerText.includes('The retry failed')")
+	requireText("ann corrected the payload for ship")
+	content, err := site.Store.ParkingTable().Content(t.Context(), 1, 1000)
+	require.NoError(t, err)
+	require.Equal(t, "\n"+hostile+"\nzip: 5003\n", string(content.Correction))
+
+	b.open(site.URL + "?event=" + url.QueryEscape(hostile))
+	b.eval("document.querySelector('summary').click(); document.querySelector('[name=of]').value = 'ship'")
+	b.click("Skip")
+	requireText("has no effect in this handler")
+	b.click("Skip it")
+	requireText("ann skipped the event for ship")
+	s.Send(t, hostile, "O-2", "")
+	s.AwaitParked(t, "placed/1")
+	b.open(site.URL + "?event=textarea")
+	requireText(hostile + " skipped")
+
+	site.BlockOutbox(t, hostile)
+	b.open(site.URL)
+	requireText("1 message, the oldest 1 hour ago")
+	b.click(hostile)
+	requireText("payload " + hostile)
+	b.click("Discard")
+	requireText("You cannot undo this")
+	b.click("Discard it")
+	requireText("idempotency_outbox empty")
+}

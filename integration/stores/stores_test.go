@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/migrationtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/repairtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -53,4 +54,9 @@ func TestOutbox(t *testing.T) {
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+}
+
+func TestRepairs(t *testing.T) {
+	t.Parallel()
+	repairtest.Run(t, drivers)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/repairtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -68,4 +69,9 @@ func TestORMs(t *testing.T) {
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
 	unprotectedtest.Run(t, dbtest.Drivers{dbtest.MySQL})
+}
+
+func TestRepairs(t *testing.T) {
+	t.Parallel()
+	repairtest.Run(t, drivers)
 }

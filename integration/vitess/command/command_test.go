@@ -16,7 +16,7 @@ func TestVitessCommand(t *testing.T) {
 	address := servers.Address(t, "IDEMPOTENCY_VITESS_URL")
 	db := commandtest.OpenDB(t, "mysql", address+"plain?multiStatements=true")
 	_, err := db.ExecContext(t.Context(), `drop table if exists idempotency_schema, idempotency_claim, idempotency_produced_message,
-		idempotency_call, idempotency_failure, idempotency_parked, idempotency_parked_name`)
+		idempotency_call, idempotency_failure, idempotency_change, idempotency_parked, idempotency_parked_name`)
 	require.NoError(t, err)
 	c := commandtest.Build(t).With("DATABASE_URL=" + address + "plain@primary")
 

@@ -145,7 +145,7 @@ func twoShards(t *testing.T, options string, replacements ...string) *sql.DB {
 	t.Cleanup(shardedKeyspace.Unlock)
 	db := dbtest.OpenDB(t, "mysql", servers.Address(t, vtgate)+"numbers?"+options, 16)
 	sqltest.Backend{Pool: db}.Exec(t, `drop table if exists idempotency_schema, idempotency_claim, idempotency_produced_message,
-		idempotency_call, idempotency_failure, label, item, note`)
+		idempotency_call, idempotency_failure, idempotency_change, label, item, note`)
 
 	guide, err := os.ReadFile("../../../docs/guides/vitess.md")
 	require.NoError(t, err)

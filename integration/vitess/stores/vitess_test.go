@@ -49,7 +49,7 @@ func openVitess(t *testing.T, options string) dbtest.Subject {
 	plainKeyspace.Lock()
 	t.Cleanup(plainKeyspace.Unlock)
 	b := sqltest.Backend{Pool: dbtest.OpenDB(t, "mysql", vitessAddress(t)+"?"+options, 16)}
-	b.Exec(t, `drop table if exists idempotency_schema, idempotency_claim, idempotency_produced_message, idempotency_call, idempotency_failure,
+	b.Exec(t, `drop table if exists idempotency_schema, idempotency_claim, idempotency_produced_message, idempotency_call, idempotency_failure, idempotency_change,
 		idempotency_parked, idempotency_parked_name, effect, item, note, concert, seat, ticket`)
 	for _, name := range []string{"implicit_commit", "report", "clear", "broken"} {
 		b.Exec(t, "drop procedure if exists "+name)

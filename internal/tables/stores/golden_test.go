@@ -98,6 +98,7 @@ func recordEvents(t *testing.T, server *goldentest.Server, p stores.Parts) *gold
 	key := idempotency.Key{SubscriberID: "shipping", EventID: "1@7"}
 
 	f.AddFields(p.Claims.Statements)
+	f.AddFields(p.Audit.Statements)
 	f.AddFields(p.Calls.Statements)
 	f.AddFields(p.Failures.Statements)
 	f.AddFields(p.Queries.Statements)
@@ -130,20 +131,22 @@ func recordSearch(t *testing.T, server *goldentest.Server, p stores.Parts) *gold
 func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) *goldentest.File {
 	t.Helper()
 	server.Answer(goldentest.Answers{
-		"select has_table_privilege":      {true},
-		"select count(*) from":            {0},
-		"revision, events, bytes":         {1, 1, 1},
-		"idempotency_parked_gate($1, $2)": {false},
-		"select exists (select 1 from":    {false},
-		"select coalesce((select 1 from":  {false},
-		"select name from":                {"shipping"},
-		"select events <> (select":        {true},
-		"select count(*), coalesce(sum":   {1, 1},
-		"select id, leases":               {1, 0, ""},
-		"select id, name from":            {1, "shipping"},
-		"select event_hash from":          {"hash"},
-		"select id, name, coalesce(line":  {1, "shipping", "line", 1, 1, 1, 1, "hash", "stuck", "", 1, "shipping", "1", nil, nil},
-		"leases - 1":                      {1, "shipping", "shipping", "1", "", 1, 1, 0, false, false, 0, 0, nil, nil, nil, nil, nil, []byte("{}"), nil},
+		"select has_table_privilege":       {true},
+		"select count(*) from":             {0},
+		"revision, events, bytes":          {1, 1, 1},
+		"idempotency_parked_gate($1, $2)":  {false},
+		"select exists (select 1 from":     {false},
+		"select coalesce((select 1 from":   {false},
+		"select name from":                 {"shipping"},
+		"select events <> (select":         {true},
+		"select count(*), coalesce(sum":    {1, 1},
+		"select id, leases":                {1, 0, ""},
+		"select id, name from":             {1, "shipping"},
+		"select held_until >":              {false, false, nil, nil},
+		"select subscriber_id, event_id, ": {"shipping", "1", nil, nil},
+		"select event_hash from":           {"hash"},
+		"select id, name, coalesce(line":   {1, "shipping", "line", 1, 1, 1, 1, "hash", "stuck", "", 1, "shipping", "1", nil, nil},
+		"leases - 1":                       {1, "shipping", "shipping", "1", "", 1, 1, 0, false, false, 0, 0, nil, nil, nil, nil, nil, []byte("{}"), nil},
 	})
 	ctx, f, conn, p := t.Context(), server.NewFile(), connect(t, server, parts), parts.Parked
 	gate, token := &parked.Gate{Table: p, Name: "shipping"}, "61.1."+parked.GroupOf("")
@@ -162,6 +165,7 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 	f.Add("Retry a name")(p.Retry(ctx, parked.Selection{Name: "shipping"}))
 	f.Add("Retry a group")(p.Retry(ctx, parked.Selection{Token: token}))
 	f.Add("Discard")(p.Discard(ctx, parked.Selection{IDs: []int64{1, 2}}))
+	f.Add("Correct")(p.Correct(ctx, parked.Correction{Name: "shipping", ID: 1, Payload: []byte("1")}))
 	f.Add("Stats")(p.Stats(ctx))
 	f.Add("Groups")(p.Groups(ctx, 10))
 	f.Add("Errors")(p.Errors(ctx, token, 10))

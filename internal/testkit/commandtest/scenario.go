@@ -3,6 +3,8 @@ package commandtest
 import (
 	"database/sql"
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -62,13 +64,19 @@ func (c Command) CheckAll(t *testing.T, db *sql.DB, dialect sqlstore.Dialect, an
 	for _, args := range [][]string{{}, {"help"}, {"--help"}, {"status", "--help"}, {"forget", "-h"}} {
 		require.Contains(t, c.Succeeds(t, "", args...), "Usage: idempotency COMMAND")
 	}
-	for _, args := range [][]string{{"statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"status", "--force"}, {"migrate", "1"}} {
+	for _, args := range [][]string{{"statu"}, {"event"}, {"event", "1", "2"}, {"forget", "1"}, {"correct", "1", "2"}, {"status", "--force"}, {"migrate", "1"}} {
 		c.Fails(t, "the commands are:", args...)
+	}
+	c.Succeeds(t, "yes\n", "skip", "shipping", "order/5")
+	require.Contains(t, c.Succeeds(t, "", "event", "order/5"), "skipped the event for shipping")
+	require.Contains(t, c.Succeeds(t, "", "event", "der/"), "order/5")
+	for _, spelling := range []string{"version", "--version"} {
+		require.Regexp(t, `^version \S+, library [v(]\S+, go1`, c.With("DATABASE_URL=").Succeeds(t, "", spelling))
 	}
 	c.checkParked(t, db, dialect)
 }
 
-// checkParked shows, retries and discards a parked event.
+// checkParked shows, corrects, retries and discards a parked event.
 func (c Command) checkParked(t *testing.T, db *sql.DB, dialect sqlstore.Dialect) {
 	t.Helper()
 	store, err := sqlstore.New(t.Context(), db, dialect, sqlstore.ForOperators())
@@ -79,8 +87,14 @@ func (c Command) checkParked(t *testing.T, db *sql.DB, dialect sqlstore.Dialect)
 	require.NoError(t, table.Park(t.Context(), event, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
 
 	require.Contains(t, c.Succeeds(t, "", "event", "placed/1"), "Bergen")
+	file := filepath.Join(t.TempDir(), "payload")
+	require.NoError(t, os.WriteFile(file, []byte("Oslo"), 0o600))
+	require.Contains(t, c.Succeeds(t, "yes\n", "correct", "ship", "placed/1", file), "- Bergen\n  + Oslo")
+	c.Fails(t, "name a file, or use --yes", "correct", "ship", "placed/1", "-")
+	c.Fails(t, "name a file with the new payload", "correct", "ship", "placed/1", "{}")
 	require.Contains(t, c.Succeeds(t, "", "retry", "--yes", "ship", "1"), "action=retry")
 	require.Contains(t, c.Succeeds(t, "", "retry", "--yes", "ship", "placed/1"), "action=retry of=ship id=1")
 	require.Contains(t, c.Succeeds(t, "", "retry-all", "--yes", "ship"), "requested for 1 event")
 	require.Contains(t, c.Succeeds(t, "yes\n", "discard-group", "ship", parked.GroupOf("no rate")), "Discarded: 1 event.")
+	require.Contains(t, c.Succeeds(t, "", "event", "placed/1"), "discarded the event with its group for ship")
 }

@@ -3,6 +3,8 @@ package operatortest
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -10,12 +12,15 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -70,7 +75,8 @@ func NewSite(t *testing.T) *Site {
 	t.Helper()
 	s := NewStore(t)
 	mux := http.NewServeMux()
-	mux.Handle("/internal/idempotency", operator.Handler(s.Store, func(r *http.Request) (string, bool) { return "ann", r.Header.Get("X-Guest") == "" }))
+	page := operator.Handler(s.Store, func(r *http.Request) (string, bool) { return "ann", r.Header.Get("X-Guest") == "" })
+	mux.Handle("/internal/idempotency", operator.WithCorrections(page))
 	mux.Handle("/look/", operator.Handler(s.Store, nil))
 	server := httptest.NewUnstartedServer(mux)
 	// The page leaves out the parts that the database does not deliver within seconds.
@@ -85,5 +91,16 @@ func NewSite(t *testing.T) *Site {
 func (s *Site) Exec(t *testing.T, statement string) {
 	t.Helper()
 	_, err := s.Pool.Exec(t.Context(), statement)
+	require.NoError(t, err)
+}
+
+// BlockOutbox leaves a message in an outbox since an hour ago, as number 1. Its topic, UUID and payload are the text.
+func (s *Site) BlockOutbox(t *testing.T, text string) {
+	t.Helper()
+	db := stdlib.OpenDBFromPool(s.Pool)
+	require.NoError(t, errors.Join(outbox.Migrate(t.Context(), db), db.Close()))
+	envelope, err := json.Marshal(outboxes.Envelope{Topic: text, UUID: text, Payload: []byte("payload " + text)})
+	require.NoError(t, err)
+	_, err = s.Pool.Exec(t.Context(), `insert into idempotency_outbox values (1, '', timezone('UTC', now()) - interval '1 hour', $1, '{}', pg_current_xact_id())`, envelope)
 	require.NoError(t, err)
 }

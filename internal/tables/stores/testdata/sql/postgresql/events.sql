@@ -67,6 +67,23 @@ select count(*), count(*) filter (where waits), coalesce(mode() within group (or
 	select pid from pg_locks where relation = to_regclass('shop.idempotency_claim') and mode = 'RowExclusiveLock'))
 	) event;
 
+-- audit.Statements.insertChanges
+insert into shop.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values;
+
+-- audit.Statements.changeValues
+(clock_timestamp(), ?, ?, ?, ?, ?, ?);
+
+-- audit.Statements.findChanges
+select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
+	where (event_id = $1)
+	order by changed_at desc limit $2;
+
+-- audit.Statements.anyOldChange
+select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1;
+
+-- audit.Statements.purgeChanges
+delete from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2);
+
 -- ledger.Statements.beginCall
 insert into shop.idempotency_call as c (name, key, request, holder, held_until) values ($1, $2, $3, $4, now() + make_interval(secs => $5))
 	on conflict (name, key) do update set holder = excluded.holder, held_until = excluded.held_until, attempts = c.attempts + 1

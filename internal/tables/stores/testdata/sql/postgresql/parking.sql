@@ -171,6 +171,10 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update shop.idempotency_parked  set state = 'retrying', due_at = (extract(epoch from statement_timestamp()) * 1000000)::bigint where id in ($1);
 
 -- Serve
+select subscriber_id, event_id, encode(topic, 'base64'), encode(context, 'base64')
+	from shop.idempotency_parked p  where id in ($1) and true;
+
+-- Serve
 select line, count(*), sum(bytes) from shop.idempotency_parked
 	where name = $1 and line is not null group by line having count(*) <> sum(line_events);
 
@@ -206,12 +210,19 @@ select event_hash from shop.idempotency_parked  where event_hash in ($1) and byt
 insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, now()) on conflict do nothing;
 
 -- Discard
-select count(*) from shop.idempotency_parked p  where id in ($1) and not despite_claim and (
+select subscriber_id, event_id, encode(topic, 'base64'), encode(context, 'base64')
+	from shop.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
 	select c.topic from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) not like $2 limit 1;
+	) like $2, true));
 
 -- Discard
 delete from shop.idempotency_parked where id in ($1);
+
+-- Correct
+select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint, despite_claim, encode(context, 'base64'), encode(payload, 'base64') from shop.idempotency_parked where id = $1 limit 1;
+
+-- Correct
+update shop.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;
 
 -- Stats
 select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > (extract(epoch from statement_timestamp()) * 1000000)::bigint - $1, max(full_at) > (extract(epoch from statement_timestamp()) * 1000000)::bigint - $2,
@@ -242,5 +253,6 @@ select id, name, subscriber_id, event_id, encode(substr(topic, 1, $1), 'base64')
 	from shop.idempotency_parked where id > $3 and (id = $4) and (convert_to(name, 'UTF8') = $5) and (convert_to(subscriber_id, 'UTF8') = $6) and (convert_to(error_group, 'UTF8') = $7 and state in ('retrying', 'unavailable', 'stuck')) and (convert_to(event_id, 'UTF8') = $8) and (position($9::bytea in convert_to(event_id, 'UTF8')) > 0 or position($10::bytea in convert_to(name, 'UTF8')) > 0 or position($11::bytea in convert_to(subscriber_id, 'UTF8')) > 0 or position($12::bytea in event_key) > 0 or position($13::bytea in error) > 0 or convert_to(error_group, 'UTF8') = $14 and state in ('retrying', 'unavailable', 'stuck')) and (id = $15 or line = (select line from shop.idempotency_parked where id = $16)) order by id limit $17;
 
 -- Content
-select encode(uuid, 'base64'), encode(metadata, 'base64'), encode(substr(payload, 1, $1), 'base64'), coalesce(length(payload), 0)
+select encode(uuid, 'base64'), encode(metadata, 'base64'), encode(substr(payload, 1, $1), 'base64'), coalesce(length(payload), 0),
+	encode(topic, 'base64'), encode(context, 'base64')
 	from shop.idempotency_parked where id = $2 limit 1;

@@ -30,6 +30,23 @@ insert into main.idempotency_produced_message (subscriber_id, event_id, position
 delete from main.idempotency_produced_message where (subscriber_id, event_id) in (
 	select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each($1));
 
+-- audit.Statements.insertChanges
+insert into main.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values;
+
+-- audit.Statements.changeValues
+(strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), ?, ?, ?, ?, ?, ?);
+
+-- audit.Statements.findChanges
+select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
+	where (event_id = $1)
+	order by changed_at desc limit $2;
+
+-- audit.Statements.anyOldChange
+select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1;
+
+-- audit.Statements.purgeChanges
+delete from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');
+
 -- ledger.Statements.beginCall
 insert into main.idempotency_call as c (name, key, request, holder, held_until)
 	values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', $5 || ' seconds'))

@@ -132,6 +132,10 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update main.idempotency_parked  set state = 'retrying', due_at = cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 where id in ($1);
 
 -- Serve
+select subscriber_id, event_id, cast(topic as blob), cast(context as blob)
+	from main.idempotency_parked p  where id in ($1) and true;
+
+-- Serve
 select line, count(*), sum(bytes) from main.idempotency_parked
 	where name = $1 and line is not null group by line having count(*) <> sum(line_events);
 
@@ -167,12 +171,19 @@ select event_hash from main.idempotency_parked indexed by idempotency_parked_eve
 insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now')) on conflict do nothing;
 
 -- Discard
-select count(*) from main.idempotency_parked p  where id in ($1) and not despite_claim and (
+select subscriber_id, event_id, cast(topic as blob), cast(context as blob)
+	from main.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
 	select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) not like $2 limit 1;
+	) like $2, true));
 
 -- Discard
 delete from main.idempotency_parked where id in ($1);
+
+-- Correct
+select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000, despite_claim, cast(context as blob), cast(payload as blob) from main.idempotency_parked where id = $1 limit 1;
+
+-- Correct
+update main.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;
 
 -- Stats
 select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 - $1, max(full_at) > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 - $2,
@@ -203,5 +214,6 @@ select id, name, subscriber_id, event_id, cast(substr(topic, 1, $1) as blob), ca
 	from main.idempotency_parked where id > $3 and (id = $4) and (cast(name as blob) = $5) and (cast(subscriber_id as blob) = $6) and (cast(error_group as blob) = $7 and state in ('retrying', 'unavailable', 'stuck')) and (cast(event_id as blob) = $8) and (instr(cast(event_id as blob), $9) > 0 or instr(cast(name as blob), $10) > 0 or instr(cast(subscriber_id as blob), $11) > 0 or instr(event_key, $12) > 0 or instr(error, $13) > 0 or cast(error_group as blob) = $14 and state in ('retrying', 'unavailable', 'stuck')) and (id = $15 or line = (select line from main.idempotency_parked where id = $16)) order by id limit $17;
 
 -- Content
-select cast(uuid as blob), cast(metadata as blob), cast(substr(payload, 1, $1) as blob), coalesce(length(payload), 0)
+select cast(uuid as blob), cast(metadata as blob), cast(substr(payload, 1, $1) as blob), coalesce(length(payload), 0),
+	cast(topic as blob), cast(context as blob)
 	from main.idempotency_parked where id = $2 limit 1;

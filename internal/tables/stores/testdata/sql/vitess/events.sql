@@ -45,6 +45,23 @@ delete `shop`.idempotency_produced_message
 	from (select null as subscriber, null as event union all $1) published
 	straight_join `shop`.idempotency_produced_message force index (primary) where subscriber_id = subscriber and event_id = event;
 
+-- audit.Statements.insertChanges
+insert into `shop`.idempotency_change (changed_at, event_id, id, subscriber_id, changed_by, action, position) values;
+
+-- audit.Statements.changeValues
+(utc_timestamp(6), ?, ?, ?, ?, ?, ?);
+
+-- audit.Statements.findChanges
+select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
+	where (event_id = $1)
+	order by changed_at desc limit $2;
+
+-- audit.Statements.anyOldChange
+select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1;
+
+-- audit.Statements.purgeChanges
+delete from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second limit 5000;
+
 -- ledger.Statements.beginCall
 update `shop`.idempotency_call set holder = $4, held_until = utc_timestamp(6) + interval $5 second, attempts = attempts + 1
 	where name = $1 and call_key = $2 and answer is null and request = $3 and begun_at > utc_timestamp(6) - interval $6 second

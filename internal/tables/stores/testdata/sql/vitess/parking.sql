@@ -161,6 +161,10 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update `shop`.idempotency_parked force index (primary) set state = 'retrying', due_at = timestampdiff(microsecond, 19700101, utc_timestamp(6)) where id in (1) limit 1000000000;
 
 -- Serve
+select subscriber_id, event_id, topic, context
+	from `shop`.idempotency_parked p force index (primary) where id in (1) and true limit 1000000000;
+
+-- Serve
 select line, count(*), sum(bytes) from `shop`.idempotency_parked
 	where name = _binary'shipping' and line is not null group by line having count(*) <> sum(line_events) limit 1000000000;
 
@@ -200,12 +204,19 @@ select event_hash from `shop`.idempotency_parked force index (idempotency_parked
 insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values (_binary'shipping', _binary'1', _binary'(discarded) ', null, utc_timestamp(6));
 
 -- Discard
-select count(*) from `shop`.idempotency_parked p force index (primary) where id in (1) and not despite_claim and (
+select subscriber_id, event_id, topic, context
+	from `shop`.idempotency_parked p force index (primary) where id in (1) and (despite_claim or coalesce((
 	select c.topic from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) not like _binary'(discarded) %' limit 1;
+	) like _binary'(discarded) %', true)) limit 1000000000;
 
 -- Discard
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_parked where id in (1) limit 1000000000;
+
+-- Correct
+select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)), despite_claim, context, payload from `shop`.idempotency_parked where id = 1 limit 1;
+
+-- Correct
+update `shop`.idempotency_parked set context = _binary'{"correction":"MQ=="}', bytes = bytes + 21 where id = 1;
 
 -- Stats
 select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > timestampdiff(microsecond, 19700101, utc_timestamp(6)) - 60000000, max(full_at) > timestampdiff(microsecond, 19700101, utc_timestamp(6)) - 60000000,
@@ -236,5 +247,6 @@ select id, name, subscriber_id, event_id, substr(topic, 1, 4096), substr(event_k
 	from `shop`.idempotency_parked where id > 0 and (id = 1) and (name = _binary'a') and (subscriber_id = _binary'b') and (error_group = _binary'c' and state in ('retrying', 'unavailable', 'stuck')) and (event_id = _binary'd') and (instr(event_id, _binary'e') > 0 or instr(name, _binary'e') > 0 or instr(subscriber_id, _binary'e') > 0 or instr(event_key, _binary'e') > 0 or instr(error, _binary'e') > 0 or error_group = _binary'e' and state in ('retrying', 'unavailable', 'stuck')) and (id = 2 or line = (select line from `shop`.idempotency_parked where id = 2)) order by id limit 100;
 
 -- Content
-select uuid, metadata, substr(payload, 1, 100), coalesce(length(payload), 0)
+select uuid, metadata, substr(payload, 1, 100), coalesce(length(payload), 0),
+	topic, context
 	from `shop`.idempotency_parked where id = 1 limit 1;

@@ -1,0 +1,150 @@
+package repairtest
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+func correctionKeepsIdentityAndOrder(t *testing.T, d dbtest.Driver) {
+	for name, opts := range map[string][]idempotency.Option{
+		"by default":                       nil,
+		"if the ID depends on the payload": {idempotency.WithKey(func(msg *message.Message) (string, error) { return string(msg.Payload), nil })},
+		"if the original has no fingerprint": {idempotency.WithFingerprint(func(msg *message.Message) ([]byte, error) {
+			if message.HandlerNameFromCtx(msg.Context()) != "count" && string(msg.Payload) == "bad 1" {
+				return nil, errors.New("unreadable")
+			}
+			return msg.Payload, nil
+		})},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t, d)
+			s.start(opts...)
+			originals := []string{"bad 1", "fine 2", "bad 3"}
+			for _, event := range originals {
+				s.send(event, event)
+			}
+
+			for _, handler := range []string{"label", "batch"} {
+				require.NoError(t, s.correct(handler, "bad 3", "good 3"))
+				require.NoError(t, s.correct(handler, "bad 1", "still bad"))
+				await.Value(t, 2, func() int { return s.parked(handler)[0].Attempts })
+				s.requireShown("bad 1", "still bad", "corrected the payload for "+handler)
+				s.send("bad 1", "bad 1")
+				s.requireExactTotals()
+				require.NoError(t, s.correct(handler, "bad 1", "good 1"))
+				s.awaitSeen(handler, "good 1", "fine 2", "good 3")
+			}
+			for _, event := range originals {
+				s.send(event, event)
+			}
+
+			require.Empty(t, s.parked(""), "copies of the originals are duplicates")
+			s.awaitSeen("label", "good 1", "fine 2", "good 3")
+			s.awaitSeen("batch", "good 1", "fine 2", "good 3")
+			s.awaitSeen("count", originals...)
+			s.requireExactTotals()
+		})
+	}
+}
+
+func (s *service) requireExactTotals() {
+	s.t.Helper()
+	stored := dbtest.SelectInt(s.t, s.Pool, "select coalesce(sum(bytes), 0) from idempotency_parked")
+	require.Equal(s.t, stored, dbtest.SelectInt(s.t, s.Pool, "select coalesce(sum(line_bytes), 0) from idempotency_parked"))
+	require.Equal(s.t, stored, dbtest.SelectInt(s.t, s.Pool, "select sum(bytes) from idempotency_parked_name"))
+}
+
+func correctionOnThePage(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.park("1", `{"order":9007199254740993,"zip":"bad"}`)
+	const query, edited = "do=correct&of=label&id=1", "{\r\n  \"order\": 9007199254740993,\r\n  \"zip\": \"5003\"\r\n}"
+	_, text := s.page(query, nil)
+	post := func(payload string, wantCode int, wantText string) {
+		t.Helper()
+		var code int
+		code, text = s.page(query, formOf(text, payload))
+		require.Equal(t, wantCode, code)
+		require.Contains(t, text, wantText)
+		require.Contains(t, text, strings.ReplaceAll(payload, "\r", "")+"</textarea>", "the form keeps the text")
+	}
+
+	post(strings.Replace(edited, ",", "", 1), http.StatusUnprocessableEntity, "correct line 3")
+	post(`"`+strings.Repeat("x", 1<<20)+`"`, http.StatusUnprocessableEntity, "above the limit of 1 MiB")
+	post(`{"zip":"first thought"}`, http.StatusOK, `-   "zip": "bad"`)
+	post(edited, http.StatusOK, `+   "zip": "5003"`)
+	require.NoError(t, s.correct("label", "1", `{"zip":"of a colleague"}`))
+	post(edited, http.StatusUnprocessableEntity, "it has changed since you looked")
+	s.Exec(t, "update idempotency_parked set held_until = due_at * 2")
+	post(edited, http.StatusUnprocessableEntity, "a retry of the event is running")
+	s.Exec(t, "update idempotency_parked set held_until = 0")
+	code, _ := s.page(query, formOf(text, edited))
+
+	require.Equal(t, http.StatusSeeOther, code)
+	var notes, original string
+	require.NoError(t, s.Pool.QueryRowContext(t.Context(), "select context, payload from idempotency_parked").Scan(&notes, &original))
+	require.Contains(t, notes, `"later":1`)
+	require.Contains(t, original, "bad")
+	s.start()
+	s.awaitSeen("label", `{"order":9007199254740993,"zip":"5003"}`)
+}
+
+func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+	s.send("reused", "first")
+	s.send("reused", "second")
+	s.send("placed", `"bad"`)
+
+	for payload, want := range map[string]string{"": "is empty", `"bad"`: "is the same", "{": "is JSON, but", strings.Repeat("1", 16<<20+1): "limit of 16 MiB"} {
+		require.ErrorContains(t, s.correct("label", "placed", payload), want)
+	}
+	require.ErrorContains(t, s.correct("label", "reused", "third"), "may have processed this event ID")
+	require.ErrorContains(t, s.correct("count", "placed", "1"), "nothing to change")
+	stale := parked.Correction{Name: "label", ID: s.parked("label")[1].ID, Payload: []byte("1"), Replaces: []byte("2")}
+	require.ErrorIs(t, s.ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
+
+	require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_change"))
+	require.NotContains(t, s.run("event", "placed"), "corrected")
+}
+
+func correctionGivesAnID(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start(idempotency.WithKey(func(msg *message.Message) (id string, err error) { return strconv.Unquote(string(msg.Payload)) }))
+	s.send("", `"cut`)
+
+	require.NoError(t, s.correct("label", fmt.Sprint(s.parked("label")[0].ID), `"cut"`))
+
+	s.awaitSeen("label", `"cut"`)
+	s.send("", `"cut"`)
+	s.awaitSeen("label", `"cut"`)
+}
+
+// correctionAfterADiscard follows the advice for a producer's correction that comes too late.
+func correctionAfterADiscard(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+	s.send("placed", "bad")
+	s.run("discard-parked", "label", "placed")
+	s.send("placed", "good")
+	s.requireShown("placed", "An event with this event ID was discarded", "Never send a correction with a new event ID")
+
+	s.run("discard-parked", "label", "placed")
+	s.run("forget", "label", "placed")
+	s.send("placed", "good")
+	s.run("discard-parked", "count", "placed")
+
+	s.awaitSeen("label", "good")
+	s.awaitSeen("count", "bad")
+}

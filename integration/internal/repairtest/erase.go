@@ -1,0 +1,85 @@
+package repairtest
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// erasure executes the statements of the manual.
+func erasure(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	publish := func(string, ...*message.Message) error { return nil }
+	if !d.Is("SQLite") {
+		require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
+		box, err := outbox.New(t.Context(), s.Pool)
+		require.NoError(t, err)
+		publish = box.Publish
+		s.park("corrected", "nobody")
+		require.NoError(t, s.correct("label", "corrected", "kari@example.com"))
+	}
+	calls := 0
+	welcome := idempotency.Call[string, int]{Name: "welcome", Do: func(context.Context, string, string) (int, error) { calls++; return calls, nil }}
+	greet := func(address string) error {
+		return s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error {
+			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), publish("mails", message.NewMessageWithContext(ctx, "1", []byte(address))))
+		})("signed-up/" + address)
+	}
+	for i, address := range []string{"kari@example.com", "ola@example.com"} {
+		id := strconv.Itoa(i)
+		require.NoError(t, greet(address))
+		s.park(id, "\xff"+address)
+		s.run("skip", "label", "signed-up/"+address)
+		require.NoError(t, s.SaveFailure(t.Context(), idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "label", EventID: id}, Error: address}))
+		require.NoError(t, dbtest.Claim(t, s.Backend, id).Commit(t.Context(), []*message.Message{message.NewMessage("1", []byte(address))}))
+	}
+	contents, ids := erasingStatements(t, d)
+	requireOneRow := func(tables ...string) {
+		for _, table := range tables {
+			require.Equal(t, 1, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_"+table), table)
+		}
+	}
+
+	dbtest.ExecuteAll(t, s.Pool, contents...)
+	requireOneRow("parked", "failure", "produced_message", "call where request like '%example%'")
+	if !d.Is("SQLite") {
+		requireOneRow("outbox")
+	}
+	require.ErrorContains(t, greet("kari@example.com"), "with another request")
+	require.Equal(t, 2, calls)
+
+	dbtest.ExecuteAll(t, s.Pool, ids...)
+	requireOneRow("call", "change where action = 'skip'")
+	require.Contains(t, s.run("event", "kari"), "Nothing matches")
+}
+
+// erasingStatements reads the manual, and changes its statements as its text says.
+func erasingStatements(t *testing.T, d dbtest.Driver) (contents, ids []string) {
+	t.Helper()
+	_, file, _, _ := runtime.Caller(0)
+	page, err := os.ReadFile(filepath.Join(filepath.Dir(file), "../../../docs/tables.md"))
+	require.NoError(t, err)
+	blocks := regexp.MustCompile("(?s)```sql\n(.*?);\n```").FindAllStringSubmatch(string(page), 3)
+	first, second := blocks[0][1], blocks[2][1]
+	switch {
+	case d.Is("MySQL"):
+		first, second = blocks[1][1], strings.Replace(second, " key ", " call_key ", 1)
+	case d.Is("SQLite"):
+		first = regexp.MustCompile(`delete from idempotency_outbox[^;]*;\n|,\s+from_base64.*'\)\)\)`).ReplaceAllString(blocks[1][1], "")
+	}
+	return strings.Split(first, ";\n"), strings.Split(second, ";\n")
+}

@@ -1,0 +1,56 @@
+package repairtest
+
+import (
+	"context"
+	"database/sql"
+	"regexp"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+func searchForAPart(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+	s.send("placed/O-104", "")
+	s.send("paid/O-104", "")
+	s.send("placed/O-1042", "bad")
+	s.openCall("O-104")
+	s.Exec(t, "delete from idempotency_claim where subscriber_id = 'label' and event_id = 'paid/O-104'")
+
+	s.requireShown("O-104", "placed/O-104", "paid/O-104", "capture/O-104", "invalid zip", "looked at all processed events")
+	s.requireShown("O-2", "Nothing matches", "looked at all processed events")
+	s.requireShown("paid/O-104", "have no claim for the event", "label")
+	require.NotContains(t, s.run("event", "placed/O-104"), "have no claim")
+}
+
+func blockedOutbox(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
+	box, err := outbox.New(t.Context(), s.Pool)
+	require.NoError(t, err)
+	require.NoError(t, dbtest.Deliver(t, s.Backend, func(ctx context.Context, _ *sql.Tx) error {
+		return box.Publish("labels", message.NewMessageWithContext(ctx, "large", []byte("secret")), message.NewMessageWithContext(ctx, "small", nil))
+	}))
+	s.requireShown("", "Nothing here needs you", "idempotency_outbox")
+	s.Exec(t, "update idempotency_outbox set created_at = created_at - interval '2' hour")
+	s.requireShown("", "1 thing needs you", "2 hours ago", "large", "labels")
+	s.requireShown("1", "not being published")
+	require.Contains(t, s.run("outbox", "idempotency_outbox"), "secret")
+	require.NotContains(t, s.run("outbox", "idempotency_outbox", "--no-payloads"), "secret")
+	first := func() string { return regexp.MustCompile(`number (\d+)`).FindStringSubmatch(s.run("status"))[1] }
+
+	large := first()
+	s.confirm("do=discard-outbox&of=idempotency_outbox&id=" + large)
+
+	s.requireShown("large", "ann discarded the message from the outbox", "for topic labels")
+	for _, wrong := range [][2]string{{"idempotency_outbox", large}, {"idempotency_outbox", "0"}, {"idempotency_outbox", ""}, {"seen", first()}} {
+		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "nothing to change")
+	}
+	require.Contains(t, s.run("discard-outbox", "idempotency_outbox", first()), "small")
+	s.requireShown("", "Nothing here needs you")
+}

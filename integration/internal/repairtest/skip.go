@@ -1,0 +1,70 @@
+package repairtest
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+func skip(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+
+	out := s.run("skip", "label", "deadly")
+	s.confirm("do=skip&of=batch&id=deadly")
+	s.send("deadly", "deadly")
+	s.send("next", "next")
+
+	require.Contains(t, out, "has no effect in this handler, unless you choose Process again")
+	require.Contains(t, out, "has processed no event so far")
+	s.awaitSeen("label", "next")
+	s.awaitSeen("batch", "next")
+	s.requireShown("deadly", "somebody skipped the event", "ann skipped the event for batch")
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "skip", "--yes", "count", "deadly")), "the handler processed the event")
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "skip", "--yes", "count", "")), "it is empty")
+
+	s.run("forget", "label", "deadly")
+	s.send("deadly", "deadly")
+	s.awaitSeen("label", "next", "deadly")
+	s.awaitSeen("count", "deadly", "next")
+}
+
+func skipOfAHeldEvent(t *testing.T, d dbtest.Driver) {
+	for _, end := range []string{"restart", "commit", "no restart"} {
+		t.Run(end, func(t *testing.T) {
+			t.Parallel()
+			s := newService(t, d)
+			handler := dbtest.Claim(t, s.Backend, "1")
+			ctx, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			var out logtest.Log
+			result := make(chan error)
+			go func() {
+				result <- operator.Run(await.Unhurried(ctx), s.view, []string{"skip", "--yes", "shipping", "1"}, nil, &out)
+			}()
+			out.Await(t, "Restart its instance now")
+
+			switch end {
+			case "restart":
+				require.NoError(t, handler.Rollback(ctx))
+				require.NoError(t, await.Receive(t, result))
+			case "commit":
+				require.NoError(t, handler.Commit(ctx, nil))
+				require.ErrorContains(t, await.Receive(t, result), "the handler committed first")
+			default:
+				giveUp()
+				require.ErrorContains(t, await.Receive(t, result), "a handler still holds the event")
+				require.NoError(t, handler.Rollback(t.Context()))
+			}
+
+			require.Equal(t, end == "restart", strings.Contains(s.run("event", "1"), "skipped the event"))
+		})
+	}
+}
