@@ -41,6 +41,8 @@ type consumer struct {
 	warning sync.Once
 	// logSuspects explains why the consumer is slow for a while.
 	logSuspects sync.Once
+	// ackErrors keeps a lost connection from logging a line for each message.
+	ackErrors repeats
 	// narrowed is zero if the consumer started wide.
 	narrowed time.Time
 	// first is the delivery that probe has received.
@@ -206,7 +208,7 @@ func (c *consumer) settle(delivery amqp091.Delivery, ack bool) {
 	} else {
 		err = delivery.Nack(false, false)
 	}
-	if err != nil {
+	if err != nil && c.ackErrors.admit(err) {
 		c.logger.Info("Connection lost before the ack; RabbitMQ redelivers the message", c.fields.Add(watermill.LogFields{"error": err}))
 	}
 }

@@ -66,14 +66,30 @@ func (s *subscription) run(ctx context.Context, c *consumer) {
 		if closed := <-c.closed; closed != nil {
 			err = closed
 		}
-		for err != nil {
-			s.logger.Error("Subscription interrupted; subscribing again", err, s.fields)
-			if !pause(ctx, reconnectPause) {
-				return
-			}
-			c, err = s.consume()
+		if c = s.resubscribe(ctx, err); c == nil {
+			return
 		}
 	}
+}
+
+// resubscribe returns nil if ctx ends before RabbitMQ accepts a consumer.
+func (s *subscription) resubscribe(ctx context.Context, err error) (c *consumer) {
+	began := time.Now()
+	fields := func() watermill.LogFields {
+		return s.fields.Add(watermill.LogFields{"after": time.Since(began).Round(time.Second).String()})
+	}
+	var logged repeats
+	for err != nil {
+		if logged.admit(err) {
+			s.logger.Error("Subscription interrupted; subscribing again", err, fields())
+		}
+		if !pause(ctx, reconnectPause) {
+			return nil
+		}
+		c, err = s.consume()
+	}
+	s.logger.Info("Subscription restored", fields())
+	return c
 }
 
 func (s *subscription) wait() {

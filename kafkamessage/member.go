@@ -50,7 +50,7 @@ func (m *member) consume() error {
 		}
 	})
 	defer func() {
-		if err := errors.Join(m.group.Close(), m.client.Close()); err != nil {
+		if err := errors.Join(m.group.Close(), m.client.Close()); err != nil && m.leaveErrors.admit(err) {
 			m.logger.Info("kafkamessage: cannot leave the group; Kafka expels the consumer later", watermill.LogFields{"err": err.Error()})
 		}
 		logging.Wait()
@@ -81,7 +81,9 @@ func (m *member) report(err error) {
 		m.metadataRefused.Store(true)
 		text = "kafkamessage: committing offsets without metadata, so dead letters may be redelivered; set offset.metadata.max.bytes to 4096"
 	}
-	m.logger.Error(text, err, nil)
+	if m.clientErrors.admit(err) {
+		m.logger.Error(text, err, nil)
+	}
 }
 
 // Setup implements [sarama.ConsumerGroupHandler]. It begins a session.
@@ -94,6 +96,7 @@ func (m *member) Setup(session sarama.ConsumerGroupSession) error {
 	if err := m.loadCheckpoints(session); err != nil {
 		return fmt.Errorf("read the group's offsets: %w", err)
 	}
+	m.logRecovery()
 	expelled := make(chan struct{})
 	m.expelled = expelled
 	m.handlers.Go(func() {

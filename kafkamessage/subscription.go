@@ -28,6 +28,21 @@ type subscription struct {
 	metadataRefused atomic.Bool
 	warnKeyless     sync.Once
 	warnNoOrigin    sync.Once
+
+	// outage is nil while the subscription works. Only the goroutine of run uses it.
+	outage *outage
+	// These outlast an outage, because a partition that cannot be read fails in each new session.
+	clientErrors, leaveErrors repeats
+}
+
+// outage lasts from an error until the next session begins.
+type outage struct {
+	repeats
+	began time.Time
+}
+
+func (o *outage) fields() watermill.LogFields {
+	return watermill.LogFields{"after": time.Since(o.began).Round(time.Second).String()}
 }
 
 // run consumes until ctx ends, and connects again after errors.
@@ -42,8 +57,24 @@ func (s *subscription) run(m *member) {
 		if s.ctx.Err() != nil {
 			return
 		}
-		s.logger.Error("kafkamessage: cannot consume; connecting again", err, nil)
+		s.logOutage(err)
 		sleep(s.ctx, s.config.ReconnectRetrySleep)
+	}
+}
+
+func (s *subscription) logOutage(err error) {
+	if s.outage == nil {
+		s.outage = &outage{began: time.Now()}
+	}
+	if s.outage.admit(err) {
+		s.logger.Error("kafkamessage: cannot consume; connecting again", err, s.outage.fields())
+	}
+}
+
+func (s *subscription) logRecovery() {
+	if s.outage != nil {
+		s.logger.Info("kafkamessage: consuming again", s.outage.fields())
+		s.outage = nil
 	}
 }
 
