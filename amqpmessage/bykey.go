@@ -202,9 +202,9 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	if err != nil {
 		return nil, fmt.Errorf("amqpmessage: subscribe to %q: %w", topic, err)
 	}
-	sub.checkBinding()
+	sub.checkBinding(ctx)
 	announceCapacity(ctx, s, s.n)
-	leave := sub.register()
+	leave := sub.register(ctx)
 	ctx, cancel := context.WithCancel(ctx)
 	s.subscriptions.Go(func() {
 		defer close(sub.out)

@@ -16,10 +16,12 @@ type (
 	keepKey      = struct{ IdempotencyKeep bool }
 	orderKey     = struct{ IdempotencyOrder bool }
 	capacityKey  = struct{ IdempotencyCapacity bool }
+	mistakeKey   = struct{ IdempotencyMistake bool }
 
 	slotFunc     = func(isNeeded bool)
 	keepFunc     = func()
 	capacityFunc = func(owner message.Subscriber, n int)
+	mistakeFunc  = func(line string) string
 	orderedLine  = interface {
 		Invite(msg *message.Message, token any)
 		Token() any

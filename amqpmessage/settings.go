@@ -1,6 +1,7 @@
 package amqpmessage
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -46,14 +47,14 @@ func hasDeadLetterExchange(config amqp.Config) bool {
 
 // checkBinding logs settings that were copied from version 3 of watermill-amqp. That version makes the binding's key from the
 // topic, and version 2 from the queue's name.
-func (s *subscription) checkBinding() {
+func (s *subscription) checkBinding(ctx context.Context) {
 	_, isDefault := s.config.TopologyBuilder.(*amqp.DefaultTopologyBuilder)
 	kind := s.config.Exchange.Type
 	if !isDefault || kind != "topic" && kind != "direct" || s.config.Exchange.GenerateName(s.topic) == "" {
 		return
 	}
 	if key := s.config.QueueBind.GenerateRoutingKey(s.queue); key == s.queue && key != s.topic {
-		s.logger.Error("The queue may get no messages of its topic",
+		s.logger.Error(mistake(ctx, "The queue may get no messages of its topic"),
 			fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key), s.fields)
 	}
 }
@@ -67,7 +68,7 @@ var readers = struct {
 }{of: map[address]int{}}
 
 // register logs an error if the subscription competes with another one. The readers of a stream do not compete.
-func (s *subscription) register() (leave func()) {
+func (s *subscription) register(ctx context.Context) (leave func()) {
 	queue := address{uri: s.config.Connection.AmqpURI, queue: s.queue}
 	if config := s.config.Connection.AmqpConfig; config != nil {
 		queue.vhost = config.Vhost
@@ -75,7 +76,7 @@ func (s *subscription) register() (leave func()) {
 	readers.Lock()
 	defer readers.Unlock()
 	if readers.of[queue]++; readers.of[queue] > 1 && s.queue != "" && s.config.Queue.Arguments["x-queue-type"] != "stream" {
-		s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
+		s.logger.Error(mistake(ctx, "Two handlers read one queue, so each gets only a part of its messages"),
 			errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
 	}
 	return func() {
@@ -85,4 +86,12 @@ func (s *subscription) register() (leave func()) {
 			delete(readers.of, queue)
 		}
 	}
+}
+
+// mistake passes a log line about the wiring to the middleware's metrics, and returns it. ctx is the context of Subscribe.
+func mistake(ctx context.Context, line string) string {
+	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
+		return note(line)
+	}
+	return line
 }

@@ -2,10 +2,14 @@ package amqpmessage_test
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"log/slog"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -46,6 +50,46 @@ func TestTwoHandlersOnOneQueueAreLogged(t *testing.T) {
 
 	require.Empty(t, q.subscribe(1).log.String())
 	require.Contains(t, q.subscribe(1).log.String(), "give each handler its own queue")
+}
+
+func TestCompetingHandlersAreAMistakeInTheWiring(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, nil)
+	var noted string
+	ctx := context.WithValue(t.Context(), struct{ IdempotencyMistake bool }{}, func(line string) string { noted = line; return line })
+
+	_, err := q.subscribe(1).Subscribe(ctx, q.name)
+
+	require.NoError(t, err)
+	require.Contains(t, noted, "each gets only a part")
+}
+
+func TestAnOutageLogsAFewLines(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, nil)
+	s := &instance{q: q}
+	var dials atomic.Int32
+	config := q.config
+	config.Connection.AmqpConfig = &amqp091.Config{Dial: func(network, address string) (net.Conn, error) {
+		switch dials.Add(1) {
+		case 2, 3:
+			return nil, errors.New("no route")
+		case 4:
+			return nil, errors.New("bad certificate")
+		}
+		return s.sockets.dial(network, address)
+	}}
+	subscriber, err := amqpmessage.ParallelByKey(config, 1, keyOf, watermill.NewSlogLogger(s.log.logger()))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = subscriber.Close() })
+	_, err = subscriber.Subscribe(t.Context(), q.name)
+	require.NoError(t, err)
+
+	s.sockets.breakAll()
+	s.awaitLog("Subscription restored")
+
+	require.Equal(t, 1, strings.Count(s.log.String(), "no route"))
+	require.Equal(t, 1, strings.Count(s.log.String(), "bad certificate"))
 }
 
 func TestNoRequeueOnNackKeepsHealthyMessages(t *testing.T) {

@@ -12,9 +12,11 @@ type (
 	lineKey     = struct{ IdempotencyLine bool }
 	kafkaKey    = struct{ IdempotencyKafka bool }
 	capacityKey = struct{ IdempotencyCapacity bool }
+	mistakeKey  = struct{ IdempotencyMistake bool }
 
 	slotFunc     = func(isNeeded bool)
 	capacityFunc = func(owner message.Subscriber, n int)
+	mistakeFunc  = func(line string) string
 	orderedLine  = interface {
 		Invite(msg *message.Message, token any)
 		Token() any

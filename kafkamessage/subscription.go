@@ -88,3 +88,11 @@ func sleep(ctx context.Context, d time.Duration) bool {
 		return false
 	}
 }
+
+// mistake passes a log line about the wiring to the middleware's metrics, and returns it. ctx is the context of Subscribe.
+func mistake(ctx context.Context, line string) string {
+	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
+		return note(line)
+	}
+	return line
+}

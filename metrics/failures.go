@@ -22,7 +22,9 @@ const (
 	maxWrappers = 100
 )
 
-var failuresHealed = gauge("failures_healed", "1 if all events that failed in this process in the last 15 minutes have been processed since, else 0.", "subscriber", "topic")
+// failuresHealed ends the alert of dead letters. A parked event must not keep that alert firing, so it does not count.
+var failuresHealed = gauge("failures_healed", "1 if all possible dead letters of this process from the last 15 minutes have been processed since, else 0. "+
+	"Parked events do not count; see idempotency_parked_events.", "subscriber", "topic")
 
 // failures has the events of one origin that were given up lately. An outer Retry or a redelivery may still process them.
 type failures struct {

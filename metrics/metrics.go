@@ -191,6 +191,7 @@ var (
 	oldestUnpublished = gauge("oldest_unpublished_timestamp_seconds", "When the oldest event whose produced messages are still stored was claimed.", "subscriber")
 	uncertainCalls    = gauge("uncertain_calls", "Calls that got no answer and may have been executed, up to 1,000.")
 	retention         = gauge("retention_seconds", "How long claims are kept.")
+	wiringMistake     = gauge("wiring_mistake", "1 for each mistake in the wiring that this process has logged. The label is a part of the log line.", "mistake")
 	storeUp           = gauge("store_up", "1 if the database answered within 5 seconds, else 0.")
 )
 
@@ -201,6 +202,7 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.duplicateAges.Describe(ch)
 	m.batchSizes.Describe(ch)
 	m.deadlocks.Describe(ch)
+	ch <- wiringMistake
 	for _, d := range []*prometheus.Desc{
 		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
 		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull,
@@ -219,6 +221,9 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.deadlocks.Collect(ch)
 
 	m.collectWaiting(ch)
+	for _, mistake := range idempotency.WiringMistakes() {
+		ch <- value(wiringMistake, 1, mistake)
+	}
 	if m.retention > 0 {
 		ch <- value(retention, m.retention.Seconds())
 	}

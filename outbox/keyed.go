@@ -14,6 +14,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -151,7 +152,7 @@ func (k *keyed) keyOf(s stored) uint64 {
 	defer func() {
 		if r := recover(); r != nil && !k.hasKeyPanicked {
 			k.hasKeyPanicked = true
-			k.logger.Error("idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it",
+			k.logger.Error(logs.Mistake("idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it"),
 				fmt.Errorf("message %s: %v\n%s", msg.UUID, r, debug.Stack()), watermill.LogFields{"table": k.table})
 		}
 	}()

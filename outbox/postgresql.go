@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
@@ -35,7 +36,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table
 		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
 	}
 	if lacksLease {
-		c.log().ErrorContext(ctx, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table", "table", p.table)
+		c.log().ErrorContext(ctx, logs.Mistake("idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table"), "table", p.table)
 		return unleased{p}, p.table, err
 	}
 	return p, p.table, err

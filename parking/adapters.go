@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -102,7 +103,7 @@ func (c retryContext) Value(key any) any {
 		}
 	}
 	if belongsTo(reflect.TypeOf(key), "watermill-sql") {
-		c.log.error("parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext", nil)
+		c.log.error(logs.Mistake("parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext"), nil)
 	}
 	return c.Context.Value(key)
 }

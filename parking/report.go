@@ -7,6 +7,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -36,6 +37,7 @@ func (t *ticket) report(v parked.Verdict, f parked.Failure) {
 
 // reportKey logs an ordering key that holds up events which probably have nothing to do with each other.
 func (t *ticket) reportKey() {
+	const text = "parking: unrelated events may wait behind a failed one; give them ordering keys with parking.WithKey, or set parking.WithoutOrder"
 	var reason string
 	switch key := t.event.Key; {
 	case key == noKey:
@@ -43,10 +45,11 @@ func (t *ticket) reportKey() {
 	case t.sub.key == nil && t.notes.Kafka != nil && len(t.notes.Kafka.Key) == 0:
 		reason = "their Kafka records have no ordering key, so all of " + key + " waits"
 	case t.sameKeys >= manySameKeys:
-		reason = fmt.Sprintf("the last %d messages all had the ordering key %.100q", t.sameKeys, key)
+		// A correct program can have one busy ordering key, so this raises no alert.
+		t.sub.log.error(text, fmt.Errorf("the last %d messages all had the ordering key %.100q", t.sameKeys, key))
+		return
 	default:
 		return
 	}
-	t.sub.log.error("parking: unrelated events may wait behind a failed one; give them ordering keys with parking.WithKey, or set parking.WithoutOrder",
-		errors.New(reason))
+	t.sub.log.error(logs.Mistake(text), errors.New(reason))
 }

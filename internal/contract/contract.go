@@ -31,6 +31,9 @@ const PositionKey = "idempotency.position"
 // CapacityKey finds a [CapacityFunc], which package parking puts into the context of Subscribe.
 type CapacityKey = struct{ IdempotencyCapacity bool }
 
+// MistakeKey finds a [MistakeFunc], which the middleware puts into the context of Subscribe.
+type MistakeKey = struct{ IdempotencyMistake bool }
+
 // The keys find these functions.
 type (
 	// SlotFunc lends the place of a message among those that its subscriber delivers at once. With false, the subscriber gives the slot to
@@ -41,6 +44,8 @@ type (
 	// CapacityFunc is called by a subscriber that delivers n messages at once. Subscriptions with equal owners share those with their
 	// retries.
 	CapacityFunc = func(owner message.Subscriber, n int)
+	// MistakeFunc notes for the metrics that a log line reports a mistake in the wiring. It returns the line unchanged.
+	MistakeFunc = func(line string) string
 )
 
 // OrderedLine is a subscriber's queue of the messages with one ordering key, as one delivery sees it.

@@ -21,6 +21,8 @@ var released = map[string]string{
 	"orderKey":     "struct{IdempotencyOrder bool}",
 	"kafkaKey":     "struct{IdempotencyKafka bool}",
 	"capacityKey":  "struct{IdempotencyCapacity bool}",
+	"mistakeKey":   "struct{IdempotencyMistake bool}",
+	"mistakeFunc":  "func(line string) string",
 	"positionKey":  `"idempotency.position"`,
 	"slotFunc":     "func(isNeeded bool)",
 	"keepFunc":     "func()",

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -208,7 +209,7 @@ func (d *delivery) nack(err error) {
 }
 
 func (d *delivery) logLost(err error) {
-	d.Logger.Error("idempotency: event lost, because its message was acked before it was processed; remove middleware.InstantAck", err, d.Info().Fields())
+	d.Logger.Error(logs.Mistake("idempotency: event lost, because its message was acked before it was processed; remove middleware.InstantAck"), err, d.Info().Fields())
 }
 
 // report gives the result of an attempt to the listeners.

@@ -9,8 +9,10 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -56,7 +58,7 @@ type subscription struct {
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
 	hosting, stopHosting := parked.WithHost(ctx, s.host)
-	received, err := s.Subscriber.Subscribe(hosting, topic)
+	received, err := s.Subscriber.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.Mistake), topic)
 	stopHosting()
 	if err != nil {
 		end()

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -102,7 +103,7 @@ func (direct) Delivered(context.Context, string) {}
 //nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
-		m.Logger.Error("idempotency: Install has no effect after router.Run; call it before", nil, nil)
+		m.Logger.Error(logs.Mistake("idempotency: Install has no effect after router.Run; call it before"), nil, nil)
 		return
 	}
 	router.AddPlugin(func(router *message.Router) error {
@@ -224,7 +225,7 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 	}
 	for _, id := range m.IsolatedIDs {
 		if !m.IsRunning(id) {
-			m.Logger.Error("idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless another router has that handler",
+			m.Logger.Error(logs.Mistake("idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless another router has that handler"),
 				fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), watermill.LogFields{"subscriber": id})
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -80,7 +81,7 @@ func (w *Watch) watch(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
 	for ctx.Err() == nil {
 		if isWatched {
 			if err := tx.SelfWait(ctx); err != nil && ctx.Err() == nil {
-				w.Outages.Logger.Error("idempotency: handler waits for itself", err, w.Subject.Info().Fields())
+				w.Outages.Logger.Error(logs.Mistake("idempotency: handler waits for itself"), err, w.Subject.Info().Fields())
 				isWatched = false
 			}
 		}

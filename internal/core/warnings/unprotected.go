@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
@@ -86,7 +87,7 @@ func (w *writes) isFirstMiss(miss handlerctx.Miss) bool {
 }
 
 func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.LogFields) {
-	l.Logger.Error(missTexts[miss], errUnprotected, fields.Add(watermill.LogFields{"statement_at": place}))
+	l.Logger.Error(logs.Mistake(missTexts[miss]), errUnprotected, fields.Add(watermill.LogFields{"statement_at": place}))
 }
 
 // checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.
@@ -97,7 +98,7 @@ func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 	w := &l.handler(info.SubscriberID, info.Handler).writes
 	w.isKnown.Store(true)
 	if !w.hasOuterTx.Swap(true) {
-		l.Logger.Error(outerTx, errUnprotected, info.Fields())
+		l.Logger.Error(logs.Mistake(outerTx), errUnprotected, info.Fields())
 	}
 }
 
@@ -115,5 +116,5 @@ func (l *Listener) countUnused(h *handler, r event.Result) {
 		l.Logger.Info(notUsedYet, fields)
 		return
 	}
-	l.Logger.Error(neverUsed, errUnprotected, fields)
+	l.Logger.Error(logs.Mistake(neverUsed), errUnprotected, fields)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // ackDeadline names the setting that users have to raise.
@@ -62,7 +63,7 @@ func (l *Listener) InstalledTwice(outer *handlerctx.Context) {
 // EarlyAck logs a message that is acked before its commit.
 func (l *Listener) EarlyAck(info event.Info) {
 	l.earlyAck.Do(func() {
-		l.Logger.Error("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack", nil, info.Fields())
+		l.Logger.Error(logs.Mistake("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack"), nil, info.Fields())
 	})
 }
 
@@ -80,8 +81,8 @@ func (l *Listener) TxTaken(s *handlerctx.Context) {
 	l.noteUse(h)
 	h.retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
-			l.Logger.Error("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
-				"remove it and use WithRetries", nil, s.Fields())
+			l.Logger.Error(logs.Mistake("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
+				"remove it and use WithRetries"), nil, s.Fields())
 		}
 	})
 }
@@ -110,7 +111,7 @@ func (l *Listener) checkID(info event.Info, msg *message.Message, plainID string
 			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key)
 	}
 	if warning != "" && !s.hasLoggedID.Swap(true) {
-		l.Logger.Error(warning, nil, info.Fields())
+		l.Logger.Error(logs.Mistake(warning), nil, info.Fields())
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"database/sql"
 	"log/slog"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
 // CheckCitus logs one line if Citus would commit an insert into a table of PostgreSQL apart from the writes to a worker. The name of
@@ -18,10 +20,10 @@ func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string)
 		log.ErrorContext(ctx, "idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md", "table", table, "err", err)
 	case !c.isInstalled, c.hasTrigger && c.mayDelete:
 	case c.hasTrigger:
-		log.ErrorContext(ctx, "idempotency: the trigger for Citus fails each insert of this role; grant DELETE as in docs/guides/citus.md", "table", table)
+		log.ErrorContext(ctx, logs.Mistake("idempotency: the trigger for Citus fails each insert of this role; grant DELETE as in docs/guides/citus.md"), "table", table)
 	case c.isUsed:
-		log.ErrorContext(ctx, "idempotency: Citus commits this table apart from your rows, so a crash can repeat an event or lose a message; "+
-			"execute the statements of docs/guides/citus.md", "table", table)
+		log.ErrorContext(ctx, logs.Mistake("idempotency: Citus commits this table apart from your rows, so a crash can repeat an event or lose a message; "+
+			"execute the statements of docs/guides/citus.md"), "table", table)
 	default:
 		log.WarnContext(ctx, "idempotency: Citus is installed; execute the statements of docs/guides/citus.md before you distribute a table", "table", table)
 	}
