@@ -2,6 +2,25 @@
 groups:
 - name: idempotency
   rules:
+  - record: name:idempotency_parked_events:failed
+    expr: |-
+      max by (cluster, namespace, job, name) (sum without (waits_for) (idempotency_parked_events{waits_for=~"retry|person"}))
+      or name:idempotency_parked_events:failed and on (cluster, namespace, job, name) last_over_time(idempotency_parked_events[15m])
+  - record: name:idempotency_parked_events:failed_or_behind
+    expr: |-
+      max by (cluster, namespace, job, name) (sum without (waits_for) (idempotency_parked_events{waits_for=~"retry|person|key"}))
+      or name:idempotency_parked_events:failed_or_behind and on (cluster, namespace, job, name) last_over_time(idempotency_parked_events[15m])
+  - record: name:idempotency_parked_events:failed_before
+    expr: |-
+      name:idempotency_parked_events:failed_before and on (cluster, namespace, job, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}
+      or (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 900)
+            or min_over_time(name:idempotency_parked_events:failed[900s]))
+  - record: name:idempotency_attempts:increase4m
+    expr: |-
+      sum by (cluster, namespace, job, name, outcome) (label_replace(
+        idempotency_attempts_total{outcome=~"processed|parked"} - idempotency_attempts_total{outcome=~"processed|parked"} offset 4m
+          unless resets(idempotency_attempts_total{outcome=~"processed|parked"}[5m]) > 0
+        or idempotency_attempts_total{outcome=~"processed|parked"}, "name", "$1", "subscriber", "(.*)"))
   - alert: IdempotencyDeadLetter
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -24,6 +43,51 @@ groups:
         2. Fix the cause.
         3. Move the message from the dead-letter queue back to its topic. See "Replay dead letters" in the manual. The alert ends after 15 minutes, even if the message is still there.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
+  - alert: IdempotencyParkedMany
+    expr: |-
+      name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before >= 2
+      and (
+        # After an outage, the next event of each ordering key waits for a retry, although it has not failed.
+        name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
+          - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 2
+        and name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 900)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[900s])) >= 3
+        and (
+          # Most events of the last 4 minutes are parked.
+          name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) > 0
+            >= ignoring (outcome) name:idempotency_attempts:increase4m{outcome="processed"}
+          # The name in a Lot may differ from the subscriber ID, so all subscribers that park under another name count.
+          or (name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) > 0
+            unless on (cluster, namespace, name) name:idempotency_attempts:increase4m)
+            >= on (cluster, namespace, job) group_left () sum by (cluster, namespace, job) (
+              name:idempotency_attempts:increase4m{outcome="processed"} and ignoring (outcome) name:idempotency_attempts:increase4m{outcome="parked"} > 0
+              unless ignoring (outcome) name:idempotency_parked_events:failed
+            )
+          # Earlier successes do not hide a large burst after which nothing succeeds.
+          or name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) >= 100
+            and sum by (cluster, namespace, job, name) (label_replace(idempotency_attempts_total{outcome="processed"} - idempotency_attempts_total{outcome="processed"} offset 1m or idempotency_attempts_total{outcome="processed"}, "name", "$1", "subscriber", "(.*)")) == 0
+        )
+        # The alert lasts until the events are gone.
+        or name:idempotency_parked_events:failed and on (cluster, namespace, job, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}
+      )
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them"
+      description: |-
+        Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. The alert needs three newly parked events, of which two have failed themselves. Errors that are marked as `Unavailable` do not count.
+
+        Affected: These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.
+
+        1. Open the operator page, which groups parked events by their error.
+        2. If a deploy caused the error, roll it back or deploy a fix. The service retries parked events when it starts. For those that wait for a person, run `idempotency retry-all SUBSCRIBER`.
+        3. If the payload is wrong, let the handler tolerate it, or run `idempotency correct SUBSCRIBER ID FILE`. Do not publish the event again with a new event ID, because all other handlers would process it twice.
+        4. If another service is down, repair it. Let the handler mark such errors as `Unavailable`, so that a short outage calls nobody.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedmany
   - alert: IdempotencyParkedLong
     expr: |-
       time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) > 1800
@@ -39,6 +103,7 @@ groups:
 
         1. Open the operator page, which groups parked events by their error.
         2. Fix the cause. Then retry the events on the page, or wait for their next retry. For the schedule of retries, see "Parking" in the manual.
+        3. If the payload is wrong, let the handler tolerate it, or run `idempotency correct SUBSCRIBER ID FILE`. Do not publish the event again with a new event ID, because all other handlers would process it twice.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedlong
   - alert: IdempotencyParkedStuck
     expr: |-
@@ -54,7 +119,9 @@ groups:
         Affected: The event waits until you retry or discard it. Later events with the same ordering key usually wait behind it.
 
         1. Open the operator page, which shows the error and the payload of each parked event.
-        2. Fix the cause and retry the events. Discard an event only if nobody needs it, because you cannot undo that.
+        2. Fix the cause and retry the events.
+        3. If the payload is wrong, let the handler tolerate it, or run `idempotency correct SUBSCRIBER ID FILE`. Do not publish the event again with a new event ID, because all other handlers would process it twice.
+        4. Discard an event only if nobody needs it, because you cannot undo that.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedstuck
   - alert: IdempotencyParkedUnserved
     expr: |-
@@ -105,8 +172,9 @@ groups:
         Affected: The second event has had no effect, and is parked or in the dead-letter queue. The first one stays processed.
 
         1. Open the operator page, which shows when the first event was processed. If the second one is parked, the page also shows its message.
-        2. If the events are different, fix the producer, and publish the second one with an event ID of its own.
-        3. If they are the same, nothing is missing. Pass the fields that change to `WithIgnoredFields`, so that such messages count as duplicates.
+        2. If the second message corrects the first, do not give it a new event ID, because handlers would process the event twice. Where the first is still parked, run `idempotency correct SUBSCRIBER ID FILE`.
+        3. If they are two separate events, fix the producer. Publish the second one with an event ID of its own only if no handler has processed it, because every handler will run.
+        4. If they are the same, nothing is missing. Pass the fields that change to `WithIgnoredFields`, so that such messages count as duplicates.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyconflict
   - alert: IdempotencyWaiting
     expr: |-
@@ -123,7 +191,9 @@ groups:
 
         1. Search the log of the service for `messages wait for`. The line names the cause. For the fix, see "Log lines" in the manual.
         2. If messages wait for their handler, look for a database session that blocks the handler, and end it. See "Find a lock" in the manual.
-        3. If the handler is meant to take so long, raise the limit of this alert.
+        3. If the handler hangs elsewhere, add Watermill's `middleware.Timeout`, and pass `msg.Context()` to the calls of the handler. The event then fails instead of hanging. A restart alone ends this alert only for 5 minutes.
+        4. If you cannot wait for a deploy, run `idempotency skip SUBSCRIBER ID` with the event ID from the log. Restart the service when the command asks for it. This handler then does not process the event.
+        5. If the handler is meant to take so long, raise the limit of this alert.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencywaiting
   - alert: IdempotencyReturned
     expr: |-
@@ -163,6 +233,24 @@ groups:
         4. If the handler was removed, start it again, because only that handler publishes its messages.
         5. Discard messages on the page only if nobody needs them.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyunpublished
+  - alert: IdempotencyOutboxStuck
+    expr: |-
+      time() - min by (cluster, namespace, job, outbox) (idempotency_oldest_outbox_timestamp_seconds) > 300
+    for: 0m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: a message has waited in outbox {{ $labels.outbox }} for {{ $value | humanizeDuration }}"
+      description: |-
+        A message has been in the outbox for more than 5 minutes. The broker is down or refuses the message, or `Forward` does not run or cannot keep up.
+
+        Affected: The services that read this message get it late, and later messages wait behind it. None of them is lost.
+
+        1. Open the operator page or run `idempotency outbox NAME` to see the first message. Search the log of the service for `outbox cannot`.
+        2. If the broker is down, repair it. The outbox then continues by itself. Do not publish its messages by hand, because they would arrive twice.
+        3. If the broker refuses the message, for example because it is too large, raise its limit. If nobody needs the message, run `idempotency discard-outbox NAME NUMBER`. You cannot undo that.
+        4. If the log has no such line, check that an instance runs `Forward` on this outbox. If that is too slow, set `outbox.WithKey`. See "Outbox" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyoutboxstuck
   - alert: IdempotencyUncertainCall
     expr: |-
       max by (cluster, namespace, job) (idempotency_uncertain_calls) > 0
@@ -227,6 +315,23 @@ groups:
         2. Raise the retention in `WithRetention` and in `metrics.New`. See "Delete old claims" in the manual.
         3. Continue the replay. Leave out events that are older than the old retention, because their claims are gone.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyretentiontooshort
+  - alert: IdempotencyWiringMistake
+    expr: |-
+      max by (cluster, namespace, job, mistake) (last_over_time(idempotency_wiring_mistake[15m])) > 0
+    for: 0m
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $labels.job }}: {{ $labels.mistake }}"
+      description: |-
+        The library has logged a mistake in the setup of the service, such as a write that misses the event's transaction.
+
+        Affected: The service may seem to work. Depending on the mistake, an event can take effect twice, out of order or not at all.
+
+        1. Search the log for the text in the label `mistake`. Begin at the start of the instance, because most of these lines are logged only once.
+        2. Change what the line says, and deploy. See "Troubleshooting" in the manual. The alert ends 15 minutes after the last instance with the mistake has stopped.
+        3. If a handler writes outside of its transaction on purpose, name it in `WithUnprotectedWrites`. If another setup is intended, silence the alert for that value of `mistake`.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencywiringmistake
   - alert: IdempotencyDatabaseDown
     expr: |-
       min by (cluster, namespace, job) (idempotency_store_up) < 1

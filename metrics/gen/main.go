@@ -60,6 +60,9 @@ func dashboard() string {
 func alerts() string {
 	var b strings.Builder
 	b.WriteString("# Written by metrics/gen.\ngroups:\n- name: idempotency\n  rules:\n")
+	for _, r := range records {
+		fmt.Fprintf(&b, "  - record: %s\n    expr: |-\n%s\n", r.name, indent(6, r.query))
+	}
 	for _, p := range panels {
 		if p.alert != "" {
 			fmt.Fprintf(&b, `  - alert: %s

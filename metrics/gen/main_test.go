@@ -21,6 +21,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/stretchr/testify/require"
@@ -30,6 +31,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/metrics"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
@@ -80,6 +82,7 @@ func TestPrometheus(t *testing.T) {
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUncertainCall"}`,
+		`ALERTS{alertname="IdempotencyWiringMistake", alertstate="firing", mistake="Install has no effect after router.Run"}`,
 	} {
 		p.await(t, query)
 	}
@@ -134,6 +137,7 @@ func startService(t *testing.T, network *nettest.Network) *service {
 		return store
 	}
 
+	s.fillOutbox(t)
 	m := metrics.New(open(), retention)
 	s.observer = idempotency.WithObserver(m.Observe)
 	// The panel of batches needs one.
@@ -161,7 +165,23 @@ func startService(t *testing.T, network *nettest.Network) *service {
 		return []*message.Message{message.NewMessage(watermill.NewUUID(), nil)}, nil
 	})
 	run(t, router)
+	// This mistake is logged once, before the first scrape.
+	idem.Install(router)
 	return s
+}
+
+// fillOutbox stores a message that nobody forwards, because the panels of the outbox need one.
+func (s *service) fillOutbox(t *testing.T) {
+	t.Helper()
+	db := stdlib.OpenDBFromPool(s.pool)
+	defer func() { require.NoError(t, db.Close()) }()
+	require.NoError(t, outbox.Migrate(t.Context(), db))
+	box, err := outbox.New(t.Context(), db)
+	require.NoError(t, err)
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, box.Publish("labels", message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "1", nil)))
+	require.NoError(t, tx.Commit())
 }
 
 // parkEvents creates the table while the metrics run. It parks one event for a person, and two behind it.

@@ -62,6 +62,9 @@ const isNotCatchingUp = `min by (` + serviceLabels + `, subscriber) (idempotency
 // isSilent finds subscribers that keep their last claims on purpose, because their broker may be down.
 const isSilent = `sum by (` + serviceLabels + `, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`
 
+const correctStep = "If the payload is wrong, let the handler tolerate it, or run `idempotency correct SUBSCRIBER ID FILE`. " +
+	"Do not publish the event again with a new event ID, because all other handlers would process it twice."
+
 var panels = []panel{
 	{
 		title: "Processed events", unit: "ops",
@@ -110,6 +113,21 @@ var panels = []panel{
 		query: `max by (` + serviceLabels + `, name) (idempotency_parked_bytes)`,
 		about: "The size of the messages that the database keeps for a retry.",
 	}, {
+		title: "Parked events that failed", unit: "short",
+		query: failedEvents,
+		about: "Parked events that wait for a retry or a person. This graph needs the recording rules of alerts.yml.",
+		alert: "IdempotencyParkedMany", when: parksMost, period: "1m", severity: "critical",
+		summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them",
+		happened: "Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. " +
+			"The alert needs three newly parked events, of which two have failed themselves. Errors that are marked as `Unavailable` do not count.",
+		affected: "These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.",
+		steps: []string{
+			"Open the operator page, which groups parked events by their error.",
+			"If a deploy caused the error, roll it back or deploy a fix. The service retries parked events when it starts. For those that wait for a person, run `idempotency retry-all SUBSCRIBER`.",
+			correctStep,
+			"If another service is down, repair it. Let the handler mark such errors as `Unavailable`, so that a short outage calls nobody.",
+		},
+	}, {
 		title: "Oldest parked event", unit: "s",
 		query: `time() - min by (` + serviceLabels + `, name) (idempotency_oldest_parked_timestamp_seconds)`,
 		about: "How long the oldest event has been parked.",
@@ -120,6 +138,7 @@ var panels = []panel{
 		steps: []string{
 			"Open the operator page, which groups parked events by their error.",
 			"Fix the cause. Then retry the events on the page, or wait for their next retry. For the schedule of retries, see [Parking](guides/parking.md).",
+			correctStep,
 		},
 	}, {
 		title: "Parked events that wait for a person", unit: "short",
@@ -131,7 +150,9 @@ var panels = []panel{
 		affected: "The event waits until you retry or discard it. Later events with the same ordering key usually wait behind it.",
 		steps: []string{
 			"Open the operator page, which shows the error and the payload of each parked event.",
-			"Fix the cause and retry the events. Discard an event only if nobody needs it, because you cannot undo that.",
+			"Fix the cause and retry the events.",
+			correctStep,
+			"Discard an event only if nobody needs it, because you cannot undo that.",
 		},
 	}, {
 		title: "Parked events without a subscriber", unit: "short",
@@ -167,7 +188,8 @@ var panels = []panel{
 		affected: "The second event has had no effect, and is parked or in the dead-letter queue. The first one stays processed.",
 		steps: []string{
 			"Open the operator page, which shows when the first event was processed. If the second one is parked, the page also shows its message.",
-			"If the events are different, fix the producer, and publish the second one with an event ID of its own.",
+			"If the second message corrects the first, do not give it a new event ID, because handlers would process the event twice. Where the first is still parked, run `idempotency correct SUBSCRIBER ID FILE`.",
+			"If they are two separate events, fix the producer. Publish the second one with an event ID of its own only if no handler has processed it, because every handler will run.",
 			"If they are the same, nothing is missing. Pass the fields that change to `WithIgnoredFields`, so that such messages count as duplicates.",
 		},
 	}, {
@@ -181,6 +203,8 @@ var panels = []panel{
 		steps: []string{
 			"Search the log of the service for `messages wait for`. The line names the cause. For the fix, see [Log lines](troubleshooting.md#log-lines).",
 			"If messages wait for their handler, look for a database session that blocks the handler, and end it. See [Find a lock](troubleshooting.md#find-a-lock).",
+			"If the handler hangs elsewhere, add Watermill's `middleware.Timeout`, and pass `msg.Context()` to the calls of the handler. The event then fails instead of hanging. A restart alone ends this alert only for 5 minutes.",
+			"If you cannot wait for a deploy, run `idempotency skip SUBSCRIBER ID` with the event ID from the log. Restart the service when the command asks for it. This handler then does not process the event.",
 			"If the handler is meant to take so long, raise the limit of this alert.",
 		},
 	}, {
@@ -213,6 +237,24 @@ var panels = []panel{
 			"If the broker refuses the messages, for example because they are too large, raise its limit and restart the service.",
 			"If the handler was removed, start it again, because only that handler publishes its messages.",
 			"Discard messages on the page only if nobody needs them.",
+		},
+	}, {
+		title: "Messages in the outbox", unit: "short",
+		query: `max by (` + serviceLabels + `, outbox) (idempotency_outbox_messages)`,
+		about: "Messages that the broker has not taken yet.",
+	}, {
+		title: "Oldest message in the outbox", unit: "s",
+		query: `time() - min by (` + serviceLabels + `, outbox) (idempotency_oldest_outbox_timestamp_seconds)`,
+		about: "How long the oldest message has waited. A few seconds are normal.",
+		alert: "IdempotencyOutboxStuck", when: "> 300", period: "0m", severity: "critical",
+		summary:  "{{ $labels.job }}: a message has waited in outbox {{ $labels.outbox }} for {{ $value | humanizeDuration }}",
+		happened: "A message has been in the outbox for more than 5 minutes. The broker is down or refuses the message, or `Forward` does not run or cannot keep up.",
+		affected: "The services that read this message get it late, and later messages wait behind it. None of them is lost.",
+		steps: []string{
+			"Open the operator page or run `idempotency outbox NAME` to see the first message. Search the log of the service for `outbox cannot`.",
+			"If the broker is down, repair it. The outbox then continues by itself. Do not publish its messages by hand, because they would arrive twice.",
+			"If the broker refuses the message, for example because it is too large, raise its limit. If nobody needs the message, run `idempotency discard-outbox NAME NUMBER`. You cannot undo that.",
+			"If the log has no such line, check that an instance runs `Forward` on this outbox. If that is too slow, set `outbox.WithKey`. See [Outbox](guides/outbox.md).",
 		},
 	}, {
 		title: "Uncertain calls", unit: "short",
@@ -264,6 +306,20 @@ var panels = []panel{
 		title: "Time per phase (95th percentile)", unit: "s",
 		query: `histogram_quantile(0.95, sum by (` + serviceLabels + `, le, phase) (rate(idempotency_phase_seconds_bucket[5m])))`,
 		about: "A slow claim waits for a connection or for another delivery of the event. A slow commit waits for the disk or a standby.",
+	}, {
+		title: "Mistakes in the wiring", unit: "short",
+		// The range bridges a restart, after which the library has to find the mistake again.
+		query: `max by (` + serviceLabels + `, mistake) (last_over_time(idempotency_wiring_mistake[15m]))`,
+		about: "1 for each mistake in the setup of the service that an instance has logged.",
+		alert: "IdempotencyWiringMistake", when: "> 0", period: "0m", severity: "warning",
+		summary:  "{{ $labels.job }}: {{ $labels.mistake }}",
+		happened: "The library has logged a mistake in the setup of the service, such as a write that misses the event's transaction.",
+		affected: "The service may seem to work. Depending on the mistake, an event can take effect twice, out of order or not at all.",
+		steps: []string{
+			"Search the log for the text in the label `mistake`. Begin at the start of the instance, because most of these lines are logged only once.",
+			"Change what the line says, and deploy. See [Troubleshooting](troubleshooting.md). The alert ends 15 minutes after the last instance with the mistake has stopped.",
+			"If a handler writes outside of its transaction on purpose, name it in `WithUnprotectedWrites`. If another setup is intended, silence the alert for that value of `mistake`.",
+		},
 	}, {
 		title: "Database answers", unit: "short",
 		query: `min by (` + serviceLabels + `) (idempotency_store_up)`,

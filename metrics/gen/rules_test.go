@@ -184,6 +184,31 @@ var rules = map[string]struct {
 			}},
 		},
 	},
+	"IdempotencyOutboxStuck": {
+		labels:  map[string]string{"outbox": "events"},
+		summary: "shop: a message has waited in outbox events for 6m 0s",
+		fires: []scenario{
+			{"FirstMessageStays", "6m", map[string]string{
+				`idempotency_oldest_outbox_timestamp_seconds{job="shop", instance="1", outbox="events"}`:   "_ 0x32",
+				`idempotency_oldest_outbox_timestamp_seconds{job="shop", instance="2", outbox="events"}`:   "_x6 0x26",
+				`idempotency_oldest_outbox_timestamp_seconds{job="shop", instance="1", outbox="commands"}`: "0+60x32",
+			}},
+		},
+		isQuiet: []scenario{
+			{"BrokerRestarts", "6m", map[string]string{`idempotency_oldest_outbox_timestamp_seconds{job="shop", outbox="events"}`: "0x4 stale"}},
+		},
+	},
+	"IdempotencyWiringMistake": {
+		labels:  map[string]string{"mistake": "handler waits for itself"},
+		summary: "shop: handler waits for itself",
+		fires: []scenario{
+			{"LoggedOnceBeforeTheFirstScrape", "60m", map[string]string{`idempotency_wiring_mistake{job="shop", mistake="handler waits for itself"}`: "1x60"}},
+			{"InstanceRestarts", "10m", map[string]string{`idempotency_wiring_mistake{job="shop", mistake="handler waits for itself"}`: "1 stale"}},
+		},
+		isQuiet: []scenario{
+			{"FixIsDeployed", "16m", map[string]string{`idempotency_wiring_mistake{job="shop", mistake="handler waits for itself"}`: "1 stale"}},
+		},
+	},
 	"IdempotencyUncertainCall": {
 		summary: "shop: calls to other services that may have been executed: 2",
 		fires: []scenario{
@@ -282,7 +307,8 @@ func TestRules(t *testing.T) {
 	t.Parallel()
 	servers.SkipIfShort(t)
 	for _, p := range panels {
-		if p.alert == "" {
+		// TestParkedMany has the scenarios of that alert.
+		if p.alert == "" || p.alert == "IdempotencyParkedMany" {
 			continue
 		}
 		rule := rules[p.alert]
@@ -308,15 +334,20 @@ func TestRules(t *testing.T) {
 // check lets promtool compare the alerts that fire with those that should.
 func (s scenario) check(t *testing.T, name string, alerts ...any) {
 	t.Helper()
+	testRules(t, "1m", s.series, "alert_rule_test", []map[string]any{{"alertname": name, "eval_time": s.at, "exp_alerts": alerts}})
+}
+
+// testRules runs one kind of promtool's checks. The interval is that of both scrapes and rules.
+func testRules(t *testing.T, interval string, input map[string]string, kind string, checks []map[string]any) {
+	t.Helper()
 	file, err := filepath.Abs("../alerts.yml")
 	require.NoError(t, err)
 	var series []map[string]string
-	for name, values := range s.series {
+	for name, values := range input {
 		series = append(series, map[string]string{"series": name, "values": values})
 	}
-	test, err := json.Marshal(map[string]any{"rule_files": []string{file}, "evaluation_interval": "1m", "tests": []any{map[string]any{
-		"interval": "1m", "input_series": series,
-		"alert_rule_test": []any{map[string]any{"alertname": name, "eval_time": s.at, "exp_alerts": alerts}},
+	test, err := json.Marshal(map[string]any{"rule_files": []string{file}, "evaluation_interval": interval, "tests": []any{map[string]any{
+		"interval": interval, "input_series": series, kind: checks,
 	}}})
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "test.json")
