@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/repairtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -59,4 +60,6 @@ func TestUnprotectedWrites(t *testing.T) {
 func TestRepairs(t *testing.T) {
 	t.Parallel()
 	repairtest.Run(t, drivers)
+func TestSearch(t *testing.T) {
+	searchtest.Run(t, drivers)
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
@@ -99,4 +100,9 @@ func TestTransactionOutsideOfAHandlerLosesItsConnection(t *testing.T) {
 		require.Error(t, tx.Commit())
 		s.RequireIdle(t)
 	}})
+}
+
+func TestSearch(t *testing.T) {
+	t.Parallel()
+	searchtest.Run(t, further)
 }

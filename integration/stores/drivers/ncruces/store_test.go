@@ -9,6 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
@@ -30,4 +31,9 @@ func TestBatches(t *testing.T) {
 func TestParking(t *testing.T) {
 	t.Parallel()
 	parkingtest.Run(t, drivers)
+}
+
+func TestSearch(t *testing.T) {
+	t.Parallel()
+	searchtest.Run(t, drivers)
 }
