@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -33,6 +34,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"LeftoversArePublished":             testLeftoversOfShards,
 		"FailuresAreBounded":                testFailuresOfShards,
 		"OperatorsFindEvents":               testOperatorsOfShards,
+		"SearchReachesAllShards":            testSearchOfShards,
 		"MistakesAreReported":               testShardKeyMistakes,
 	} {
 		t.Run(name, func(t *testing.T) { scenario(t, OpenShop(t, open(t), "bigint")) })
@@ -88,6 +90,31 @@ func testCallAcrossShards(t *testing.T, s Shop) {
 	record, err := s.LookupCall(t.Context(), idempotency.CallID{Name: "capture", Key: "P-2"})
 	require.NoError(t, err)
 	require.Equal(t, "0", string(record.Example))
+}
+
+func testSearchOfShards(t *testing.T, s Shop) {
+	t.Helper()
+	s.Process(t, "placed/O-104", LowCustomer)
+	s.Process(t, "placed/O-1042", HighCustomer)
+	_, err := s.BeginCall(t.Context(), idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "O-104"}, Request: []byte("1"), Holder: "a"})
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), await.Patience)
+	defer cancel()
+	databases, err := stores.Gather(ctx, s.Store, "", func(_ context.Context, db stores.Database) ([]stores.Database, error) {
+		return []stores.Database{db}, nil
+	})
+	require.NoError(t, err)
+
+	claims, claimsErr := databases[0].Search.Claims(ctx, "O-104", 10)
+	calls, callsErr := databases[0].Search.Calls(ctx, "O-104", 10)
+	subscriberIDs, err := databases[0].Search.Subscribers(ctx, "")
+
+	require.NoError(t, errors.Join(claimsErr, callsErr, err))
+	require.Len(t, claims.Found, 2)
+	require.Equal(t, "placed/O-104@1", claims.Found[0].EventID)
+	require.Len(t, calls.Found, 1)
+	require.False(t, calls.Found[0].IsAnswered)
+	require.Equal(t, []string{"shipping"}, subscriberIDs)
 }
 
 func testLeftoversOfShards(t *testing.T, s Shop) {

@@ -33,6 +33,8 @@ type Runner struct {
 // Tracer watches the handler for likely mistakes.
 type Tracer interface {
 	handlerctx.Tracer
+	// BatchStarting precedes Handle, which gets only the first event.
+	BatchStarting(first event.Info, eventIDs []string)
 	// Handle must call run, which runs the handler in tx.
 	Handle(info event.Info, tx any, run func())
 }
@@ -104,6 +106,9 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 	m.result, m.slot, m.place = Result{Size: 1}, inbound.SlotOf(ctx), placeOf(ctx)
 	// A running handler may have published the message in memory. It may wait for the message, and hold what a batch needs.
 	if handlerctx.From(ctx).IsRunning() {
+		return m.result
+	}
+	if r.Turns.IsOneByOne {
 		return m.result
 	}
 	// An event that has failed or was parked is likely to break a batch.

@@ -67,7 +67,7 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 	first := this.fresh[0]
 	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
 	defer cancel()
-	watch := &progress.Watch{Outages: r.Outages, Subject: first}
+	watch := &progress.Watch{Outages: r.Outages, Subject: first, Batch: eventIDsOf(this.fresh)}
 	defer watch.StopWaiting()
 
 	var tx transaction.Tx
@@ -154,6 +154,14 @@ func (r *round) finish() {
 		m.place.settle()
 	}
 	r.commit.hasSucceeded = true
+}
+
+func eventIDsOf(members []*Member) []string {
+	ids := make([]string, len(members))
+	for i, m := range members {
+		ids[i] = m.Claim.EventID
+	}
+	return ids
 }
 
 // isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.

@@ -57,6 +57,7 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
 	}
+	w.Tracer.BatchStarting(w.members[0].Info(), eventIDsOf(w.members))
 	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
 		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
 	})

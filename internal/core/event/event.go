@@ -3,6 +3,7 @@ package event
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -44,6 +45,17 @@ func (i Info) Fields() watermill.LogFields {
 	return watermill.LogFields{
 		"handler": i.Handler, "topic": i.Topic, "subscriber": i.SubscriberID, "event_id": i.EventID, "attempt": i.Attempt,
 	}
+}
+
+// BatchFields is [Info.Fields] for an event that may share its transaction. If a line named only the first event of a batch, a person
+// might skip an innocent one.
+func (i Info) BatchFields(eventIDs []string) watermill.LogFields {
+	fields := i.Fields()
+	if len(eventIDs) > 1 {
+		delete(fields, "event_id")
+		fields["event_ids"] = slices.Clone(eventIDs)
+	}
+	return fields
 }
 
 // Outcome converts to the root package's Outcome.

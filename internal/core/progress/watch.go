@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -20,6 +22,14 @@ const (
 	ACall      fault.Reason = "a call to another service"
 	TheHandler fault.Reason = "their handler"
 	TheCommit  fault.Reason = "COMMIT"
+)
+
+// These hints are for a handler that hangs.
+const (
+	eventHangs = "add middleware.Timeout, and pass msg.Context() to all that the handler waits for; " +
+		"to give up this event, run: idempotency skip SUBSCRIBER ID"
+	batchHangs = "add middleware.Timeout, and pass msg.Context() to all that the handler waits for; " +
+		"to find the one event that hangs, restart with " + wait.OneByOneVariable + "=1; to give up that event, run: idempotency skip SUBSCRIBER ID"
 )
 
 // SelfWaiter is a transaction that can see its handler wait for it.
@@ -38,6 +48,8 @@ type Subject interface {
 type Watch struct {
 	Outages *Outages
 	Subject Subject
+	// Batch has the IDs of all events in the transaction. It is nil outside of a batch.
+	Batch []string
 	// Took has the phases that have ended.
 	Took event.Durations
 
@@ -82,16 +94,21 @@ func (w *Watch) watch(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
 		if isWatched {
 			if err := tx.SelfWait(ctx); err != nil && ctx.Err() == nil {
 				w.Outages.Logger.Error(logs.Mistake("idempotency: handler waits for itself"), err, w.Subject.Info().Fields())
+				w.Outages.Logger.Error("idempotency: handler waits for itself", err, w.fields(""))
 				isWatched = false
 			}
 		}
 		if time.Since(began) >= limits.NoProgress {
+			var hint string
 			// Each handler gets its own log line, because each may hang for another reason.
 			if phase == TheHandler {
 				phase = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
+				if hint = eventHangs; len(w.Batch) > 1 {
+					hint = batchHangs
+				}
 			}
 			err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
-			w.WaitFor(phase, err)
+			w.enter(phase, err, hint)
 			// An event that waits for its publisher is already reported as processed.
 			if phase != fault.APublisher {
 				w.Subject.Stalled(fmt.Errorf("waiting for %s: %w", phase, err))
@@ -103,7 +120,9 @@ func (w *Watch) watch(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
 }
 
 // WaitFor counts the message in an outage. Only the first message of an outage is logged.
-func (w *Watch) WaitFor(reason fault.Reason, err error) {
+func (w *Watch) WaitFor(reason fault.Reason, err error) { w.enter(reason, err, "") }
+
+func (w *Watch) enter(reason fault.Reason, err error, hint string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.reason == reason {
@@ -113,7 +132,15 @@ func (w *Watch) WaitFor(reason fault.Reason, err error) {
 		w.Outages.Leave(w.reason)
 	}
 	w.reason = reason
-	w.Outages.Enter(reason, err, w.Subject.Info().Fields())
+	w.Outages.Enter(reason, err, w.fields(hint))
+}
+
+func (w *Watch) fields(hint string) watermill.LogFields {
+	fields := w.Subject.Info().BatchFields(w.Batch)
+	if hint != "" {
+		fields["hint"] = hint
+	}
+	return fields
 }
 
 // StopWaiting takes the message out of its outage.

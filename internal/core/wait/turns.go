@@ -7,11 +7,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
+// OneByOneVariable is the environment variable with which a person finds the event that kills or hangs a process. It is not an option,
+// because that would take a new build during the incident.
+const OneByOneVariable = "IDEMPOTENCY_ONE_BY_ONE"
+
 // Turns keeps events that change the same rows in different orders from colliding again and again. After a deadlock, some attempts
 // of that subscriber run one at a time. Subscribers without deadlocks never wait.
 //
 // The subscribers with recent deadlocks share one queue, because no database error says whose transaction was the other one.
 type Turns struct {
+	// IsOneByOne makes all attempts take turns, and rules out batches. Set it before the first attempt.
+	IsOneByOne bool
+
 	mu sync.Mutex
 	// left has the number of turns that each subscriber must still take.
 	left    map[string]int
@@ -30,6 +37,9 @@ func (t *Turns) Begin(subscriberID string) {
 
 // Take waits until no other attempt has the turn, if the subscriber had a recent deadlock.
 func (t *Turns) Take(subscriberID string) (done func()) {
+	if t.IsOneByOne {
+		return t.takeStrictly()
+	}
 	if !t.use(subscriberID, 1) {
 		return func() {}
 	}
@@ -40,6 +50,17 @@ func (t *Turns) Take(subscriberID string) (done func()) {
 	case <-time.After(limits.TurnTimeout):
 		t.use(subscriberID, limits.TurnsAfterDeadlock)
 		return func() {}
+	}
+}
+
+// takeStrictly limits how long an attempt keeps the turn. With a limit for the wait, the end of a long queue would run all at once.
+func (t *Turns) takeStrictly() (done func()) {
+	t.running <- struct{}{}
+	timer := time.AfterFunc(limits.TurnTimeout, func() { <-t.running })
+	return func() {
+		if timer.Stop() {
+			<-t.running
+		}
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 
 // Log holds lines. The zero value is ready to use, and safe for concurrent use.
 type Log struct {
-	mu    sync.Mutex
-	lines []string
+	mu              sync.Mutex
+	lines, suspects []string
 }
 
 // Default returns the log of the process. The first call replaces the default logger of log/slog. Parallel tests find their own
@@ -37,8 +37,19 @@ func (l *Log) Logger() watermill.LoggerAdapter { return watermill.NewSlogLogger(
 func (l *Log) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lines = append(l.lines, string(line))
+	if text := string(line); strings.Contains(text, "handler starts; in a crash loop") {
+		l.suspects = append(l.suspects, text)
+	} else {
+		l.lines = append(l.lines, text)
+	}
 	return len(line), nil
+}
+
+// Suspects returns the lines that name the first events after a start. Each healthy service has some, so the other methods leave them out.
+func (l *Log) Suspects() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.suspects)
 }
 
 // With returns the lines that contain all of the texts.
