@@ -7,6 +7,7 @@
 //
 // Counters and histograms describe the attempts of this process. Most gauges are read from the database during a scrape, so all
 // instances report the same values for them. If the database has the tables of package parking, the gauges include parked events.
+// They include each outbox of the database that the role may read.
 //
 // In production, give [New] a store on a pool of its own, with two connections. On the consumers' pool, a scrape has to wait whenever
 // handlers use all connections.

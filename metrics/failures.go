@@ -59,7 +59,7 @@ func (f *failures) recent() []string {
 
 // removeHealed asks the store for claims, because any instance may get a redelivery. A failure stays if the store cannot answer.
 func (m *Metrics) removeHealed(ctx context.Context) {
-	store := operatorOf(m.store)
+	store := find[idempotency.Operator](m.store)
 	if store == nil {
 		return
 	}
@@ -79,11 +79,11 @@ func (m *Metrics) removeHealed(ctx context.Context) {
 	}
 }
 
-// operatorOf returns nil unless the store or one that it wraps is an [idempotency.Operator].
-func operatorOf(store any) idempotency.Operator {
+// find returns nil unless the store or one that it wraps implements the interface T.
+func find[T any](store any) (none T) {
 	for range maxWrappers {
 		switch s := store.(type) {
-		case idempotency.Operator:
+		case T:
 			return s
 		case interface{ Unwrap() idempotency.Store }:
 			store = s.Unwrap()
@@ -91,5 +91,5 @@ func operatorOf(store any) idempotency.Operator {
 			store = s.Unwrap()
 		}
 	}
-	return nil
+	return none
 }

@@ -205,7 +205,7 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	ch <- wiringMistake
 	for _, d := range []*prometheus.Desc{
 		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
-		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull,
+		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, oldestInOutbox,
 	} {
 		ch <- d
 	}
@@ -290,6 +290,8 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 	if metrics, err = m.readParked(ctx); err != nil {
 		return nil, err
 	}
+	outboxes, outboxErr := m.readOutboxes(ctx)
+	metrics = append(metrics, outboxes...)
 	m.removeHealed(ctx)
 	for _, s := range stats {
 		metrics = append(metrics, value(claims, float64(s.Claims), s.SubscriberID), at(oldestClaim, s.Oldest, s.SubscriberID))
@@ -307,7 +309,7 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 			uncertain++
 		}
 	}
-	return append(metrics, value(uncertainCalls, float64(uncertain))), errors.Join(statsErr, err)
+	return append(metrics, value(uncertainCalls, float64(uncertain))), errors.Join(statsErr, outboxErr, err)
 }
 
 func value(d *prometheus.Desc, v float64, labels ...string) prometheus.Metric {
