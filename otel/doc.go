@@ -6,7 +6,7 @@
 //	idem, err := idempotency.New(store, idempotency.WithObserver(otel.Observe))
 //
 // [Middleware] starts the span, and [Observe] adds the event ID and the outcome to it. The span continues the producer's trace, and the
-// messages that the handler returns carry the trace to their consumers.
+// messages that the handler returns or stores in an outbox carry the trace to their consumers.
 //
 // The package uses OpenTelemetry's global tracer provider and propagator. By default, these do nothing, so set both when your service starts.
 //

@@ -23,6 +23,9 @@ import (
 // The span continues the trace in the message's metadata, and Middleware adds the trace to the messages that the handler returns.
 // If such a message is published from the database after a crash, it has no trace, because it was stored before the trace was added.
 //
+// Package outbox stores each message with the span of its context, if that context derives from the handler's. A trace that you have put
+// into the metadata stays.
+//
 // The span's name is "process" and the topic. It has these attributes, of which most follow OpenTelemetry's conventions for messaging:
 //
 //	messaging.system               "watermill"
@@ -51,6 +54,7 @@ func Middleware(next message.HandlerFunc) message.HandlerFunc {
 		))
 		defer span.End()
 		var last atomic.Pointer[idempotency.Result]
+		ctx = context.WithValue(ctx, traceKey{}, withTrace)
 		msg.SetContext(context.WithValue(ctx, lastResult{}, &last))
 		defer func() {
 			// The idempotency middleware frees a failed message from its timeout, so that its dead letter can be published.
@@ -93,6 +97,19 @@ func inject(ctx context.Context, msg *message.Message) {
 	maps.Copy(metadata, msg.Metadata)
 	otel.GetTextMapPropagator().Inject(ctx, propagation.MapCarrier(metadata))
 	msg.Metadata = metadata
+}
+
+// withTrace adds nothing to metadata that has a trace, because the headers of two traces must not mix.
+func withTrace(ctx context.Context, metadata message.Metadata) message.Metadata {
+	propagator := otel.GetTextMapPropagator()
+	withoutSpan := trace.ContextWithSpanContext(ctx, trace.SpanContext{})
+	if trace.SpanContextFromContext(propagator.Extract(withoutSpan, propagation.MapCarrier(metadata))).IsValid() {
+		return metadata
+	}
+	traced := make(message.Metadata, len(metadata)+2)
+	propagator.Inject(ctx, propagation.MapCarrier(traced))
+	maps.Copy(traced, metadata)
+	return traced
 }
 
 // Observe adds the result of a delivery to the span of [Middleware]. Pass it to [idempotency.WithObserver]. It sets these attributes:

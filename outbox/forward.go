@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 const (
@@ -66,8 +67,9 @@ const (
 // once, and logs again when it is over.
 //
 // The same happens if the broker refuses one message, for example because it is too large. All topics of the outbox then wait
-// behind that message, so monitor [Outbox.Backlog]. To let them go on, wrap the publisher. The wrapper sends a message that can
-// never succeed to a dead-letter topic, and returns nil.
+// behind that message, which the operator page and the metrics show. To let them go on, discard it on the page, or with the command
+// "idempotency discard-outbox" of the log line. To need no person, wrap the publisher. The wrapper sends a message that can never
+// succeed to a dead-letter topic, and returns nil.
 //
 // # Several instances
 //
@@ -101,7 +103,7 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 		Outbox: o, to: to, logger: logger,
 		database: trouble{logger: logger, table: o.table, text: "outbox cannot use its table; repair the database"},
 		broker: trouble{logger: logger, table: o.table, text: "outbox cannot publish its next message, and all its topics wait until an instance can; " +
-			"repair the broker, dead-letter the message in the publisher of Forward, or separate topics with WithName"},
+			"repair the broker"},
 	}
 	defer f.register()()
 	if o.key != nil && *o.key != nil {
@@ -171,7 +173,7 @@ func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 
 	began := time.Now()
 	for _, s := range next {
-		if ctx.Err() != nil || time.Since(began) >= lease/3 {
+		if ctx.Err() != nil || time.Since(began) >= outboxes.FreshFor {
 			return
 		}
 		called := time.Now()
@@ -179,7 +181,7 @@ func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 		f.isSlow = time.Since(called) >= slow
 		if f.failure != nil {
 			f.refused, f.seen = s.offset, s.offset
-			f.broker.note(f.failure)
+			f.broker.note(messageError{s.offset, f.failure})
 			return
 		}
 		published = append(published, s.offset)
@@ -205,7 +207,8 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 		// Each lease of an instance with a broken or slow publisher would hold up the others.
 		standsBy := (f.failure != nil || f.isSlow) && first.Int64 != f.seen
 		if standsBy && f.failure != nil && f.seen == f.refused {
-			f.logger.Info("idempotency: outbox stands by while other instances publish", watermill.LogFields{"table": f.table, "failure": f.failure})
+			f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
+				watermill.LogFields{"table": f.table, "failure": f.failure})
 		}
 		f.seen = first.Int64
 		if first.Valid && !standsBy {
@@ -243,7 +246,7 @@ func (f *forwarder) delete(ctx context.Context, published []int64) {
 func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease func()) error {
 	topic, msg, err := unwrap(s.envelope)
 	if err != nil {
-		return fmt.Errorf("message with offset %d: %w", s.offset, err)
+		return fmt.Errorf("message number %d is corrupt: %w", s.offset, err)
 	}
 	ctx, cancel := outlive(ctx)
 	defer cancel()
@@ -265,10 +268,11 @@ func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease f
 				f.setLease(ctx, first, lease)
 			case renewals == maxRenewals:
 				releaseLease()
-			case f.isGone(ctx, s):
+			}
+			if f.isGone(ctx, s) {
 				withdraw()
 			}
-			f.broker.note(fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic))
+			f.broker.note(messageError{s.offset, fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic)})
 			continue
 		}
 		if err != nil {
@@ -319,6 +323,14 @@ func outlive(ctx context.Context) (longer context.Context, cancel func()) {
 	}
 }
 
+// messageError lets the log name a message by its offset, which operators know as its number.
+type messageError struct {
+	offset int64
+	error
+}
+
+func (e messageError) Unwrap() error { return e.error }
+
 // trouble is logged once if it lasts, and once when it is over.
 type trouble struct {
 	logger watermill.LoggerAdapter
@@ -335,7 +347,13 @@ func (t *trouble) note(err error) {
 	}
 	if !t.isLogged && time.Since(t.since) >= logAfter {
 		t.isLogged = true
-		t.logger.Error("idempotency: "+t.text, err, watermill.LogFields{"table": t.table})
+		name := outboxes.FullName(t.table)
+		text, fields := t.text, watermill.LogFields{"table": t.table, "outbox": name}
+		if m := (messageError{}); errors.As(err, &m) {
+			text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d", name, m.offset)
+			fields["number"] = m.offset
+		}
+		t.logger.Error("idempotency: "+text, err, fields)
 	}
 }
 

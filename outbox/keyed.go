@@ -42,8 +42,7 @@ type keyed struct {
 }
 
 func (f *forwarder) forwardByKey(ctx context.Context) {
-	f.broker.text = "outbox cannot publish a message, and its ordering key waits until an instance can; " +
-		"repair the broker, or dead-letter the message in the publisher of Forward"
+	f.broker.text = "outbox cannot publish a message, and its ordering key waits until an instance can; repair the broker"
 	k := &keyed{
 		forwarder: f, index: index{queues: map[uint64]*queue{}}, seed: maphash.MakeSeed(), wake: make(chan struct{}, 1),
 		owner: -1 - rand.Int64N(math.MaxInt64), //nolint:gosec // it is not a secret

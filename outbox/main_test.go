@@ -51,11 +51,12 @@ func setupWith(t *testing.T, config *pgxpool.Config) *service {
 	config.ConnConfig.RuntimeParams["lc_messages"] = "C"
 	s.pool = pgtest.Open(t, pgtest.ShareClock(config, s.schema))
 	s.db = openDB(t, s.pool)
+	// The claims come first, so that the stores of other tests never take this outbox for theirs.
+	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
 	require.NoError(t, outbox.Migrate(t.Context(), s.db, outbox.WithSchema(s.schema)))
 	var err error
 	s.Outbox, err = outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
 	require.NoError(t, err)
-	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
 	s.store, err = postgres.New(t.Context(), s.pool, postgres.WithSchema(s.schema))
 	require.NoError(t, err)
 	return s

@@ -160,8 +160,8 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 	return o.dialect.rehearse(ctx, tx)
 }
 
-// Backlog returns how many messages wait, and how long the oldest has waited. Monitor the age. It grows if no instance
-// forwards, or if the broker refuses a message.
+// Backlog returns how many messages wait, and how long the oldest has waited. The age grows if no instance
+// forwards, or if the broker refuses a message. Packages operator and metrics show both figures without this method.
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
 	ctx = outsideHandler(ctx)
 	var seconds float64

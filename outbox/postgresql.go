@@ -171,8 +171,15 @@ func (p postgreSQL) take(ctx context.Context, on querier) ([]stored, error) {
 	return readStored(on.QueryContext(ctx, p.text(takeQuery), p.takeArgs()...))
 }
 
+// movedLeaseQuery follows a lease that has moved to a later message, because a person has discarded the first one of its batch.
+const movedLeaseQuery = `update {table} set metadata = (metadata::jsonb || ` + leased + `::jsonb)::json
+	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
+
 func (p postgreSQL) setLease(ctx context.Context, on querier, first int64, d time.Duration) error {
-	_, err := on.ExecContext(ctx, p.text(`update {table} set metadata = `+leased+` where "offset" = $2`), d.Seconds(), first)
+	exists, err := hasChanged(on.ExecContext(ctx, p.text(`update {table} set metadata = `+leased+` where "offset" = $2`), d.Seconds(), first))
+	if err == nil && !exists {
+		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), d.Seconds(), maxMessages, fmt.Sprint(first))
+	}
 	return err
 }
 
@@ -218,7 +225,10 @@ func (p postgreSQL) load(ctx context.Context, on querier, offsets []int64) ([]st
 }
 
 func (p postgreSQL) delete(ctx context.Context, on querier, published []int64) error {
-	_, err := on.ExecContext(ctx, p.text(deleteQuery), commas(published))
+	deleted, err := tables.Affected(on.ExecContext(ctx, p.text(deleteQuery), commas(published)))
+	if err == nil && deleted < int64(len(published)) {
+		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), 0.0, maxMessages, fmt.Sprint(published[0]))
+	}
 	return err
 }
 

@@ -33,6 +33,11 @@ func (u unleased) take(ctx context.Context, on querier) ([]stored, error) {
 	return u.load(ctx, on, fit(next, maxMessages, maxBytes))
 }
 
+func (u unleased) delete(ctx context.Context, on querier, published []int64) error {
+	_, err := on.ExecContext(ctx, u.text(deleteQuery), commas(published))
+	return err
+}
+
 func (unleased) setLease(context.Context, querier, int64, time.Duration) error { return nil }
 
 func (unleased) release(context.Context, querier, int64) error { return nil }

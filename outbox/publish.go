@@ -11,6 +11,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // errNoTx replaces the advice of the root package, because the usual mistake here is a new message that has no context yet.
@@ -46,6 +48,8 @@ const (
 //
 // A CQRS bus gives the message the context that you pass to it. If you make the message yourself, call its SetContext with the
 // handler's context, or with that of [InTx]. If the context has no transaction, the error wraps [idempotency.ErrNoTx].
+//
+// In a handler with the middleware of package otel, the stored message gets the trace of its context, unless its metadata has one.
 //
 // On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
 //
@@ -110,14 +114,6 @@ func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 	return err
 }
 
-// envelope is how a message is stored. Watermill's forwarder uses the same format.
-type envelope struct {
-	Topic    string           `json:"destination_topic"`
-	UUID     string           `json:"uuid"`
-	Payload  []byte           `json:"payload"`
-	Metadata message.Metadata `json:"metadata"`
-}
-
 func wrap(topic string, msg *message.Message) ([]byte, error) {
 	if topic == "" {
 		return nil, errors.New("the topic is empty")
@@ -129,7 +125,10 @@ func wrap(topic string, msg *message.Message) ([]byte, error) {
 	if !utf8.ValidString(fmt.Sprint(topic, msg.UUID, msg.Metadata)) {
 		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
-	e := envelope{topic, msg.UUID, msg.Payload, msg.Metadata}
+	e := outboxes.Envelope{Topic: topic, UUID: msg.UUID, Payload: msg.Payload, Metadata: msg.Metadata}
+	if withTrace, ok := msg.Context().Value(contract.TraceKey{}).(contract.TraceFunc); ok {
+		e.Metadata = withTrace(msg.Context(), e.Metadata)
+	}
 	if e.Metadata == nil {
 		// Publishers may write to the metadata.
 		e.Metadata = message.Metadata{}
@@ -138,7 +137,7 @@ func wrap(topic string, msg *message.Message) ([]byte, error) {
 }
 
 func unwrap(stored []byte) (topic string, msg *message.Message, err error) {
-	var e envelope
+	var e outboxes.Envelope
 	if err := json.Unmarshal(stored, &e); err != nil {
 		return "", nil, err
 	}

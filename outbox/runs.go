@@ -2,10 +2,13 @@ package outbox
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 const (
@@ -15,7 +18,7 @@ const (
 	// A run has up to runMessages messages with up to runBytes, and begins none after runTime.
 	runMessages = 16
 	runBytes    = maxBytes / maxRuns
-	runTime     = time.Second
+	runTime     = outboxes.FreshFor
 
 	// A message above runBytes is a run of its own. Such runs share maxLargeBytes, so one that hangs takes no room from small ones.
 	maxLargeBytes = 32 << 20
@@ -101,11 +104,11 @@ func (k *keyed) publishRun(ctx, needed context.Context, r *run) error {
 		if s.offset != 0 {
 			topic, msg, err := unwrap(s.envelope)
 			if err != nil {
-				return fmt.Errorf("message with offset %d: %w", s.offset, err)
+				return messageError{s.offset, fmt.Errorf("message number %d is corrupt: %w", s.offset, err)}
 			}
 			msg.SetContext(needed)
 			if err := <-k.send(topic, msg); err != nil {
-				return fmt.Errorf("message %s to topic %q: %w", msg.UUID, topic, err)
+				return messageError{s.offset, fmt.Errorf("message %s to topic %q: %w", msg.UUID, topic, err)}
 			}
 			k.hasPublished.Store(true)
 		}
@@ -129,7 +132,7 @@ func (k *keyed) collect() {
 		case isOver:
 			k.requeue(r.queue, r.err)
 		case time.Since(r.began) >= lease && int(r.collected) < len(r.offsets):
-			k.fail(fmt.Errorf("message with offset %d: the publisher has not returned", r.offsets[r.collected]))
+			k.fail(messageError{r.offsets[r.collected], errors.New("the publisher has not returned")})
 		}
 		return isOver
 	})

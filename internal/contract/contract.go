@@ -1,12 +1,16 @@
-// Package contract has all that this module and the modules kafkamessage and amqpmessage agree on.
+// Package contract has all that this module and the modules kafkamessage, amqpmessage and otel agree on.
 //
-// They do not import each other, so that a service can combine any versions of them. So each broker's module repeats what it needs in
+// They do not import this package, so that a service can combine any versions of them. So each module repeats what it needs in
 // its file contract.go, under the same names. The types are aliases of unnamed types, which are identical in all modules.
 //
 // Never change a declaration, because the other side would silently find nothing. Add a new key instead.
 package contract
 
-import "github.com/ThreeDotsLabs/watermill/message"
+import (
+	"context"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
 
 // A subscriber answers these keys in the context of a message.
 type (
@@ -34,8 +38,13 @@ type CapacityKey = struct{ IdempotencyCapacity bool }
 // MistakeKey finds a [MistakeFunc], which the middleware puts into the context of Subscribe.
 type MistakeKey = struct{ IdempotencyMistake bool }
 
+// TraceKey finds a [TraceFunc], which package otel puts into the context of a message.
+type TraceKey = struct{ IdempotencyTrace bool }
+
 // The keys find these functions.
 type (
+	// TraceFunc returns the metadata with the trace of ctx, for the outbox to store. It does not change the map that it gets.
+	TraceFunc = func(ctx context.Context, metadata message.Metadata) message.Metadata
 	// SlotFunc lends the place of a message among those that its subscriber delivers at once. With false, the subscriber gives the slot to
 	// another message. With true, the function waits until the message has a slot or is recalled.
 	SlotFunc = func(isNeeded bool)

@@ -24,6 +24,8 @@ var released = map[string]string{
 	"mistakeKey":   "struct{IdempotencyMistake bool}",
 	"mistakeFunc":  "func(line string) string",
 	"positionKey":  `"idempotency.position"`,
+	"traceKey":     "struct{IdempotencyTrace bool}",
+	"traceFunc":    "func(ctx context.Context, metadata message.Metadata) message.Metadata",
 	"slotFunc":     "func(isNeeded bool)",
 	"keepFunc":     "func()",
 	"capacityFunc": "func(owner message.Subscriber, n int)",
@@ -36,13 +38,13 @@ func TestBothSidesKeepTheContract(t *testing.T) {
 	t.Parallel()
 	require.Equal(t, released, declarations(t, "contract.go"))
 
-	ofBrokers := make(map[string]string)
-	for _, module := range []string{"kafkamessage", "amqpmessage"} {
+	ofModules := make(map[string]string)
+	for _, module := range []string{"kafkamessage", "amqpmessage", "otel"} {
 		own := declarations(t, "../../"+module+"/contract.go")
 		require.Subset(t, released, own, module)
-		maps.Copy(ofBrokers, own)
+		maps.Copy(ofModules, own)
 	}
-	require.Equal(t, released, ofBrokers)
+	require.Equal(t, released, ofModules)
 }
 
 // declarations returns the types and constants of a file, by their unexported names.

@@ -31,6 +31,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeysFinishTheirMessagesAtShutdown":        simulated(testKeysFinishTheirMessagesAtShutdown),
 		"KeyGoesToAHealthyInstance/fails":          simulated(testKeyGoesToAHealthyInstance("fails")),
 		"KeyGoesToAHealthyInstance/hangs":          simulated(testKeyGoesToAHealthyInstance("hangs")),
+		"IsListed":                                 testIsListed,
+		"IsListedBesideALockedOne":                 testIsListedBesideALockedOne,
+		"ShowsMessages":                            testShowsMessages,
+		"GoesOnAfterADiscard/total":                testGoesOnAfterADiscard(outbox.WithKey(nil)),
+		"GoesOnAfterADiscard/keyed":                testGoesOnAfterADiscard(ByLetter),
+		"ForgetsADiscardedMessage/total":           testForgetsADiscardedMessage(outbox.WithKey(nil)),
+		"ForgetsADiscardedMessage/keyed":           testForgetsADiscardedMessage(ByLetter),
 	})
 }
 
@@ -40,6 +47,7 @@ func simulated(scenario func(t *testing.T, db *sql.DB)) func(t *testing.T, d dbt
 	return func(t *testing.T, d dbtest.Driver) {
 		d.Simulate(t, func(t *testing.T) {
 			db, _ := d.Empty(t, 4)
+			Hide(t, db)
 			scenario(t, db)
 		})
 	}

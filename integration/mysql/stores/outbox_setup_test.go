@@ -65,6 +65,25 @@ func TestMySQLOutboxWithOptions(t *testing.T) {
 	}
 }
 
+func TestMySQLOutboxIsClosedToAUser(t *testing.T) {
+	t.Parallel()
+	config := dbtest.MySQLConfig(t, "")
+	b := sqltest.Open(t, dbtest.OpenDB(t, "mysql", config.FormatDSN(), 2), sqlstore.MySQL(), config.DBName)
+	outboxtest.Open(t, b.Pool)
+	b.Exec(t, "create user {schema}")
+	defer b.Exec(t, "drop user {schema}")
+	for _, table := range []string{"schema", "claim", "produced_message", "call", "failure"} {
+		b.Exec(t, "grant select on {schema}.idempotency_"+table+" to {schema}")
+	}
+	b.Exec(t, "grant insert on {schema}.idempotency_outbox to {schema}")
+	config.User, config.Passwd = config.DBName, ""
+	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), sqlstore.MySQL(), sqlstore.ForOperators())
+	require.NoError(t, err)
+
+	require.ErrorContains(t, dbtest.ErrorOf(outboxtest.Of(t, store).List(t.Context())), "grant SELECT")
+	require.NoError(t, dbtest.ErrorOf(store.ListOutboxes(t.Context())))
+}
+
 func TestMySQLOutboxIsRestoredFromADump(t *testing.T) {
 	t.Parallel()
 	from, to := dbtest.MySQLConfig(t, ""), dbtest.MySQLConfig(t, "")
@@ -79,6 +98,7 @@ func TestMySQLOutboxIsRestoredFromADump(t *testing.T) {
 func TestMySQLOutboxMigratesWhileInUse(t *testing.T) {
 	t.Parallel()
 	_, db, box := olderOutbox(t)
+	outboxtest.Hide(t, db)
 	dbtest.ExecuteAll(t, db, "create table parcel (n integer primary key)", "insert into parcel values (0)")
 	broker := outboxtest.NewBroker()
 	outboxtest.Forward(t, box, broker)
@@ -130,6 +150,7 @@ func TestMySQLOutboxWorksWithoutItsMigration(t *testing.T) {
 			t.Parallel()
 			config, db, older := olderOutbox(t)
 			outboxtest.Publish(t, db, older, "1")
+			outboxtest.Hide(t, db)
 			obstruct(t, config, db)
 			broker := &outboxtest.Broker{Messages: make(chan *message.Message, 1<<10)}
 
@@ -203,6 +224,7 @@ func hasGeneratedColumn(t *testing.T, db *sql.DB) bool {
 
 func doubleOutbox(t *testing.T, db *sql.DB, times int) {
 	t.Helper()
+	outboxtest.Hide(t, db)
 	for range times {
 		dbtest.ExecuteAll(t, db, "insert into idempotency_outbox (created_at, envelope) select created_at, envelope from idempotency_outbox")
 	}

@@ -14,6 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -22,7 +24,7 @@ import (
 // The tests of the outbox are not parallel, because changes of a VSchema overwrite each other.
 func TestVitessOutbox(t *testing.T) {
 	for _, keyspace := range []string{"other", "sharded"} {
-		db, _, name := vitessOutbox(t, keyspace)
+		db, table, name := vitessOutbox(t, keyspace)
 		total, keyed := outboxtest.Open(t, db, name), outboxtest.Open(t, db, name, outboxtest.ByLetter)
 		store := func(t *testing.T, uuid string, size int) *sql.Tx {
 			tx, err := db.BeginTx(t.Context(), nil)
@@ -52,6 +54,28 @@ func TestVitessOutbox(t *testing.T) {
 				outboxtest.AwaitEmpty(t, total)
 			})
 		}
+
+		t.Run(keyspace+"/is shown to operators", func(t *testing.T) {
+			dialect, _, err := tables.FindVitess(t.Context(), db)
+			require.NoError(t, err)
+			boxes := outboxes.New(&tables.Tables{Dialect: dialect, Schema: "`" + keyspace + "`.", Access: func(do func(*sql.DB) error) error { return do(db) }})
+			want := outboxtest.Numbered("a", 10)
+			for _, uuid := range want {
+				require.NoError(t, store(t, uuid, 1).Commit())
+			}
+
+			for i, uuid := range want {
+				all, err := outboxtest.ByName(boxes.List(t.Context()))
+				require.NoError(t, err)
+				require.EqualValues(t, len(want)-i, all[table].Messages)
+				head, err := boxes.Message(t.Context(), table, 0, 0)
+				require.NoError(t, err)
+				require.Equal(t, uuid, head.UUID)
+				existed, err := boxes.Discard(t.Context(), table, head.Number)
+				require.NoError(t, err)
+				require.True(t, existed)
+			}
+		})
 
 		t.Run(keyspace+"/forwards large messages", func(t *testing.T) {
 			want, to := outboxtest.Numbered("abcdef", 1), outboxtest.NewBroker()

@@ -70,7 +70,11 @@ func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, e
 func (t *Tables) count(ctx context.Context, o outbox) (idempotency.OutboxStats, error) {
 	stats := idempotency.OutboxStats{Name: o.name()}
 	var number, middle, last int64
-	err := t.read(ctx, o, t.firstMessages, []any{maxCounted}, func(row *sql.Rows) error {
+	err := t.read(ctx, o, t.lastNumber, nil, func(row *sql.Rows) error { return row.Scan(&last) })
+	if err != nil || last == 0 {
+		return stats, err
+	}
+	err = t.read(ctx, o, t.firstMessages, []any{maxCounted}, func(row *sql.Rows) error {
 		var storedAt time.Time
 		err := row.Scan(&number, tables.Timestamp{To: &storedAt})
 		if stats.Messages++; stats.Messages == 1 || storedAt.Before(stats.Oldest) {
@@ -84,11 +88,10 @@ func (t *Tables) count(ctx context.Context, o outbox) (idempotency.OutboxStats, 
 	if err != nil || stats.Messages < maxCounted {
 		return stats, err
 	}
-	err = t.read(ctx, o, t.lastNumber, nil, func(row *sql.Rows) error { return row.Scan(&last) })
 	// Rollbacks and published ordering keys leave gaps. The first half is a bad sample, because it has the messages that were refused long ago.
 	density := maxCounted / 2 / float64(number-middle)
 	stats.Messages += int64(math.Round(density * float64(max(last-number, 0))))
-	return stats, err
+	return stats, nil
 }
 
 // read calls scan for each row of a query on an outbox.

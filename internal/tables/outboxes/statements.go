@@ -43,12 +43,13 @@ var postgreSQLStatements = Statements{
 // selectBriefly waits one second for a locked table. MariaDB heeds the first comment, and MySQL the second.
 const selectBriefly = `/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ `
 
-// Each query has a limit, which overrides sql_select_limit of the session.
+// Each query has a limit, which overrides sql_select_limit of the session. The condition of lastNumber fails on a table that has only the
+// name of an outbox.
 var mySQLStatements = Statements{
 	findOutboxes: `select table_schema, table_name from information_schema.tables
 		where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000`,
 	firstMessages:  selectBriefly + `id, concat(created_at) from {table} order by id limit $1`,
-	lastNumber:     selectBriefly + `id from {table} order by id desc limit 1`,
+	lastNumber:     selectBriefly + `id from {table} where envelope is not null order by id desc limit 1`,
 	readMessage:    selectBriefly + `id, concat(created_at), envelope from {table} where id >= $1 and id <= $2 order by id limit 1`,
 	discardMessage: `delete from {table} where id = $1`,
 }

@@ -45,6 +45,9 @@ func TestGolden(t *testing.T) {
 				start.Check(t, name+"/start")
 				recordEvents(t, server, parts).Check(t, name+"/events")
 				recordSearch(t, server, parts).Check(t, name+"/search")
+				if test.shardKey == nil && !test.dialect.IsEmbedded() {
+					recordOutboxes(t, server, parts).Check(t, name+"/outboxes")
+				}
 				if test.shardKey == nil {
 					recordParking(t, server, parts).Check(t, name+"/parking")
 				}
@@ -172,6 +175,25 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 	f.Add("Progress")(p.Progress(ctx, "shipping", 1))
 	f.Add("List")(p.List(ctx, parked.Query{ID: 1, Name: "a", SubscriberID: "b", Group: "c", EventID: "d", Search: "e", SameKeyAs: 2}))
 	f.Add("Content")(p.Content(ctx, 1, 100))
+	return f
+}
+
+func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *goldentest.File {
+	t.Helper()
+	const name, find = "idempotency_outbox", "select quote_ident(n.nspname) || '.', c.relname::text"
+	server.Answer(goldentest.Answers{
+		find:                         {p.Tables.Schema, name, false, true, false},
+		"show tables from":           {name},
+		`order by "offset" desc`:     {1},
+		"where envelope is not null": {1},
+	})
+	ctx, f := t.Context(), server.NewFile()
+
+	f.Add("List")(p.Outboxes.List(ctx))
+	f.Add("Message")(p.Outboxes.Message(ctx, name, 0, 0))
+	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7))
+	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, false, true}})
+	f.Add("Discard with local times and without UPDATE")(p.Outboxes.Discard(ctx, name, 7))
 	return f
 }
 

@@ -181,6 +181,10 @@ update shop.idempotency_outbox set metadata = '{}'
 -- delete
 delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
 
+-- delete
+update shop.idempotency_outbox set metadata = (metadata::jsonb || json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)::jsonb)::json
+	where "offset" = any (array(select "offset" from shop.idempotency_outbox order by "offset" limit $2)) and metadata ->> 'batch' = $3;
+
 -- backlog
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
 	from shop.idempotency_outbox;

@@ -33,6 +33,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterPostgreSQL(t).Grow(t)
 	})
+	t.Run("PostgreSQLOutboxes", func(t *testing.T) {
+		t.Parallel()
+		meterPostgreSQL(t).Outboxes(t)
+	})
 	t.Run("PostgreSQLLongPurge", func(t *testing.T) {
 		t.Parallel()
 		meterPostgreSQL(t).LongPurge(t)

@@ -1,0 +1,51 @@
+package costtest
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// Outboxes checks that operators read only the beginning of a backlog, although the statistics are those of an empty table.
+func (m *Meter) Outboxes(t *testing.T) {
+	t.Helper()
+	// MySQL also counts the rows of its catalogue, which has the tables of other tests.
+	const name, messages, catalogue = "idempotency_outbox", 40_000, 15_000
+	ctx := t.Context()
+	require.NoError(t, outbox.Migrate(ctx, m.Others, outbox.WithSchema(m.Schema)))
+	m.Load(t, m.Analyze+"{schema}."+name)
+	columns, values := ` ("offset", uuid, transaction_id)`, "3 * i + 1, '', '1'"
+	if m.Dialect != (tables.PostgreSQL{}) {
+		columns, values = " (id, created_at, envelope)", "3 * i + 1, utc_timestamp(6), ''"
+	}
+	// The first message was refused long before the others came.
+	m.Insert(t, name+columns, values, 0, 1)
+	m.Insert(t, name+columns, values, 1_000_001, 1_000_000+messages)
+	m.start(t)
+	boxes := m.parts.Outboxes
+
+	var all []idempotency.OutboxStats
+	for _, op := range []Operation{
+		{"List", catalogue + 10_000, func() (err error) {
+			all, err = boxes.List(ctx)
+			return err
+		}},
+		{"Message", catalogue, func() error { return dbtest.ErrorOf(boxes.Message(ctx, name, 0, 100)) }},
+		{"Discard", catalogue, func() error { return dbtest.ErrorOf(boxes.Discard(ctx, name, 1)) }},
+	} {
+		before := m.Reads()
+		require.NoError(t, op.Run(), op.Name)
+		reads := m.Reads() - before
+		t.Logf("%s: %d rows", op.Name, reads)
+		require.LessOrEqual(t, reads, op.Limit, op.Name)
+	}
+
+	all = slices.DeleteFunc(all, func(s idempotency.OutboxStats) bool { return s.Name != name })
+	require.EqualValues(t, messages, all[0].Messages, "the estimate is wrong")
+}

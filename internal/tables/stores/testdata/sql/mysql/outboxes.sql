@@ -1,0 +1,32 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- List
+show tables from `shop` like 'idempotency%outbox';
+
+-- List
+select table_schema, table_name from information_schema.tables
+	where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000;
+
+-- List
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox where envelope is not null order by id desc limit 1;
+
+-- List
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 10000;
+
+-- Message
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope from `shop`.idempotency_outbox where id >= 0 and id <= 9223372036854775807 order by id limit 1;
+
+-- Discard
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 1;
+
+-- Discard
+do 0;
+set timestamp = default, completion_type = default, autocommit = 1;
+set transaction isolation level read committed;
+start transaction read write;
+
+-- Discard
+/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7;
+
+-- Discard
+commit;

@@ -1,0 +1,50 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- List
+select quote_ident(n.nspname) || '.', c.relname::text,
+	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
+	has_column_privilege(c.oid, m.attnum, 'update') is true,
+	exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')
+	from pg_class c join pg_namespace n on n.oid = c.relnamespace
+	join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
+	join pg_attribute m on m.attrelid = c.oid and m.attname = 'metadata'
+	join pg_attribute t on t.attrelid = c.oid and t.attname = 'created_at'
+	where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
+	quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
+	);
+
+-- List
+begin read write, isolation level read committed; set local enable_sort = off; set local jit = off;
+	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
+
+-- List
+set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex';
+
+-- List
+select "offset" from shop.idempotency_outbox order by "offset" desc limit 1;
+
+-- List
+commit;
+
+-- List
+select "offset", to_json(created_at at time zone 'UTC') from shop.idempotency_outbox order by "offset" limit $1;
+
+-- Message
+select "offset", to_json(created_at at time zone 'UTC'), payload from shop.idempotency_outbox where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1;
+
+-- Discard
+select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
+	pg_advisory_xact_lock(hashtextextended($1, 0));
+
+-- Discard
+with gone as (delete from shop.idempotency_outbox where "offset" = $1 returning "offset", metadata), moved as (
+	update shop.idempotency_outbox next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
+	where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
+	and next."offset" = (select "offset" from shop.idempotency_outbox where "offset" > $1 order by "offset" limit 1 for update skip locked)
+	) select 1 from gone;
+
+-- Discard with local times and without UPDATE
+select "offset", to_json(created_at at time zone current_setting('TimeZone')) from shop.idempotency_outbox order by "offset" limit $1;
+
+-- Discard with local times and without UPDATE
+delete from shop.idempotency_outbox where "offset" = $1;

@@ -1,0 +1,37 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- List
+set autocommit = 1, workload = 'olap';
+
+-- List
+show tables from `shop` like 'idempotency%outbox';
+
+-- List
+set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
+
+-- List
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id from `shop`.idempotency_outbox where envelope is not null order by id desc limit 1;
+
+-- List
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 10000;
+
+-- Message
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope from `shop`.idempotency_outbox where id >= 0 and id <= 9223372036854775807 order by id limit 1;
+
+-- Discard
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 1;
+
+-- Discard
+set transaction_mode = 'multi';
+set session transaction isolation level read committed;
+start transaction read write;
+
+-- Discard
+/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7;
+
+-- Discard
+commit;
+
+-- Discard
+set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
+set session transaction isolation level Repeatable Read;
