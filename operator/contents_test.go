@@ -46,7 +46,7 @@ func TestOnlyThoseWhoMayChangeSeeContents(t *testing.T) {
 
 	for _, query := range []string{
 		"?event=placed/1", "?event=order/1", "?event=payment.capture/O-1", "?event=payment.capture/O-2", "?outbox=idempotency_outbox",
-		"?do=correct&of=ship&id=1", "?do=executed&of=payment.capture&id=O-1",
+		"?do=correct&of=billing&id=1", "?do=executed&of=payment.capture&id=O-1",
 	} {
 		require.Regexp(t, secret, s.get(t, query), query)
 		for _, page := range []http.Handler{operator.Handler(s.Store, nil), operator.Handler(s.Store, nobody), operator.WithoutPayloads(operator.Handler(s.Store, anybody))} {
@@ -68,8 +68,8 @@ func TestCommandHidesAllContents(t *testing.T) {
 
 	for _, line := range []string{
 		"status", "status --json", "event O-1", "event payment.capture/O-2", "event payment.capture/O-1 --json", "event order/1 --json",
-		"parked 1", "outbox idempotency_outbox --json", "group --json ship " + parked.GroupOf("no rate"),
-		"executed payment.capture O-1 1", "executed payment.capture O-2 1 --yes", "correct ship 1 " + file,
+		"parked 1", "outbox idempotency_outbox --json", "group --json billing " + parked.GroupOf("no rate"),
+		"executed payment.capture O-1 1", "executed payment.capture O-2 1 --yes", "correct billing 1 " + file,
 	} {
 		require.Regexp(t, secret, run(line, ""), line)
 		require.NotRegexp(t, secret, run(line+" --no-payloads", ""), line)
@@ -81,7 +81,7 @@ func TestRepairsNeedTheRightUserAndOrigin(t *testing.T) {
 	t.Parallel()
 	s := newSecretSite(t)
 
-	for _, query := range []string{"?do=correct&of=ship&id=1", "?do=skip&of=ship&id=placed/2", "?do=discard-outbox&of=idempotency_outbox&id=1"} {
+	for _, query := range []string{"?do=correct&of=billing&id=1", "?do=skip&of=billing&id=placed/2", "?do=discard-outbox&of=idempotency_outbox&id=1"} {
 		s.get(t, query)
 		for _, header := range []http.Header{{"X-Guest": {"1"}}, {"Sec-Fetch-Site": {"cross-site"}}, {"Origin": {"https://other.example"}}} {
 			code, _ := request(t, http.MethodPost, s.URL+query, header)
@@ -91,7 +91,7 @@ func TestRepairsNeedTheRightUserAndOrigin(t *testing.T) {
 
 	plain := operator.Handler(s.Store, anybody)
 	require.NotContains(t, serve(t, plain, http.MethodGet, "?parked=1"), "do=correct")
-	require.Contains(t, serve(t, plain, http.MethodPost, "?do=correct&of=ship&id=1"), "operator.WithCorrections")
+	require.Contains(t, serve(t, plain, http.MethodPost, "?do=correct&of=billing&id=1"), "operator.WithCorrections")
 	var changes int
 	require.NoError(t, s.Pool.QueryRow(t.Context(), "select count(*) from idempotency_change").Scan(&changes))
 	require.Zero(t, changes)
@@ -103,7 +103,7 @@ func TestPageDoesNotEditWhatABrowserWouldChange(t *testing.T) {
 
 	for i, payload := range []string{"\xff", "a\x00", "a\r\nb", strings.Repeat("a", 1<<20+1)} {
 		s.stick(t, strconv.Itoa(i), "no rate", payload)
-		body := serve(t, operator.WithCorrections(operator.Handler(s.Store, anybody)), http.MethodGet, fmt.Sprint("?do=correct&of=ship&id=", i+1))
+		body := serve(t, operator.WithCorrections(operator.Handler(s.Store, anybody)), http.MethodGet, fmt.Sprint("?do=correct&of=billing&id=", i+1))
 		require.Contains(t, body, "use the command idempotency correct")
 	}
 }
@@ -114,7 +114,7 @@ func TestExportIsComplete(t *testing.T) {
 	msg := message.NewMessage("", []byte("\xff"))
 	msg.Metadata.Set("trace", "\xfe")
 	for i := range 1001 {
-		e := parked.Event{Name: "ship", SubscriberID: "ship", EventID: strconv.Itoa(i), Key: fmt.Sprint("\xfd", i), Message: msg}
+		e := parked.Event{Name: "billing", SubscriberID: "billing", EventID: strconv.Itoa(i), Key: fmt.Sprint("\xfd", i), Message: msg}
 		require.NoError(t, s.Store.ParkingTable().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
 	}
 	var entries []struct {
@@ -125,16 +125,16 @@ func TestExportIsComplete(t *testing.T) {
 		}
 	}
 
-	require.NoError(t, json.Unmarshal([]byte(s.run(t, "group", "--json", "ship", parked.GroupOf("no rate"))), &entries))
+	require.NoError(t, json.Unmarshal([]byte(s.run(t, "group", "--json", "billing", parked.GroupOf("no rate"))), &entries))
 
 	require.Len(t, entries, 1001)
 	last := entries[1000].Parked
 	require.Equal(t, "\xff \xfe \xfd1000", fmt.Sprintf("%s %s %s", last.Content.Payload, last.BinaryMetadata["trace"], last.BinaryKey))
-	require.JSONEq(t, "[]", s.run(t, "group", "--json", "ship", ""))
+	require.JSONEq(t, "[]", s.run(t, "group", "--json", "billing", ""))
 
 	s.Exec(t, "update idempotency_parked set metadata = 'broken' where id = 2")
 	var out bytes.Buffer
-	require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"group", "--json", "ship", parked.GroupOf("no rate")}, nil, &out), "the list is incomplete")
+	require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"group", "--json", "billing", parked.GroupOf("no rate")}, nil, &out), "the list is incomplete")
 	require.False(t, json.Valid(out.Bytes()))
 }
 

@@ -60,6 +60,9 @@ func TestUnprotectedWrites(t *testing.T) {
 func TestRepairs(t *testing.T) {
 	t.Parallel()
 	repairtest.Run(t, drivers)
+}
+
 func TestSearch(t *testing.T) {
+	t.Parallel()
 	searchtest.Run(t, drivers)
 }
