@@ -249,6 +249,7 @@ func (d *delivery) identify() (err error) {
 	}
 	if known := d.parker.Identity(); known != nil {
 		d.claim.EventID, d.plainID, d.claim.Fingerprint = known.EventID, known.EventID, known.Fingerprint
+		d.Tracer.Identified(d.Info(), d.msg, d.plainID)
 		return nil
 	}
 	if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
