@@ -30,10 +30,14 @@ var releases = []string{
 	installtest.FirstRelease,
 	"e45498e965776d6b2c2d0225cb4354e8d29d35fa",
 	parkingRelease,
+	debeziumRelease,
 }
 
 // parkingRelease is the first one with package parking.
 const parkingRelease = "b687aab43705aafe7c7dc9a5f0d61f375745b345"
+
+// debeziumRelease is the first one with the event IDs of Debezium. It knows no corrections.
+const debeziumRelease = "0f18b247217d56712be068ffe532dfc82b650319"
 
 type database struct {
 	driver, dialect string

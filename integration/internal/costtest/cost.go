@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 )
 
@@ -38,10 +39,13 @@ func (m *Meter) Grow(t *testing.T) {
 		m.Measure(t, size, "new")
 	}
 
-	for _, statements := range []any{m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements} {
+	for _, statements := range []any{
+		m.parts.Claims.Statements, m.parts.Calls.Statements, m.parts.Failures.Statements, m.parts.Queries.Statements,
+		m.parts.Search.Statements,
+	} {
 		require.Empty(t, Unsent(statements, m.Sent), "add an operation that executes these statements")
 	}
-	require.Empty(t, Unsent(m.parts.Search.Statements, m.Sent), "add an operation that executes these statements")
+	require.Equal(t, []string{"insertChanges", "changeValues"}, Unsent(m.parts.Audit.Statements, m.Sent), "only these two are parts of a statement")
 	stats, err := m.Stats(t.Context())
 	require.NoError(t, err)
 	require.InEpsilon(t, size, stats[0].Claims, 0.2, "the estimate is wrong")
@@ -137,6 +141,9 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"Failed, which deletes the errors of processed events", 25 * backlog, func() error { return dbtest.ErrorOf(m.Failed(ctx, "", 10)) }},
 		{"ForgetFailure", few, func() error { return dbtest.ErrorOf(m.ForgetFailure(ctx, key)) }},
 		{"Forget", few, func() error { return dbtest.ErrorOf(m.Forget(ctx, key)) }},
+		{"record of a change", few, func() error {
+			return errors.Join(m.parts.Audit.Save(ctx, &audit.Author{}, audit.Subject{SubscriberID: "billing", EventID: "new"}), dbtest.ErrorOf(m.parts.Audit.Find(ctx, "new", 10)))
+		}},
 		{"Purge of some", 3 * backlog, func() error { return purge("shipping", 24*time.Hour) }},
 		{"Purge of all", 3 * backlog, func() error { return purge("billing", 0) }},
 		{"BeginCall", few, func() error { return dbtest.ErrorOf(m.BeginCall(ctx, call)) }},
@@ -184,11 +191,12 @@ func (m *Meter) Measure(t *testing.T, size int, statistics string) {
 	}
 }
 
-// Fill raises the number of claims. For every 30 claims, there are five answered calls, a failure and an unpublished message.
+// Fill raises the number of claims. For every 30 claims, there are five answered calls, five changes, a failure and an unpublished message.
 func (m *Meter) Fill(t *testing.T, from, to int) {
 	t.Helper()
 	m.Insert(t, "idempotency_claim (subscriber_id, event_id, topic, claimed_at)", "'shipping', i, 'orders', "+m.Ago, from, to)
 	m.Insert(t, "idempotency_call", "'capture', i, '1', '1', "+m.Ago+", 1, '', "+m.Ago, from/6, to/6)
+	m.Insert(t, "idempotency_change", "i, '', 'shipping', "+m.Ago+", 'ann', 'retry', ''", from/6, to/6)
 	m.Insert(t, "idempotency_failure", "'shipping', i, 'orders', 'failed', '', "+m.Ago+", 1", from/30, to/30)
 	m.Insert(t, "idempotency_produced_message", "'shipping', i, 0, '', '{}', ''", from/30, to/30)
 }

@@ -35,7 +35,7 @@ type Meter struct {
 }
 
 // Tables are the tables of the store.
-var Tables = []string{"idempotency_claim", "idempotency_produced_message", "idempotency_call", "idempotency_failure"}
+var Tables = []string{"idempotency_claim", "idempotency_produced_message", "idempotency_call", "idempotency_failure", "idempotency_change"}
 
 // Open opens the store on the connections that connect makes.
 func (m *Meter) Open(t *testing.T, d sqlstore.Dialect, schema string, connect func(context.Context) (driver.Conn, error)) {

@@ -60,7 +60,7 @@ func New(t *tables.Tables) (*Table, error) {
 			findChanges: in(`select subscriber_id, event_id, position, changed_by, action, {time} from {schema}idempotency_change
 				where {ifSharded shard_key = '0' and }(event_id = $1{ifSharded  or event_id > concat($1, '@') and event_id < concat($1, 'A') and ` + tables.PlainID + ` = $1})
 				order by changed_at desc limit $2`),
-			anyOldChange: in("select id " + fromOld + " order by changed_at limit 1"),
+			anyOldChange: in("select count(*) from (select id " + fromOld + " order by changed_at limit 1) oldest limit 1"),
 			purgeChanges: in("delete " + fromOld + "{bounded}"),
 		}
 	})
@@ -87,8 +87,12 @@ func (t *Table) Find(ctx context.Context, id string, limit int) (changes []Chang
 
 // HasOld reports whether [Table.Purge] would delete something.
 func (t *Table) HasOld(ctx context.Context, subscriberID string, olderThan time.Duration) (bool, error) {
-	found, err := t.tables.ReadTexts(ctx, t.anyOldChange, subscriberID, olderThan.Seconds())
-	return len(found) > 0, tables.Describe("read the record of changes", unlessOff(err))
+	var n int
+	// In a transaction of the store, PostgreSQL reads the index in order, whatever its statistics say.
+	err := t.tables.Write(ctx, func(conn tables.Conn) error {
+		return conn.Scan(ctx, t.anyOldChange, []any{subscriberID, olderThan.Seconds()}, &n)
+	})
+	return n > 0, tables.Describe("read the record of changes", unlessOff(err))
 }
 
 // Purge deletes the old changes of a subscriber. On MySQL, it takes several transactions, because Vitess and Galera bound their size.

@@ -53,7 +53,7 @@ select subscriber_id, event_id, position, changed_by, action, concat(changed_at)
 	order by changed_at desc limit $2;
 
 -- audit.Statements.anyOldChange
-select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1;
+select count(*) from (select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1) oldest limit 1;
 
 -- audit.Statements.purgeChanges
 delete from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second limit 5000;

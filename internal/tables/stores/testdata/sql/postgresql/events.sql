@@ -79,7 +79,7 @@ select subscriber_id, event_id, position, changed_by, action, to_json(changed_at
 	order by changed_at desc limit $2;
 
 -- audit.Statements.anyOldChange
-select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1;
+select count(*) from (select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1) oldest limit 1;
 
 -- audit.Statements.purgeChanges
 delete from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2);

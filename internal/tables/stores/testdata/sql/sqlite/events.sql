@@ -42,7 +42,7 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 	order by changed_at desc limit $2;
 
 -- audit.Statements.anyOldChange
-select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1;
+select count(*) from (select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1) oldest limit 1;
 
 -- audit.Statements.purgeChanges
 delete from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds');
