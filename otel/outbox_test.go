@@ -13,7 +13,7 @@ import (
 
 func TestTraceForTheOutbox(t *testing.T) { //nolint:paralleltest // it sets global variables of OpenTelemetry
 	const ofEvent, ofUser = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01", "00-11111111111111111111111111111111-2222222222222222-01"
-	otel.SetTracerProvider(trace.NewNoopTracerProvider())
+	otel.SetTracerProvider(trace.NewNoopTracerProvider()) //nolint:staticcheck // The oldest supported version has no package noop.
 	otel.SetTextMapPropagator(propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{}))
 	event := message.NewMessage("1", nil)
 	event.Metadata = message.Metadata{"traceparent": ofEvent, "tracestate": "a=b", "baggage": "of=event"}
