@@ -24,6 +24,8 @@ const (
 	firstScrape = -6 * 60
 	repair      = 18 * 60
 	lastScrape  = repair + 60
+	// The default interval of Prometheus is the slowest that the alert allows for.
+	interval = 60
 )
 
 // counts has the events that were parked or processed since the trouble began.
@@ -83,24 +85,22 @@ func TestParkedMany(t *testing.T) {
 		"FewEventsOfALotFail":        {after: func(s int) counts { return counts{retry: s, processed: 9 * s} }, healthy: 10, lotName: "ship"},
 	}
 
-	for _, interval := range []int{20, 60} {
-		for name, in := range fires {
-			t.Run(fmt.Sprintf("Fires/%s/Every%ds", name, interval), func(t *testing.T) {
-				t.Parallel()
-				// Promtool evaluates rules right after a scrape, but Prometheus may do so one interval later.
-				in.check(t, interval, append(expectAlerts(1, 300-interval, repair, interval), expectAlerts(0, lastScrape, lastScrape, interval)...))
-			})
-		}
-		for name, in := range isQuiet {
-			t.Run(fmt.Sprintf("IsQuiet/%s/Every%ds", name, interval), func(t *testing.T) {
-				t.Parallel()
-				in.check(t, interval, expectAlerts(0, 0, lastScrape, interval))
-			})
-		}
+	for name, in := range fires {
+		t.Run("Fires/"+name, func(t *testing.T) {
+			t.Parallel()
+			// Promtool evaluates rules right after a scrape, but Prometheus may do so one interval later.
+			in.check(t, append(expectAlerts(1, 300-interval, repair), expectAlerts(0, lastScrape, lastScrape)...))
+		})
+	}
+	for name, in := range isQuiet {
+		t.Run("IsQuiet/"+name, func(t *testing.T) {
+			t.Parallel()
+			in.check(t, expectAlerts(0, 0, lastScrape))
+		})
 	}
 }
 
-func expectAlerts(n, from, to, interval int) (checks []map[string]any) {
+func expectAlerts(n, from, to int) (checks []map[string]any) {
 	for s := from; s <= to; s += interval {
 		checks = append(checks, map[string]any{
 			"expr":      `count(ALERTS{alertname="IdempotencyParkedMany", alertstate="firing", severity="critical"}) or vector(0)`,
@@ -110,7 +110,7 @@ func expectAlerts(n, from, to, interval int) (checks []map[string]any) {
 	return checks
 }
 
-func (in incident) check(t *testing.T, interval int, checks []map[string]any) {
+func (in incident) check(t *testing.T, checks []map[string]any) {
 	t.Helper()
 	var scrapes []map[string]int
 	series := make(map[string]string)
