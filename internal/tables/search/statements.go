@@ -4,7 +4,7 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // Statements are the SQL of one dialect. Each needs a budget in integration/internal/costtest.
 type Statements struct {
-	// These queries return each group of an [index] with its highest position.
+	// These queries return each group of an [index] with its highest position. On MySQL, they take a group and return the next below it.
 	subscribers, callNames string
 	// These queries take a group, a position and a number. They return the position that many rows further down, if there is one.
 	claimBound, callBound string
@@ -46,14 +46,15 @@ func postgreSQLStatements(in tables.Filler) Statements {
 	}
 }
 
-// GROUP BY jumps from one group to the next in the index.
+// With old statistics, GROUP BY would read the whole index to list the groups.
 func mySQLStatements(in tables.Filler) Statements {
 	const (
 		claims = ` from {schema}idempotency_claim c force index (idempotency_claim_age) `
 		calls  = ` from {schema}idempotency_call force index (primary) `
 	)
 	return Statements{
-		subscribers: in(`{selectWithin $1} subscriber_id, concat(max(claimed_at))` + claims + `group by subscriber_id`),
+		subscribers: in(`{selectWithin $2} subscriber_id, concat(claimed_at)` + claims + `where subscriber_id < $1
+			order by subscriber_id desc, claimed_at desc limit 1`),
 		claimBound: in(`{selectWithin $4} concat(claimed_at)` + claims + `where subscriber_id = $1
 			and claimed_at < cast($2 as datetime(6)) order by claimed_at desc limit 1 offset $3`),
 		// The index has the event ID but not the topic. With the subquery, the server reads the table only for matches.
@@ -63,7 +64,7 @@ func mySQLStatements(in tables.Filler) Statements {
 			and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) and instr(event_id, $4) > 0`),
 		newestTopics: in(`{selectWithin $3} topic` + claims + `where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 20`),
 
-		callNames: in(`{selectWithin $1} name, max(call_key)` + calls + `group by name`),
+		callNames: in(`{selectWithin $2} name, call_key` + calls + `where name < $1 order by name desc, call_key desc limit 1`),
 		callBound: in(`{selectWithin $4} call_key` + calls + `where name = $1 and call_key < $2 order by call_key desc limit 1 offset $3`),
 		callMatches: in(`{selectWithin $5} call_key, concat(begun_at), answer is not null` + calls + `where name = $1
 			and call_key > $2 and call_key <= $3 and instr(call_key, $4) > 0`),

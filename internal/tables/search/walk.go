@@ -74,14 +74,24 @@ func find[T Match](ctx context.Context, t *tables.Tables, in index, text string,
 // open returns a cursor at the top of each group, for the shards that answer.
 func (in index) open(ctx context.Context, r reader, t *tables.Tables) (cursors []*cursor, err error) {
 	list := func(shard *tables.Tables) error {
-		return r.read(ctx, shard, in.groups, nil, func(rows *sql.Rows) error {
+		add := func(rows *sql.Rows) error {
 			c := &cursor{shard: shard, step: firstStep}
 			if err := rows.Scan(&c.group, &c.top); err != nil {
 				return err
 			}
 			cursors = append(cursors, c)
 			return in.parseTop(c)
-		})
+		}
+		if listsAll := tables.Choose(t.Dialect, true, false, true); listsAll {
+			return r.read(ctx, shard, in.groups, nil, add)
+		}
+		// This byte is above all texts in UTF-8.
+		for last := "\xff"; ; last = cursors[len(cursors)-1].group {
+			known := len(cursors)
+			if err := r.read(ctx, shard, in.groups, []any{last}, add); err != nil || len(cursors) == known {
+				return err
+			}
+		}
 	}
 	if t.Sharding == nil {
 		err = list(t)

@@ -1,10 +1,11 @@
 -- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
 
 -- search.Statements.subscribers
-/*M! set statement max_statement_time = $1e-3 for */ select /*+ max_execution_time($1) */ subscriber_id, concat(max(claimed_at)) from `shop`.idempotency_claim c force index (idempotency_claim_age) group by subscriber_id;
+/*M! set statement max_statement_time = $2e-3 for */ select /*+ max_execution_time($2) */ subscriber_id, concat(claimed_at) from `shop`.idempotency_claim c force index (idempotency_claim_age) where subscriber_id < $1
+	order by subscriber_id desc, claimed_at desc limit 1;
 
 -- search.Statements.callNames
-/*M! set statement max_statement_time = $1e-3 for */ select /*+ max_execution_time($1) */ name, max(call_key) from `shop`.idempotency_call force index (primary) group by name;
+/*M! set statement max_statement_time = $2e-3 for */ select /*+ max_execution_time($2) */ name, call_key from `shop`.idempotency_call force index (primary) where name < $1 order by name desc, call_key desc limit 1;
 
 -- search.Statements.claimBound
 /*M! set statement max_statement_time = $4e-3 for */ select /*+ max_execution_time($4) */ concat(claimed_at) from `shop`.idempotency_claim c force index (idempotency_claim_age) where subscriber_id = $1
