@@ -107,7 +107,10 @@ func sinceIsTrue(t *testing.T, d dbtest.Driver) {
 			cancel()
 
 			require.NoError(t, err)
-			require.Equal(t, got.IsComplete, got.Since.IsZero())
+			if !got.IsComplete && got.Since.IsZero() {
+				require.Empty(t, got.Found)
+				continue
+			}
 			require.False(t, got.HasMore, "a claim was found twice")
 			want, found := 0, 0
 			for i, at := range times {

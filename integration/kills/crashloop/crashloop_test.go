@@ -101,7 +101,7 @@ func TestLogNamesTheParkedCulprit(t *testing.T) {
 	t.Parallel()
 	schema := scenarios["RabbitMQ"].prepare(t)
 	crash(t, scenarioVariable+"=RabbitMQ", schemaVariable+"="+schema, parkVariable+"=fail")
-	_, err := pgtest.Pool(t, 1).Exec(t.Context(), "update "+schema+".idempotency_parked set due_at = 0")
+	_, err := pgtest.Pool(t, 1).Exec(t.Context(), "update "+schema+".idempotency_parked set held_until = 0")
 	require.NoError(t, err)
 
 	lines := crash(t, scenarioVariable+"=RabbitMQ", schemaVariable+"="+schema, parkVariable+"=retry")

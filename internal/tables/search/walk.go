@@ -42,6 +42,10 @@ func find[T Match](ctx context.Context, t *tables.Tables, in index, text string,
 	defer cancel()
 	var result Result[T]
 	cursors, openErr := in.open(ctx, r, t)
+	// The table answers, but the time was too short to list its groups. With shards, the error names the one that is silent.
+	if len(cursors) > 0 && r.isLate() && t.Sharding == nil {
+		return result, nil
+	}
 	for len(cursors) > 0 {
 		// The group with the newest unread row goes next. Without times, the groups take turns.
 		c := slices.MaxFunc(cursors, func(a, b *cursor) int { return a.topTime.Compare(b.topTime) })
