@@ -45,9 +45,8 @@ groups:
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyParkedMany
     expr: |-
-      name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before >= 2
+      name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before >= 1
       and (
-        # After an outage, the next event of each ordering key waits for a retry, although it has not failed.
         name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
           - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 2
         and name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 900)
@@ -65,11 +64,13 @@ groups:
               name:idempotency_attempts:increase4m{outcome="processed"} and ignoring (outcome) name:idempotency_attempts:increase4m{outcome="parked"} > 0
               unless ignoring (outcome) name:idempotency_parked_events:failed
             )
-          # Earlier successes do not hide a large burst after which nothing succeeds.
-          or name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
-            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) >= 100
-            and sum by (cluster, namespace, job, name) (label_replace(idempotency_attempts_total{outcome="processed"} - idempotency_attempts_total{outcome="processed"} offset 1m or idempotency_attempts_total{outcome="processed"}, "name", "$1", "subscriber", "(.*)")) == 0
         )
+        # Many events are parked and nothing succeeds. If all have one ordering key, only the first has failed.
+        or name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
+          - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 1
+          and name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) >= 100
+          and sum by (cluster, namespace, job, name) (label_replace(idempotency_attempts_total{outcome="processed"} - idempotency_attempts_total{outcome="processed"} offset 1m or idempotency_attempts_total{outcome="processed"}, "name", "$1", "subscriber", "(.*)")) == 0
         # The alert lasts until the events are gone.
         or name:idempotency_parked_events:failed and on (cluster, namespace, job, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}
       )
@@ -79,7 +80,7 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them"
       description: |-
-        Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. The alert needs three newly parked events, of which two have failed themselves. Errors that are marked as `Unavailable` do not count.
+        Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. Errors that are marked as `Unavailable` do not count.
 
         Affected: These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.
 

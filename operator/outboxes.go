@@ -31,7 +31,7 @@ func (o outbox) IsStuck() bool { return o.Messages > 0 && time.Since(o.Oldest) >
 
 // Count marks a number of messages that is an estimate.
 func (o outbox) Count() string {
-	if o.Messages > 10_000 {
+	if o.Messages > outboxes.MaxCounted {
 		return "~" + plural(o.Messages, "message")
 	}
 	return plural(o.Messages, "message")

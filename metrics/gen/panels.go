@@ -119,7 +119,8 @@ var panels = []panel{
 		alert: "IdempotencyParkedMany", when: parksMost, period: "1m", severity: "critical",
 		summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them",
 		happened: "Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. " +
-			"The alert needs three newly parked events, of which two have failed themselves. Errors that are marked as `Unavailable` do not count.",
+			"In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. " +
+			"Errors that are marked as `Unavailable` do not count.",
 		affected: "These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.",
 		steps: []string{
 			"Open the operator page, which groups parked events by their error.",

@@ -32,12 +32,14 @@ var records = []record{
   or COUNTER`)+`)`, "COUNTER", `idempotency_attempts_total{outcome=~"processed|parked"}`)},
 }
 
+// newlyFailed leaves out a recent outage. After one, the next event of each ordering key waits for a retry, although it has not failed.
+const newlyFailed = failedEvents + ` - ` + oldFailedEvents + `
+    - max by (` + handlerLabels + `) (max_over_time(idempotency_parked_events{waits_for="service"}[5m]))`
+
 // parksMost is the condition of the alert IdempotencyParkedMany on the number of failed events. Prometheus accepts the comments.
-var parksMost = `- ` + oldFailedEvents + ` >= 2
+var parksMost = `- ` + oldFailedEvents + ` >= 1
 and (
-  # After an outage, the next event of each ordering key waits for a retry, although it has not failed.
-  ` + failedEvents + ` - ` + oldFailedEvents + `
-    - max by (` + handlerLabels + `) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 2
+  ` + newlyFailed + ` >= 2
   and ` + newlyParked("900") + ` >= 3
   and (
     # Most events of the last 4 minutes are parked.
@@ -50,10 +52,11 @@ and (
         ` + recentAttempts + `{outcome="processed"} and ignoring (outcome) ` + recentAttempts + `{outcome="parked"} > 0
         unless ignoring (outcome) ` + failedEvents + `
       )
-    # Earlier successes do not hide a large burst after which nothing succeeds.
-    or ` + newlyParked("240") + ` >= 100
-      and sum by (` + handlerLabels + `) (` + withName(processed+` - `+processed+` offset 1m or `+processed) + `) == 0
   )
+  # Many events are parked and nothing succeeds. If all have one ordering key, only the first has failed.
+  or ` + newlyFailed + ` >= 1
+    and ` + newlyParked("240") + ` >= 100
+    and sum by (` + handlerLabels + `) (` + withName(processed+` - `+processed+` offset 1m or `+processed) + `) == 0
   # The alert lasts until the events are gone.
   or ` + failedEvents + ` and ` + isFiring + `
 )`

@@ -68,6 +68,8 @@ func TestParkedMany(t *testing.T) {
 		"SteadyTrafficOnManyInstances": {after: steady, healthy: 10, instances: 5},
 		"MostEventsFail":               {after: func(s int) counts { return counts{retry: 8 * s, processed: 2 * s} }, healthy: 10},
 		"OneEventAMinute":              {after: func(s int) counts { return counts{retry: (s + 59) / 60} }, instances: 3},
+		"OneOrderingKey":               {after: func(s int) counts { return counts{retry: 1, key: 10 * s} }, healthy: 10, old: 50},
+		"BurstWithOneOrderingKey":      {after: always(counts{retry: 1, key: 1999}), isNew: true},
 		"TwoOrderingKeys":              {after: func(s int) counts { return counts{retry: 2, key: 10 * s} }, healthy: 10},
 		"BurstWithFewOrderingKeys":     {after: always(counts{retry: 3, key: 1997}), healthy: 1000},
 		"RestartRepairsNothing":        {after: burst, downFrom: 360, downTo: 800},
@@ -76,7 +78,7 @@ func TestParkedMany(t *testing.T) {
 	isQuiet := map[string]incident{
 		"HealthyDay":                 {after: func(s int) counts { return counts{retry: s % 7, key: s % 11, processed: 10 * s} }, healthy: 10},
 		"OneEventIsRetriedOften":     {after: always(counts{retry: 1}), instances: 5, isNew: true},
-		"OneEventBlocksAll":          {after: func(s int) counts { return counts{retry: 1, key: 10 * s} }, healthy: 10, old: 50},
+		"OneEventBlocksABusyKey":     {after: func(s int) counts { return counts{retry: 1, key: 8 * s, processed: 2 * s} }, healthy: 10, old: 50},
 		"OutageAndSlowRecovery":      {after: outage, healthy: 10, old: 50},
 		"OldEventsBesideTraffic":     {after: func(s int) counts { return counts{processed: s / 60} }, old: 500, isDeploy: true},
 		"OldEventsAtTheFirstScrape":  {after: always(counts{}), old: 500, isNew: true},

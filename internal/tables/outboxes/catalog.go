@@ -109,14 +109,14 @@ func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
 
 // isMissing reports whether a table was dropped after it was found, or lacks the columns of an outbox.
 func isMissing(err error) bool {
-	const undefinedTable, undefinedSchema, noColumn = "42P01", "3F000", 1054
+	const undefinedSchema, noColumn = "3F000", 1054
 	number, _ := drivers.MySQLCode(err)
 	state := drivers.PostgreSQLState(err)
-	return state == undefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn
+	return state == sqlstate.UndefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn
 }
 
 func isDenied(err error) bool {
-	const insufficientPrivilege, tableDenied, columnDenied = "42501", 1142, 1143
+	const columnDenied = 1143
 	number, _ := drivers.MySQLCode(err)
-	return errors.Is(err, ErrClosed) || drivers.PostgreSQLState(err) == insufficientPrivilege || number == tableDenied || number == columnDenied
+	return errors.Is(err, ErrClosed) || drivers.PostgreSQLState(err) == sqlstate.InsufficientPrivilege || number == sqlstate.Denied || number == columnDenied
 }

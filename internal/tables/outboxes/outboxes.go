@@ -17,8 +17,8 @@ import (
 // ErrClosed says that the role lacks a privilege on an outbox. That is not an outage, because a store needs none.
 var ErrClosed = errors.New("the role lacks a privilege")
 
-// maxCounted bounds the rows that a scrape reads in each outbox. A million messages fill more than a gigabyte.
-const maxCounted = 10000
+// MaxCounted bounds the rows that a scrape reads in each outbox. A million messages fill more than a gigabyte.
+const MaxCounted = 10000
 
 // Tables are the outboxes of a store's database. They are safe for concurrent use.
 type Tables struct {
@@ -74,22 +74,22 @@ func (t *Tables) count(ctx context.Context, o outbox) (idempotency.OutboxStats, 
 	if err != nil || last == 0 {
 		return stats, err
 	}
-	err = t.read(ctx, o, t.firstMessages, []any{maxCounted}, func(row *sql.Rows) error {
+	err = t.read(ctx, o, t.firstMessages, []any{MaxCounted}, func(row *sql.Rows) error {
 		var storedAt time.Time
 		err := row.Scan(&number, tables.Timestamp{To: &storedAt})
 		if stats.Messages++; stats.Messages == 1 || storedAt.Before(stats.Oldest) {
 			stats.Oldest = storedAt
 		}
-		if stats.Messages == maxCounted/2 {
+		if stats.Messages == MaxCounted/2 {
 			middle = number
 		}
 		return err
 	})
-	if err != nil || stats.Messages < maxCounted {
+	if err != nil || stats.Messages < MaxCounted {
 		return stats, err
 	}
 	// Rollbacks and published ordering keys leave gaps. The first half is a bad sample, because it has the messages that were refused long ago.
-	density := maxCounted / 2 / float64(number-middle)
+	density := MaxCounted / 2 / float64(number-middle)
 	stats.Messages += int64(math.Round(density * float64(max(last-number, 0))))
 	return stats, nil
 }
