@@ -92,7 +92,8 @@ func reach[T search.Match](r search.Result[T], what string) string {
 	case r.Since.IsZero():
 		return "only some " + what
 	}
-	return "the " + what + " back to " + exactTime(r.Since) + " (" + ago(r.Since) + ")"
+	// The text has no fraction of a second, so it must round up to be true.
+	return "the " + what + " back to " + exactTime(r.Since.Add(time.Second)) + " (" + ago(r.Since) + ")"
 }
 
 // readUnfinished finds the other subscribers of the event's topic. Without them, an event that hangs in one handler would look done.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -22,12 +22,9 @@ const (
 	kafkaRecordKey
 )
 
-// maxContexts ends the search in a context that refers to itself.
-const maxContexts = 100
-
 // kafkaRecordOf returns nil if the message is not from Kafka.
 func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
-	keyType := kafkaKeyType(ctx)
+	keyType := inbound.KafkaKeyType(ctx)
 	if keyType == nil {
 		return nil
 	}
@@ -40,33 +37,6 @@ func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 		return nil
 	}
 	return &parked.KafkaRecord{Partition: partition, Offset: offset, Timestamp: timestamp.UnixMilli(), Key: key}
-}
-
-// kafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
-func kafkaKeyType(ctx context.Context) reflect.Type {
-	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); isKafkaKey(keyType) {
-		return keyType
-	}
-	current := reflect.ValueOf(ctx)
-	for range maxContexts {
-		if current = reflect.Indirect(current); current.Kind() != reflect.Struct || current.NumField() == 0 {
-			break
-		}
-		if current.Type().String() == "context.valueCtx" {
-			if key := current.FieldByName("key"); key.Kind() == reflect.Interface && isKafkaKey(key.Elem().Type()) {
-				return key.Elem().Type()
-			}
-		}
-		// The first field of a context leads to its parent.
-		if current = current.Field(0); current.Kind() == reflect.Interface {
-			current = current.Elem()
-		}
-	}
-	return nil
-}
-
-func isKafkaKey(keyType reflect.Type) bool {
-	return belongsTo(keyType, "watermill-kafka") && keyType.Kind() == reflect.Int
 }
 
 func belongsTo(keyType reflect.Type, adapter string) bool {
@@ -90,7 +60,7 @@ type retryContext struct {
 
 // Value implements context.Context.
 func (c retryContext) Value(key any) any {
-	if c.record != nil && isKafkaKey(reflect.TypeOf(key)) {
+	if c.record != nil && inbound.IsKafkaKey(reflect.TypeOf(key)) {
 		switch reflect.ValueOf(key).Int() {
 		case kafkaPartition:
 			return c.record.Partition

@@ -50,7 +50,7 @@ func HasSuccessor(ctx context.Context) bool {
 
 // KafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
 func KafkaKeyType(ctx context.Context) reflect.Type {
-	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); isKafkaKey(keyType) {
+	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); IsKafkaKey(keyType) {
 		return keyType
 	}
 	current := reflect.ValueOf(ctx)
@@ -59,7 +59,7 @@ func KafkaKeyType(ctx context.Context) reflect.Type {
 			break
 		}
 		if current.Type().String() == "context.valueCtx" {
-			if key := current.FieldByName("key"); key.Kind() == reflect.Interface && isKafkaKey(key.Elem().Type()) {
+			if key := current.FieldByName("key"); key.Kind() == reflect.Interface && IsKafkaKey(key.Elem().Type()) {
 				return key.Elem().Type()
 			}
 		}
@@ -71,6 +71,7 @@ func KafkaKeyType(ctx context.Context) reflect.Type {
 	return nil
 }
 
-func isKafkaKey(keyType reflect.Type) bool {
+// IsKafkaKey reports whether this is the type of watermill-kafka's context keys.
+func IsKafkaKey(keyType reflect.Type) bool {
 	return keyType != nil && keyType.Kind() == reflect.Int && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-kafka/")
 }
