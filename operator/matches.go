@@ -25,12 +25,12 @@ type matches struct {
 	Calls  search.Result[search.Call]
 }
 
-// readMatches searches both tables at once, so that they share the time limit.
-func (f *found) readMatches(ctx context.Context) {
+// readMatches searches both tables at once, in the time that the rest of the lookup has left.
+func (f *found) readMatches(ctx context.Context, began time.Time) {
 	if _, canSearch := stores.Find[stores.Source](f.store); !canSearch || f.Text == "" {
 		return
 	}
-	limit := partTimeout
+	limit := max(partTimeout-time.Since(began), partTimeout/2).Round(100 * time.Millisecond)
 	if f.hasExact() {
 		limit = glanceTimeout
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -50,6 +51,7 @@ type found struct {
 // search finds events by their ID and calls by "name/key", or by a part of the ID. Of those that need a person, it also finds
 // parts of the subscriber and the error.
 func (by finder) search(ctx context.Context, text string) *found {
+	began := time.Now()
 	open := readOpen(ctx, by.store, by.page)
 	f := &found{finder: by, Text: text, Open: open, ifEmpty: notFound}
 	f.readExact(ctx)
@@ -78,7 +80,7 @@ func (by finder) search(ctx context.Context, text string) *found {
 	// A stuck outbox may hold the messages of any event.
 	open.Outboxes = open.StuckOutboxes()
 	f.readUnfinished(ctx)
-	f.readMatches(ctx)
+	f.readMatches(ctx, began)
 	if f.hasExact() {
 		open.Dropped = nil
 	} else if len(open.Dropped) > 0 {
