@@ -67,7 +67,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //   - Events that failed and are not parked. An event leaves this list when it is processed, or when its error expires with the
 //     retention. The store keeps 1,000 errors for each subscriber ID, and the page says how many older ones were dropped.
 //   - Events whose handler returned messages that have been unpublished for 20 minutes.
-//   - Outboxes whose oldest message has waited for 5 minutes. You can discard a message that blocks one. The other outboxes are listed too.
+//   - Outboxes whose oldest message has waited for 5 minutes. You can discard a message that blocks one. Healthy outboxes are only listed.
 //
 // Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
 // only in the memory of a consumer.

@@ -79,7 +79,7 @@ func (f *found) readChanges(ctx context.Context, id string) {
 	})
 }
 
-// whoDidWhat returns a sentence such as "ann discarded the event for shipping at 2026-01-02 03:04:05 UTC."
+// whoDidWhat returns a sentence such as "ann discarded the event for shipping at 2026-01-02 03:04:05 UTC".
 func whoDidWhat(c audit.Change) string {
 	// A later release may have further actions.
 	text := cmp.Or(visible(c.User), "Somebody") + " " + cmp.Or(actions[c.Action].did, "ran "+visible(c.Action))

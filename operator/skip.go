@@ -47,7 +47,7 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 		return err
 	}
 	c.Skip = &skip{maxWait: skipWaitOfPage}
-	// This is only a caution, because the first event of a new handler can crash it too.
+	// This is only a caution, because even the first event of a new handler can crash it.
 	subscribers, err := s.Stats(ctx)
 	if err == nil && !slices.ContainsFunc(subscribers, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == c.Of }) {
 		c.Skip.Caution = "This subscriber ID has processed no event so far. Check its spelling, including the prefix."

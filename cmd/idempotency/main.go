@@ -21,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
+//nolint:gosec // The passwords are examples.
 const usage = `
   Set up:
   migrate                         create the tables or bring them up to date

@@ -115,7 +115,7 @@ func (s *service) send(id, payload string) {
 func (s *service) awaitSeen(handler string, want ...string) {
 	s.t.Helper()
 	await.Value(s.t, 0, func() int { return len(s.parked(handler)) })
-	rows, err := s.Pool.QueryContext(s.t.Context(), "select payload from seen where handler = '"+handler+"' order by n") //nolint:gosec // The test names the handler.
+	rows, err := s.Pool.QueryContext(s.t.Context(), "select payload from seen where handler = '"+handler+"' order by n")
 	require.NoError(s.t, err)
 	defer func() { require.NoError(s.t, rows.Close()) }()
 	var seen []string

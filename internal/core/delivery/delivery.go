@@ -247,16 +247,16 @@ func (d *delivery) identify() (err error) {
 	if d.claim.SubscriberID, err = d.from.SubscriberID(d.handler); err != nil {
 		return err
 	}
-	if known := d.parker.Identity(); known != nil {
+	known := d.parker.Identity()
+	if known != nil {
 		d.claim.EventID, d.plainID, d.claim.Fingerprint = known.EventID, known.EventID, known.Fingerprint
-		d.Tracer.Identified(d.Info(), d.msg, d.plainID)
-		return nil
-	}
-	if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
+	} else if d.claim.EventID, d.plainID, err = d.Events.ID(d.msg); err != nil {
 		return err
 	}
 	d.Tracer.Identified(d.Info(), d.msg, d.plainID)
-	d.claim.Fingerprint, err = d.Events.Fingerprint(d.msg)
+	if known == nil {
+		d.claim.Fingerprint, err = d.Events.Fingerprint(d.msg)
+	}
 	return err
 }
 

@@ -54,7 +54,7 @@ func (p *Table) finishIn(ctx context.Context, q queue, f *finishing) error {
 		defer func() { <-q.leader }()
 	}
 	all := []*finishing{f}
-	err := p.withLock(ctx, f.Name, repeatable, func(t nameTx) error {
+	err := p.withLock(ctx, f.Name, func(t nameTx) error {
 		all = q.addWaiting(all)
 		for _, f := range all {
 			f.next = nil

@@ -55,7 +55,7 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 	if events, err = readAll(ctx, p, scan, query, args...); len(events) > 0 {
 		// The last argument is the limit. A search for more events than are due would read on while others wait for the lock.
 		args = append(slices.Clone(args[:len(args)-1]), len(events))
-		err = p.withLock(ctx, name, repeatable, func(t nameTx) (err error) {
+		err = p.withLock(ctx, name, func(t nameTx) (err error) {
 			if events, err = queryAll(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
 				return err
 			}

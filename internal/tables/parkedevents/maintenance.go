@@ -125,7 +125,7 @@ func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string,
 
 // Serve implements [parked.Table].
 func (p *Table) Serve(ctx context.Context, name string) error {
-	err := p.withLock(ctx, name, repeatable, func(t nameTx) error { return t.exec(ctx, p.noteServed, name) })
+	err := p.withLock(ctx, name, func(t nameTx) error { return t.exec(ctx, p.noteServed, name) })
 	if err == nil {
 		err = errors.Join(p.releaseProcessed(ctx, name), p.checkTotals(ctx, name))
 	}
@@ -151,7 +151,7 @@ func (p *Table) checkTotals(ctx context.Context, name string) error {
 	}
 	p.tables.Log(ctx).WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries",
 		"name", name, "subscriber", name)
-	return p.withLock(ctx, name, repeatable, func(t nameTx) error { return t.recount(ctx) })
+	return p.withLock(ctx, name, func(t nameTx) error { return t.recount(ctx) })
 }
 
 func (t nameTx) recount(ctx context.Context) error {

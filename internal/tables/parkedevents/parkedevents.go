@@ -103,7 +103,7 @@ func (p *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 
 // tooLarge marks the name as full, because the held message shows nowhere else on the page.
 func (p *Table) tooLarge(ctx context.Context, a arrival, limit string) error {
-	err := p.withLock(ctx, a.Name, repeatable, func(t nameTx) error { return t.exec(ctx, p.noteFull, a.Name) })
+	err := p.withLock(ctx, a.Name, func(t nameTx) error { return t.exec(ctx, p.noteFull, a.Name) })
 	return errors.Join(fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, a.size.bytes, limit), tables.Describe("park an event", err))
 }
 
@@ -222,7 +222,7 @@ func (u usage) check(of string, limit usage) error {
 func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failure) error {
 	f = storable(f)
 	group := groupOf(f)
-	return tables.Describe("reschedule a parked event", p.withLock(ctx, e.Name, repeatable, func(t nameTx) error {
+	return tables.Describe("reschedule a parked event", p.withLock(ctx, e.Name, func(t nameTx) error {
 		r, err := t.findRow(ctx, p.readRow, e.ID)
 		if !r.is(e) {
 			return err

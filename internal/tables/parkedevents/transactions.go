@@ -70,9 +70,9 @@ func scanRow(rows *sql.Rows, r *row) error {
 		&r.claim.SubscriberID, &r.claim.EventID, encodedText{&r.claim.Topic}, tables.Bytes{To: &r.claim.Fingerprint})
 }
 
-// withLock runs do in a new transaction that has locked the name.
-func (p *Table) withLock(ctx context.Context, name string, d durability, do func(t nameTx) error) error {
-	return p.transact(ctx, p.tables.Writers, d, func(conn tables.Conn) error {
+// withLock runs do in a new transaction that has locked the name. Its work must be [repeatable].
+func (p *Table) withLock(ctx context.Context, name string, do func(t nameTx) error) error {
+	return p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) error {
 		t, err := p.lockName(ctx, conn, name)
 		if err != nil {
 			return err
