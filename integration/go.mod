@@ -6,6 +6,7 @@ replace (
 	github.com/watermill-idempotency/idempotency => ../
 	github.com/watermill-idempotency/idempotency/amqpmessage => ../amqpmessage
 	github.com/watermill-idempotency/idempotency/kafkamessage => ../kafkamessage
+	github.com/watermill-idempotency/idempotency/metrics => ../metrics
 )
 
 require (
@@ -27,6 +28,7 @@ require (
 	github.com/mattn/go-sqlite3 v1.14.54
 	github.com/nats-io/nats.go v1.37.0
 	github.com/ncruces/go-sqlite3 v0.38.0
+	github.com/prometheus/client_golang v1.23.0
 	github.com/rabbitmq/amqp091-go v1.16.0
 	github.com/redis/go-redis/v9 v9.12.1
 	github.com/stretchr/testify v1.12.1
@@ -35,9 +37,10 @@ require (
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
 	github.com/uptrace/bun/dialect/sqlitedialect v1.3.0
 	github.com/uptrace/bun/driver/pgdriver v1.3.0
-	github.com/watermill-idempotency/idempotency v0.0.0-00010101000000-000000000000
+	github.com/watermill-idempotency/idempotency v0.0.0-20261226231106-992c9fb40b37
 	github.com/watermill-idempotency/idempotency/amqpmessage v0.0.0-00010101000000-000000000000
 	github.com/watermill-idempotency/idempotency/kafkamessage v0.0.0-00010101000000-000000000000
+	github.com/watermill-idempotency/idempotency/metrics v0.0.0-00010101000000-000000000000
 	go.uber.org/goleak v1.3.0
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.50.0
@@ -53,6 +56,7 @@ require (
 require (
 	filippo.io/edwards25519 v1.2.0 // indirect
 	github.com/Rican7/retry v0.3.1 // indirect
+	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cenkalti/backoff/v3 v3.2.2 // indirect
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
@@ -81,6 +85,7 @@ require (
 	github.com/klauspost/compress v1.19.2 // indirect
 	github.com/lithammer/shortuuid/v3 v3.0.7 // indirect
 	github.com/mattn/go-isatty v0.0.24 // indirect
+	github.com/munnerz/goautoneg v0.0.0-20191010083416-a7dc8b61c822 // indirect
 	github.com/nats-io/nkeys v0.4.7 // indirect
 	github.com/nats-io/nuid v1.0.1 // indirect
 	github.com/ncruces/go-sqlite3-wasm/v6 v6.7.35401 // indirect
@@ -89,6 +94,9 @@ require (
 	github.com/oklog/ulid v1.3.1 // indirect
 	github.com/pierrec/lz4/v4 v4.1.30 // indirect
 	github.com/pkg/errors v0.9.1 // indirect
+	github.com/prometheus/client_model v0.6.2 // indirect
+	github.com/prometheus/common v0.65.0 // indirect
+	github.com/prometheus/procfs v0.17.0 // indirect
 	github.com/puzpuzpuz/xsync/v3 v3.5.1 // indirect
 	github.com/rcrowley/go-metrics v0.0.0-20250401214520-65e299d6c5c9 // indirect
 	github.com/remyoudompheng/bigfft v0.0.0-20230129092748-24d4a6f8daec // indirect

@@ -4,7 +4,7 @@
 #	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis] [PROGRAM...]
 #
 # It installs only what the named servers need, and leaves running servers alone; stop.sh stops them. Without a name it starts all of
-# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, postgres-tools or mysql-tools.
+# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, postgres-tools or mysql-tools.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -66,7 +66,7 @@ install_packages() {
 		mysql | rabbitmq) need patchelf patchelf ;;
 		kafka*) need default-jre-headless java; need maven mvn ;;
 		redis) need redis-server redis-server ;;
-		prometheus) need prometheus prometheus ;;
+		prometheus | jq) need "$name" "$name" ;;
 		browser) command -v google-chrome >/dev/null || need chromium chromium ;;
 		esac
 	done

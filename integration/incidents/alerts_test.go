@@ -1,0 +1,127 @@
+package incidents
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+)
+
+// scrape is a real answer of the service, which Prometheus gets in each simulated minute of a period.
+type scrape struct {
+	takenAt       time.Time
+	from, minutes int
+	values        map[string]float64
+}
+
+// sums has the expected sum of all series that contain each text.
+type sums map[string]float64
+
+var idle = sums{"parked_events": 0, "outbox_messages": 0, "oldest_waiting": 0}
+
+// pass waits for a scrape with the sums, because the metrics have a cache. Then it lets simulated minutes pass in that state.
+func (s *shop) pass(minutes int, want sums) {
+	s.t.Helper()
+	want = maps.Clone(want)
+	want["store_up"] = 1
+	values := make(map[string]float64)
+	await.Value(s.t, want, func() sums {
+		clear(values)
+		for line := range strings.SplitSeq(s.get("/metrics"), "\n") {
+			if space := strings.LastIndex(line, " "); strings.HasPrefix(line, "idempotency_") {
+				values[line[:space]] = must(strconv.ParseFloat(line[space+1:], 64))
+			}
+		}
+		got := make(sums)
+		for text := range want {
+			got[text] = 0
+			for series, value := range values {
+				if strings.Contains(series, text) {
+					got[text] += value
+				}
+			}
+		}
+		return got
+	})
+	s.scrapes = append(s.scrapes, scrape{time.Now(), s.minutes(), minutes, values})
+}
+
+func (s *shop) minutes() (sum int) {
+	for _, scrape := range s.scrapes {
+		sum += scrape.minutes
+	}
+	return sum
+}
+
+// requireAlerts checks which of the shipped alerts have fired in the last simulated minutes. These must be critical, to call somebody.
+func (s *shop) requireAlerts(minutes int, names ...string) {
+	s.t.Helper()
+	type object = map[string]any
+	var series, alerts []object
+	for name, values := range s.series() {
+		series = append(series, object{"series": name, "values": values})
+	}
+	for _, name := range names {
+		alerts = append(alerts, object{"labels": fmt.Sprintf(`{alertname=%q, severity="critical"}`, name), "value": 1})
+	}
+	test := object{"rule_files": []string{must(filepath.Abs("../../metrics/alerts.yml"))}, "tests": []object{{
+		"interval": "1m", "input_series": series, "promql_expr_test": []object{{
+			"expr":      fmt.Sprintf(`max by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[%ds]))`, minutes*60-1),
+			"eval_time": fmt.Sprint(s.minutes()-1, "m"), "exp_samples": alerts,
+		}},
+	}}}
+	file := filepath.Join(s.t.TempDir(), "test.json")
+	require.NoError(s.t, os.WriteFile(file, must(json.Marshal(test)), 0o600))
+	commandtest.Command{Program: "promtool"}.Succeeds(s.t, "", "test", "rules", file)
+}
+
+// series returns all scrapes in the notation of promtool.
+func (s *shop) series() map[string]string {
+	series := make(map[string]string)
+	for _, scrape := range s.scrapes {
+		for name := range scrape.values {
+			series[name] = ""
+		}
+	}
+	for name := range series {
+		for _, scrape := range s.scrapes {
+			value, exists := scrape.values[name]
+			if strings.Contains(name, "_timestamp_seconds") {
+				value = s.simulated(value)
+			}
+			if exists {
+				series[name] += fmt.Sprintf(" %fx%d", value, scrape.minutes-1)
+			} else {
+				series[name] += " stale" + strings.Repeat(" _", scrape.minutes-1)
+			}
+		}
+	}
+	return series
+}
+
+// simulated moves a real time to the second before the next scrape, so that no age depends on the speed of the machine.
+func (s *shop) simulated(timestamp float64) float64 {
+	for _, scrape := range s.scrapes {
+		if timestamp*1e6 <= float64(scrape.takenAt.UnixMicro()) {
+			return float64(scrape.from*60 - 1)
+		}
+	}
+	return timestamp
+}
+
+// requireCalm checks that the alerts end, and that the page and the command ask for nothing.
+func (s *shop) requireCalm() {
+	s.t.Helper()
+	s.pass(20, idle)
+	s.requireAlerts(20)
+	s.requireStatus("Nothing here needs you")
+}

@@ -1,0 +1,187 @@
+package incidents
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/metrics"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+const (
+	// The name begins those of the topics and of the consumer groups.
+	nameVariable     = "INCIDENTS_NAME"
+	releaseVariable  = "INCIDENTS_RELEASE"
+	providerVariable = "INCIDENTS_PROVIDER"
+
+	labels, history = "shipping.create-label", "shipping.write-history"
+	retention       = 30 * 24 * time.Hour
+	culprit         = "O-104/placed"
+	listening       = "listening at "
+)
+
+// release is a version of the service.
+type release string
+
+const (
+	good     release = "good"
+	tolerant release = "tolerant" // It accepts a number as a zip code.
+	broken   release = "broken"   // Both handlers fail on all events.
+	crashing release = "crashing" // The culprit kills the process.
+	hanging  release = "hanging"  // The culprit hangs.
+)
+
+type event struct {
+	ID         string          `json:"id"`
+	Zip        json.RawMessage `json:"zip"`
+	IsPaid     bool            `json:"is_paid"`
+	LabelBytes int             `json:"label_bytes"`
+}
+
+type service struct {
+	release release
+	name    string
+	db      *postgres.DB
+	box     *outbox.Outbox
+}
+
+// serve is the main function of the service.
+func serve(name string) {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	pool := must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=10"))
+	store := must(postgres.Open(ctx, pool))
+	view := must(postgres.New(ctx, must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=2"))))
+	m := metrics.New(view, retention)
+	registry := prometheus.NewRegistry()
+	// Prometheus would add this label.
+	prometheus.WrapRegistererWith(prometheus.Labels{"job": "shop"}, registry).MustRegister(m)
+
+	db := stdlib.OpenDBFromPool(pool)
+	check(outbox.Migrate(ctx, db))
+	s := service{release(os.Getenv(releaseVariable)), name, store.DB(), must(outbox.New(ctx, db))}
+	var toBroker nettest.Network
+	publisher := newPublisher(&toBroker)
+	go func() { _ = s.box.Forward(ctx, publisher, nil) }()
+
+	router := message.NewDefaultRouter(watermill.NewSlogLogger(nil))
+	must(idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."), idempotency.WithRetention(retention),
+		idempotency.WithObserver(m.Observe))).Install(router)
+	router.AddConsumerHandler("create-label", name+"-orders", s.subscriber(labels, 6), s.createLabel)
+	idempotency.AddOrderedBatchHandler(router, "write-history", name+"-orders", s.subscriber(history, 256), s.writeHistory)
+
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{DisableCompression: true}))
+	mux.Handle("/idempotency/", operator.Handler(view, func(*http.Request) (string, bool) { return "ada", true }))
+	mux.HandleFunc("/broker/down", func(http.ResponseWriter, *http.Request) { toBroker.Down() })
+	mux.HandleFunc("/broker/up", func(http.ResponseWriter, *http.Request) { toBroker.Up() })
+	log.Print(listening, httptest.NewServer(mux).URL)
+	check(router.Run(ctx))
+}
+
+func newPublisher(network *nettest.Network) message.Publisher {
+	config := kafka.DefaultSaramaSyncPublisherConfig()
+	config.Version, config.Producer.RequiredAcks = sarama.V2_1_0_0, sarama.WaitForAll
+	config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, network
+	return must(kafka.NewPublisher(kafka.PublisherConfig{
+		Brokers: strings.Split(os.Getenv(string(servers.Kafka)), ","), Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config,
+	}, nil))
+}
+
+func (s service) subscriber(id string, atOnce int) message.Subscriber {
+	return parking.Subscriber(id, must(brokers.Keyed["kafka"].Subscriber(brokers.Group{Name: s.name + id, AtOnce: atOnce})))
+}
+
+func (s service) createLabel(msg *message.Message) error {
+	var e event
+	if err := json.Unmarshal(msg.Payload, &e); err != nil {
+		return idempotency.Permanent(err)
+	}
+	if err := json.Unmarshal(e.Zip, new(string)); err != nil && s.release != tolerant {
+		return idempotency.Permanent(err)
+	}
+	if e.IsPaid {
+		if _, err := capture.Once(msg.Context(), e.ID, e.ID); err != nil {
+			return err
+		}
+	}
+	if err := s.insert(msg.Context(), "label", e.ID); err != nil {
+		return err
+	}
+	if e.ID == culprit && (s.release == crashing || s.release == hanging) {
+		if s.release == crashing {
+			go panic("the printer has no such format")
+		}
+		select {}
+	}
+	label := e.ID + strings.Repeat(" ", e.LabelBytes)
+	return s.box.Publish(s.name+"-labels", message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(label)))
+}
+
+func (s service) writeHistory(msgs []*message.Message) error {
+	ids := make([]string, len(msgs))
+	for i, msg := range msgs {
+		ids[i] = msg.Metadata.Get(idempotency.EventIDMetadata)
+	}
+	return s.insert(msgs[0].Context(), "history", ids...)
+}
+
+func (s service) insert(ctx context.Context, table string, ids ...string) error {
+	if s.release == broken {
+		table += "_v2"
+	}
+	_, err := s.db.Exec(ctx, "insert into "+table+" (event_id) select unnest($1::text[])", ids)
+	return err
+}
+
+// The provider has no idempotency keys, so it would show each repeated call.
+var capture = idempotency.Call[string, bool]{Name: "payment.capture", Do: func(ctx context.Context, _, id string) (bool, error) {
+	res, err := http.DefaultClient.Do(must(http.NewRequestWithContext(ctx, http.MethodPost, os.Getenv(providerVariable)+"/"+id, http.NoBody)))
+	if err != nil {
+		return false, idempotency.Unavailable(err)
+	}
+	defer func() { _ = res.Body.Close() }()
+	switch res.StatusCode {
+	case http.StatusOK:
+		return true, nil
+	case http.StatusTooManyRequests:
+		return false, idempotency.Unavailable(idempotency.ErrNotExecuted)
+	}
+	return false, fmt.Errorf("%w: %s", idempotency.ErrNotExecuted, res.Status)
+}}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
