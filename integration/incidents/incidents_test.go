@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -37,6 +38,7 @@ func TestIncidents(t *testing.T) {
 		t.Parallel()
 		eventHangs(s)
 	})
+	var running sync.WaitGroup
 	for name, incident := range map[string]func(*shop){
 		"BrokerIsDown":                brokerIsDown,
 		"MessageIsTooLarge":           messageIsTooLarge,
@@ -47,11 +49,10 @@ func TestIncidents(t *testing.T) {
 		"EventKillsTheProcess":        eventKillsTheProcess,
 		"HealthyDay":                  healthyDay,
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			incident(newShop(t, command, good))
-		})
+		// The incidents mostly wait, so they run at once, whatever -parallel says.
+		running.Go(func() { t.Run(name, func(t *testing.T) { incident(newShop(t, command, good)) }) })
 	}
+	running.Wait()
 }
 
 func brokerIsDown(s *shop) {

@@ -24,7 +24,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -102,7 +101,7 @@ func (s *shop) charge(w http.ResponseWriter, r *http.Request) {
 	status := int(s.providerStatus.Load())
 	if status == http.StatusOK {
 		_, err := s.pool.Exec(r.Context(), "insert into payment (event_id) values ($1)", r.URL.Path[1:])
-		assert.NoError(s.t, err)
+		check(err)
 	}
 	w.WriteHeader(status)
 }
@@ -128,8 +127,8 @@ func (s *shop) follow(process *exec.Cmd) (*logtest.Log, <-chan struct{}) {
 	s.t.Cleanup(func() {
 		_ = process.Process.Kill()
 		<-ended
-		assert.Empty(s.t, log.With("DATA RACE"))
 		s.t.Log(strings.Join(log.All(), "\n"))
+		require.Empty(s.t, log.With("DATA RACE"))
 	})
 	return log, ended
 }
@@ -242,8 +241,8 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 	s.t.Helper()
 	page, out := s.get("/idempotency/"+query), s.run(args...)
 	for _, pattern := range patterns {
-		assert.Regexp(s.t, pattern, out)
-		assert.Regexp(s.t, pattern, page)
+		require.Regexp(s.t, pattern, out)
+		require.Regexp(s.t, pattern, page)
 	}
 	return out
 }
