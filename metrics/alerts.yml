@@ -82,7 +82,7 @@ groups:
       description: |-
         Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. Errors that are marked as `Unavailable` do not count.
 
-        Affected: These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.
+        Affected: These events have had no effect, and more may wait at the broker. None of them is lost. The alert lasts until they are processed or discarded.
 
         1. Open the operator page, which groups parked events by their error.
         2. If a deploy caused the error, roll it back or deploy a fix. The service retries parked events when it starts. For those that wait for a person, run `idempotency retry-all SUBSCRIBER`.

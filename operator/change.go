@@ -85,7 +85,7 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 	case c.Failure != nil && c.Failure.IsOverflow():
 		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
 	case parking.IsDiscarded(c.Record):
-		c.Consequence = "The event was discarded or skipped, so it has had no effect in this handler. The next delivery runs the handler."
+		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. The next delivery runs the handler, after the events that have come since."
 	case c.Call == nil:
 	case c.Call.IsUnderWay:
 		return nil, fmt.Errorf("%w: a consumer may be making this call at the moment; try again in a minute", errRefused)

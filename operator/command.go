@@ -39,6 +39,7 @@ const help = legend + `  Look:
   event TEXT                      events and calls whose ID contains the text, and errors that do
   parked ID                       the message of a parked event with this ID or number, and what waits behind it
   group SUBSCRIBER GROUP          the events of a group that status names; with --json, all with their messages
+  export SUBSCRIBER               all parked events with their messages, as JSON
   outbox OUTBOX [NUMBER]          the first message of an outbox, or the one with this number
   version                         the version of this program
 
@@ -104,6 +105,7 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
 // to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
+// The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
 //
 // The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
 // 10,000 entries of each other list.
@@ -139,7 +141,9 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.version()
 	case name == "outbox" && (len(words) == 2 || len(words) == 3):
 		return c.show(c.finder().outbox(ctx, words[1], cmp.Or(words[2:]...)))
-	case name == "group" && len(words) == 3 && c.asJSON:
+	case name == "export" && len(words) == 2:
+		return c.export(ctx, words[1], "")
+	case name == "group" && len(words) == 3 && c.asJSON && words[2] != "":
 		return c.export(ctx, words[1], words[2])
 	case name == "group" && len(words) == 3:
 		return c.show(c.finder().group(ctx, words[1], words[2]))

@@ -14,8 +14,8 @@ import (
 // exportTimeout bounds each query of an export, which has no limit as a whole.
 const exportTimeout = time.Minute
 
-// export prints all events of a group with their whole messages, and holds only one message in memory. After an error, it leaves the
-// list open, so that no program takes it for complete.
+// export prints all events of a group with their whole messages, and holds only one message in memory. Without a group, it prints all
+// parked events of the subscriber. After an error, it leaves the list open, so that no program takes it for complete.
 func (c *command) export(ctx context.Context, subscriber, group string) error {
 	separator := "["
 	add := func(e entry) error {
@@ -53,7 +53,7 @@ func (c *command) exportFailed(ctx context.Context, subscriber, group string, ad
 
 func (c *command) exportParked(ctx context.Context, subscriber, group string, add func(entry) error) error {
 	// An empty field of a query matches all events.
-	if subscriber == "" || group == "" {
+	if subscriber == "" {
 		return nil
 	}
 	return onParking(c.store, func(table *parking.Table) error {

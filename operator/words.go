@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	notFound = "Nothing matches this text, but the event may have been processed. A processed event is found only within the retention, " +
-		"and surely only by its whole event ID, such as order-placed/O-104. The event ID of a CloudEvent is its source, a space and its id. " +
-		"A call is surely found by its name and operation key, such as payment.capture/O-104."
+	notFound = "Nothing matches this text, but the event may have been processed. Its claim may have expired, or its ID may not contain the text. " +
+		"Try the whole event ID, such as order-placed/O-104. For a CloudEvent, that is its source, a space and its id. " +
+		"For a call, try its name and operation key, such as payment.capture/O-104."
 
 	maybeDropped = " The event may also have failed and been dropped from a full list."
 
@@ -31,7 +31,7 @@ const (
 
 	elsewhere = " are not listed here, because they are not in the database. Your alerts and the log name them."
 
-	heldEvents = "An event is held in memory while it waits for the database, a lock or a corrected setting. "
+	heldEvents = "An event is held in memory while it waits for the database, a lock, a hanging handler or a corrected setting. "
 
 	noCorrections = "Use the command idempotency correct. To allow it here, a service wraps the page in operator.WithCorrections, and does not hide payloads."
 

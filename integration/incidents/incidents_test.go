@@ -3,6 +3,7 @@ package incidents
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -105,7 +106,7 @@ func badDeploy(s *shop) {
 }
 
 func malformedEventsAreTolerated(s *shop) {
-	malformed, _ := noticeMalformed(s)
+	malformed, _ := noticeMalformed(s, 13)
 
 	s.restart(syscall.SIGTERM, tolerant)
 	s.runBlock("correct.md", "retry-all")
@@ -114,17 +115,17 @@ func malformedEventsAreTolerated(s *shop) {
 }
 
 func malformedEventsAreCorrected(s *shop) {
-	malformed, group := noticeMalformed(s)
+	malformed, _ := noticeMalformed(s, 13)
 
-	dir := s.runBlock("correct.md", "jq", "GROUP="+group)
+	dir := s.runBlock("correct.md", "jq")
 
 	requireRepaired(s, malformed, nil)
-	requireCopy(s, filepath.Join(dir, "originals.json"), malformed)
+	requireCopy(s, filepath.Join(dir, "originals.json"), slices.Concat(malformed, behindMalformed()))
 	s.requireEvent(malformed[0].ID, "corrected .* for "+labels)
 }
 
 func malformedEventsAreDiscarded(s *shop) {
-	malformed, group := noticeMalformed(s)
+	malformed, group := noticeMalformed(s, 50)
 
 	token := find(s.t, `token +(\S+)`, s.run("group", labels, group))
 	dir := s.runBlock("operate.md", "discard-group", "GROUP="+group, "TOKEN="+token)
@@ -135,19 +136,27 @@ func malformedEventsAreDiscarded(s *shop) {
 	s.requireEvent(id, "discarded .* for "+labels+".*"+s.positions[id]+`\)`)
 }
 
-// noticeMalformed sends 50 events that only the batch handler can process, and 30 valid ones that wait behind them.
-func noticeMalformed(s *shop) (malformed []event, group string) {
-	for order := 1; order <= 50; order++ {
-		e := newEvent(order, "moved")
-		e.Zip, e.IsPaid = []byte("10115"), order%5 == 0
+// behindMalformed returns valid events of the first three orders.
+func behindMalformed() (valid []event) {
+	for i := range 30 {
+		valid = append(valid, newEvent(1+i%3, fmt.Sprint("changed", i)))
+	}
+	return valid
+}
+
+// noticeMalformed sends 50 events that only the batch handler can process. The last of the orders gets all that are left.
+func noticeMalformed(s *shop, orders int) (malformed []event, group string) {
+	for i := 1; i <= 50; i++ {
+		e := newEvent(min(i, orders), fmt.Sprint("moved", i))
+		e.Zip, e.IsPaid = []byte("10115"), i%5 == 0
 		malformed = append(malformed, e)
 	}
-	s.send(slices.Concat(malformed, traffic("changed", 30))...)
+	s.send(slices.Concat(malformed, behindMalformed())...)
 	s.awaitRows("history", s.sent)
 
-	s.pass(5, sums{`waits_for="person"`: 50, `waits_for="key"`: 30})
+	s.pass(5, sums{`waits_for="person"`: float64(orders), `waits_for="key"`: float64(80 - orders)})
 	s.requireAlerts(1, "IdempotencyParkedStuck", "IdempotencyParkedMany")
-	return malformed, find(s.t, `50 events +\S+ +(\S+)`, s.requireStatus("need you", "50 events", "cannot unmarshal number"))
+	return malformed, find(s.t, `\d events +\S+ +(\S+)`, s.requireStatus("need you", fmt.Sprint(orders, " events"), "cannot unmarshal number"))
 }
 
 // requireRepaired also sends the originals again, which must be duplicates.

@@ -121,7 +121,7 @@ var panels = []panel{
 		happened: "Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. " +
 			"In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. " +
 			"Errors that are marked as `Unavailable` do not count.",
-		affected: "These events have had no effect, although the broker shows no lag. None of them is lost. The alert lasts until they are processed or discarded.",
+		affected: "These events have had no effect, and more may wait at the broker. None of them is lost. The alert lasts until they are processed or discarded.",
 		steps: []string{
 			"Open the operator page, which groups parked events by their error.",
 			"If a deploy caused the error, roll it back or deploy a fix. The service retries parked events when it starts. For those that wait for a person, run `idempotency retry-all SUBSCRIBER`.",

@@ -35,6 +35,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"FailuresAreBounded":                testFailuresOfShards,
 		"OperatorsFindEvents":               testOperatorsOfShards,
 		"SearchReachesAllShards":            testSearchOfShards,
+		"SkipIsRecorded":                    testSkipOnShards,
 		"MistakesAreReported":               testShardKeyMistakes,
 	} {
 		t.Run(name, func(t *testing.T) { scenario(t, OpenShop(t, open(t), "bigint")) })

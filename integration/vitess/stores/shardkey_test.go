@@ -114,6 +114,13 @@ func TestVitessShardsNeedTheirVSchema(t *testing.T) {
 	}
 }
 
+func TestVitessShardsWorkWithAnOlderVSchema(t *testing.T) {
+	s := shardtest.OpenShop(t, twoShards(t, "", "idempotency_change", "other"), "bigint")
+
+	require.NoError(t, sqlstore.Migrate(t.Context(), s.Pool, sqlstore.MySQL(), shardtest.ByCustomer, sqlstore.RequireLatest()))
+	require.Contains(t, s.SkipAndPurge(t), "only in this log")
+}
+
 // The generated statements name no shard key, so their tables are pinned to the shard of the claim.
 func TestVitessShardsDifferential(t *testing.T) {
 	db := twoShards(t, "", `"vindexes": {`, `"vindexes": {"first": {"type": "null"},`, `"tables": {`, `"tables": {
