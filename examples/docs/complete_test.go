@@ -27,7 +27,7 @@ func TestIndexListsEveryPage(t *testing.T) {
 func TestTableListsEveryOption(t *testing.T) {
 	t.Parallel()
 	clause := regexp.MustCompile(`(?m)^package (\w+)`)
-	option := regexp.MustCompile(`(?m)^func ([A-Z]\w*).*\) [\w.]*Option \{`)
+	option := regexp.MustCompile(`(?m)^func ([A-Z]\w*)(.*\) [\w.]*Option|\(page http.Handler\) http.Handler) \{`)
 	var exported []string
 	for _, code := range sources(t, "*.go", "*/*.go") {
 		for _, match := range option.FindAllStringSubmatch(code, -1) {

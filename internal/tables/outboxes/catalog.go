@@ -87,12 +87,18 @@ func (t *Tables) findOnPostgreSQL(ctx context.Context) (found []outbox, err erro
 
 // findOnMySQL sees only tables on which the user has some privilege.
 func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
-	own, err := t.tables.ReadTexts(ctx, "show tables from "+strings.TrimSuffix(t.tables.Schema, ".")+" like 'idempotency%outbox'")
+	database := strings.TrimSuffix(t.tables.Schema, ".")
+	_, isVitess := t.tables.Dialect.(tables.Vitess)
+	// SHOW takes a keyspace only without its type of tablet, as in shop@primary.
+	if keyspace, _, hasType := strings.Cut(database, "@"); isVitess && hasType {
+		database = keyspace + "`"
+	}
+	own, err := t.tables.ReadTexts(ctx, "show tables from "+database+" like 'idempotency%outbox'")
 	for _, table := range own {
 		found = append(found, outbox{schema: t.tables.Schema, table: table, isInOwnSchema: true})
 	}
 	// Behind vtgate, the transaction of an event cannot write to another keyspace.
-	if _, isVitess := t.tables.Dialect.(tables.Vitess); isVitess || err != nil {
+	if isVitess || err != nil {
 		return found, err
 	}
 	hasClaims := make(map[string]bool)
