@@ -5,6 +5,7 @@ package audit
 import (
 	"context"
 	"database/sql"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -106,12 +107,14 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 	return tables.Describe("purge the record of changes", unlessOff(err))
 }
 
-// unlessOff returns nil if err says that the table is missing or closed to the role. SQLite reports that with its generic code.
+// unlessOff returns nil if err says that the table is missing or closed to the role.
 func unlessOff(err error) error {
 	state := drivers.PostgreSQLState(err)
-	number, _ := drivers.MySQLCode(err)
-	if state == sqlstate.UndefinedTable || state == sqlstate.InsufficientPrivilege ||
-		number == sqlstate.NoTable || number == sqlstate.Denied || drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+	switch number, _ := drivers.MySQLCode(err); {
+	case state == sqlstate.UndefinedTable, state == sqlstate.InsufficientPrivilege, number == sqlstate.NoTable, number == sqlstate.Denied:
+		return nil
+	// SQLite has no code of its own for a missing table, and vtgate has none for one that its VSchema lacks.
+	case drivers.SQLiteCode(err) == sqlstate.SQLiteError, number != 0 && strings.Contains(err.Error(), "table idempotency_change not found"):
 		return nil
 	}
 	return err

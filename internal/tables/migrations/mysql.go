@@ -71,6 +71,10 @@ func commentedVersion(ctx context.Context, db queryer, set Set, quoted string) (
 }
 
 func (mySQL) record(set Set, from, to int) string {
+	// Without the shard key, vtgate would begin a transaction on each shard, which the session may forbid.
+	if set.isStore() && set.IsSharded {
+		return fmt.Sprintf("update {schema}idempotency_schema set version = %d where shard_key = '0' and version = %d", to, from)
+	}
 	if set.isStore() {
 		return fmt.Sprintf("update {schema}idempotency_schema set version = %d where version = %d", to, from)
 	}

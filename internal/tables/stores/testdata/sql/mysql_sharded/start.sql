@@ -95,7 +95,7 @@ create table if not exists `shop`.idempotency_change (
 ) engine = InnoDB, row_format = dynamic;
 
 -- Migrate
-update `shop`.idempotency_schema set version = 6 where version = 5;
+update `shop`.idempotency_schema set version = 6 where shard_key = '0' and version = 5;
 
 -- Open
 select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,
