@@ -194,7 +194,7 @@ func testOperatorsOfShards(t *testing.T, s Shop) {
 	for _, found := range []string{page.Body.String(), run("event", "E-7")} {
 		require.Contains(t, found, "E-7@1")
 		require.Contains(t, found, "no such card")
-		require.NotContains(t, found, "E-7@other")
+		require.NotContains(t, found, "shipping (E-7@other", "that is another event, whose ID only contains the text")
 	}
 	require.Contains(t, run("status"), "shipping")
 	run("forget", "shipping", "E-7@1", "--yes")
