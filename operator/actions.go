@@ -177,7 +177,7 @@ var actions = map[string]action{
 	},
 	"correct": {
 		Question:    "Correct this event and retry it?",
-		Consequence: "Only this handler gets the new payload. The event keeps its ID and its place in the order. Do not change what the operation key of a call comes from, or the call is made again.",
+		Consequence: "Only this handler gets the new payload. The event keeps its ID and its place in the order. If the handler has already made a call, keep the fields that went into it, or the call may be made twice.",
 		Button:      "Save and retry",
 		done:        "The correction was saved. The event runs as soon as no earlier one with its ordering key is parked.",
 		did:         "corrected the payload",
@@ -195,7 +195,7 @@ var actions = map[string]action{
 		IsDiscard:   true,
 		takes:       "a subscriber ID and a whole event ID",
 		read:        readSkip,
-		apply:       recorded(applySkip),
+		apply:       applySkip,
 	},
 	"discard-outbox": {
 		Question:    "Discard this message?",

@@ -84,8 +84,11 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 		return nil, errNothing
 	case c.Failure != nil && c.Failure.IsOverflow():
 		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
+	case c.Correction != nil && c.Parked.EventID == "":
+		c.Consequence = "This message has no event ID, so a correction helps only if the ID comes from the payload. Enter the ID that the producer meant. " +
+			"Only this handler gets the new payload, after the events that have come since."
 	case parking.IsDiscarded(c.Record):
-		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. The next delivery runs the handler, after the events that have come since."
+		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. A call that it has made is not repeated. The next delivery runs the handler, after the events that have come since."
 	case c.Call == nil:
 	case c.Call.IsUnderWay:
 		return nil, fmt.Errorf("%w: a consumer may be making this call at the moment; try again in a minute", errRefused)

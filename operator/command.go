@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/user"
 	"slices"
@@ -112,9 +113,10 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //
 // The command event --json matches only a whole event ID, or NAME/KEY of a call. It prints a list, in which Kind is "processed",
 // "discarded", "failed", "parked" or "call". A processed event has its fields beside Kind. The others have theirs under Discarded, Failed,
-// Parked or Call, so that a script cannot mistake them for processed events. Changes has what people did with an entry.
+// Parked or Call, so that a script cannot mistake them for processed events. Changes has what people did with an entry. If no entry is
+// left, as after forget, the list is empty, and only the command without --json shows the changes.
 //
-// The commands parked and outbox print the first 16 KiB of a payload, or 16 MiB with --json.
+// The commands parked and outbox print the first 16 KiB of a payload. With --json, parked prints 16 MiB, and outbox prints all.
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)
@@ -140,7 +142,7 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 	case name == "version" && len(words) == 1:
 		return c.version()
 	case name == "outbox" && (len(words) == 2 || len(words) == 3):
-		return c.show(c.finder().outbox(ctx, words[1], cmp.Or(words[2:]...)))
+		return c.outbox(ctx, words[1], cmp.Or(words[2:]...))
 	case name == "export" && len(words) == 2:
 		return c.export(ctx, words[1], "")
 	case name == "group" && len(words) == 3 && c.asJSON && words[2] != "":
@@ -246,6 +248,15 @@ func (c *command) parked(ctx context.Context, id string) error {
 		}
 	}
 	return c.show(f)
+}
+
+func (c *command) outbox(ctx context.Context, name, number string) error {
+	find := c.finder()
+	// A message often blocks its outbox because it is large, and JSON is the copy before its discard.
+	if c.asJSON && !c.hidesPayloads {
+		find.payloadBytes = math.MaxInt
+	}
+	return c.show(find.outbox(ctx, name, number))
 }
 
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {

@@ -33,11 +33,8 @@ func recorded(apply applyFunc) applyFunc {
 			return changed, err
 		}
 		subject := audit.Subject{SubscriberID: c.Of, EventID: c.ID}
-		switch {
-		case c.Call != nil:
+		if c.Call != nil {
 			subject = audit.Subject{EventID: c.Call.String()}
-		case c.Skip != nil:
-			subject.Position = c.Skip.position
 		}
 		record(ctx, s, c.ID, subject)
 		return true, nil

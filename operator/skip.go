@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -30,9 +31,9 @@ const (
 type skip struct {
 	// Caution is empty unless the person may have made a mistake.
 	Caution string
-	// position is known if the event is parked.
-	position string
-	maxWait  time.Duration
+	// number is 0 unless the event is parked.
+	number  int64
+	maxWait time.Duration
 }
 
 func readSkip(ctx context.Context, s Store, c *change) error {
@@ -47,47 +48,59 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 		return err
 	}
 	c.Skip = &skip{maxWait: skipWaitOfPage}
-	// This is only a caution, because even the first event of a new handler can crash it.
+	// These are only cautions, because the only handler of an event can crash, even at its first one.
+	if others, err := s.Find(ctx, c.ID); err == nil && len(others) == 0 {
+		c.Skip.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
+	}
 	subscribers, err := s.Stats(ctx)
 	if err == nil && !slices.ContainsFunc(subscribers, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == c.Of }) {
 		c.Skip.Caution = "This subscriber ID has processed no event so far. Check its spelling, including the prefix."
 	}
 	return onParking(s, func(table *parking.Table) error {
 		events, err := table.List(ctx, parking.Query{SubscriberID: c.Of, EventID: c.ID, Limit: 1})
-		if len(events) == 0 {
-			return err
-		}
-		c.Skip.Caution = "This event is parked. A skip deletes its message, as a discard does."
-		content, err := table.Content(ctx, events[0].ID, 0)
-		if content != nil {
-			c.Skip.position = content.Position
+		if len(events) > 0 {
+			c.Skip.number, c.Skip.Caution = events[0].ID, "This event is parked. A skip deletes its message, as a discard does."
 		}
 		return err
 	})
 }
 
-// applySkip claims the event as a consumer does, so either the skip or the handler wins. The claim has no fingerprint, so each copy
-// of the event is a duplicate.
 func applySkip(ctx context.Context, s Store, c *change) (bool, error) {
+	if err := claimSkipped(ctx, s, idempotency.Key{SubscriberID: c.Of, EventID: c.ID}); err != nil {
+		return false, err
+	}
+	// The discard records the skip with the event's position. If it fails, the next retry is a duplicate and deletes the message.
+	if c.Skip.number != 0 {
+		if n, _ := innerTable(s).Discard(ctx, parked.Selection{IDs: []int64{c.Skip.number}}); n > 0 {
+			return true, nil
+		}
+	}
+	record(ctx, s, c.ID, audit.Subject{SubscriberID: c.Of, EventID: c.ID})
+	return true, nil
+}
+
+// claimSkipped claims the event as a consumer does, so either the skip or the handler wins. The claim has no fingerprint, so each copy
+// of the event is a duplicate.
+func claimSkipped(ctx context.Context, s Store, key idempotency.Key) error {
 	store, ok := stores.Find[idempotency.Store](s)
 	if !ok {
-		return false, fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
+		return fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
 	}
-	claim := idempotency.Claim{Key: idempotency.Key{SubscriberID: c.Of, EventID: c.ID}, Topic: parked.DiscardedPrefix}
+	claim := idempotency.Claim{Key: key, Topic: parked.DiscardedPrefix}
 	for {
 		tx, claimed, err := store.Claim(ctx, claim)
 		switch {
 		case tx != nil:
-			return true, commit(ctx, tx)
+			return commit(ctx, tx)
 		case parking.IsDiscarded(claimed):
-			return false, fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
+			return fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
 		case claimed != nil:
-			return false, fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
+			return fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
 		// The server or the pool may have a shorter limit for the wait.
 		case ctx.Err() == nil && !isWait(err):
-			return false, err
+			return err
 		case !wait.Sleep(ctx, 10*time.Millisecond):
-			return false, fmt.Errorf("%w: a handler still holds the event; start the skip again, and restart that handler's instance while it waits", errRefused)
+			return fmt.Errorf("%w: a handler still holds the event; stop its instance, skip the event, and then start the instance", errRefused)
 		}
 	}
 }
@@ -111,7 +124,9 @@ func (c *command) askForRestart() (stop func()) {
 	printed := make(chan struct{})
 	timer := time.AfterFunc(skipPatience, func() {
 		defer close(printed)
-		fmt.Fprintf(c.out, "A handler seems to hold the event. Restart its instance now. The skip waits for up to %s.\n", plural(int(skipWaitOfCommand.Minutes()), "minute"))
+		fmt.Fprintf(c.out, "A handler seems to hold the event. If it hangs, restart its instance now. The skip waits for up to %s.\n"+
+			"If it goes on waiting after the restart, a new handler was faster. Then keep the instances stopped until the skip has ended.\n",
+			plural(int(skipWaitOfCommand.Minutes()), "minute"))
 	})
 	return func() {
 		if !timer.Stop() {

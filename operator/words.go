@@ -15,6 +15,7 @@ import (
 
 const (
 	notFound = "Nothing matches this text, but the event may have been processed. Its claim may have expired, or its ID may not contain the text. " +
+		"It may also still be running. Payloads and outboxes are not searched. " +
 		"Try the whole event ID, such as order-placed/O-104. For a CloudEvent, that is its source, a space and its id. " +
 		"For a call, try its name and operation key, such as payment.capture/O-104."
 

@@ -48,6 +48,7 @@ func (s *subscription) retryTicket(e *parked.Leased) *ticket {
 	if err := json.Unmarshal(e.Context, &t.notes); err != nil && len(e.Context) > 0 {
 		s.log.error("parking: cannot read the stored context of an event; retrying without it", err)
 	}
+	e.IsCorrected = t.notes.Correction != nil
 	return t
 }
 

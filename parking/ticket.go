@@ -59,9 +59,6 @@ func (t *ticket) Begin(msg *message.Message) bool {
 // Retry implements [parked.Ticket].
 func (t *ticket) Retry() *parked.Leased { return t.retry }
 
-// IsCorrected implements [parked.Ticket].
-func (t *ticket) IsCorrected() bool { return t.notes.Correction != nil }
-
 // AwaitPermit implements [parked.Ticket].
 func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
 	switch {

@@ -218,7 +218,7 @@ func eventHangs(s *shop) {
 
 	skip := s.command.Process(s.t, "skip", "--yes", labels, culprit)
 	out, ended := s.follow(skip)
-	out.Await(s.t, "Restart its instance now")
+	out.Await(s.t, "restart its instance now")
 	s.restart(syscall.SIGKILL, hanging)
 	await.Receive(s.t, ended)
 

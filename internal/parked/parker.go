@@ -42,7 +42,7 @@ func NewParker(ctx context.Context, msg *message.Message) Parker {
 	}
 	p := Parker{ticket: ticket}
 	// A message that had no event ID may get one from its correction.
-	if original := ticket.Retry(); ticket.IsCorrected() && original.EventID != "" {
+	if original := ticket.Retry(); original != nil && original.IsCorrected && original.EventID != "" {
 		p.identity = &event.Claim{Key: event.Key{EventID: original.EventID}, Fingerprint: original.Fingerprint}
 	}
 	return p
@@ -137,6 +137,10 @@ func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause
 	defer cancel()
 	verdict := decide(c, kind, cause, p.isAdmitted)
 	verdict.Logger = logger
+	// The correction may have spoiled the event's time. The event keeps its place, so that the person can correct it again.
+	if p.IsRetry() && p.ticket.Retry().IsCorrected && errors.Is(cause, fault.ErrTooOld) {
+		verdict.IsAside = false
+	}
 	state, err := p.ticket.Park(ctx, verdict)
 	if !errors.Is(err, ErrClaimed) || p.gate != nil {
 		return state, err

@@ -158,6 +158,8 @@ type Leased struct {
 	Group                 string
 	Attempts, Failures    int
 	IsAside, DespiteClaim bool
+	// IsCorrected reports whether the handler gets [Notes.Correction]. Package parking sets it when it decodes the notes.
+	IsCorrected bool
 	// Abandoned counts the leases in a row that have run out before this one.
 	Abandoned int
 	// Waited is the time since the event was parked. DueIn is positive if the event was taken before it was due.

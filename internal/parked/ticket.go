@@ -16,8 +16,6 @@ type Ticket interface {
 	Begin(msg *message.Message) bool
 	// Retry returns the stored event, or nil if the message comes from the broker.
 	Retry() *Leased
-	// IsCorrected reports whether a person has replaced the payload of the stored event.
-	IsCorrected() bool
 	// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
 	AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error)
 	// Gate returns a new gate for a claim.

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -110,23 +111,50 @@ func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
 	for payload, want := range map[string]string{"": "is empty", `"bad"`: "is the same", "{": "is JSON, but", strings.Repeat("1", 16<<20+1): "limit of 16 MiB"} {
 		require.ErrorContains(t, s.correct("label", "placed", payload), want)
 	}
-	require.ErrorContains(t, s.correct("label", "reused", "third"), "may have processed this event ID")
+	require.ErrorContains(t, s.correct("label", "reused", "third"), "was processed, skipped or discarded before")
 	require.ErrorContains(t, s.correct("count", "placed", "1"), "nothing to change")
 	stale := parked.Correction{Name: "label", ID: s.parked("label")[1].ID, Payload: []byte("1"), Replaces: []byte("2")}
 	require.ErrorIs(t, s.ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
+
+	s.send("behind", "1")
+	tx, _, err := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "label", EventID: "behind"}})
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit(t.Context(), nil))
+	require.ErrorContains(t, s.correct("label", "behind", "2"), "was processed, skipped or discarded before")
 
 	require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_change"))
 	require.NotContains(t, s.run("event", "placed"), "corrected")
 }
 
+func correctionUnderAReplayHorizon(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start(idempotency.WithReplayHorizon(time.Hour, func(msg *message.Message, _ string) (time.Time, error) {
+		if !strings.HasSuffix(string(msg.Payload), "today") {
+			return time.Time{}, errors.New("no time")
+		}
+		return time.Now(), nil
+	}))
+	s.send("placed", "bad today")
+	s.send("paid", "paid today")
+
+	require.NoError(t, s.correct("label", "placed", "good"))
+	await.Value(t, 2, func() int { return s.parked("label")[0].Attempts })
+	require.NoError(t, s.correct("label", "placed", "good today"))
+
+	s.awaitSeen("label", "good today", "paid today")
+	s.send("old", "long ago")
+	require.ErrorContains(t, s.correct("label", "old", "today"), "the replay horizon has refused")
+}
+
 func correctionGivesAnID(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
 	s.start(idempotency.WithKey(func(msg *message.Message) (id string, err error) { return strconv.Unquote(string(msg.Payload)) }))
-	s.send("", `"cut`)
+	s.send("uuid", `"cut`)
 
 	require.NoError(t, s.correct("label", fmt.Sprint(s.parked("label")[0].ID), `"cut"`))
 
 	s.awaitSeen("label", `"cut"`)
+	s.requireShown("uuid", "corrected the payload")
 	s.send("", `"cut"`)
 	s.awaitSeen("label", `"cut"`)
 }

@@ -73,7 +73,8 @@ func erasingStatements(t *testing.T, d dbtest.Driver) (contents, ids []string) {
 	_, file, _, _ := runtime.Caller(0)
 	page, err := os.ReadFile(filepath.Join(filepath.Dir(file), "../../../docs/tables.md"))
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```sql\n(.*?);\n```").FindAllStringSubmatch(string(page), 3)
+	_, section, _ := strings.Cut(string(page), "## Erase")
+	blocks := regexp.MustCompile("(?s)```sql\n(.*?);\n```").FindAllStringSubmatch(section, -1)
 	first, second := blocks[0][1], blocks[2][1]
 	switch {
 	case d.Is("MySQL"):

@@ -37,6 +37,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"CorrectionKeepsIdentityAndOrder": correctionKeepsIdentityAndOrder,
 		"CorrectionOnThePage":             correctionOnThePage,
 		"CorrectionsThatAreRefused":       correctionsThatAreRefused,
+		"CorrectionUnderAReplayHorizon":   correctionUnderAReplayHorizon,
 		"CorrectionGivesAnID":             correctionGivesAnID,
 		"CorrectionAfterADiscard":         correctionAfterADiscard,
 		"Skip":                            skip,

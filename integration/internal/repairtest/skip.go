@@ -34,6 +34,12 @@ func skip(t *testing.T, d dbtest.Driver) {
 	s.send("deadly", "deadly")
 	s.awaitSeen("label", "next", "deadly")
 	s.awaitSeen("count", "deadly", "next")
+
+	require.Contains(t, s.run("skip", "label", "dead"), "Check that it is the whole ID")
+	s.park("parked", "")
+	require.Contains(t, s.run("skip", "label", "parked"), "A skip deletes its message")
+	require.Empty(t, s.parked("label"))
+	s.requireShown("parked", "skipped the event for label")
 }
 
 func skipOfAHeldEvent(t *testing.T, d dbtest.Driver) {
@@ -49,7 +55,7 @@ func skipOfAHeldEvent(t *testing.T, d dbtest.Driver) {
 			go func() {
 				result <- operator.Run(await.Unhurried(ctx), s.view, []string{"skip", "--yes", "shipping", "1"}, nil, &out)
 			}()
-			out.Await(t, "Restart its instance now")
+			out.Await(t, "restart its instance now")
 
 			switch end {
 			case "restart":

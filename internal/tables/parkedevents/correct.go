@@ -27,8 +27,7 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 			return nil, err
 		}
 		var m storedMessage
-		err = conn.Scan(ctx, p.expand("select held_until > {now}, despite_claim, {bytes context}, {bytes payload} from {schema}idempotency_parked where id = ? limit 1"),
-			[]any{c.ID}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
+		err = conn.Scan(ctx, p.expand(selectMessage), []any{c.ID}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
 		if declined = m.check(*r, c); err != nil || declined != nil {
 			return nil, err
 		}
@@ -43,6 +42,10 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	return cmp.Or(tables.Describe("correct a parked event", err), declined)
 }
 
+const selectMessage = `select held_until > {now}, despite_claim or (
+		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) > 0, {bytes context}, {bytes payload} from {schema}idempotency_parked p where id = ? limit 1`
+
 // storedMessage has what a correction needs besides a [row].
 type storedMessage struct {
 	isRunning, hasClaim bool
@@ -54,9 +57,11 @@ func (m storedMessage) check(r row, c parked.Correction) error {
 	switch {
 	case m.isRunning:
 		return fmt.Errorf("%w: a retry of the event is running; try again when it has ended", parked.ErrDeclined)
-	// The retry of an event with a claim is a duplicate. A new time in the payload could take an old event past the replay horizon.
-	case m.hasClaim, r.line == "" && r.claim.EventID != "":
-		return fmt.Errorf("%w: the handler may have processed this event ID before; look up the event, and follow its advice", parked.ErrDeclined)
+	case m.hasClaim:
+		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; look it up, and follow the advice there", parked.ErrDeclined)
+	// A new time in the payload could take an old event past the replay horizon.
+	case r.line == "" && r.claim.EventID != "":
+		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; check its effects by hand", parked.ErrDeclined)
 	case !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces):
 		return parked.ErrChanged
 	}

@@ -1,6 +1,7 @@
 package parkedevents
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 
@@ -31,7 +32,7 @@ func (p *Table) change(ctx context.Context, limit conns.Limit, do func(conn tabl
 	return int64(len(changed)), nil
 }
 
-// subjects describes rows for the record.
+// subjects describes rows for the record. The UUID stands in for a missing event ID.
 func (t nameTx) subjects(ctx context.Context, rows []row) ([]audit.Subject, error) {
 	return t.subjectsIf(ctx, rows, "true")
 }
@@ -39,13 +40,13 @@ func (t nameTx) subjects(ctx context.Context, rows []row) ([]audit.Subject, erro
 // subjectsIf leaves out each row p that does not meet the condition.
 func (t nameTx) subjectsIf(ctx context.Context, rows []row, condition string, args ...any) ([]audit.Subject, error) {
 	scan := func(rows *sql.Rows, s *audit.Subject) error {
-		var topic string
+		var uuid, topic string
 		var notes []byte
-		err := rows.Scan(&s.SubscriberID, &s.EventID, encodedText{&topic}, tables.Bytes{To: &notes})
-		s.Position = notesOf(notes).Position(topic)
+		err := rows.Scan(&s.SubscriberID, &s.EventID, encodedText{&uuid}, encodedText{&topic}, tables.Bytes{To: &notes})
+		s.EventID, s.Position = cmp.Or(s.EventID, uuid), notesOf(notes).Position(topic)
 		return err
 	}
 	list, ids := listOf(rows, func(r row) any { return r.id })
-	return queryAll(ctx, t.conn, scan, t.expand(`select subscriber_id, event_id, {bytes topic}, {bytes context}
+	return queryAll(ctx, t.conn, scan, t.expand(`select subscriber_id, event_id, {bytes uuid}, {bytes topic}, {bytes context}
 		from {schema}idempotency_parked p {byID} where id in `+list+" and "+condition+" {bounded}"), append(ids, args...)...)
 }

@@ -2,6 +2,7 @@
 package citustest
 
 import (
+	"bytes"
 	"os"
 	"regexp"
 	"strings"
@@ -32,6 +33,8 @@ func blocks(tb testing.TB, page string) string {
 	tb.Helper()
 	text, err := os.ReadFile("../../../docs/" + page)
 	require.NoError(tb, err)
+	// The statements of that section are not part of the setup.
+	text, _, _ = bytes.Cut(text, []byte("## Erase"))
 	var all []byte
 	for _, match := range regexp.MustCompile("(?s)```sql\n(.*?)```").FindAllSubmatch(text, -1) {
 		all = append(all, match[1]...)

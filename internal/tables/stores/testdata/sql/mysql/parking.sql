@@ -152,7 +152,7 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update `shop`.idempotency_parked force index (primary) set state = 'retrying', due_at = timestampdiff(microsecond, 19700101, utc_timestamp(6)) where id in (1) limit 1000000000;
 
 -- Serve
-select subscriber_id, event_id, topic, context
+select subscriber_id, event_id, uuid, topic, context
 	from `shop`.idempotency_parked p force index (primary) where id in (1) and true limit 1000000000;
 
 -- Serve
@@ -195,7 +195,7 @@ select event_hash from `shop`.idempotency_parked force index (idempotency_parked
 insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values (_binary'shipping', _binary'1', _binary'(discarded) ', null, utc_timestamp(6));
 
 -- Discard
-select subscriber_id, event_id, topic, context
+select subscriber_id, event_id, uuid, topic, context
 	from `shop`.idempotency_parked p force index (primary) where id in (1) and (despite_claim or coalesce((
 	select c.topic from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) like _binary'(discarded) %', true)) limit 1000000000;
@@ -204,7 +204,9 @@ select subscriber_id, event_id, topic, context
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_parked where id in (1) limit 1000000000;
 
 -- Correct
-select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)), despite_claim, context, payload from `shop`.idempotency_parked where id = 1 limit 1;
+select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)), despite_claim or (
+	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) > 0, context, payload from `shop`.idempotency_parked p where id = 1 limit 1;
 
 -- Correct
 update `shop`.idempotency_parked set context = _binary'{"correction":"MQ=="}', bytes = bytes + 21 where id = 1;

@@ -171,7 +171,7 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update shop.idempotency_parked  set state = 'retrying', due_at = (extract(epoch from statement_timestamp()) * 1000000)::bigint where id in ($1);
 
 -- Serve
-select subscriber_id, event_id, encode(topic, 'base64'), encode(context, 'base64')
+select subscriber_id, event_id, encode(uuid, 'base64'), encode(topic, 'base64'), encode(context, 'base64')
 	from shop.idempotency_parked p  where id in ($1) and true;
 
 -- Serve
@@ -210,7 +210,7 @@ select event_hash from shop.idempotency_parked  where event_hash in ($1) and byt
 insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, now()) on conflict do nothing;
 
 -- Discard
-select subscriber_id, event_id, encode(topic, 'base64'), encode(context, 'base64')
+select subscriber_id, event_id, encode(uuid, 'base64'), encode(topic, 'base64'), encode(context, 'base64')
 	from shop.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
 	select c.topic from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) like $2, true));
@@ -219,7 +219,9 @@ select subscriber_id, event_id, encode(topic, 'base64'), encode(context, 'base64
 delete from shop.idempotency_parked where id in ($1);
 
 -- Correct
-select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint, despite_claim, encode(context, 'base64'), encode(payload, 'base64') from shop.idempotency_parked where id = $1 limit 1;
+select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint, despite_claim or (
+	select count(*) from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) > 0, encode(context, 'base64'), encode(payload, 'base64') from shop.idempotency_parked p where id = $1 limit 1;
 
 -- Correct
 update shop.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;

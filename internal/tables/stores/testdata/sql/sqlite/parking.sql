@@ -132,7 +132,7 @@ select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, even
 update main.idempotency_parked  set state = 'retrying', due_at = cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 where id in ($1);
 
 -- Serve
-select subscriber_id, event_id, cast(topic as blob), cast(context as blob)
+select subscriber_id, event_id, cast(uuid as blob), cast(topic as blob), cast(context as blob)
 	from main.idempotency_parked p  where id in ($1) and true;
 
 -- Serve
@@ -171,7 +171,7 @@ select event_hash from main.idempotency_parked indexed by idempotency_parked_eve
 insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, strftime('%Y-%m-%dT%H:%M:%fZ', 'now')) on conflict do nothing;
 
 -- Discard
-select subscriber_id, event_id, cast(topic as blob), cast(context as blob)
+select subscriber_id, event_id, cast(uuid as blob), cast(topic as blob), cast(context as blob)
 	from main.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
 	select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) like $2, true));
@@ -180,7 +180,9 @@ select subscriber_id, event_id, cast(topic as blob), cast(context as blob)
 delete from main.idempotency_parked where id in ($1);
 
 -- Correct
-select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000, despite_claim, cast(context as blob), cast(payload as blob) from main.idempotency_parked where id = $1 limit 1;
+select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000, despite_claim or (
+	select count(*) from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) > 0, cast(context as blob), cast(payload as blob) from main.idempotency_parked p where id = $1 limit 1;
 
 -- Correct
 update main.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;
