@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -64,6 +65,16 @@ func (s *status) parkingDoubt() string {
 		return " This database user cannot see parked events; if you use parking, grant access to its tables."
 	}
 	return ""
+}
+
+// readParking asks for the numbers and the groups at once, because each query reads all parked events.
+func (s *status) readParking(ctx context.Context, store Store) {
+	groups := &status{page: s.page}
+	var reading sync.WaitGroup
+	reading.Go(func() { groups.readParkedGroups(ctx, store) })
+	s.readParkingStats(ctx, store)
+	reading.Wait()
+	s.ParkedGroups, s.Missing = groups.ParkedGroups, append(s.Missing, groups.Missing...)
 }
 
 func (s *status) readParkingStats(ctx context.Context, store Store) {

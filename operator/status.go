@@ -83,8 +83,7 @@ type subscriber struct {
 func readStatus(ctx context.Context, s Store, page int) *status {
 	st := readOpen(ctx, s, page)
 	st.failedRows = groupFailures(st.Failed)
-	st.readParkingStats(ctx, s)
-	st.readParkedGroups(ctx, s)
+	st.readParking(ctx, s)
 	st.missClosedParking()
 	st.read(ctx, "subscribers", func(ctx context.Context) error {
 		stats, err := s.Stats(ctx)
