@@ -202,10 +202,9 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.duplicateAges.Describe(ch)
 	m.batchSizes.Describe(ch)
 	m.deadlocks.Describe(ch)
-	ch <- wiringMistake
 	for _, d := range []*prometheus.Desc{
 		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
-		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, oldestInOutbox,
+		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, oldestInOutbox, wiringMistake,
 	} {
 		ch <- d
 	}
