@@ -157,5 +157,5 @@ func TestRepairsReachTheirShard(t *testing.T) {
 	require.Contains(t, run("event", "O-7"), "west/O-7")
 	require.Contains(t, west.run(t, "event", "west/O-7"), "skipped the event for shipping")
 	require.Contains(t, west.run(t, "event", "label/2"), "discarded the message")
-	require.Regexp(t, `east/idempotency_outbox +1 message.*\nwest/idempotency_outbox +0`, run("status"))
+	require.Regexp(t, `(?s)east/idempotency_outbox +1 message.*\nwest/idempotency_outbox +0`, run("status"))
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
@@ -167,4 +168,25 @@ func TestPublishStoresEachTrace(t *testing.T) {
 	for _, msg := range broker.receive(t, 2) {
 		require.Equal(t, string(msg.Payload), msg.Metadata.Get("traceparent"))
 	}
+}
+
+func TestLockInAnotherSchemaIsNotAnError(t *testing.T) {
+	t.Parallel()
+	config := pgtest.Config(t, 3)
+	config.ConnConfig.Database = pgtest.Database(t, "")
+	pool := pgtest.Open(t, config)
+	store, err := postgres.Open(t.Context(), pool, postgres.WithSchema("shipping"))
+	require.NoError(t, err)
+	db := openDB(t, pool)
+	require.NoError(t, outbox.Migrate(t.Context(), db))
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, tx.Rollback()) }()
+	_, err = tx.ExecContext(t.Context(), "lock table "+defaultTable)
+	require.NoError(t, err)
+
+	all, err := store.ListOutboxes(t.Context())
+
+	require.NoError(t, err)
+	require.Empty(t, all)
 }

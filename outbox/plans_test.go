@@ -16,6 +16,9 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	ctx, schema := t.Context(), pgtest.Schema(t)
 	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
 	defer func() { require.NoError(t, db.Close()) }()
+	// With this table, the stores of other tests do not list the outbox.
+	_, err := db.ExecContext(ctx, "create table "+schema+".idempotency_claim ()")
+	require.NoError(t, err)
 	require.NoError(t, Migrate(ctx, db, WithSchema(schema)))
 	box, err := New(ctx, db, WithSchema(schema))
 	require.NoError(t, err)

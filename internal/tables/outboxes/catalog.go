@@ -121,6 +121,11 @@ func isMissing(err error) bool {
 	return state == sqlstate.UndefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn
 }
 
+func isLocked(err error) bool {
+	number, _ := drivers.MySQLCode(err)
+	return drivers.PostgreSQLState(err) == sqlstate.LockNotAvailable || number == sqlstate.LockWaitTimeout
+}
+
 func isDenied(err error) bool {
 	const columnDenied = 1143
 	number, _ := drivers.MySQLCode(err)

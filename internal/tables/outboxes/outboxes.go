@@ -43,6 +43,10 @@ func (t *Tables) List(ctx context.Context) (all []idempotency.OutboxStats, _ err
 	var closed, failed error
 	for _, o := range found {
 		stats, err := t.count(ctx, o)
+		// A lock in another schema may be the migration of another service. If the outbox is ours, its forwarder logs the lock.
+		if !o.isInOwnSchema && isLocked(err) {
+			continue
+		}
 		if err == nil {
 			all = append(all, stats)
 		} else if err = o.explainRead(err); errors.Is(err, ErrClosed) {
