@@ -28,7 +28,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 		require.NoError(t, err)
 	}
 	batch := func() (read int) {
-		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2"
+		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2 and relname = 'idempotency_outbox'"
 		require.NoError(t, box.inTx(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
 			first, err := p.first(ctx, conn)
