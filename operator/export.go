@@ -57,12 +57,18 @@ func (c *command) exportParked(ctx context.Context, subscriber, group string, ad
 		return nil
 	}
 	return onParking(c.store, func(table *parking.Table) error {
-		for q := (parking.Query{Name: subscriber, Group: group, Limit: maxParked}); ; {
+		q := parking.Query{Group: group, Limit: maxParked}
+		err := within(ctx, exportTimeout, func(ctx context.Context) (err error) {
+			q.Name, err = nameOf(ctx, table, subscriber)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		for {
 			var events []parkedEvent
 			err := within(ctx, exportTimeout, func(ctx context.Context) (err error) {
-				if q.Name, err = nameOf(ctx, table, q.Name); err == nil {
-					events, err = listParked(ctx, table, q)
-				}
+				events, err = listParked(ctx, table, q)
 				return err
 			})
 			if len(events) == 0 {

@@ -114,9 +114,8 @@ func commit(ctx context.Context, tx idempotency.Tx) error {
 
 // isWait reports whether the server has ended a statement that waited for a lock.
 func isWait(err error) bool {
-	number, _ := drivers.MySQLCode(err)
-	return number == sqlstate.LockWaitTimeout || drivers.IsDeadlock(err) || sqlstate.Fault(err) == idempotency.FaultUnclear ||
-		slices.Contains([]string{sqlstate.LockNotAvailable, sqlstate.SerializationFailure}, sqlstate.Of(err))
+	return sqlstate.IsLockTimeout(err) || drivers.IsDeadlock(err) ||
+		sqlstate.Of(err) == sqlstate.SerializationFailure || sqlstate.Fault(err) == idempotency.FaultUnclear
 }
 
 // askForRestart prints a line if the skip has to wait. The caller must call stop before it prints something else.

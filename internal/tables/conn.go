@@ -53,6 +53,18 @@ func (c Conn) Read(ctx context.Context, query string, args []any, scan func(rows
 	})
 }
 
+// EachRow returns a function for [Conn.Read] that calls scan for each row.
+func EachRow(scan func(row *sql.Rows) error) func(rows *sql.Rows) error {
+	return func(rows *sql.Rows) error {
+		for rows.Next() {
+			if err := scan(rows); err != nil {
+				return err
+			}
+		}
+		return rows.Err()
+	}
+}
+
 // Rows are those of pgx or of database/sql.
 type Rows interface {
 	Next() bool

@@ -191,7 +191,7 @@ func (m *Meter) Measure(t *testing.T, size int, statistics string) {
 	}
 }
 
-// Fill raises the number of claims. For every 30 claims, there are five answered calls, five changes, a failure and an unpublished message.
+// Fill inserts further claims. With every 30 claims, it inserts five answered calls, five changes, a failure and an unpublished message.
 func (m *Meter) Fill(t *testing.T, from, to int) {
 	t.Helper()
 	m.Insert(t, "idempotency_claim (subscriber_id, event_id, topic, claimed_at)", "'shipping', i, 'orders', "+m.Ago, from, to)

@@ -131,3 +131,9 @@ func class(code string) string { return code[:min(2, len(code))] }
 // prepares it again. The code stands for many other errors, and the text depends on the server's language. So this looks at
 // the name of the function in the server.
 func isStalePlan(err error) bool { return drivers.PostgreSQLRoutine(err) == "RevalidateCachedQuery" }
+
+// IsLockTimeout reports whether PostgreSQL or MySQL has given up waiting for a lock.
+func IsLockTimeout(err error) bool {
+	number, _ := drivers.MySQLCode(err)
+	return number == LockWaitTimeout || Of(err) == LockNotAvailable
+}

@@ -73,16 +73,14 @@ func (t *Table) On(shard *tables.Tables) *Table { return &Table{t.Statements, sh
 
 // Find returns the last changes of an event or a call, newest first.
 func (t *Table) Find(ctx context.Context, id string, limit int) (changes []Change, err error) {
-	err = t.tables.Read(ctx, t.findChanges, []any{storable(id), limit}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var c Change
-			if err := rows.Scan(&c.SubscriberID, &c.EventID, &c.Position, &c.User, &c.Action, tables.Timestamp{To: &c.ChangedAt}); err != nil {
-				return err
-			}
-			changes = append(changes, c)
+	err = t.tables.Read(ctx, t.findChanges, []any{storable(id), limit}, tables.EachRow(func(row *sql.Rows) error {
+		var c Change
+		if err := row.Scan(&c.SubscriberID, &c.EventID, &c.Position, &c.User, &c.Action, tables.Timestamp{To: &c.ChangedAt}); err != nil {
+			return err
 		}
-		return rows.Err()
-	})
+		changes = append(changes, c)
+		return nil
+	}))
 	return changes, tables.Describe("read the record of changes", unlessOff(err))
 }
 

@@ -76,7 +76,7 @@ func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 
 // MigrateParking migrates the tables of parking beside those of a store.
 func MigrateParking(ctx context.Context, t *tables.Tables) error {
-	config := tables.Config{Schema: unquote(t.Schema), RequireLatest: t.RequireLatest, Logger: t.Logger}
+	config := tables.Config{Schema: tables.Unquote(t.Schema), RequireLatest: t.RequireLatest, Logger: t.Logger}
 	return t.Access(func(db *sql.DB) error { return Parking.Migrate(ctx, t.Dialect, db, config) })
 }
 
@@ -122,15 +122,6 @@ func (s Set) Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, er
 }
 
 func withoutDot(quoted string) string { return strings.TrimSuffix(quoted, ".") }
-
-// unquote returns the name of a quoted schema. PostgreSQL leaves out quotes that a name does not need.
-func unquote(quoted string) string {
-	name := withoutDot(quoted)
-	if quote := quoted[:1]; quote == `"` || quote == "`" {
-		return strings.ReplaceAll(name[1:len(name)-1], quote+quote, quote)
-	}
-	return name
-}
 
 // pause waits for half a second, or until ctx ends.
 func pause(ctx context.Context) error {

@@ -64,7 +64,7 @@ func (mySQL) version(ctx context.Context, db queryer, set Set, quoted string) (v
 func commentedVersion(ctx context.Context, db queryer, set Set, quoted string) (version int, err error) {
 	var comment string
 	err = db.QueryRowContext(ctx, "select table_comment from information_schema.tables where table_schema = ? and table_name = ? limit 1",
-		unquote(quoted), set.Table).Scan(&comment)
+		tables.Unquote(quoted), set.Table).Scan(&comment)
 	// Any other comment leaves the version at 0.
 	_, _ = fmt.Sscanf(comment, versionComment, &version)
 	return max(version, set.unrecorded()), err
@@ -95,7 +95,7 @@ func (mySQL) lookUp(ctx context.Context, db *sql.DB, quoted string) (s mysqlStat
 		Scan(&s.identity, &s.readOnly, &s.engineReadOnly, &s.autocommit, &s.isLogLate, &s.flush, &s.maxPacket)
 	if err == nil {
 		err = db.QueryRowContext(ctx, tables.Bind(`select count(*) from information_schema.tables
-			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`, unquote(quoted))).Scan(&s.otherEngines)
+			where table_schema = convert($1 using utf8mb4) and left(table_name, 12) = 'idempotency_' and engine <> 'InnoDB' limit 1`, tables.Unquote(quoted))).Scan(&s.otherEngines)
 	}
 	return s, err
 }

@@ -32,7 +32,7 @@ func (postgreSQL) locate(ctx context.Context, db *sql.DB, set Set, schema string
 }
 
 func (postgreSQL) version(ctx context.Context, db queryer, set Set, quoted string) (int, error) {
-	s, err := lookUp(ctx, db, unquote(quoted), set)
+	s, err := lookUp(ctx, db, tables.Unquote(quoted), set)
 	return s.version, err
 }
 

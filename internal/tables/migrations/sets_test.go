@@ -55,7 +55,7 @@ func TestWrongStepsAreErrors(t *testing.T) {
 func TestUnquote(t *testing.T) {
 	t.Parallel()
 	for quoted, name := range map[string]string{"shop.": "shop", `"a""b.".`: `a"b.`, "`a``\"\"`.": "a`\"\""} {
-		require.Equal(t, name, unquote(quoted))
+		require.Equal(t, name, tables.Unquote(quoted))
 	}
 }
 

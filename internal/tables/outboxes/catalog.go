@@ -27,11 +27,8 @@ type outbox struct {
 
 // FullName returns the name that leads to an outbox whichever schema the store is in. quoted is the table with its quoted schema.
 func FullName(quoted string) string {
-	quote, dot := quoted[:1], strings.LastIndexByte(quoted, '.')
-	if quote != `"` && quote != "`" {
-		return quoted
-	}
-	return strings.ReplaceAll(quoted[1:dot-1], quote+quote, quote) + quoted[dot:]
+	dot := strings.LastIndexByte(quoted, '.')
+	return tables.Unquote(quoted[:dot]) + quoted[dot:]
 }
 
 func (o outbox) name() string {
@@ -75,7 +72,7 @@ func (t *Tables) find(ctx context.Context) ([]outbox, error) {
 }
 
 func (t *Tables) findOnPostgreSQL(ctx context.Context) (found []outbox, err error) {
-	err = t.tables.Read(ctx, t.findOutboxes, []any{t.tables.Schema}, eachRow(func(row *sql.Rows) error {
+	err = t.tables.Read(ctx, t.findOutboxes, []any{t.tables.Schema}, tables.EachRow(func(row *sql.Rows) error {
 		var o outbox
 		err := row.Scan(&o.schema, &o.table, &o.isClosed, &o.mayLease, &o.hasLocalTime)
 		o.isInOwnSchema = o.schema == t.tables.Schema
@@ -102,7 +99,7 @@ func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
 		return found, err
 	}
 	hasClaims := make(map[string]bool)
-	err = t.tables.Read(ctx, t.findOutboxes, nil, eachRow(func(row *sql.Rows) error {
+	err = t.tables.Read(ctx, t.findOutboxes, nil, tables.EachRow(func(row *sql.Rows) error {
 		var o outbox
 		err := row.Scan(&o.schema, &o.table)
 		o.schema = "`" + strings.ReplaceAll(o.schema, "`", "``") + "`."
@@ -119,11 +116,6 @@ func isMissing(err error) bool {
 	number, _ := drivers.MySQLCode(err)
 	state := drivers.PostgreSQLState(err)
 	return state == sqlstate.UndefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn
-}
-
-func isLocked(err error) bool {
-	number, _ := drivers.MySQLCode(err)
-	return drivers.PostgreSQLState(err) == sqlstate.LockNotAvailable || number == sqlstate.LockWaitTimeout
 }
 
 func isDenied(err error) bool {

@@ -41,8 +41,8 @@ type Message struct {
 	IsCut bool
 }
 
-// Message returns the message with a number, or the first one for 0. It returns nil if there is no such message or outbox. If maxBytes is
-// 0, the result has neither metadata nor payload.
+// Message returns the message with the given number, or the first message if number is 0. It returns nil if the message or the outbox
+// does not exist. If maxBytes is 0, the result has neither metadata nor payload.
 func (t *Tables) Message(ctx context.Context, name string, number int64, maxBytes int) (*Message, error) {
 	o, err := t.named(ctx, name)
 	if o == nil {

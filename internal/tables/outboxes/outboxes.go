@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -44,7 +45,7 @@ func (t *Tables) List(ctx context.Context) (all []idempotency.OutboxStats, _ err
 	for _, o := range found {
 		stats, err := t.count(ctx, o)
 		// A lock in another schema may be the migration of another service. If the outbox is ours, its forwarder logs the lock.
-		if !o.isInOwnSchema && isLocked(err) {
+		if !o.isInOwnSchema && sqlstate.IsLockTimeout(err) {
 			continue
 		}
 		if err == nil {
@@ -104,25 +105,14 @@ func (t *Tables) read(ctx context.Context, o outbox, query string, args []any, s
 		return ErrClosed
 	}
 	if t.beforeRead == "" {
-		return t.tables.Read(ctx, o.text(query), args, eachRow(scan))
+		return t.tables.Read(ctx, o.text(query), args, tables.EachRow(scan))
 	}
 	return t.tables.Write(ctx, func(conn tables.Conn) error {
 		if _, err := conn.ExecContext(ctx, t.beforeRead); err != nil {
 			return err
 		}
-		return conn.Read(ctx, o.text(query), args, eachRow(scan))
+		return conn.Read(ctx, o.text(query), args, tables.EachRow(scan))
 	})
-}
-
-func eachRow(scan func(row *sql.Rows) error) func(rows *sql.Rows) error {
-	return func(rows *sql.Rows) error {
-		for rows.Next() {
-			if err := scan(rows); err != nil {
-				return err
-			}
-		}
-		return rows.Err()
-	}
 }
 
 // explainRead names the outbox in an error. It returns nil if the error shows that the table is not one of the store's outboxes.

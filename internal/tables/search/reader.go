@@ -11,7 +11,7 @@ import (
 
 // reader has the server end each query in time. At the end of a context, some drivers only close the connection, and the query runs on.
 type reader struct {
-	// stop is zero if there is no deadline.
+	// stop is when the last query must end. It is zero if the context has no deadline.
 	stop time.Time
 }
 
@@ -35,16 +35,7 @@ func (r reader) read(ctx context.Context, t *tables.Tables, query string, args [
 		return context.DeadlineExceeded
 	}
 	err := t.Lend(ctx, nil, func(conn *sql.Conn) error {
-		run := func() error {
-			return t.On(conn).Read(ctx, query, args, func(rows *sql.Rows) error {
-				for rows.Next() {
-					if err := scan(rows); err != nil {
-						return err
-					}
-				}
-				return rows.Err()
-			})
-		}
+		run := func() error { return t.On(conn).Read(ctx, query, args, tables.EachRow(scan)) }
 		switch t.Dialect.(type) {
 		case tables.PostgreSQL:
 			return r.inTransaction(ctx, conn, run)
