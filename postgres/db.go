@@ -15,8 +15,24 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// DB replaces the pool in your repositories, so that their statements join the handler's transaction. It has the pool's methods for
-// statements and fits the DBTX that sqlc generates. It is safe for concurrent use.
+// Pool is the type to give your repositories in place of *pgxpool.Pool. Both that pool and [DB] implement it, so the same repository
+// works with and without the middleware. The code that sqlc generates accepts a Pool, and so do pgx.BeginFunc and pgx.BeginTxFunc.
+//
+// It lacks Acquire, because a second connection cannot join the handler's transaction. Keep the real pool for that, for Ping and for Close.
+type Pool interface {
+	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
+	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
+	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
+	CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error)
+	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
+	Begin(ctx context.Context) (pgx.Tx, error)
+	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
+}
+
+var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
+
+// DB replaces the pool in your repositories, so that their statements join the handler's transaction. It implements [Pool], and
+// is safe for concurrent use.
 //
 // With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the level of
 // [WithIsolation]. All savepoints of a message share their locks, so do not run them in parallel. After the handler has returned, a
