@@ -31,7 +31,7 @@ type mySQL struct {
 func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
 	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
-		err = fmt.Errorf("%w: there is no table %s; run Migrate", idempotency.ErrSetup, m.table)
+		err = fmt.Errorf("%w: there is no table %s; run Migrate, or apply the file of idempotency write-migrations --outbox", idempotency.ErrSetup, m.table)
 	}
 	if err != nil {
 		return nil, "", err
@@ -48,13 +48,13 @@ func findMySQL(ctx context.Context, db *sql.DB, c config) (m mySQL, err error) {
 	if m.schema, err = migrations.MySQLSchema(ctx, db, c.schema); err != nil {
 		return m, err
 	}
-	m.table = m.schema + c.table()
+	m.table = m.schema + c.set.Table
 	// A packet also needs room for the byte of the command.
 	err = db.QueryRowContext(ctx, m.text("select @@max_allowed_packet - 2 from {table}_lease")).Scan(&m.maxLength)
 	if number, _ := drivers.MySQLCode(err); number == sqlstate.NoTable || number == sqlstate.NoDatabase || errors.Is(err, sql.ErrNoRows) {
 		err = nil
 	} else if number == unknownError && strings.HasSuffix(err.Error(), "_lease not found") {
-		err = fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, c.table())
+		err = fmt.Errorf("%w: %w; add it and %s to the VSchema", idempotency.ErrSetup, err, c.set.Table)
 	}
 	return m, err
 }

@@ -30,7 +30,7 @@ func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
 	if err != nil {
 		return err
 	}
-	set := c.set()
+	set := c.set
 	set.IsSharded = v != nil && v.isSharded
 	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger}); err != nil {
 		return err

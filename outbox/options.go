@@ -1,14 +1,11 @@
 package outbox
 
 import (
-	"fmt"
 	"log/slog"
-	"regexp"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
@@ -18,6 +15,7 @@ type Option func(*config)
 
 type config struct {
 	schema, name string
+	set          migrations.Set
 	// key is a pointer, so that released types stay comparable.
 	key *func(topic string, msg *message.Message) string
 	// logger is nil for the default.
@@ -83,32 +81,12 @@ func WithKey(fn func(topic string, msg *message.Message) string) Option {
 	return func(c *config) { c.key = &fn }
 }
 
-// A valid name needs no quotes, and no server folds its case or shortens the names that derive from it.
-var validName = regexp.MustCompile(`^[a-z0-9_]{0,32}$`)
-
 func newConfig(opts []Option) (c config, err error) {
 	for _, opt := range opts {
 		opt(&c)
 	}
-	if !validName.MatchString(c.name) {
-		err = fmt.Errorf("%w: invalid name %q; use up to 32 of a-z, 0-9 and _", idempotency.ErrSetup, c.name)
-	}
+	c.set, err = migrations.NamedOutbox(c.name)
 	return c, err
 }
 
 func (c config) log() *slog.Logger { return logs.To(c.logger) }
-
-func (c config) set() migrations.Set {
-	set := migrations.Outbox
-	set.Table = c.table()
-	return set
-}
-
-// table returns the table's name, with the outbox's name in the middle. At the end, names such as "lease" and "pkey" would
-// collide with parts of another outbox.
-func (c config) table() string {
-	if c.name == "" {
-		return "idempotency_outbox"
-	}
-	return "idempotency_" + c.name + "_outbox"
-}

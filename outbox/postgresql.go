@@ -24,12 +24,12 @@ type postgreSQL struct {
 }
 
 func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
-	return c.set().Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger})
+	return c.set.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger})
 }
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
-	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.set())
-	p := postgreSQL{table: schema + c.table()}
+	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.set)
+	p := postgreSQL{table: schema + c.set.Table}
 	var lacksLease bool
 	if err == nil {
 		migrations.CheckCitus(ctx, db, c.log(), p.table)

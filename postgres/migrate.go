@@ -4,11 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"os"
-	"path/filepath"
-	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -33,33 +29,18 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations writes what [Migrate] does as SQL files for goose, atlas or psql. It creates dir if it does not exist. The
-// files are named by the present time, so they follow the migrations that are in dir. Run it again when you update this
-// library: it skips the steps that dir has. Without [WithSchema], the files create the tables in the first schema of the search
-// path.
+// WriteMigrations adds a migration to dir, which is the folder of golang-migrate, goose, atlas or psql. The migration creates the tables
+// of the store and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
+// The command "idempotency write-migrations" does the same.
+//
+// The file follows the names and numbers in dir. If dir is empty or missing, the file is named by the present time, in a form that all
+// these tools read. It also works on tables that Open has created. On the way down, it keeps the tables.
+//
+// Run WriteMigrations again when you update this library. It writes only the steps that are in no file that your tool reads, so you may
+// rename or merge the files. Without [WithSchema], the tables are created in the first schema of your tool's search path.
 func WriteMigrations(dir string, opts ...Option) error {
-	prefix := ""
-	if schema := configOf(opts).Schema; schema != "" {
-		prefix = pgx.Identifier{schema}.Sanitize() + "."
-	}
-	steps, err := migrations.Store.Steps(tables.PostgreSQL{}, prefix)
-	if err != nil {
+	if err := migrations.WriteAll(dir, tables.PostgreSQL{}, configOf(opts)); err != nil {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil { //nolint:gosec // others may read it
-		return fmt.Errorf("postgres: WriteMigrations: %w", err)
-	}
-	now := time.Now().UTC()
-	for i, step := range steps {
-		name := fmt.Sprintf("_idempotency_%d.sql", i+1)
-		found, err := filepath.Glob(filepath.Join(dir, "*"+name))
-		if err == nil && len(found) == 0 {
-			number := now.Add(time.Duration(i) * time.Second).Format("20060102150405")
-			err = os.WriteFile(filepath.Join(dir, number+name), []byte(step), 0o644) //nolint:gosec // others may read it
-		}
-		if err != nil {
-			return fmt.Errorf("postgres: WriteMigrations: %w", err)
-		}
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func TestWriteMigrations(t *testing.T) {
 
 	files, err := filepath.Glob(filepath.Join(dir, "*.sql"))
 	require.NoError(t, err)
-	require.Len(t, files, 5)
+	require.Len(t, files, 1)
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)

@@ -21,3 +21,14 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	}
 	return nil
 }
+
+// WriteMigrations adds a migration to dir, which is the folder of golang-migrate or goose. The migration creates the tables of the store
+// and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
+//
+// The notes on WriteMigrations of package postgres apply to each dialect. On Vitess, use [Migrate] instead.
+func WriteMigrations(dir string, d Dialect, opts ...Option) error {
+	if err := migrations.WriteAll(dir, d.tables, configOf(opts)); err != nil {
+		return fmt.Errorf("sqlstore: WriteMigrations: %w", err)
+	}
+	return nil
+}

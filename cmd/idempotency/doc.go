@@ -27,6 +27,15 @@
 // To look, the database role needs SELECT on the library's tables. To make changes, it needs the same privileges as your service.
 // Only "idempotency migrate" creates or updates tables. The other commands give up if they cannot open the database within 10 seconds.
 //
+// # Migration files
+//
+// If golang-migrate or goose creates your tables, this command adds those of the library to its folder. It needs no database, and does
+// what [github.com/watermill-idempotency/idempotency/postgres.WriteMigrations] describes:
+//
+//	idempotency write-migrations postgres db/migrations
+//
+// The other dialects are mysql and sqlite. Add --outbox for the table of package outbox, or --outbox=NAME for each outbox with a name.
+//
 // # Exit code
 //
 // The exit code is 0 if the command did what you asked, and 1 if it did not. If status cannot read a part of the data, it prints the

@@ -25,6 +25,8 @@ import (
 const usage = `
   Set up:
   migrate                         create the tables or bring them up to date
+  write-migrations DIALECT DIR    add the tables to the migrations of golang-migrate or goose, without a database;
+                                  DIALECT is postgres, mysql or sqlite, and --outbox or --outbox=NAME adds an outbox
 
 DATABASE_URL names the database:
 
@@ -74,6 +76,9 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) error 
 	// The version needs no database.
 	if strings.TrimLeft(args[0], "-") == "version" {
 		return operator.Run(ctx, nil, append([]string{"version"}, args[1:]...), in, out)
+	}
+	if args[0] == "write-migrations" {
+		return writeMigrations(args[1:], os.Getenv("IDEMPOTENCY_SCHEMA"), out)
 	}
 	isMigration := len(args) == 1 && args[0] == "migrate"
 	opening, cancel := ctx, func() {}

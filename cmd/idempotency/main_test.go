@@ -148,3 +148,21 @@ func refusingAddress(t *testing.T) string {
 	t.Cleanup(func() { require.NoError(t, errors.Join(conn.Close(), listener.Close())) })
 	return conn.LocalAddr().String()
 }
+
+func TestWriteMigrations(t *testing.T) {
+	t.Parallel()
+	dir, c := t.TempDir(), command.With("DATABASE_URL=", "IDEMPOTENCY_SCHEMA=shop")
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "01_label.up.sql"), nil, 0o600))
+
+	require.Equal(t, "Wrote "+filepath.Join(dir, "02_idempotency.up.sql")+"\n", c.Succeeds(t, "", "write-migrations", "--outbox", "postgres", dir))
+	require.Equal(t, "The folder has all steps.\n", c.Succeeds(t, "", "write-migrations", "postgres", dir))
+	c.Succeeds(t, "", "write-migrations", "postgres", dir, "--outbox", "--outbox=mail")
+
+	added, err := os.ReadFile(filepath.Join(dir, "03_idempotency.up.sql"))
+	require.NoError(t, err)
+	require.Contains(t, string(added), `"shop".idempotency_mail_outbox`)
+	require.Equal(t, 1, strings.Count(string(added), "create table"))
+	for _, wrong := range [][]string{{dir}, {"oracle", dir}, {"postgres", "--yes"}, {"postgres", dir, "--outbox", "mail"}} {
+		c.Fails(t, "postgres|mysql|sqlite DIR", append([]string{"write-migrations"}, wrong...)...)
+	}
+}

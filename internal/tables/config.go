@@ -25,10 +25,25 @@ type Config struct {
 
 	levels     *map[string]sql.IsolationLevel
 	hasEmptyID bool
+	outboxes   *[]string
 }
 
 // Log returns the logger for lines of the start.
 func (c *Config) Log() *slog.Logger { return logs.To(c.Logger) }
+
+// AddOutbox is the option WithOutboxMigration.
+func (c *Config) AddOutbox(name string) {
+	names := append(c.Outboxes(), name)
+	c.outboxes = &names
+}
+
+// Outboxes returns the names of WithOutboxMigration.
+func (c *Config) Outboxes() []string {
+	if c.outboxes == nil {
+		return nil
+	}
+	return *c.outboxes
+}
 
 // NameLevel is the option WithIsolation.
 func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {

@@ -17,12 +17,9 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/tablestest"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -40,20 +37,16 @@ func testMigrationFiles(t *testing.T, d dbtest.Driver) {
 	if s.Is("pq") {
 		schema = ""
 	}
-	require.NoError(t, postgres.WriteMigrations(dir))
 	for range 2 {
 		require.NoError(t, parking.WriteMigrations(dir, d.Dialect, schema))
 	}
 
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)
-	ofStore := len(tablestest.Steps(t, migrations.Store, tables.PostgreSQL{}, ""))
-	require.Len(t, files, ofStore+len(tablestest.Steps(t, migrations.Parking, tables.PostgreSQL{}, "")))
-	for _, file := range files[ofStore:] {
-		step, err := os.ReadFile(file)
-		require.NoError(t, err)
-		s.Exec(t, string(step))
-	}
+	require.Len(t, files, 1)
+	script, err := os.ReadFile(files[0])
+	require.NoError(t, err)
+	s.Exec(t, string(script))
 	newYard(t, s.Store, "shipping").keepsOrder()
 }
 

@@ -51,7 +51,7 @@ func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, qu
 		}
 	}
 	if len(off) > 0 {
-		log.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate",
+		log.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate, or apply the file of idempotency write-migrations",
 			"off", strings.Join(off, ", "), "schema", withoutDot(quoted), "version", version)
 	}
 	return nil
@@ -62,5 +62,5 @@ func tooOld(kind tables.Dialect, quoted string, version int) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate", idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
+	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate, or apply the file of idempotency write-migrations", idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 }

@@ -1,5 +1,5 @@
 // Package migrations makes sure that the database has tables that are fit for the library. [Set.Migrate] creates or updates those of
-// the store, of parking or of an outbox, and [Inspect] checks what is there.
+// the store, of parking or of an outbox, and [Inspect] checks what is there. [Write] hands the same steps to another tool.
 //
 // # Changing a table
 //
@@ -11,6 +11,9 @@
 //
 // Older releases must work on the new tables. The new code must work on the old ones, because a service may lack the privilege to change
 // them. [Set.Version] says which it has. In a sharded keyspace, vtgate refuses a new column for a few seconds after its step.
+//
+// For Write, a step must succeed on tables that already have it, and no other step may begin with the same statement. Write builds
+// indexes without {concurrently}, so a new index on a large table needs a file of its own there.
 package migrations
 
 import (
@@ -57,6 +60,11 @@ type dialect interface {
 	record(set Set, from, to int) string
 	// migrate takes the steps that the tables lack.
 	migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error
+
+	// schemaScript returns a schema in its quoted form, and the SQL that creates it unless it exists.
+	schemaScript(schema string) (quoted, script string)
+	// stepScript returns a step for [Write].
+	stepScript(set Set, s step, quoted string) string
 }
 
 func dialectOf(d tables.Dialect, log *slog.Logger) dialect {

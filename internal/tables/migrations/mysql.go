@@ -41,7 +41,7 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 		}
 		schema = *name
 	}
-	return "`" + strings.ReplaceAll(schema, "`", "``") + "`.", nil
+	return quote("`", schema) + ".", nil
 }
 
 func (mySQL) locate(ctx context.Context, db *sql.DB, _ Set, schema string) (string, error) {

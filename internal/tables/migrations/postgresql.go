@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
@@ -65,17 +66,17 @@ func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []st
 	if _, err := lock.ExecContext(ctx, disableTimeouts); err != nil {
 		return err
 	}
-	missing := textsAfter(s.version, steps, s.schema)
+	next, inSchema := slices.IndexFunc(steps, func(c step) bool { return c.version > s.version }), tables.In(s.schema)
 	switch {
 	case !s.exists:
 		return create(ctx, lock, s, steps)
-	case len(missing) == 0:
+	case next < 0:
 		return buildIndexes(ctx, db, "reindex index concurrently "+s.invalidIndex)
-	case strings.Contains(missing[0], "NO TRANSACTION"):
-		return buildIndexes(ctx, db, missing[0])
+	case steps[next].isConcurrent():
+		return buildIndexes(ctx, db, inSchema(steps[next].text))
 	}
 	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
-	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+missing[0]); err != nil {
+	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+inSchema(steps[next].text)); err != nil {
 		return err
 	}
 	return lock.Commit()

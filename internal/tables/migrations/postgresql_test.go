@@ -108,7 +108,7 @@ func TestMigrate(t *testing.T) {
 		})}
 		service.SetMaxOpenConns(2)
 		go func() {
-			done <- migrateFurther(t.Context(), service, "-- NO TRANSACTION\n"+requireTimeouts("0 0 0"), requireTimeouts("0 500ms 0"))
+			done <- migrateFurther(t.Context(), service, "-- This stands for an index that is built {concurrently}\n"+requireTimeouts("0 0 0"), requireTimeouts("0 500ms 0"))
 		}()
 
 		awaitLockWait(t, db, done)

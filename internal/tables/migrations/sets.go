@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
@@ -21,7 +23,7 @@ type Set struct {
 	// Files has the steps, in NAME/DIALECT/VERSION_SUBJECT.sql.
 	Files fs.FS
 	Name  string
-	// Table is the main table, which steps may call {table}.
+	// Table is the main table, which steps may call {table}, or {name} without its schema.
 	Table string
 	// IsSharded chooses the steps in the folder "sharded" instead of those of MySQL.
 	IsSharded bool
@@ -33,7 +35,7 @@ type Set struct {
 	probe string
 }
 
-// These are all sets. A named outbox has another Table.
+// These are all sets.
 var (
 	Store   = Set{Files: files, Name: "store", Table: claimTable, oldest: 3}
 	Parking = Set{
@@ -43,6 +45,22 @@ var (
 	Outbox = Set{Files: files, Name: "outbox", Table: "idempotency_outbox", oldest: 1, probe: "select 1 from {table}_lease limit 1"}
 )
 
+// A valid name needs no quotes, and no server folds its case or shortens the names that derive from it.
+var validName = regexp.MustCompile(`^[a-z0-9_]{0,32}$`)
+
+// NamedOutbox returns the set of an outbox, whose name may be empty. The name is in the middle of the table's. At the end, names such
+// as "lease" and "pkey" would collide with parts of another outbox.
+func NamedOutbox(name string) (Set, error) {
+	set := Outbox
+	if !validName.MatchString(name) {
+		return set, fmt.Errorf("%w: invalid name %q; use up to 32 of a-z, 0-9 and _", idempotency.ErrSetup, name)
+	}
+	if name != "" {
+		set.Table = "idempotency_" + name + "_outbox"
+	}
+	return set, nil
+}
+
 // step is a file of a set. Its texts still have the mark {schema}.
 type step struct {
 	version int
@@ -50,7 +68,9 @@ type step struct {
 	text, onEmpty string
 }
 
-// Steps returns the SQL that [Set.Migrate] executes, for other tools. quoted is "", or a quoted schema with a dot.
+func (s step) isConcurrent() bool { return s.text != s.onEmpty }
+
+// Steps returns the SQL that [Set.Migrate] executes. quoted is "", or a quoted schema with a dot.
 func (s Set) Steps(kind tables.Dialect, quoted string) ([]string, error) {
 	steps, err := s.read(kind)
 	return textsAfter(0, steps, quoted), err
@@ -93,7 +113,7 @@ func (s Set) read(kind tables.Dialect) ([]step, error) {
 }
 
 func (s Set) marks(concurrently string) tables.Marks {
-	return tables.Marks{"table": "{schema}" + s.Table, "concurrently": concurrently}
+	return tables.Marks{"table": "{schema}" + s.Table, "name": s.Table, "concurrently": concurrently}
 }
 
 // Probe returns a query for MySQL or SQLite that returns a row if the tables of parking or of an outbox exist.

@@ -56,7 +56,7 @@ func (sqlite) version(ctx context.Context, db queryer, set Set, _ string) (versi
 
 func (sqlite) record(set Set, _, to int) string {
 	if set.isStore() {
-		return fmt.Sprintf("insert into main.idempotency_schema values (%d)", to)
+		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
 	}
 	return fmt.Sprintf("drop table if exists {table}_version;\ncreate table {table}_version as select %d as version", to)
 }

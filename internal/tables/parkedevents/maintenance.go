@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, or run parking.Migrate", errors.ErrUnsupported)
+	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, run parking.Migrate, or apply the file of idempotency write-migrations", errors.ErrUnsupported)
 	errShardedParking = fmt.Errorf("%w: parking does not work with WithShardKey; use PoisonQueue", errors.ErrUnsupported)
 )
 

@@ -1,5 +1,5 @@
 -- This is the same table as that of watermill-sql, which older versions use. Sessions differ in their time zones.
-create table {table} (
+create table if not exists {table} (
 	"offset" bigserial,
 	uuid varchar(36) not null,
 	created_at timestamp not null default timezone('UTC', now()),
@@ -9,4 +9,4 @@ create table {table} (
 	primary key (transaction_id, "offset")
 );
 
-create index on {table} ("offset");
+create index if not exists {name}_offset_idx on {table} ("offset");

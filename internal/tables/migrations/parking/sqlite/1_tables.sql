@@ -1,5 +1,3 @@
--- +goose Up
-
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
 create table if not exists {schema}idempotency_parked_name (
 	name          text primary key,

@@ -1,5 +1,3 @@
--- +goose Up
-
 -- One row for each event that a subscriber has processed. It is inserted in the handler's transaction and never updated.
 -- The "C" collation compares bytes, so an upgrade of the C library or ICU cannot reorder the index.
 create table if not exists {schema}idempotency_claim (

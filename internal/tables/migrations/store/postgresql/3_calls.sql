@@ -1,5 +1,3 @@
--- +goose Up
-
 -- One row for each external call that idempotency.Call has made. It is committed before the call and keeps the answer.
 create table if not exists {schema}idempotency_call (
 	name       text collate "C" not null,

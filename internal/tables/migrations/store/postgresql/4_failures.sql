@@ -1,5 +1,3 @@
--- +goose Up
-
 -- Why events were given up, for operators. Rows of events that are processed later no longer count.
 create table if not exists {schema}idempotency_failure (
 	subscriber_id text collate "C" not null,

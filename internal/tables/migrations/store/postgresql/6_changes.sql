@@ -1,5 +1,3 @@
--- +goose Up
-
 -- What people have changed with the operator page or the command, with one row for each event.
 create table if not exists {schema}idempotency_change (
 	event_id      text collate "C" not null, -- or NAME/KEY of a call

@@ -21,4 +21,4 @@ create table if not exists main.idempotency_produced_message (
 	primary key (subscriber_id, event_id, position)
 );
 
-insert into main.idempotency_schema values (1);
+insert or ignore into main.idempotency_schema values (1);

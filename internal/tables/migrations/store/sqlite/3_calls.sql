@@ -1,5 +1,5 @@
 -- One row for each external call that idempotency.Call has made. It is committed before the call and keeps the answer.
-create table main.idempotency_call (
+create table if not exists main.idempotency_call (
 	name       text collate binary not null,
 	key        text collate binary not null,
 	request    text not null, -- JSON
@@ -11,4 +11,4 @@ create table main.idempotency_call (
 	primary key (name, key)
 );
 
-create index main.idempotency_call_open on idempotency_call (begun_at) where answer is null;
+create index if not exists main.idempotency_call_open on idempotency_call (begun_at) where answer is null;

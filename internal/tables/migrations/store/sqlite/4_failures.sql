@@ -1,5 +1,5 @@
 -- Why events were given up, for operators. Rows of events that are processed later no longer count.
-create table main.idempotency_failure (
+create table if not exists main.idempotency_failure (
 	subscriber_id text collate binary not null,
 	event_id      text collate binary not null, -- empty for messages without one
 	topic         text not null,

@@ -1,0 +1,204 @@
+// Package migrations applies the library's migration files with golang-migrate and goose. The tables that Open creates are the oracle.
+package migrations
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+const insertClaim = "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values ('shipping', 'O-104', 'orders', current_timestamp)"
+
+type tool struct {
+	program string
+	target  func(d database, dir string) []string
+	// oneDown has the arguments that undo the last migration.
+	oneDown []string
+	// own has the service's first migration, and added has the names that must follow it.
+	own   map[string]string
+	added []string
+	// renamed is the format of a name that a user gives to a file.
+	renamed string
+}
+
+func TestTools(t *testing.T) {
+	t.Parallel()
+	golangMigrate := tool{
+		program: tooltest.GolangMigrate(t, "postgres,pgx5,mysql,sqlite"),
+		target:  func(d database, dir string) []string { return []string{"-path", dir, "-database", d.url} },
+		oneDown: []string{"down", "1"},
+		own:     map[string]string{"000001_label.up.sql": "create table label (id text);", "000001_label.down.sql": "drop table label;"},
+		added:   []string{"000002_idempotency.down.sql", "000002_idempotency.up.sql"},
+		renamed: "%06d_inbox.up.sql",
+	}
+	goose := tool{
+		program: tooltest.Goose(t),
+		target:  func(d database, dir string) []string { return []string{"-dir", dir, d.driver, d.source} },
+		oneDown: []string{"down"},
+		own:     map[string]string{"00001_label.sql": "-- +goose Up\ncreate table label (id text);\n-- +goose Down\ndrop table label;"},
+		added:   []string{"00002_idempotency.sql"},
+		renamed: "%05d_inbox.sql",
+	}
+	run := func(name string, test func(t *testing.T)) { t.Run(name, func(t *testing.T) { t.Parallel(); test(t) }) }
+
+	for name, tool := range map[string]tool{"GolangMigrate": golangMigrate, "Goose": goose} {
+		for kind, create := range map[string]func(*testing.T) database{"PostgreSQL": newPostgreSQL, "MySQL": newMySQL, "SQLite": newSQLite} {
+			want := create(t).open(t).tables(t)
+			run(name+"/"+kind+"/UpDownUp", func(t *testing.T) { tool.testUpDownUp(t, create(t), want) })
+			run(name+"/"+kind+"/AfterOpen", func(t *testing.T) { tool.testAfterOpen(t, create(t), want) })
+			if kind != "SQLite" {
+				run(name+"/"+kind+"/OtherSchema", func(t *testing.T) { tool.testOtherSchema(t, create(t), create(t), want) })
+			}
+		}
+		run(name+"/RenamedFiles", tool.testRenamedFiles)
+	}
+	run("GolangMigrate/Pgx", func(t *testing.T) {
+		d := newPostgreSQL(t)
+		d.url = "pgx5" + d.url[strings.Index(d.url, ":"):]
+		golangMigrate.testUpDownUp(t, d, newPostgreSQL(t).open(t).tables(t))
+	})
+	// golang-migrate passes over the files of earlier releases, so all tables are missing.
+	run("GolangMigrate/ReleasedFiles", func(t *testing.T) { golangMigrate.testReleasedFiles(t, 7) })
+	run("Goose/ReleasedFiles", func(t *testing.T) { goose.testReleasedFiles(t, 0) })
+}
+
+func (c tool) testUpDownUp(t *testing.T, d database, want []string) {
+	dir := c.newFolder(t)
+
+	d.writeMigrations(t, dir)
+	d.writeMigrations(t, dir)
+	c.run(t, d, dir, "up")
+
+	require.Equal(t, c.added, names(t, dir)[len(c.own):])
+	require.Equal(t, want, d.tables(t))
+
+	d.exec(t, insertClaim)
+	c.run(t, d, dir, c.oneDown...)
+	c.run(t, d, dir, "up")
+
+	require.Equal(t, want, d.tables(t))
+	require.Equal(t, []string{"O-104"}, d.column(t, "select event_id from idempotency_claim"))
+}
+
+// testAfterOpen switches a service from Open to the tool while one of its handlers runs.
+func (c tool) testAfterOpen(t *testing.T, d database, want []string) {
+	dir := c.newFolder(t)
+	d.open(t).writeMigrations(t, dir)
+	handler, err := d.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = handler.Rollback() }()
+	// SQLite has only one writer.
+	if d.dialect != sqlstore.SQLite() {
+		for _, statement := range []string{insertClaim, "delete from idempotency_parked", "delete from idempotency_call", "delete from idempotency_outbox"} {
+			_, err = handler.ExecContext(t.Context(), statement)
+			require.NoError(t, err)
+		}
+	}
+
+	c.run(t, d, dir, "up")
+
+	require.NoError(t, handler.Commit())
+	require.Equal(t, want, d.tables(t))
+}
+
+// testOtherSchema begins without a folder, so the library cannot know the tool.
+func (c tool) testOtherSchema(t *testing.T, d, other database, want []string) {
+	dir := filepath.Join(t.TempDir(), "db", "migrations")
+	d.exec(t, "drop schema "+other.schema)
+
+	d.writeMigrations(t, dir)
+	d.writeMigrations(t, dir, sqlstore.WithSchema(other.schema))
+	d.writeMigrations(t, dir, sqlstore.WithSchema(other.schema))
+	c.run(t, d, dir, "up")
+
+	require.Len(t, names(t, dir), 2)
+	require.Equal(t, want, d.tables(t))
+	require.Equal(t, want, other.tables(t))
+}
+
+func (c tool) testReleasedFiles(t *testing.T, missingTables int) {
+	dir := c.newFolder(t)
+	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/released")))
+
+	require.Len(t, c.update(t, dir), missingTables)
+}
+
+func (c tool) testRenamedFiles(t *testing.T) {
+	released := names(t, "testdata/released")
+	for _, folder := range []struct {
+		files   []int
+		missing []string
+	}{
+		{[]int{0, 1, 2}, []string{"failure", "change", "parked_name", "parked"}},
+		{[]int{0, 1, 2, 3, 5}, []string{"change"}},
+		// This user has left out the index, on which golang-migrate failed.
+		{[]int{0, 2, 3, 4, 5}, nil},
+	} {
+		dir := c.newFolder(t)
+		for _, i := range folder.files {
+			text, err := os.ReadFile(filepath.Join("testdata/released", released[i]))
+			require.NoError(t, err)
+			edited := strings.ReplaceAll(string(text), " concurrently", "")
+			require.NoError(t, os.WriteFile(filepath.Join(dir, fmt.Sprintf(c.renamed, i+2)), []byte(edited), 0o600))
+		}
+
+		require.Equal(t, folder.missing, c.update(t, dir))
+	}
+}
+
+// update applies a folder before and after an update of the library, and returns the tables that the new file creates.
+func (c tool) update(t *testing.T, dir string) (created []string) {
+	t.Helper()
+	d, oracle := newPostgreSQL(t), newPostgreSQL(t)
+	d.outboxes, oracle.outboxes = nil, nil
+	c.run(t, d, dir, "up")
+
+	d.writeMigrations(t, dir)
+	c.run(t, d, dir, "up")
+
+	require.Equal(t, oracle.open(t).tables(t), d.tables(t))
+	added, err := filepath.Glob(filepath.Join(dir, "*_idempotency.*"))
+	require.NoError(t, err)
+	for _, file := range added {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		for _, match := range regexp.MustCompile(`create table if not exists idempotency_(\w+)`).FindAllStringSubmatch(string(text), -1) {
+			created = append(created, match[1])
+		}
+	}
+	return created
+}
+
+func (c tool) newFolder(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	for name, text := range c.own {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	return dir
+}
+
+func (c tool) run(t *testing.T, d database, dir string, args ...string) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), c.program, append(c.target(d, dir), args...)...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+}
+
+func names(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return names
+}

@@ -1,0 +1,115 @@
+package migrations
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+const (
+	plainFile  = "create table label (id text);"
+	gooseFile  = "-- +goose Up\n" + plainFile
+	claimsFile = "-- +goose Up\ncreate table if not exists idempotency_claim (\n);"
+)
+
+func folderWith(t *testing.T, files map[string]string) folder {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), "my [migrations]")
+	for name, text := range files {
+		require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	f, err := readFolder(dir)
+	require.NoError(t, err)
+	return f
+}
+
+func TestNewFileFollowsTheFolder(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2027, 3, 4, 5, 6, 7, 0, time.UTC)
+	for want, files := range map[string]map[string]string{
+		"20270304050607.up.sql": {"schema.sql": plainFile, "embed.go": ""},
+		"000002.up.sql":         {"000001_a.up.sql": plainFile, "20260101000000_idempotency_1.sql": claimsFile, "999_seed.sql": plainFile},
+		"11.up.pgsql":           {"9_a.up.pgsql": plainFile, "10_b.up.pgsql": plainFile},
+		"001.up.sql":            {"000_a.up.sql": gooseFile},
+		"00004.sql":             {"00001_a.sql": gooseFile, "00002_idempotency.up.sql": claimsFile, "00003_b.go": ""},
+		"3.sql":                 {"1_idempotency.up.sql": claimsFile, "2_for_psql.sql": plainFile},
+		"0000000002.sql":        {"0000000001_a.sql": gooseFile},
+		"20270304050607.sql":    {"00001_a.sql": gooseFile, "20260101000000_b.sql": gooseFile},
+		"20300101000100.sql":    {"20300101000059_a.sql": gooseFile},
+		"202703040506.sql":      {"202601010000_a.sql": gooseFile},
+		"20270305.sql":          {"20270304_a.sql": gooseFile},
+		"1804136767.up.sql":     {"1700000000_a.up.sql": plainFile},
+	} {
+		f := folderWith(t, files)
+
+		require.Equal(t, want, f.nextNumber(now)+f.extension)
+	}
+}
+
+func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
+	t.Parallel()
+	own := map[string]string{"1_migrate.up.sql": plainFile, "1_goose.sql": gooseFile, "V1__flyway.sql": plainFile}
+	for _, c := range []struct {
+		beside, name, text string
+		counts             bool
+	}{
+		{"1_migrate.up.sql", "2_renamed.up.sql", claimsFile, true},
+		{"1_migrate.up.sql", "2_formatted.up.sql", "\ufeffCREATE TABLE\r\n\tpublic.\"idempotency_claim\"();", true},
+		{"1_migrate.up.sql", "2_idempotency_1.sql", claimsFile, false},
+		{"1_migrate.up.sql", "2_idempotency_1.down.sql", claimsFile, false},
+		{"1_migrate.up.sql", "idempotency_1.up.sql", claimsFile, false},
+		{"1_migrate.up.sql", "2_idempotency_1.up.sql", "/*\n" + claimsFile + "\n*/", false},
+		{"1_migrate.up.sql", "2_similar.up.sql", "create table idempotency_claims (); create table tenant.idempotency_claim ();", false},
+		{"1_goose.sql", "2_renamed.sql", claimsFile, true},
+		{"1_goose.sql", "2_idempotency.up.sql", claimsFile, true},
+		{"1_goose.sql", "old_idempotency_1.sql", claimsFile, false},
+		{"1_goose.sql", "2_idempotency_1.sql.bak", claimsFile, false},
+		{"1_goose.sql", "old/2_idempotency_1.sql", claimsFile, false},
+		{"1_goose.sql", "2_down.sql", gooseFile + "\n-- +goose Down\ncreate table idempotency_claim ();", false},
+		{"V1__flyway.sql", "V2__idempotency_1.sql", claimsFile, true},
+	} {
+		f := folderWith(t, map[string]string{c.beside: own[c.beside], c.name: c.text})
+
+		require.Equal(t, c.counts, f.has(claimsFile), "%s beside %s", c.name, c.beside)
+	}
+}
+
+func TestNoStepIsMistakenForAnother(t *testing.T) {
+	t.Parallel()
+	for kind, sets := range map[tables.Dialect][]Set{
+		tables.PostgreSQL{}: {Store, Parking, Outbox}, tables.MySQL{}: {Store, Parking, Outbox}, tables.SQLite{}: {Store, Parking},
+	} {
+		var all []string
+		for _, set := range sets {
+			steps, err := set.Steps(kind, "")
+			require.NoError(t, err)
+			all = append(all, steps...)
+		}
+		for _, step := range all {
+			others := strings.Replace(strings.Join(all, ""), step, "", 1)
+
+			require.False(t, folderWith(t, map[string]string{"1_a.sql": others}).has(step), step)
+		}
+	}
+}
+
+func TestWriteAllRefusesMistakes(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "new")
+	var withOutbox tables.Config
+	withOutbox.AddOutbox("Mail")
+
+	require.ErrorContains(t, WriteAll(dir, nil, tables.Config{}), "the dialect is not set")
+	require.ErrorContains(t, WriteAll(dir, tables.SQLite{}, withOutbox), "does not work on SQLite")
+	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, withOutbox), `invalid name "Mail"`)
+	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, tables.Config{ShardKey: new(func(*message.Message) string)}), "use Migrate")
+	require.NoDirExists(t, dir)
+}
