@@ -21,12 +21,9 @@ import (
 	"testing"
 	"time"
 
-	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -83,48 +80,8 @@ func TestFirstConsumer(t *testing.T) {
 	stop()
 }
 
-// TestService runs the program of the guide "A whole service" twice, with queues of its own.
-func TestService(t *testing.T) {
-	t.Parallel()
-	schema := pgtest.Schema(t)
-	run := build(t, "docs/guides/service.md", strings.NewReplacer(`"orders`, `"`+schema+`.orders`, `"labels"`, `"`+schema+`.labels"`))
-	env := []string{
-		"DATABASE_URL=" + pgtest.URL(t) + "&pool_max_conns=15&search_path=" + schema,
-		"AMQP_URL=" + servers.Address(t, servers.RabbitMQ),
-	}
-	defer brokertest.DeleteQueues(t, schema+".orders", schema+".orders.dead", schema+".labels", schema+".labels.dead")
-	pool := pgtest.Pool(t, 1)
-	// The program prints before it commits. If it stopped too early, its next run would print or publish again.
-	awaitPublished := func(want int) {
-		await.True(t, func() bool {
-			labels := brokertest.ReadyInQueue(t, schema+".labels")
-			var unpublished int
-			require.NoError(t, pool.QueryRow(t.Context(), "select count(*) from "+schema+".idempotency_produced_message").Scan(&unpublished))
-			return labels == want && unpublished == 0
-		}, "the program has not published %d labels", want)
-	}
-
-	lines, stop := run(env, "O-104", "O-105")
-	require.ElementsMatch(t, []string{"label for order O-104", "label for order O-105"}, []string{await.Receive(t, lines), await.Receive(t, lines)})
-	awaitPublished(2)
-	stop()
-	lines, stop = run(env, "O-104", "O-105", "O-106")
-	require.Equal(t, "label for order O-106", await.Receive(t, lines))
-	awaitPublished(3)
-	stop()
-
-	brokertest.CheckKeepsDeadLetters(t, schema+".orders.dead")
-	// A label among the dead letters of orders would be replayed as an order.
-	brokertest.WithChannel(t, func(channel *amqp091.Channel) {
-		labels, err := channel.Consume(schema+".labels", "", false, false, false, false, nil)
-		require.NoError(t, err)
-		require.NoError(t, await.Receive(t, labels).Reject(false))
-		brokertest.LookOften(t, schema+".labels.dead")
-	})
-}
-
-// build builds the program of a page. The result starts it with variables and arguments, and returns what it prints until it is stopped.
-func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env []string, args ...string) (lines <-chan string, stop func())) {
+// build builds the program of a page. The result starts it with variables, and returns what it prints until it is stopped.
+func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env []string) (lines <-chan string, stop func())) {
 	t.Helper()
 	servers.SkipIfShort(t)
 	_, program, _ := strings.Cut(pages(t)[page], "```go\n")
@@ -134,8 +91,8 @@ func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env 
 	require.NoError(t, os.WriteFile(file, []byte(replacer.Replace(program)), 0o600))
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", binary, file).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	return func(env []string, args ...string) (<-chan string, func()) {
-		cmd := exec.CommandContext(t.Context(), binary, args...)
+	return func(env []string) (<-chan string, func()) {
+		cmd := exec.CommandContext(t.Context(), binary)
 		cmd.Env, cmd.Dir = append(os.Environ(), env...), dir
 		stdout, err := cmd.StdoutPipe()
 		require.NoError(t, err)

@@ -37,8 +37,6 @@ func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	want := arguments(string(example))
 
 	require.NotEmpty(t, want)
-	for _, page := range []string{"docs/guides/rabbitmq.md", "docs/guides/service.md"} {
-		require.Equal(t, want, arguments(pages(t)[page]), page)
-	}
+	require.Equal(t, want, arguments(pages(t)["docs/guides/rabbitmq.md"]))
 	require.Equal(t, want, arguments(sources(t, "amqpmessage/doc.go")[0]))
 }

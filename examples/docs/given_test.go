@@ -13,10 +13,9 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,8 +41,6 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/jmoiron/sqlx"
 	client "github.com/nats-io/nats.go"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	redis "github.com/redis/go-redis/v9"
 	"github.com/riverqueue/river"
@@ -61,7 +58,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
-	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -71,7 +67,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, metrics.New, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, signal.Notify, syscall.SIGTERM, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, shards.New, promhttp.Handler, prometheus.MustRegister, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -94,9 +90,7 @@ var (
 	}
 	processorConfig cqrs.EventProcessorConfig
 	sqlDB           *sql.DB
-	viewPool        *pgxpool.Pool
-	retention       time.Duration
-	onCall          []string
+	authorise       operator.Authorise
 )
 
 type Order struct {

@@ -4,9 +4,9 @@ package docs
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -14,8 +14,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
-	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/fx"
 	"go.uber.org/fx/fxtest"
@@ -33,7 +31,7 @@ func TestChecklistMakesAServiceIdempotent(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, labelTable)
 	router, broker := newPlainRouter(t), newBlockingBroker()
-	db, err := makeIdempotent(t.Context(), stdlib.OpenDBFromPool(pool), router)
+	db, err := makeIdempotent(t.Context(), pool, router)
 	require.NoError(t, err)
 	router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
 	run(t, router)
@@ -44,13 +42,34 @@ func TestChecklistMakesAServiceIdempotent(t *testing.T) {
 	require.Equal(t, "shipping.create-label", query(t, pool, "select subscriber_id from idempotency_claim"))
 }
 
+func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
+	t.Parallel()
+	store, err := postgres.New(t.Context(), newPool(t, "create table price (sku text, cents int)"))
+	require.NoError(t, err)
+	var cache sync.Map
+	isCached := func() bool { _, ok := cache.Load("A"); return ok }
+	deliver := newHandler(t, store, func(msg *message.Message) error {
+		err := setPrice(msg.Context(), store.DB(), &cache, "A", 2)
+		require.True(t, isCached(), "the write is not committed yet")
+		return err
+	})
+
+	cache.Store("A", 1)
+	require.NoError(t, deliver("1", ""))
+	require.False(t, isCached())
+
+	cache.Store("A", 2)
+	require.NoError(t, setPrice(t.Context(), store.DB(), &cache, "A", 3))
+	require.False(t, isCached(), "as for an HTTP handler")
+}
+
 func TestFxGivesRepositoriesTheTransaction(t *testing.T) {
 	t.Parallel()
 	pool, broker := newPool(t, labelTable), newBlockingBroker()
 	app := fxtest.New(t, idempotencyModule,
-		fx.Supply(Pool{stdlib.OpenDBFromPool(pool)}),
+		fx.Supply(pool),
 		fx.Provide(func() watermill.LoggerAdapter { return watermill.NopLogger{} }),
-		fx.Invoke(func(router *message.Router, db *sql.DB) {
+		fx.Invoke(func(router *message.Router, db postgres.Pool) {
 			router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
 		}))
 	defer app.RequireStart().RequireStop()
@@ -63,10 +82,7 @@ func TestFxGivesRepositoriesTheTransaction(t *testing.T) {
 func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, labelTable)
-	// The function of the guide closes its pool.
-	own, err := pgxpool.NewWithConfig(t.Context(), pool.Config())
-	require.NoError(t, err)
-	store, err := postgres.Open(t.Context(), own)
+	store, err := postgres.Open(t.Context(), pool)
 	require.NoError(t, err)
 	router, _ := newRouter(t, store)
 	broker := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
@@ -85,7 +101,7 @@ func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
 	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
 	ctx, interrupt := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
-	go func() { stopped <- runUntilSignal(ctx, router, own) }()
+	go func() { stopped <- router.Run(ctx) }()
 	require.NoError(t, errors.Join(await.Receive(t, written), await.Receive(t, written)))
 
 	interrupt()
@@ -124,7 +140,7 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 }
 
 // failOnce returns a handler whose first attempt fails after its write, which therefore must be rolled back.
-func failOnce(db *sql.DB) message.NoPublishHandlerFunc {
+func failOnce(db postgres.Pool) message.NoPublishHandlerFunc {
 	var attempts atomic.Int32
 	return func(msg *message.Message) error {
 		return errors.Join(saveLabel(db, msg), failFirst(int(attempts.Add(1))))
