@@ -182,8 +182,6 @@ select event_object_schema from information_schema.triggers where lower(action_s
 select count(*) from `shop`.idempotency_parked, `shop`.idempotency_parked_name where id = 0 limit 1;
 
 -- Migrate parking
--- +goose Up
-
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
 create table if not exists `shop`.idempotency_parked_name (
 	name          varbinary(255) primary key,

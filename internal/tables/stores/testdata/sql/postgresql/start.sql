@@ -44,8 +44,6 @@ select set_config(name, '0', true) from pg_settings where name in
 create schema shop;
 
 -- Migrate
--- +goose Up
-
 -- One row for each event that a subscriber has processed. It is inserted in the handler's transaction and never updated.
 -- The "C" collation compares bytes, so an upgrade of the C library or ICU cannot reorder the index.
 create table if not exists shop.idempotency_claim (
@@ -71,14 +69,8 @@ create table if not exists shop.idempotency_produced_message (
 comment on table shop.idempotency_claim is 'watermill-idempotency, schema version 1';
 
 -- Migrate
--- atlas:txmode none
-
--- +goose NO TRANSACTION
--- +goose Up
-
--- For Purge and Stats. An interrupted build leaves an invalid index, so this begins anew.
-drop index if exists shop.idempotency_claim_age;
-create index idempotency_claim_age on shop.idempotency_claim (subscriber_id, claimed_at);
+-- For Purge and Stats.
+create index if not exists idempotency_claim_age on shop.idempotency_claim (subscriber_id, claimed_at);
 
 -- Of versions without numbers, whose Purge did not know subscribers.
 drop index if exists shop.idempotency_claim_claimed_at;
@@ -86,8 +78,6 @@ drop index if exists shop.idempotency_claim_claimed_at;
 comment on table shop.idempotency_claim is 'watermill-idempotency, schema version 2';
 
 -- Migrate
--- +goose Up
-
 -- One row for each external call that idempotency.Call has made. It is committed before the call and keeps the answer.
 create table if not exists shop.idempotency_call (
 	name       text collate "C" not null,
@@ -106,8 +96,6 @@ create index if not exists idempotency_call_open on shop.idempotency_call (begun
 comment on table shop.idempotency_claim is 'watermill-idempotency, schema version 3';
 
 -- Migrate
--- +goose Up
-
 -- Why events were given up, for operators. Rows of events that are processed later no longer count.
 create table if not exists shop.idempotency_failure (
 	subscriber_id text collate "C" not null,
@@ -130,8 +118,6 @@ do $$ declare claimant text; begin
 comment on table shop.idempotency_claim is 'watermill-idempotency, schema version 4';
 
 -- Migrate
--- +goose Up
-
 -- What people have changed with the operator page or the command, with one row for each event.
 create table if not exists shop.idempotency_change (
 	event_id      text collate "C" not null, -- or NAME/KEY of a call
@@ -165,16 +151,8 @@ select set_config(name, '0', false) from pg_settings where name in
 	('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout');
 
 -- Migrate older tables
--- atlas:txmode none
-
--- +goose NO TRANSACTION
--- +goose Up
-
--- For Purge and Stats. An interrupted build leaves an invalid index, so this begins anew.
-drop index concurrently if exists shop.idempotency_claim_age;
-
--- Migrate older tables
-create index concurrently idempotency_claim_age on shop.idempotency_claim (subscriber_id, claimed_at);
+-- For Purge and Stats.
+create index concurrently if not exists idempotency_claim_age on shop.idempotency_claim (subscriber_id, claimed_at);
 
 -- Migrate older tables
 -- Of versions without numbers, whose Purge did not know subscribers.
@@ -259,8 +237,6 @@ select version();
 select current_setting('transaction_isolation');
 
 -- Migrate parking
--- +goose Up
-
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
 create table if not exists shop.idempotency_parked_name (
 	name          text collate "C" primary key,

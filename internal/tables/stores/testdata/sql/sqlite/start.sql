@@ -30,20 +30,20 @@ create table if not exists main.idempotency_produced_message (
 	primary key (subscriber_id, event_id, position)
 );
 
-insert into main.idempotency_schema values (1);
+insert or ignore into main.idempotency_schema values (1);
 
 -- Migrate
 -- For Purge and Stats.
-create index main.idempotency_claim_age on idempotency_claim (subscriber_id, claimed_at);
+create index if not exists main.idempotency_claim_age on idempotency_claim (subscriber_id, claimed_at);
 
 -- Of versions without numbers, whose Purge did not know subscribers.
 drop index if exists main.idempotency_claim_claimed_at;
 
-insert into main.idempotency_schema values (2);
+insert or ignore into main.idempotency_schema values (2);
 
 -- Migrate
 -- One row for each external call that idempotency.Call has made. It is committed before the call and keeps the answer.
-create table main.idempotency_call (
+create table if not exists main.idempotency_call (
 	name       text collate binary not null,
 	key        text collate binary not null,
 	request    text not null, -- JSON
@@ -55,13 +55,13 @@ create table main.idempotency_call (
 	primary key (name, key)
 );
 
-create index main.idempotency_call_open on idempotency_call (begun_at) where answer is null;
+create index if not exists main.idempotency_call_open on idempotency_call (begun_at) where answer is null;
 
-insert into main.idempotency_schema values (3);
+insert or ignore into main.idempotency_schema values (3);
 
 -- Migrate
 -- Why events were given up, for operators. Rows of events that are processed later no longer count.
-create table main.idempotency_failure (
+create table if not exists main.idempotency_failure (
 	subscriber_id text collate binary not null,
 	event_id      text collate binary not null, -- empty for messages without one
 	topic         text not null,
@@ -72,7 +72,7 @@ create table main.idempotency_failure (
 	primary key (subscriber_id, event_id)
 );
 
-insert into main.idempotency_schema values (4);
+insert or ignore into main.idempotency_schema values (4);
 
 -- Migrate
 -- What people have changed with the operator page or the command, with one row for each event.
@@ -89,7 +89,7 @@ create table if not exists main.idempotency_change (
 
 create index if not exists main.idempotency_change_age on idempotency_change (subscriber_id, changed_at);
 
-insert into main.idempotency_schema values (6);
+insert or ignore into main.idempotency_schema values (6);
 
 -- Migrate
 commit;
@@ -121,8 +121,6 @@ explain delete from main.idempotency_produced_message where (subscriber_id, even
 select count(*) from main.idempotency_parked, main.idempotency_parked_name where id = 0 limit 1;
 
 -- Migrate parking
--- +goose Up
-
 -- One row for each name. Transactions that change its events take turns on this row. All times are microseconds since 1970.
 create table if not exists main.idempotency_parked_name (
 	name          text primary key,
