@@ -15,11 +15,16 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // MemStore is an [idempotency.Store] in memory, with all its optional interfaces, for tests that need no database. Handlers get a
 // [*MemTx]. It is safe for concurrent use.
+//
+// A router with parking.Subscriber runs on it, but nothing is parked. A failed attempt rolls back only its claim and what
+// [MemTx.Write] has recorded, so your own fakes keep their changes.
 type MemStore struct {
+	inMemory
 	identity  string
 	mu        sync.Mutex
 	claims    map[idempotency.Key]*memClaim
@@ -33,7 +38,11 @@ var (
 	_ idempotency.Store      = (*MemStore)(nil)
 	_ idempotency.Operator   = (*MemStore)(nil)
 	_ idempotency.BatchStore = (*MemStore)(nil)
+	_ parked.MemoryStore     = (*MemStore)(nil)
 )
+
+// inMemory keeps the embedded field out of the API.
+type inMemory = parked.InMemory
 
 // memClaim is a claim that is held by tx, or committed once tx is nil.
 type memClaim struct {

@@ -21,5 +21,6 @@
 // The broker shows no lag for a parked event, so add an alert on the age of the oldest one from package metrics. To see, retry
 // or discard parked events, use the page of package operator, the command idempotency, or [Table].
 //
-// Parking needs a store of package postgres or sqlstore. It does not work with package shards.
+// Parking needs a store of package postgres or sqlstore. It does not work with package shards. In a unit test on
+// idempotencytest.MemStore, the same wiring runs, but nothing is parked.
 package parking

@@ -20,6 +20,7 @@ import (
 // old instances first.
 type Lot struct {
 	config
+	// table is nil on idempotencytest.MemStore.
 	table parked.Table
 	// subscribed holds the names that are in use.
 	subscribed *sync.Map
@@ -27,6 +28,8 @@ type Lot struct {
 
 // New returns a [Lot]. Pass the store of the middleware, which must come from package postgres or sqlstore. The error names all
 // mistakes in the options, or says that the tables are missing. New starts no goroutine.
+//
+// In a unit test, the store may be an idempotencytest.MemStore. Nothing is parked then, as [Subscriber] describes.
 func New(ctx context.Context, store idempotency.Store, opts ...Option) (*Lot, error) {
 	l, err := newLot(ctx, &parked.Host{Store: store, Subscribed: &sync.Map{}}, opts)
 	if err != nil {
@@ -45,6 +48,9 @@ func newLot(ctx context.Context, host *parked.Host, opts []Option) (*Lot, error)
 			return nil, errors.New("an option is nil")
 		}
 		opt(&l.config)
+	}
+	if isInMemory(host.Store) {
+		return l, l.validate()
 	}
 	var err error
 	l.table, err = findTable(host.Store)

@@ -15,6 +15,9 @@ import (
 //
 // If it cannot update tables that still work, it only logs that, unless the store has the option RequireLatest.
 func Migrate(ctx context.Context, store idempotency.Store) error {
+	if isInMemory(store) {
+		return nil
+	}
 	table, err := findTable(store)
 	if err == nil {
 		err = table.Migrate(ctx)

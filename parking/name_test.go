@@ -124,7 +124,7 @@ func TestSubscriberNeedsInstallAndAStoreThatParks(t *testing.T) {
 			s.handler("again", s.subscriber("label", newFeed(t)), succeed)(router)
 			idem.Install(router, "create", "again")
 		})
-		s.claims = idempotencytest.NewMemStore()
+		s.claims = struct{ idempotency.Store }{idempotencytest.NewMemStore()}
 		refuses("cannot park events", func(*message.Router) {})
 		s.claims = s.store
 		s.exec("drop table %s.idempotency_parked")

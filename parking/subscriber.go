@@ -107,6 +107,12 @@ import (
 // minutes. Only then is the event parked. Its handler has already committed, so the event has a claim. If it stays parked until
 // idempotency.WithRetention has purged that claim, the retry is refused, so that the handler does not take effect twice.
 //
+// # In a unit test
+//
+// On idempotencytest.MemStore, nothing is parked, and the log says so. The handler has the same subscriber ID, and router.Run
+// refuses the same mistakes in the options and the wiring. A failed event is treated as it is without parking, so a PoisonQueue
+// takes it, or else the broker redelivers it.
+//
 // # Log
 //
 // The subscriber logs an error when an event is first parked, and when it becomes stuck. After ten lines of one kind in a
@@ -122,8 +128,8 @@ func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) mes
 			return nil, errNoHost
 		}
 		lot, err := newLot(ctx, host, opts)
-		if err != nil {
-			return nil, err
+		if err != nil || lot.table == nil {
+			return lot, err
 		}
 		return lot, lot.checkMove(ctx, host, subscriberID, topic)
 	}}
@@ -150,13 +156,17 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		return nil, fmt.Errorf("parking: subscriber %q: %w", s.name, err)
 	}
 	sub := newSubscription(lot, s, topic)
-	received, err := sub.subscribe(ctx, s.inner)
+	subscribe, run := sub.subscribe, sub.run
+	if lot.table == nil {
+		subscribe, run = sub.subscribeInMemory, sub.passThrough
+	}
+	received, err := subscribe(ctx, s.inner)
 	if err != nil {
 		lot.subscribed.Delete(s.name)
 		return nil, err
 	}
 	go func() {
-		sub.run(ctx, received)
+		run(ctx, received)
 		lot.subscribed.Delete(s.name)
 		close(sub.out)
 	}()

@@ -1,0 +1,114 @@
+package parking_test
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+type wrappedStore struct{ idempotency.Store }
+
+func (s wrappedStore) Unwrap() idempotency.Store { return s.Store }
+
+func TestMemStoreRunsEachKindOfHandlerUnderItsID(t *testing.T) {
+	t.Parallel()
+	for _, isWrapped := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			store := idempotencytest.NewMemStore()
+			s := &shop{T: t, claims: store, middleware: []idempotency.Option{idempotency.WithRetention(30 * 24 * time.Hour)}}
+			if isWrapped {
+				s.claims = wrappedStore{store}
+			}
+			require.NoError(t, parking.Migrate(t.Context(), s.claims))
+			lot, err := parking.New(t.Context(), s.claims, parking.WithLogger(s.log.Logger()))
+			require.NoError(t, err)
+			broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+			batch := func(msgs []*message.Message) error { return writeSubscriberID(msgs[0]) }
+			s.run(func(router *message.Router) {
+				router.AddConsumerHandler("a", "orders", parking.Subscriber("single", broker), writeSubscriberID)
+				idempotency.AddBatchHandler(router, "b", "orders", parking.Subscriber("batch", broker, parking.WithoutOrder()), batch)
+				idempotency.AddOrderedBatchHandler(router, "c", "orders", parking.Subscriber("ordered", broker), batch)
+				router.AddConsumerHandler("default", "orders", lot.Subscriber("name", broker), writeSubscriberID)
+			})
+
+			require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil), message.NewMessage("1", nil)))
+
+			require.ElementsMatch(t, []string{"single", "batch", "ordered", "default"}, store.Effects())
+			require.Len(t, s.log.With("INFO", "MemStore parks nothing"), 4)
+			require.Empty(t, s.log.With("ERROR", "parking:"))
+		})
+	}
+}
+
+func TestMemStoreNeitherLosesNorSpinsAFailedEvent(t *testing.T) {
+	t.Parallel()
+	for _, failure := range []error{errBroken, idempotency.Permanent(errBroken), idempotency.Unavailable(errBroken)} {
+		synctest.Test(t, func(t *testing.T) {
+			store, broker := idempotencytest.NewMemStore(), gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+			s, attempts, fixedAt := &shop{T: t, claims: store}, 0, time.Now().Add(20*time.Minute)
+			s.run(func(router *message.Router) {
+				router.AddConsumerHandler("create", "orders", parking.Subscriber("label", broker), func(msg *message.Message) error {
+					// A loop without pauses would stop the simulated clock.
+					if attempts++; attempts < 1000 && time.Now().Before(fixedAt) {
+						return failure
+					}
+					return writeSubscriberID(msg)
+				})
+			})
+
+			require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
+
+			require.Equal(t, []string{"label"}, store.Effects())
+			require.Less(t, attempts, 1000)
+			require.Len(t, s.log.With("ERROR", "MemStore parks nothing", "subscriber=label"), 1)
+		})
+	}
+}
+
+func TestMemStoreShowsMistakesInTheWiring(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &shop{T: t, claims: idempotencytest.NewMemStore()}
+		for text, sub := range map[string]message.Subscriber{
+			"WithRetries":   parking.Subscriber("label", newFeed(t), parking.WithRetries(-1)),
+			"wrapped twice": parking.Subscriber("label", parking.Subscriber("label", newFeed(t))),
+		} {
+			_, err := s.try(s.handler("create", sub, succeed))
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+			require.ErrorContains(t, err, text)
+		}
+
+		orders := newFeed(t)
+		sub := parking.Subscriber("label", orders, parking.WithKey(func(msg *message.Message) string { return msg.UUID[:5] }))
+		s.run(func(router *message.Router) { router.AddConsumerHandler("create", "orders", sub, succeed) })
+		orders.send("1")
+		s.log.Await(t, "WithKey panicked")
+	})
+}
+
+// An empty table would let a test that expects no parked events pass, whatever the handler does.
+func TestMemStoreHasNoTable(t *testing.T) {
+	t.Parallel()
+
+	_, err := parking.TableOf(idempotencytest.NewMemStore())
+
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+}
+
+func writeSubscriberID(msg *message.Message) error {
+	tx, err := idempotency.TxFromContext[*idempotencytest.MemTx](msg.Context())
+	if err != nil {
+		return err
+	}
+	key, _ := idempotency.KeyFromContext(msg.Context())
+	return tx.Write(key.SubscriberID)
+}
