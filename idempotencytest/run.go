@@ -31,7 +31,9 @@ import (
 // The role must be allowed to create databases. Run leaves them on the server for the next tests. Their names begin with
 // "idempotencytest_".
 //
-// start migrates the database and returns the service's router, before router.Run. Run calls it for each start of the service.
+// start migrates the database and returns the service's router, before router.Run. Run calls it for each start of the service,
+// always on the same database. Each scenario begins with the rows that the first call has left. So insert the rows that your events
+// need only in that call, for example with a [sync.Once].
 //
 // # Scenarios
 //

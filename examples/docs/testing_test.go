@@ -7,45 +7,48 @@ import (
 	"os"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
-	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// The guide "Test your handler" uses these variables.
+// The guide "Test a handler" uses these variables.
 var (
 	server = os.Getenv(string(servers.PostgreSQL))
 	s      *idempotencytest.Service
 )
 
-func newService(ctx context.Context, pool *pgxpool.Pool, publisher message.Publisher, subscriber message.Subscriber) (*message.Router, error) {
-	if _, err := pool.Exec(ctx, "create table if not exists label (order_id text)"); err != nil {
-		return nil, err
-	}
-	store, err := postgres.Open(ctx, pool)
+// applyMigrations stands for the reader's migration tool.
+func applyMigrations(ctx context.Context, dsn string) error {
+	pool, err := pgxpool.New(ctx, dsn)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
-	if err != nil {
-		return nil, err
+	defer pool.Close()
+	if _, err := postgres.Open(ctx, pool); err != nil {
+		return err
 	}
-	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
-	if err != nil {
-		return nil, err
+	_, err = pool.Exec(ctx, "create table stock (sku text primary key, n int); create table parcel (order_id text); create table scans (n int)")
+	return err
+}
+
+type storedParcels struct{ db *postgres.DB }
+
+func newParcels(db *postgres.DB) storedParcels { return storedParcels{db} }
+
+func (p storedParcels) Create(ctx context.Context, orderID string) error {
+	if _, err := p.db.Exec(ctx, "update stock set n = n - 1 where sku = 'A'"); err != nil {
+		return err
 	}
-	idem.Install(router)
-	router.AddHandler("create-label", "orders", parking.Subscriber("shipping.create-label", subscriber), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
-		_, err := store.DB().Exec(msg.Context(), "insert into label values ($1)", string(msg.Payload))
-		return []*message.Message{message.NewMessage(watermill.NewUUID(), msg.Payload)}, err
-	})
-	return router, nil
+	_, err := p.db.Exec(ctx, "insert into parcel values ($1)", orderID)
+	return err
+}
+
+func (p storedParcels) AddScans(ctx context.Context, n int) error {
+	_, err := p.db.Exec(ctx, "insert into scans values ($1)", n)
+	return err
 }
 
 // TestMain lets the test binary be a consumer of [TestOwnTable].
