@@ -24,7 +24,8 @@ import (
 // A router with parking.Subscriber runs on it, but nothing is parked. A failed attempt rolls back only its claim and what
 // [MemTx.Write] has recorded, so your own fakes keep their changes.
 type MemStore struct {
-	inMemory
+	inMemory //nolint:unused // Package parking looks for its method.
+
 	identity  string
 	mu        sync.Mutex
 	claims    map[idempotency.Key]*memClaim
@@ -42,7 +43,7 @@ var (
 )
 
 // inMemory keeps the embedded field out of the API.
-type inMemory = parked.InMemory
+type inMemory = parked.InMemory //nolint:unused // MemStore embeds it.
 
 // memClaim is a claim that is held by tx, or committed once tx is nil.
 type memClaim struct {
