@@ -48,7 +48,7 @@ create schema shop;
 
 -- Migrate
 -- This is the same table as that of watermill-sql, which older versions use. Sessions differ in their time zones.
-create table shop.idempotency_outbox (
+create table if not exists shop.idempotency_outbox (
 	"offset" bigserial,
 	uuid varchar(36) not null,
 	created_at timestamp not null default timezone('UTC', now()),
@@ -58,7 +58,7 @@ create table shop.idempotency_outbox (
 	primary key (transaction_id, "offset")
 );
 
-create index on shop.idempotency_outbox ("offset");
+create index if not exists idempotency_outbox_offset_idx on shop.idempotency_outbox ("offset");
 
 -- New
 with policy as (

@@ -25,7 +25,7 @@ select 1 from `shop`.idempotency_outbox_lease limit 1;
 set ddl_strategy = 'direct';
 
 -- Migrate
-create table `shop`.idempotency_outbox (
+create table if not exists `shop`.idempotency_outbox (
 	id         bigint auto_increment primary key,
 	created_at datetime(6) not null, -- UTC
 	envelope   longblob not null,    -- JSON
@@ -34,14 +34,14 @@ create table `shop`.idempotency_outbox (
 
 -- Migrate
 -- The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.
-create table `shop`.idempotency_outbox_lease (
+create table if not exists `shop`.idempotency_outbox_lease (
 	id         integer primary key,
 	message_id bigint not null, -- the first one of the batch
 	held_until datetime(6) not null
 ) engine = InnoDB;
 
 -- Migrate
-insert into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
+insert ignore into `shop`.idempotency_outbox_lease (id, message_id, held_until) values (1, 0, utc_timestamp(6));
 
 -- Migrate
 show columns from `shop`.idempotency_outbox like 'size';
