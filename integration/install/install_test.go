@@ -1,4 +1,4 @@
-// Package install installs each part of the library as users do: with the go command, from a git repository.
+// Package install installs each part of the library as users do: with the go command, from a folder or a git repository.
 package install
 
 import (
@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -19,6 +20,7 @@ import (
 const (
 	root    = "../.."
 	library = installtest.Library
+	guide   = "docs/guides/modules.md"
 )
 
 // TestInstall installs the files of the checkout, committed or not.
@@ -52,6 +54,21 @@ func TestInstall(t *testing.T) {
 		}
 	})
 
+	// A team begins with the README's commands, and then follows the guide.
+	t.Run("GitURL", func(t *testing.T) {
+		t.Parallel()
+		p := user.NewProgram(t)
+		p.Import(t, packages...)
+		p.Shell(t, replaceBy(t, unpack(t, user)))
+		variables := strings.Replace(block(t, guide, "export GOPRIVATE"), "https://git.example.com/idempotency.git", serve(t, user.Repository), 1)
+
+		p.Shell(t, block(t, guide, "for module")+variables+block(t, guide, "go get")+`go build; "$GOBIN/idempotency" help`)
+
+		for module := range strings.Lines(p.Go(t, append([]string{"list", "-f", "{{.Module}}"}, packages...)...)) {
+			require.Regexp(t, user.Commit[:12]+"\n$", module)
+		}
+	})
+
 	// A program that requires two modules does not build if a package has moved from one to the other.
 	t.Run("Upgrade", func(t *testing.T) {
 		t.Parallel()
@@ -68,40 +85,67 @@ func TestInstall(t *testing.T) {
 	})
 }
 
-// TestREADME runs the README's commands as they stand, and builds the first program of the manual with them.
+// TestREADME runs the README's commands on an archive without history. Its steps share one service, as a user's do.
 func TestREADME(t *testing.T) {
 	t.Parallel()
-	for name, locate := range map[string]func(t *testing.T, repository string) string{"Clone": clone, "GitURL": serve} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			user := installtest.NewUser(t, root)
-			p := user.NewProgram(t)
-			p.Write(t, block(t, "docs/guides/first-consumer.md", "package main"))
-			commands := strings.Replace(block(t, "README.md", "git config"), "/path/to/clone", locate(t, user.Repository), 1)
+	user := installtest.NewUser(t, root)
+	archive := unpack(t, user)
+	packages, _ := released(t)
+	p := user.NewProgram(t)
 
-			p.Shell(t, commands+"go mod tidy; go build; go get "+library+"/kafkamessage "+library+"/metrics")
+	p.Shell(t, replaceBy(t, archive))
+	p.Write(t, block(t, "docs/guides/first-consumer.md", "package main"))
+	p.Shell(t, "go mod tidy; go build")
+	p.Shell(t, "cd '"+archive+"'\n"+block(t, "README.md", "go install")+`"$GOBIN/idempotency" help`)
 
-			require.Contains(t, p.Go(t, "list", "-m", library), user.Commit[:12])
-		})
+	// The service later imports the other modules, and builds on a machine that lacks the archive.
+	p.Import(t, packages...)
+	p.Shell(t, "go mod tidy\n"+block(t, guide, "go mod vendor"))
+	require.NoError(t, os.RemoveAll(archive))
+	p.Shell(t, "GOPROXY=off go build")
+
+	// The user's proxy is this machine's module cache, which may have commits of the library that a real user cannot get.
+	require.NoDirExists(t, filepath.Join(strings.TrimSpace(p.Go(t, "env", "GOMODCACHE")), "cache/download", library))
+}
+
+func TestREADMENamesTheRequiredVersions(t *testing.T) {
+	t.Parallel()
+	for name, module := range map[string]string{"Watermill": "github.com/ThreeDotsLabs/watermill", "pgx": "github.com/jackc/pgx/v5"} {
+		required := regexp.MustCompile(regexp.QuoteMeta(module) + ` v(\S+)`).FindStringSubmatch(read(t, "go.mod"))
+		require.NotNil(t, required, "go.mod lacks %s", module)
+		require.Contains(t, read(t, "README.md"), name+" "+required[1]+" ")
 	}
 }
 
-// block returns the code block of a page that begins with the given text.
+// replaceBy returns the README's commands that install the library from a folder.
+func replaceBy(t *testing.T, folder string) string {
+	t.Helper()
+	return strings.Replace(block(t, "README.md", "for module"), "/path/to/clone", folder, 1)
+}
+
+// block returns a code block of a page, from the line that begins with the given text.
 func block(t *testing.T, page, begin string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(root, page))
-	require.NoError(t, err)
-	_, code, found := strings.Cut(string(text), "\n"+begin)
+	_, code, found := strings.Cut(read(t, page), "\n"+begin)
 	require.True(t, found, "%s has no block that begins with %q", page, begin)
 	code, _, _ = strings.Cut(code, "```")
 	return begin + code
 }
 
-func clone(t *testing.T, repository string) (folder string) {
+func read(t *testing.T, name string) string {
 	t.Helper()
-	folder = t.TempDir()
-	installtest.Run(t, folder, nil, "git", "clone", "--quiet", repository, ".")
-	return folder
+	text, err := os.ReadFile(filepath.Join(root, name))
+	require.NoError(t, err)
+	return string(text)
+}
+
+// unpack returns a folder that has the library without its history.
+func unpack(t *testing.T, user installtest.User) string {
+	t.Helper()
+	parent := t.TempDir()
+	installtest.Run(t, parent, nil, "git", "--git-dir="+user.Repository, "archive", "--prefix=idempotency/", "--output=library.tar", user.Commit)
+	installtest.Run(t, parent, nil, "tar", "-xf", "library.tar")
+	return filepath.Join(parent, "idempotency")
 }
 
 func serve(t *testing.T, repository string) (url string) {

@@ -52,7 +52,6 @@ func NewUser(t *testing.T, root string) User {
 		"GOWORK=off",
 		"GOFLAGS=-modcacherw -trimpath", // deletes modules with the test, and reuses what earlier tests have compiled
 		"GOMODCACHE=" + t.TempDir(),
-		"GOBIN=" + t.TempDir(),
 		"GOPROXY=file://" + cache + "/cache/download," + proxy,
 		"GOPRIVATE=" + Library,
 		"GIT_CONFIG_COUNT=1",
@@ -70,7 +69,7 @@ type Program struct {
 // NewProgram returns a module without code or requirements.
 func (u User) NewProgram(t *testing.T) Program {
 	t.Helper()
-	p := Program{u.env, t.TempDir()}
+	p := Program{slices.Concat(u.env, []string{"GOBIN=" + t.TempDir()}), t.TempDir()}
 	p.Go(t, "mod", "init", "example.com/shop")
 	return p
 }
@@ -88,8 +87,14 @@ func (p Program) Get(t *testing.T, commit string, packages ...string) {
 // Build compiles a package that imports others.
 func (p Program) Build(t *testing.T, packages ...string) {
 	t.Helper()
-	p.Write(t, "package shop\n\nimport _ \""+strings.Join(packages, "\"\nimport _ \"")+"\"\n")
+	p.Import(t, packages...)
 	p.Go(t, "build")
+}
+
+// Import writes a package that imports others.
+func (p Program) Import(t *testing.T, packages ...string) {
+	t.Helper()
+	p.Write(t, "package shop\n\nimport _ \""+strings.Join(packages, "\"\nimport _ \"")+"\"\n")
 }
 
 // Write writes main.go.
@@ -111,10 +116,16 @@ func (p Program) Go(t *testing.T, args ...string) string {
 }
 
 // Shell runs commands in the module, as a user who has not configured git or the go command for the library.
+// It fails the test if they save a setting of either.
 func (p Program) Shell(t *testing.T, script string) {
 	t.Helper()
-	unconfigured := []string{"GOPRIVATE=", "GIT_CONFIG_COUNT=0", "GIT_CONFIG_GLOBAL=" + filepath.Join(t.TempDir(), "gitconfig")}
-	Run(t, p.Dir, slices.Concat(p.env, unconfigured), "sh", "-ec", script)
+	gitSettings, goSettings := filepath.Join(t.TempDir(), "gitconfig"), filepath.Join(t.TempDir(), "env")
+	unconfigured := []string{"GOPRIVATE=", "GOWORK=", "GIT_CONFIG_COUNT=0", "GIT_CONFIG_GLOBAL=" + gitSettings, "GOENV=" + goSettings}
+	// The machine may reach the checksums only through its saved setting.
+	checksums := "GOSUMDB=" + strings.TrimSpace(p.Go(t, "env", "GOSUMDB"))
+	Run(t, p.Dir, slices.Concat(p.env, unconfigured, []string{checksums}), "sh", "-ec", script)
+	require.NoFileExists(t, gitSettings)
+	require.NoFileExists(t, goSettings)
 }
 
 // Run returns what a command prints.
