@@ -29,6 +29,7 @@ func (r *Runner) claim(ctx context.Context, h *Handler, members []*Member) (tran
 }
 
 // claimsOf sorts the claims, because instances that inserted them in different orders would deadlock.
+// On MariaDB, sorted claims can still deadlock after a rollback, and their events then run again.
 func claimsOf(members []*Member) []event.Claim {
 	claims := make([]event.Claim, len(members))
 	for i, m := range members {
