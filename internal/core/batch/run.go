@@ -67,7 +67,7 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 	first := this.fresh[0]
 	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
 	defer cancel()
-	watch := &progress.Watch{Outages: r.Outages, Subject: first, Batch: eventIDsOf(this.fresh)}
+	watch := &progress.Watch{Outages: r.Outages, Subject: first, Batch: eventIDsOf(this.fresh), ReceivedAt: first.Arrival.At}
 	defer watch.StopWaiting()
 
 	var tx transaction.Tx

@@ -130,6 +130,7 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 		d.parker.End(true)
 		return nil, nil
 	}
+	d.watch.ReceivedAt, d.watch.IsParkedRetry = arrival.At, d.parker.IsRetry()
 	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry()}
 	defer func() {
 		d.parker.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
@@ -144,8 +145,8 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 // process runs attempts until one succeeds or none may follow.
 func (d *delivery) process() ([]*message.Message, error) {
 	hasReturned := false
+	defer d.watch.StopWaiting()
 	defer func() {
-		d.watch.StopWaiting()
 		if r := recover(); r != nil {
 			panic(r) //nolint:forbidigo // Outer middleware or the router handles a store's panic.
 		}
@@ -187,6 +188,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	if err := d.identify(); err != nil {
 		return nil, fault.Handler, err
 	}
+	d.watch.Resume()
 	done, err := d.parker.AwaitPermit(d.Ctx, d.claim.SubscriberID)
 	defer done()
 	if err != nil {

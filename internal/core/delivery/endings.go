@@ -101,6 +101,7 @@ func (d *delivery) pause(step retry.Step, err error) bool {
 		d.report(event.Retried, err)
 		return wait.Sleep(d.Ctx, w.Asked) && !w.EndsHold && wait.Backoff(d.Ctx, w.First, w.N)
 	case w.UsesRetry:
+		d.watch.Retrying(err)
 		d.Logger.Info("idempotency: handler failed; retrying", d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
 	}
 	if !wait.Backoff(d.Ctx, w.First, w.N) {
@@ -194,6 +195,7 @@ func outcomeOf(kind fault.Kind, err error) event.Outcome {
 
 // nack returns the message to the broker. An error would make an outer dead-letter queue take a healthy message.
 func (d *delivery) nack(err error) {
+	d.watch.Returning(err)
 	d.report(event.Returned, err)
 	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg.Nacked()); gotStuck && !d.watch.IsWaiting() {
 		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())

@@ -235,6 +235,7 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 // copy, which cannot go back to the broker.
 func (m *Installer) holdStray() error {
 	err := fmt.Errorf("%w: outer middleware replaced the message's context; derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
+	defer m.Outages.Holds.AddStray(err)()
 	m.Outages.Enter(fault.CorrectSetup, err, nil)
 	defer m.Outages.Leave(fault.CorrectSetup)
 	<-time.After(m.MaxHold)

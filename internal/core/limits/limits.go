@@ -183,6 +183,15 @@ const (
 	ManyRedeliveries = 200
 )
 
+// These limits concern the health check.
+const (
+	// MaxHealthLines bounds its text. In an outage, further handlers would repeat the same error.
+	MaxHealthLines = 10
+	// LatestRedelivery is how long a returned event keeps the start of its wait. Most brokers redeliver within a minute, so another
+	// instance has the event by then.
+	LatestRedelivery = 5 * time.Minute
+)
+
 // MaxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
 const MaxWrappers = 100
 

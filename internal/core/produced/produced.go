@@ -109,12 +109,17 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 		return nil, fmt.Errorf("%w: the handler has no publisher any more; discard them with DeleteProduced of the store", fault.ErrUnpublishable)
 	// Another delivery or the recovery may be publishing the messages at this moment.
 	case last.acked != nil && from.Handler != "" && last.acked != from.Arrival.Msg.Acked():
-		select {
-		case <-last.acked:
-			return nil, nil
-		case <-last.nacked:
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		var err error
+		from.Watch.Measure(ctx, fault.APublisher, nil, func() {
+			select {
+			case <-last.acked:
+			case <-last.nacked:
+			case <-ctx.Done():
+				err = ctx.Err()
+			}
+		})
+		if err != nil || wait.IsClosed(last.acked) {
+			return nil, err
 		}
 	}
 	if from.NotPublished != nil {
@@ -175,7 +180,8 @@ func (t *Tracker) Publish(pub message.Publisher, topic string, messages []*messa
 
 // publish tries again until the router closes. It must not wait for Close, because the router may call that after all messages.
 func (t *Tracker) publish(from Source, send func() error) (err error) {
-	defer from.Watch.StopWaiting()
+	from.Watch.Resume()
+	defer func() { from.Watch.StopPublishing(err) }()
 	began := time.Now()
 	for n := 1; ; n++ {
 		from.Watch.Measure(from.Arrival.Ctx, fault.APublisher, nil, func() { err = send() })

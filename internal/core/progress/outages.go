@@ -14,6 +14,8 @@ import (
 // gets the last message back.
 type Outages struct {
 	Logger watermill.LoggerAdapter
+	// Holds has the single events that wait.
+	Holds Holds
 
 	mu   sync.Mutex
 	open map[fault.Reason]*outage

@@ -1,7 +1,8 @@
-// Package progress logs messages that make no progress. It never changes what happens to them.
+// Package progress reports messages that make no progress. It never changes what happens to them.
 package progress
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -22,6 +23,12 @@ const (
 	ACall      fault.Reason = "a call to another service"
 	TheHandler fault.Reason = "their handler"
 	TheCommit  fault.Reason = "COMMIT"
+)
+
+// Only [Holds] has these reasons, because the delivery logs them in its own words.
+const (
+	aRetry      fault.Reason = "a retry"
+	aRedelivery fault.Reason = "a delivery that does not go back to the broker"
 )
 
 // These hints are for a handler that hangs.
@@ -52,9 +59,14 @@ type Watch struct {
 	Batch []string
 	// Took has the phases that have ended.
 	Took event.Durations
+	// ReceivedAt is when the message came from the broker, or from the table if IsParkedRetry is set.
+	ReceivedAt    time.Time
+	IsParkedRetry bool
 
 	mu     sync.Mutex
 	reason fault.Reason
+	held   []*hold
+	ending ending
 }
 
 // Measure runs a phase. It logs and reports one that takes long. The argument tx is nil unless the phase is the handler.
@@ -124,6 +136,10 @@ func (w *Watch) WaitFor(reason fault.Reason, err error) { w.enter(reason, err, "
 func (w *Watch) enter(reason fault.Reason, err error, hint string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	// A parked event soon goes back to its table. If its retry hangs, it keeps the broker's messages from running.
+	if !w.IsParkedRetry || time.Since(w.ReceivedAt) >= limits.NoProgress {
+		w.hold(reason, err)
+	}
 	if w.reason == reason {
 		return
 	}
@@ -134,6 +150,21 @@ func (w *Watch) enter(reason fault.Reason, err error, hint string) {
 	w.Outages.Enter(reason, err, w.fields(hint))
 }
 
+// hold needs the lock.
+func (w *Watch) hold(reason fault.Reason, err error) {
+	if w.held == nil {
+		info, eventIDs := w.Subject.Info(), w.Batch
+		if eventIDs == nil {
+			eventIDs = []string{info.EventID}
+		}
+		w.held = w.Outages.Holds.join(nameOf(info), eventIDs, w.ReceivedAt)
+	}
+	w.Outages.Holds.note(w.held, reason, err)
+}
+
+// nameOf falls back to the subscriber ID, because a handler without a router has no name.
+func nameOf(info event.Info) string { return cmp.Or(info.Handler, info.SubscriberID) }
+
 func (w *Watch) fields(hint string) watermill.LogFields {
 	fields := w.Subject.Info().BatchFields(w.Batch)
 	if hint != "" {
@@ -142,10 +173,57 @@ func (w *Watch) fields(hint string) watermill.LogFields {
 	return fields
 }
 
+// Resume continues the wait of an earlier delivery of the event, if there was one.
+func (w *Watch) Resume() {
+	if !w.Outages.Holds.hasEvents.Load() || w.IsParkedRetry {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.held == nil {
+		info := w.Subject.Info()
+		w.held = w.Outages.Holds.rejoin(holdKey{nameOf(info), info.EventID})
+	}
+}
+
+// Retrying gives a held message the error of its handler, so that it does not blame an outage that is over.
+func (w *Watch) Retrying(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.Outages.Holds.note(w.held, aRetry, err)
+}
+
+// Returning lets a redelivery continue the wait. A short ack deadline may end each single delivery before its wait is noticed.
+func (w *Watch) Returning(err error) {
+	if w.IsParkedRetry {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.ending = returned; w.reason == "" {
+		w.hold(aRedelivery, err)
+	}
+}
+
+// StopPublishing is [Watch.StopWaiting] after the last answer of a publisher.
+func (w *Watch) StopPublishing(err error) {
+	w.mu.Lock()
+	if w.ending = published; err != nil && !w.IsParkedRetry {
+		w.ending = returned
+		w.hold(fault.APublisher, err)
+	}
+	w.mu.Unlock()
+	w.StopWaiting()
+}
+
 // StopWaiting takes the message out of its outage.
 func (w *Watch) StopWaiting() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.held != nil {
+		w.Outages.Holds.leave(w.held, w.ending)
+		w.held = nil
+	}
 	if w.reason != "" {
 		w.Outages.Leave(w.reason)
 		w.reason = ""

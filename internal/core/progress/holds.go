@@ -1,0 +1,138 @@
+package progress
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// Holds knows the events that wait. It does not share the lock of [Outages], because a logger may block under that one.
+type Holds struct {
+	mu      sync.Mutex
+	events  map[holdKey]*hold
+	sweptAt time.Time
+	// hasEvents saves healthy messages the lock.
+	hasEvents atomic.Bool
+}
+
+// holdKey may have empty parts after a mistake in the setup.
+type holdKey struct{ handler, eventID string }
+
+// hold is the wait of one event. It outlasts a delivery, or no outage would look longer than the broker's ack deadline.
+type hold struct {
+	holdKey
+	// reason is empty until the wait is worth a report.
+	reason                     fault.Reason
+	err                        error
+	since, notedAt, returnedAt time.Time
+	// holders counts the deliveries and batches that have the event. It is 0 while the broker has it.
+	holders int
+}
+
+// ending is how a holder lets go of its event.
+type ending uint8
+
+const (
+	// done ends each wait but that for a publisher, which gets the messages after the middleware has returned.
+	done ending = iota
+	published
+	returned
+)
+
+// AddStray counts a message whose handler is unknown, until remove is called.
+func (h *Holds) AddStray(err error) (remove func()) {
+	held := h.join("", []string{""}, time.Now())
+	h.note(held, fault.CorrectSetup, err)
+	return func() { h.leave(held, returned) }
+}
+
+// join adds a holder to each event.
+func (h *Holds) join(handler string, eventIDs []string, since time.Time) (held []*hold) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.sweep()
+	if h.events == nil {
+		h.events = make(map[holdKey]*hold)
+	}
+	for _, id := range eventIDs {
+		key := holdKey{handler, id}
+		if h.events[key] == nil {
+			h.events[key] = &hold{holdKey: key, since: since}
+		}
+		h.events[key].holders++
+		held = append(held, h.events[key])
+	}
+	h.hasEvents.Store(true)
+	return held
+}
+
+// rejoin adds a holder to an event only if that has waited before.
+func (h *Holds) rejoin(key holdKey) []*hold {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.sweep()
+	e := h.events[key]
+	if e == nil {
+		return nil
+	}
+	e.holders++
+	return []*hold{e}
+}
+
+// sweep forgets the events that have not come back. The caller must hold the lock.
+func (h *Holds) sweep() {
+	now := time.Now()
+	if now.Sub(h.sweptAt) < limits.Noticeable {
+		return
+	}
+	h.sweptAt = now
+	maps.DeleteFunc(h.events, func(_ holdKey, e *hold) bool {
+		return e.holders == 0 && now.Sub(e.returnedAt) > limits.LatestRedelivery
+	})
+	h.hasEvents.Store(len(h.events) > 0)
+}
+
+// note records why the events wait. Healthy events also get another attempt or delivery, so those reasons begin no report at once.
+func (h *Holds) note(held []*hold, reason fault.Reason, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := time.Now()
+	for _, e := range held {
+		isUsual := reason == aRetry || reason == aRedelivery && now.Sub(e.since) < limits.NoProgress
+		if e.reason != "" || !isUsual {
+			e.reason, e.err, e.notedAt = reason, err, now
+		}
+	}
+}
+
+// leave undoes [Holds.join].
+func (h *Holds) leave(held []*hold, how ending) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, e := range held {
+		if e.holders--; how == returned {
+			e.returnedAt = time.Now()
+		}
+		mayGoOn := how == returned || how == done && e.reason == fault.APublisher
+		if e.holders == 0 && (!mayGoOn || len(h.events) > limits.MaxRedelivered) {
+			delete(h.events, e.holdKey)
+		}
+	}
+	h.hasEvents.Store(len(h.events) > 0)
+}
+
+// current returns copies, so that no method of a user's error runs under the lock.
+func (h *Holds) current(now time.Time) (held []hold) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, e := range h.events {
+		if e.holders > 0 && e.reason != "" && now.Sub(e.since) >= limits.Noticeable {
+			held = append(held, *e)
+		}
+	}
+	return held
+}
