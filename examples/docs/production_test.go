@@ -1,0 +1,117 @@
+//go:build !docs
+
+package docs
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
+)
+
+const productionPage = "docs/guides/production.md"
+
+// TestProduction follows the page, with a schema, a topic and a consumer group of its own.
+func TestProduction(t *testing.T) {
+	t.Parallel()
+	name := pgtest.Schema(t)
+	database := pgtest.URL(t) + "&search_path=" + name
+	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka), "ON_CALL=kari ola"}
+	db, send := commandtest.OpenDB(t, "pgx", database), newProducer(t, name)
+	change := func(statement string) {
+		_, err := db.ExecContext(t.Context(), statement)
+		require.NoError(t, err)
+	}
+	labels := func() (orders string) {
+		require.NoError(t, db.QueryRowContext(t.Context(), "select concat(string_agg(order_id, ' ' order by order_id)) from label").Scan(&orders))
+		return orders
+	}
+	migrateAsOnPage(t, env)
+	run := build(t, productionPage, strings.NewReplacer(`"orders"`, `"`+name+`"`, `"shipping"`, `"`+name+`"`))
+	address := freeAddress(t)
+	_, stop := run(append(env, "INTERNAL_ADDR="+address))
+	awaitAnswer := func(path, want string) {
+		await.True(t, func() bool { return regexp.MustCompile(want).MatchString(get(t, address+path, "kari")) }, "%s lacks %s", path, want)
+	}
+
+	send("O-104", "O-104", "broken", "O-105")
+	await.Value(t, "O-104 O-105", labels)
+	awaitAnswer("/idempotency/", `(?s)order-placed/broken.*Discard`)
+	require.NotContains(t, get(t, address+"/idempotency/", ""), "Discard")
+	awaitAnswer("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} 1`)
+	awaitAnswer("/health", `^200`)
+
+	change("alter table idempotency_claim rename to away")
+	send("O-106")
+	awaitAnswer("/health", `(?s)^503.*create-label.*idempotency_claim`)
+	change("alter table away rename to idempotency_claim")
+	await.Value(t, "O-104 O-105 O-106", labels)
+	awaitAnswer("/health", `^200`)
+
+	stop()
+}
+
+func migrateAsOnPage(t *testing.T, env []string) {
+	t.Helper()
+	path := []string{filepath.Dir(commandtest.Build(t).Program), filepath.Dir(tooltest.GolangMigrate(t, "postgres")), os.Getenv("PATH")}
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", regexp.MustCompile("mkdir [^`]*").FindString(pages(t)[productionPage]))
+	cmd.Dir, cmd.Env = t.TempDir(), append(env, "PATH="+strings.Join(path, ":"))
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "000002_idempotency.up.sql")
+}
+
+// newProducer returns a function that sends the same records as the page does with kcat.
+func newProducer(t *testing.T, topic string) (send func(orders ...string)) {
+	t.Helper()
+	brokertest.AwaitKafkaTopic(t, topic)
+	producer, err := sarama.NewSyncProducer(strings.Split(servers.Address(t, servers.Kafka), ","), nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, producer.Close()) })
+	return func(orders ...string) {
+		for _, order := range orders {
+			_, _, err := producer.SendMessage(&sarama.ProducerMessage{
+				Topic: topic, Key: sarama.StringEncoder(order), Value: sarama.StringEncoder(order),
+				Headers: []sarama.RecordHeader{{Key: []byte("event_id"), Value: []byte("order-placed/" + order)}},
+			})
+			require.NoError(t, err)
+		}
+	}
+}
+
+// get returns the status and the body of a response.
+func get(t *testing.T, address, user string) string {
+	t.Helper()
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address, http.NoBody)
+	require.NoError(t, err)
+	request.Header.Set("X-Forwarded-User", user)
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(t, err)
+	defer func() { _ = response.Body.Close() }()
+	body, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	return response.Status + "\n" + string(body)
+}
+
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	require.NoError(t, listener.Close())
+	return listener.Addr().String()
+}
