@@ -69,7 +69,7 @@ func TestMemStoreNeitherLosesNorSpinsAFailedEvent(t *testing.T) {
 
 			require.Equal(t, []string{"label"}, store.Effects())
 			require.Less(t, attempts, 1000)
-			require.Len(t, s.log.With("ERROR", "MemStore parks nothing", "subscriber=label"), 1)
+			require.Len(t, s.log.With("INFO", "MemStore parks nothing", "subscriber=label"), 1)
 		})
 	}
 }
