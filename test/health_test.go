@@ -63,12 +63,12 @@ func TestHealthReportsEachWait(t *testing.T) {
 		// err is nil if the step hangs.
 		err error
 	}{
-		{"Outage", "claim", "the database or another service: database is down", errDown},
+		{"Outage", "claim", "the database or another service; last error: database is down", errDown},
 		{"FailingCommit", "commit", "the database or another service", errDown},
-		{"Unavailable", "handler", "an unavailable service: out of paper", idempotency.Unavailable(errPaper)},
+		{"Unavailable", "handler", "an unavailable service; last error: out of paper", idempotency.Unavailable(errPaper)},
 		{"RetryAfter", "handler", "an unavailable service", idempotency.UnavailableFor(errPaper, time.Hour)},
 		{"WrongSetup", "handler", "a correct setup", idempotency.ErrNoTx},
-		{"FailingPublisher", "publish", "a publisher: message was too large", errTooLarge},
+		{"FailingPublisher", "publish", "a publisher; last error: message was too large", errTooLarge},
 		{"HangingClaim", "claim", "another delivery of the same event, or for a connection", nil},
 		{"HangingHandler", "handler", "their handler", nil},
 		{"HangingCommit", "commit", "COMMIT", nil},

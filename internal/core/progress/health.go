@@ -48,7 +48,7 @@ func describe(held []hold, now time.Time) string {
 	since := slices.MinFunc(held, func(a, b hold) int { return a.since.Compare(b.since) }).since
 	// The errors of pgx and of panics have several lines.
 	cause := strings.Join(strings.Fields(fault.Shorten(held[0].err).Error()), " ")
-	return fmt.Sprintf("idempotency: %s holds %s since %s (%v), waiting for %s: %s",
+	return fmt.Sprintf("idempotency: %s holds %s since %s (%v), waiting for %s; last error: %s",
 		who, countMessages(held), since.UTC().Format(time.RFC3339), now.Sub(since).Truncate(time.Second), held[0].reason, cause)
 }
 
