@@ -19,7 +19,7 @@ var errNoTables = errors.New("the store has no table for this record")
 func newAuthor(ctx context.Context, s Store, user, action string) *audit.Author {
 	return &audit.Author{User: user, Action: action, NotSaved: func(subjects []audit.Subject, err error) {
 		for _, subject := range subjects {
-			loggerOf(s).WarnContext(ctx, "idempotency: the record of a change is only in this log; run Migrate, and grant access to idempotency_change",
+			loggerOf(s).WarnContext(ctx, "idempotency: the record of a change is only in this log; migrate the tables, and grant access to idempotency_change",
 				"user", user, "action", action, "subscriber", subject.SubscriberID, "event_id", subject.EventID, "position", subject.Position, "err", err)
 		}
 	}}

@@ -34,7 +34,7 @@ func WriteMigrations(dir string, d sqlstore.Dialect, schema string) error {
 	kinds := map[sqlstore.Dialect]tables.Dialect{
 		sqlstore.PostgreSQL(): tables.PostgreSQL{}, sqlstore.MySQL(): tables.MySQL{}, sqlstore.SQLite(): tables.SQLite{},
 	}
-	if err := migrations.Write(dir, kinds[d], schema, migrations.Parking); err != nil {
+	if err := migrations.Write(dir, kinds[d], tables.Config{Schema: schema}, migrations.Parking); err != nil {
 		return fmt.Errorf("parking: WriteMigrations: %w", err)
 	}
 	return nil

@@ -28,6 +28,7 @@ func TestWriteMigrations(t *testing.T) {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
+		require.Equal(t, 1, strings.Count(string(text), "schema version"), "a run that stops half-way must not lower the version")
 		for statement := range strings.SplitSeq(string(text), ";\n") {
 			_, err := pool.Exec(t.Context(), statement)
 			require.NoError(t, err)

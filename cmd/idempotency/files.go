@@ -24,7 +24,8 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 	var words []string
 	for _, arg := range args {
 		switch flag, name, _ := strings.Cut(arg, "="); {
-		case flag == "--outbox", flag == "-outbox":
+		// A user who writes true or false does not mean a name.
+		case (flag == "--outbox" || flag == "-outbox") && name != "true" && name != "false":
 			opts = append(opts, sqlstore.WithOutboxMigration(name))
 		case strings.HasPrefix(arg, "-"):
 			return errWriteUsage

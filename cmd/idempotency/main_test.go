@@ -162,7 +162,7 @@ func TestWriteMigrations(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(added), `"shop".idempotency_mail_outbox`)
 	require.Equal(t, 1, strings.Count(string(added), "create table"))
-	for _, wrong := range [][]string{{dir}, {"oracle", dir}, {"postgres", "--yes"}, {"postgres", dir, "--outbox", "mail"}} {
+	for _, wrong := range [][]string{{dir}, {"oracle", dir}, {"postgres", dir, "--outbox=false"}, {"postgres", "--yes"}, {"postgres", dir, "--outbox", "mail"}} {
 		c.Fails(t, "postgres|mysql|sqlite DIR", append([]string{"write-migrations"}, wrong...)...)
 	}
 }

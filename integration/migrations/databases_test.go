@@ -35,6 +35,7 @@ type database struct {
 }
 
 func newPostgreSQL(t *testing.T) database {
+	t.Helper()
 	schema := pgtest.Schema(t)
 	source := pgtest.URL(t) + "&lock_timeout=10s&search_path=" + schema
 	return database{
@@ -51,6 +52,7 @@ func newPostgreSQL(t *testing.T) database {
 }
 
 func newMySQL(t *testing.T) database {
+	t.Helper()
 	config, err := mysql.ParseDSN(servers.Address(t, servers.MySQL))
 	require.NoError(t, err)
 	admin := commandtest.OpenDB(t, "mysql", config.FormatDSN())
@@ -75,6 +77,7 @@ func newMySQL(t *testing.T) database {
 }
 
 func newSQLite(t *testing.T) database {
+	t.Helper()
 	file := filepath.Join(t.TempDir(), "shop.db")
 	return database{
 		DB: commandtest.OpenDB(t, "sqlite", file), dialect: sqlstore.SQLite(), schema: "main",

@@ -3,6 +3,7 @@ package migrations
 
 import (
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,8 +11,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -59,6 +63,7 @@ func TestTools(t *testing.T) {
 				run(name+"/"+kind+"/OtherSchema", func(t *testing.T) { tool.testOtherSchema(t, create(t), create(t), want) })
 			}
 		}
+		run(name+"/HiddenClaims", tool.testHiddenClaims)
 		run(name+"/RenamedFiles", tool.testRenamedFiles)
 	}
 	run("GolangMigrate/Pgx", func(t *testing.T) {
@@ -71,7 +76,19 @@ func TestTools(t *testing.T) {
 	run("Goose/ReleasedFiles", func(t *testing.T) { goose.testReleasedFiles(t, 0) })
 }
 
+func TestRenamedFileThatFailsIsLogged(t *testing.T) {
+	t.Parallel()
+	dir, logger := t.TempDir(), watermill.NewCaptureLogger()
+	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/released")))
+	require.NoError(t, os.Rename(filepath.Join(dir, names(t, dir)[1]), filepath.Join(dir, "2_index.up.sql")))
+
+	require.NoError(t, sqlstore.WriteMigrations(dir, sqlstore.PostgreSQL(), sqlstore.WithLogger(logger)))
+
+	require.Regexp(t, `2_index.up.sql.*delete each "concurrently"`, fmt.Sprint(logger.Captured()))
+}
+
 func (c tool) testUpDownUp(t *testing.T, d database, want []string) {
+	t.Helper()
 	dir := c.newFolder(t)
 
 	d.writeMigrations(t, dir)
@@ -91,6 +108,7 @@ func (c tool) testUpDownUp(t *testing.T, d database, want []string) {
 
 // testAfterOpen switches a service from Open to the tool while one of its handlers runs.
 func (c tool) testAfterOpen(t *testing.T, d database, want []string) {
+	t.Helper()
 	dir := c.newFolder(t)
 	d.open(t).writeMigrations(t, dir)
 	handler, err := d.BeginTx(t.Context(), nil)
@@ -112,6 +130,7 @@ func (c tool) testAfterOpen(t *testing.T, d database, want []string) {
 
 // testOtherSchema begins without a folder, so the library cannot know the tool.
 func (c tool) testOtherSchema(t *testing.T, d, other database, want []string) {
+	t.Helper()
 	dir := filepath.Join(t.TempDir(), "db", "migrations")
 	d.exec(t, "drop schema "+other.schema)
 
@@ -125,7 +144,27 @@ func (c tool) testOtherSchema(t *testing.T, d, other database, want []string) {
 	require.Equal(t, want, other.tables(t))
 }
 
+// testHiddenClaims creates the role's own schema after Open has put the tables into public.
+func (c tool) testHiddenClaims(t *testing.T) {
+	t.Helper()
+	address, err := url.Parse(pgtest.URL(t))
+	require.NoError(t, err)
+	address.Path = pgtest.Database(t, "")
+	source := address.String()
+	d := database{DB: commandtest.OpenDB(t, "pgx", source), dialect: sqlstore.PostgreSQL(), driver: "postgres", source: source, url: source}
+	dir := c.newFolder(t)
+	d.open(t).exec(t, "create schema authorization current_user")
+	d.writeMigrations(t, dir)
+
+	out, err := exec.CommandContext(t.Context(), c.program, append(c.target(d, dir), "up")...).CombinedOutput()
+
+	require.Error(t, err)
+	require.Contains(t, string(out), "is in a later schema")
+	require.Equal(t, []string{"public"}, d.column(t, "select schemaname from pg_tables where tablename = 'idempotency_claim'"))
+}
+
 func (c tool) testReleasedFiles(t *testing.T, missingTables int) {
+	t.Helper()
 	dir := c.newFolder(t)
 	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/released")))
 
@@ -133,6 +172,7 @@ func (c tool) testReleasedFiles(t *testing.T, missingTables int) {
 }
 
 func (c tool) testRenamedFiles(t *testing.T) {
+	t.Helper()
 	released := names(t, "testdata/released")
 	for _, folder := range []struct {
 		files   []int

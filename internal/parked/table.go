@@ -20,7 +20,7 @@ var (
 var (
 	ErrClosed = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; grant access")
 	// ErrDenied comes from MySQL, which hides from such a user whether a table exists.
-	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing or closed to this user; run parking.Migrate, or grant access")
+	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing or closed to this user; run parking.Migrate or your migrations, or grant access")
 )
 
 // Store is a store that can park events.

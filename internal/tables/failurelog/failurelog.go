@@ -67,7 +67,7 @@ func (t *Table) Exists(ctx context.Context) (bool, error) {
 }
 
 // errNoFailureTable takes the place of an empty list, which would say that no event has failed.
-var errNoFailureTable = fmt.Errorf("%w: the tables are too old to keep them; run Migrate", errors.ErrUnsupported)
+var errNoFailureTable = fmt.Errorf("%w: the tables are too old to keep them; run Migrate, or apply the file of idempotency write-migrations", errors.ErrUnsupported)
 
 // SaveFailure implements [idempotency.FailureLog].
 func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {

@@ -44,10 +44,9 @@ type folder struct {
 }
 
 type file struct {
-	name string
+	name, text string
 	// words is the SQL on the way up, in the form of [wordsOf].
-	words      string
-	namesGoose bool
+	words string
 }
 
 // readFolder treats a missing folder as an empty one.
@@ -68,7 +67,7 @@ func readFolder(dir string) (folder, error) {
 			if err != nil {
 				return f, err
 			}
-			all = append(all, file{name, wordsOf(gooseDown.ReplaceAllString(string(content), "")), gooseUp.Match(content)})
+			all = append(all, file{name, string(content), wordsOf(gooseDown.ReplaceAllString(string(content), ""))})
 		}
 	}
 	reads := toolOf(all)
@@ -87,6 +86,9 @@ func readFolder(dir string) (folder, error) {
 func toolOf(all []file) *regexp.Regexp {
 	own := slices.DeleteFunc(slices.Clone(all), file.isOfLibrary)
 	switch {
+	// Goose would fail on such a file.
+	case slices.ContainsFunc(all, func(c file) bool { return c.isForGolangMigrate() && !gooseUp.MatchString(c.text) }):
+		return golangMigrateName
 	case slices.ContainsFunc(own, file.isForGoose):
 		return gooseName
 	case slices.ContainsFunc(own, file.isForGolangMigrate):
@@ -101,15 +103,30 @@ func toolOf(all []file) *regexp.Regexp {
 	return otherToolName
 }
 
-var libraryTable = regexp.MustCompile(` idempotency_(claim|parked|\w*outbox) `)
+var libraryName = regexp.MustCompile(`_idempotency(_parking)?(_\d+)?\.`)
 
-func (c file) isOfLibrary() bool { return libraryTable.MatchString(c.words) }
+func (c file) isOfLibrary() bool { return libraryName.MatchString(c.name) }
 
 func (c file) isNumbered() bool { return gooseName.MatchString(c.name) }
 
-func (c file) isForGoose() bool { return c.namesGoose && c.isNumbered() && !c.isForGolangMigrate() }
+func (c file) isForGoose() bool {
+	return gooseUp.MatchString(c.text) && c.isNumbered() && !c.isForGolangMigrate()
+}
 
 func (c file) isForGolangMigrate() bool { return golangMigrateName.MatchString(c.name) }
+
+// concurrentStep matches step 2 of earlier releases, which cannot run as one query.
+var concurrentStep = regexp.MustCompile(`idempotency_claim_age;\s+create index concurrently`)
+
+// failingFile returns the name of a file that a user has renamed for golang-migrate, but that leaves a new database dirty.
+func (f folder) failingFile() string {
+	for _, c := range f.applied {
+		if c.isForGolangMigrate() && concurrentStep.MatchString(c.text) {
+			return c.name
+		}
+	}
+	return ""
+}
 
 // has reports whether the folder's tool executes a step. It looks for the start of the step's first statement, because users rename,
 // merge and format their files.

@@ -61,10 +61,10 @@ type dialect interface {
 	// migrate takes the steps that the tables lack.
 	migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error
 
-	// schemaScript returns a schema in its quoted form, and the SQL that creates it unless it exists.
+	// schemaScript returns a schema in its quoted form, and the SQL that prepares it for [Write].
 	schemaScript(schema string) (quoted, script string)
-	// stepScript returns a step for [Write].
-	stepScript(set Set, s step, quoted string) string
+	// scripts returns the SQL of some steps for [Write]. last is the version that the set has afterwards.
+	scripts(set Set, steps []step, last int, quoted string) []string
 }
 
 func dialectOf(d tables.Dialect, log *slog.Logger) dialect {

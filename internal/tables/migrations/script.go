@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -13,7 +14,7 @@ import (
 const scriptHeader = `-- +goose Up
 
 -- These are tables of github.com/watermill-idempotency/idempotency. Tables that exist keep their rows.
--- After an update of that library, run "idempotency write-migrations" again.
+-- After an update of that library, run "idempotency write-migrations" again, with the same schema and outboxes.
 `
 
 // WriteAll is [Write] for the store, parking, and the outboxes that the config names.
@@ -32,14 +33,14 @@ func WriteAll(dir string, kind tables.Dialect, config tables.Config) error {
 		}
 		sets = append(sets, set)
 	}
-	return Write(dir, kind, config.Schema, sets...)
+	return Write(dir, kind, config, sets...)
 }
 
 // Write adds one migration to the folder of another tool, with the steps that the folder lacks. If it lacks none, Write does nothing.
 //
 // The folder does not show what the database has. A service may have begun with [Set.Migrate], or its tool may have gone down and up
 // again. So the migration also succeeds on tables that have its steps, and then does not wait for their consumers.
-func Write(dir string, kind tables.Dialect, schema string, sets ...Set) error {
+func Write(dir string, kind tables.Dialect, config tables.Config, sets ...Set) error {
 	if kind == nil {
 		return errors.New("the dialect is not set; pass sqlstore.PostgreSQL(), MySQL() or SQLite()")
 	}
@@ -47,26 +48,20 @@ func Write(dir string, kind tables.Dialect, schema string, sets ...Set) error {
 	if err != nil {
 		return err
 	}
-	d := dialectOf(kind, nil)
-	var quoted, preamble string
-	if schema != "" {
-		quoted, preamble = d.schemaScript(schema)
+	if name := f.failingFile(); name != "" {
+		config.Log().Warn(`idempotency: golang-migrate fails on this file of an earlier release; delete each "concurrently" in it`, "file", name)
 	}
+	d := dialectOf(kind, nil)
+	quoted, preamble := d.schemaScript(config.Schema)
 	var parts []string
 	for _, set := range sets {
 		steps, err := set.read(kind)
 		if err != nil {
 			return err
 		}
-		written := 0
-		for _, s := range steps {
-			if !f.has(tables.In(quoted)(s.onEmpty)) {
-				parts, written = append(parts, d.stepScript(set, s, quoted)), s.version
-			}
-		}
-		// A step that fills a gap has recorded its own version, although the tables have later ones.
-		if last := latest(steps); written > 0 && written < last {
-			parts = append(parts, set.query(d.record(set, written, last), quoted)+";\n")
+		last := latest(steps)
+		if missing := slices.DeleteFunc(steps, func(s step) bool { return f.has(tables.In(quoted)(s.onEmpty)) }); len(missing) > 0 {
+			parts = append(parts, d.scripts(set, missing, last, quoted)...)
 		}
 	}
 	if len(parts) == 0 {
@@ -75,44 +70,81 @@ func Write(dir string, kind tables.Dialect, schema string, sets ...Set) error {
 	return f.add(scriptHeader + preamble + "\n" + strings.Join(parts, "\n"))
 }
 
+// refuseHiding fails where [choose] would keep the tables of a later schema.
+const refuseHiding = `
+-- New tables in an earlier schema of the search path would hide the claims, so old events would count as new.
+do $$ begin
+	if exists (select from pg_class where oid = to_regclass('idempotency_claim') and relnamespace::regnamespace::text <> quote_ident(current_schema())
+		and (current_schema() = current_user and has_table_privilege(oid, 'insert') or strpos(col_description(oid, 1), '"' || current_schema() || '"') > 0))
+	then raise 'idempotency_claim is in a later schema of the search path; replace this file by one that is written with IDEMPOTENCY_SCHEMA'; end if; end $$;
+`
+
 func (postgreSQL) schemaScript(schema string) (quoted, script string) {
+	if schema == "" {
+		return "", refuseHiding
+	}
 	name := quote(`"`, schema)
 	// Even "if not exists" needs the privilege to create.
 	return name + ".", fmt.Sprintf("\ndo $$ begin if to_regnamespace(%s) is null then create schema %s; end if; end $$;\n", quote("'", name), name)
 }
 
-var createIndex = regexp.MustCompile(`(?m)^create index if not exists (\w+) on (\S+) (.*);$`)
+var (
+	createIndex   = regexp.MustCompile(`(?m)^create index if not exists (\w+) on (\S+) (.*);$`)
+	recordVersion = regexp.MustCompile(`\ncomment on table .*schema version.*\n`)
+)
 
-// stepScript implements [dialect]. CREATE INDEX locks its table before it looks whether the index exists, which would stop all claims.
-func (postgreSQL) stepScript(_ Set, s step, quoted string) string {
-	return tables.In(quoted)(createIndex.ReplaceAllString(s.onEmpty, `do $$$$ begin
+// createMissingIndex replaces [createIndex], which locks its table before it looks whether the index exists. That would stop all claims.
+const createMissingIndex = `do $$$$ begin
 	if not exists (select from pg_index join pg_class on oid = indexrelid where indrelid = '$2'::regclass and relname = '$1')
-	then create index $1 on $2 $3; end if; end $$$$;`))
+	then create index $1 on $2 $3; end if; end $$$$;`
+
+// scripts implements [dialect]. It records only the last version, because that of a step may be lower than what the tables have.
+func (d postgreSQL) scripts(set Set, steps []step, last int, quoted string) (texts []string) {
+	for _, s := range steps {
+		text := createIndex.ReplaceAllString(recordVersion.ReplaceAllString(s.onEmpty, ""), createMissingIndex)
+		texts = append(texts, tables.In(quoted)(text))
+	}
+	if last > set.unrecorded() {
+		texts = append(texts, set.query(d.record(set, 0, last), quoted)+";\n")
+	}
+	return texts
 }
 
 func (mySQL) schemaScript(schema string) (quoted, script string) {
+	if schema == "" {
+		return "", ""
+	}
 	name := quote("`", schema)
 	return name + ".", "\ncreate database if not exists " + name + ";\n"
 }
 
 var oneLineStatement = regexp.MustCompile(`(?m)^\w.*;$`)
 
-// stepScript implements [dialect]. MySQL has "if not exists" only for tables, so the other statements of the store depend on its version.
-func (mySQL) stepScript(set Set, s step, quoted string) string {
-	text := tables.In(quoted)(s.onEmpty)
-	if !set.isStore() {
-		// Package outbox makes this column a plain one after the step, so that dumps can be restored.
-		return strings.Replace(text, "as (length(envelope)) stored", "default (length(envelope))", 1)
+const belowVersion = `set @step = if((select max(version) from %sidempotency_schema) >= %d, 'do 0',
+	%s);
+prepare step from @step;
+execute step;`
+
+// scripts implements [dialect]. MySQL has "if not exists" only for tables, so the other statements of the store depend on its version.
+func (mySQL) scripts(set Set, steps []step, _ int, quoted string) (texts []string) {
+	for _, s := range steps {
+		// Package outbox makes this column a plain one after its step, so that dumps can be restored.
+		text := tables.In(quoted)(strings.Replace(s.text, "as (length(envelope)) stored", "default (length(envelope))", 1))
+		if set.isStore() {
+			text = oneLineStatement.ReplaceAllStringFunc(text, func(statement string) string {
+				return fmt.Sprintf(belowVersion, quoted, s.version, quote("'", strings.TrimSuffix(statement, ";")))
+			})
+		}
+		texts = append(texts, text)
 	}
-	return oneLineStatement.ReplaceAllStringFunc(text, func(statement string) string {
-		return fmt.Sprintf("set @step = if((select max(version) from %sidempotency_schema) >= %d, 'do 0',\n\t%s);\nprepare step from @step;\nexecute step;",
-			quoted, s.version, quote("'", strings.TrimSuffix(statement, ";")))
-	})
+	return texts
 }
 
 func (sqlite) schemaScript(string) (quoted, script string) { return "", "" }
 
-func (sqlite) stepScript(_ Set, s step, quoted string) string { return tables.In(quoted)(s.onEmpty) }
+func (sqlite) scripts(_ Set, steps []step, _ int, quoted string) []string {
+	return textsAfter(0, steps, quoted)
+}
 
 // quote encloses a name or a text in a mark, and doubles that mark within it.
 func quote(mark, text string) string { return mark + strings.ReplaceAll(text, mark, mark+mark) + mark }
