@@ -2,13 +2,12 @@
 // broken event is redelivered again and again, and blocks the events behind it. You need parking only if you have no
 // dead-letter queue, want automatic retries, or must keep later events from overtaking a failed one.
 //
-// Wrap the subscriber of each handler. The first argument is the subscriber ID, the lasting name under which the handler's
-// claims and parked events are stored:
+// [Wrap] the subscriber of your handlers. To give a handler its subscriber ID in the same place, use [Subscriber] instead.
 //
 //	store, err := postgres.Open(ctx, pool)
 //	idem, err := idempotency.New(store)
 //	idem.Install(router)
-//	router.AddConsumerHandler("ship", "orders", parking.Subscriber("shipping.ship", subscriber), ship)
+//	router.AddConsumerHandler("ship", "orders", parking.Wrap(subscriber), ship)
 //
 // By default, the middleware first retries a failed event three times within a second. Then the event is parked, which means
 // that it is stored in the database and acked. Any instance retries it from there, with backoff, for about two and a half days.

@@ -127,12 +127,17 @@ func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) mes
 		if host == nil {
 			return nil, errNoHost
 		}
-		lot, err := newLot(ctx, host, opts)
-		if err != nil || lot.table == nil {
-			return lot, err
-		}
-		return lot, lot.checkMove(ctx, host, subscriberID, topic)
+		return hostedLot(ctx, host, subscriberID, topic, opts)
 	}}
+}
+
+// hostedLot returns the lot of a handler in the store of its middleware.
+func hostedLot(ctx context.Context, host *parked.Host, subscriberID, topic string, opts []Option) (*Lot, error) {
+	lot, err := newLot(ctx, host, opts)
+	if err != nil || lot.table == nil {
+		return lot, err
+	}
+	return lot, lot.checkMove(ctx, host, subscriberID, topic)
 }
 
 var errNoHost = errors.New("the idempotency middleware does not cover its handler; call Install on the router before Run, " +
@@ -202,7 +207,7 @@ func (s *subscriber) reserveName(ctx context.Context, topic string) (*Lot, error
 	switch s.inner.(type) {
 	case nil:
 		return nil, errors.New("it wraps nil; pass the broker's subscriber")
-	case *subscriber:
+	case *subscriber, *wrapped:
 		return nil, errors.New("it is wrapped twice; pass the broker's subscriber")
 	}
 	if err := event.CheckID(s.name, idempotency.MaxSubscriberIDLength); err != nil {

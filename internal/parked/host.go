@@ -55,7 +55,8 @@ func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop fun
 	}), func() { isStopped.Store(true) }
 }
 
-// FindHost returns nil if no middleware covers the handler of the subscriber with the tag.
+// FindHost returns nil if no middleware covers the handler of the subscriber with the tag. The zero tag stands for the handler that
+// is subscribing.
 func FindHost(ctx context.Context, tag Tag) (*Host, error) {
 	if find, ok := ctx.Value(hostKey{}).(hostFinder); ok {
 		return find(tag)

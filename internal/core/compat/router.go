@@ -8,20 +8,20 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// SubscriberFields finds a field of the wanted type in the subscriber of each handler, or in a subscriber that it wraps. The result
+// SubscriberFields finds a wanted field in the subscriber of each handler, or in a subscriber that it wraps. The result
 // maps the names of handlers to such fields.
 //
 // A router shows which subscriber a handler has only in the context of a message, which is too late to refuse a wrong setup. So this
 // reads the router's private map of handlers. It finds the fields by their types, so Watermill may rename them. Call it only from a
 // plugin or from Subscribe, because the map may change at other times.
-func SubscriberFields(router *message.Router, wanted reflect.Type) map[string]reflect.Value {
+func SubscriberFields(router *message.Router, isWanted func(field reflect.Value) bool) map[string]reflect.Value {
 	found := make(map[string]reflect.Value)
 	fields := reflect.ValueOf(router).Elem()
 	for i := range fields.NumField() {
 		if handlers := fields.Field(i); handlers.Kind() == reflect.Map && handlers.Type().Key().Kind() == reflect.String {
 			for name, handler := range handlers.Seq2() {
 				visitsLeft := limits.MaxWrappers
-				if field, ok := findField(handler, wanted, &visitsLeft); ok {
+				if field, ok := findField(handler, isWanted, &visitsLeft); ok {
 					found[name.String()] = field
 				}
 			}
@@ -31,7 +31,7 @@ func SubscriberFields(router *message.Router, wanted reflect.Type) map[string]re
 }
 
 // findField searches a struct, and the subscribers in its fields. The bound ends the search if those refer to each other.
-func findField(v reflect.Value, wanted reflect.Type, visitsLeft *int) (reflect.Value, bool) {
+func findField(v reflect.Value, isWanted func(field reflect.Value) bool, visitsLeft *int) (reflect.Value, bool) {
 	if v.Kind() == reflect.Interface {
 		v = v.Elem()
 	}
@@ -41,10 +41,10 @@ func findField(v reflect.Value, wanted reflect.Type, visitsLeft *int) (reflect.V
 	}
 	for i := range v.NumField() {
 		switch field := v.Field(i); {
-		case field.Type() == wanted:
+		case isWanted(field):
 			return field, true
 		case field.Type().Implements(reflect.TypeFor[message.Subscriber]()):
-			if inner, ok := findField(field, wanted, visitsLeft); ok {
+			if inner, ok := findField(field, isWanted, visitsLeft); ok {
 				return inner, true
 			}
 		}

@@ -12,7 +12,8 @@ import (
 // tagsOf returns the tag of each handler whose subscriber comes from parking.Subscriber.
 func tagsOf(router *message.Router) map[string]parked.Tag {
 	tags := make(map[string]parked.Tag)
-	for handler, field := range compat.SubscriberFields(router, reflect.TypeFor[parked.Tag]()) {
+	isTag := func(field reflect.Value) bool { return field.Type() == reflect.TypeFor[parked.Tag]() }
+	for handler, field := range compat.SubscriberFields(router, isTag) {
 		tags[handler] = parked.Tag{SubscriberID: field.FieldByName("SubscriberID").String(), Serial: field.FieldByName("Serial").Uint()}
 	}
 	return tags
@@ -20,6 +21,9 @@ func tagsOf(router *message.Router) map[string]parked.Tag {
 
 // host returns what the middleware lends to the subscriber with the tag, or nil if it does not cover that handler.
 func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
+	if tag == (parked.Tag{}) {
+		return s.hostOfOwnHandler()
+	}
 	in, m := s.installation, s.installation.m
 	for handler, found := range tagsOf(s.router) {
 		if found != tag || !in.covers(handler) {
@@ -33,7 +37,22 @@ func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
 		}
 		// The options need not give the handler any ID.
 		defaultID, _ := m.SubscriberIDOf(handler)
-		return &parked.Host{Store: m.Store, Logger: m.Logger, DefaultID: defaultID, IsRunning: m.IsRunning, Subscribed: &in.parking}, nil
+		return in.hostFor(defaultID), nil
 	}
 	return nil, nil
+}
+
+// hostOfOwnHandler is for parking.Wrap, whose subscriber may belong to several handlers. Only this decorator belongs to exactly one.
+func (s *subscription) hostOfOwnHandler() (*parked.Host, error) {
+	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		if s.installation.covers(handler) {
+			id, err := s.SubscriberID(handler)
+			return s.installation.hostFor(id), err
+		}
+	}
+	return nil, nil
+}
+
+func (in *installation) hostFor(defaultID string) *parked.Host {
+	return &parked.Host{Store: in.m.Store, Logger: in.m.Logger, DefaultID: defaultID, IsRunning: in.m.IsRunning, Subscribed: &in.parking}
 }

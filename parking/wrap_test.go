@@ -1,0 +1,71 @@
+package parking_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// All handlers read one topic, and each middleware has two of them. So only the handler itself can lead to the right ID and store.
+func TestWrapParksEachHandlerUnderItsOwnID(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, tenants := newShop(t), map[string]*shop{"a": newShop(t), "b": newShop(t)}
+		s.claims = nil
+		broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)
+		shared := wrapper{parking.Wrap(broker, parking.WithKey(func(*message.Message) string { return "O-104" }))}
+		stop := s.run(func(router *message.Router) {
+			for name, tenant := range tenants {
+				idem, err := idempotency.New(tenant.store, idempotency.WithSubscriberPrefix("shop."), idempotency.WithLogger(s.log.Logger()))
+				require.NoError(t, err)
+				idem.Install(router, name+"-mail", name+"-ship")
+				router.AddConsumerHandler(name+"-mail", "orders", shared, func(msg *message.Message) error { return tenant.write("mail", msg) })
+				idempotency.AddOrderedBatchHandler(router, name+"-ship", "orders", shared, func(msgs []*message.Message) error {
+					return errors.Join(tenant.write("ship", msgs[0]), errBroken)
+				})
+			}
+		})
+
+		require.NoError(t, broker.Publish("orders", message.NewMessage("a1", nil), message.NewMessage("a2", nil)))
+		stop()
+
+		for name, tenant := range tenants {
+			tenant.run(tenant.handler("renamed", tenant.subscriber("shop."+name+"-ship", newFeed(t)), succeed))
+			tenant.awaitEffects("ship", "a1 a2")
+			tenant.awaitEffects("mail", "a1 a2")
+		}
+	})
+}
+
+func TestWrapRefusesMistakesAtTheStart(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		refuses := func(text string, add func(*message.Router)) {
+			t.Helper()
+			_, err := s.try(add)
+			require.ErrorIs(t, err, idempotency.ErrSetup)
+			require.ErrorContains(t, err, text)
+		}
+
+		refuses("wraps nil", s.handler("create", parking.Wrap(nil), succeed))
+		refuses("WithRetries", s.handler("create", parking.Wrap(newFeed(t), parking.WithRetries(-1)), succeed))
+		refuses("wrapped twice", s.handler("create", parking.Wrap(s.subscriber("label", newFeed(t))), succeed))
+		refuses("wrapped twice", s.handler("create", s.subscriber("label", parking.Wrap(newFeed(t))), succeed))
+		s.claims = nil
+		refuses("does not cover", func(router *message.Router) {
+			idem, err := idempotency.New(s.store)
+			require.NoError(t, err)
+			idem.Install(router, "create")
+			s.handler("create", newFeed(t), succeed)(router)
+			s.handler("query", parking.Wrap(newFeed(t)), succeed)(router)
+		})
+	})
+}
