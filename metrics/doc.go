@@ -9,8 +9,8 @@
 // instances report the same values for them. If the database has the tables of package parking, the gauges include parked events.
 // They include each outbox of the database that the role may read.
 //
-// In production, give [New] a store on a pool of its own, with two connections. On the consumers' pool, a scrape has to wait whenever
-// handlers use all connections.
+// The transactions of events leave one connection of the pool free. If your other code can exhaust the pool, give [New] a store on a
+// pool of its own, with two connections. Otherwise, a scrape may have to wait.
 //
 // The labels subscriber and name both contain the subscriber ID. Only if you use a parking.Lot, name is the name that you passed to
 // its method Subscriber.

@@ -9,8 +9,8 @@
 // With nil, the page is read-only. Pass an [Authorise] function to let some users make changes. The page has no login of its own, so
 // protect it like your other internal pages.
 //
-// Give the page a store on a pool of its own, with two connections. On the consumers' pool, the page has to wait whenever handlers use
-// all connections. That is often when you need it most.
+// The transactions of events leave one connection of the pool free, so the page works while handlers hang. If your other code can
+// exhaust the pool, give the page a store on a pool of its own, with two connections.
 //
 // [Run] offers the same actions as a subcommand of your service:
 //

@@ -90,7 +90,7 @@ var (
 	}
 	processorConfig cqrs.EventProcessorConfig
 	sqlDB           *sql.DB
-	authorise       operator.Authorise
+	onCall          []string
 )
 
 type Order struct {

@@ -31,7 +31,7 @@ func TestProduction(t *testing.T) {
 	t.Parallel()
 	name := pgtest.Schema(t)
 	database := pgtest.URL(t) + "&search_path=" + name
-	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka), "ON_CALL=kari ola"}
+	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka)}
 	db, send := commandtest.OpenDB(t, "pgx", database), newProducer(t, name)
 	change := func(statement string) {
 		_, err := db.ExecContext(t.Context(), statement)
@@ -42,17 +42,17 @@ func TestProduction(t *testing.T) {
 		return orders
 	}
 	migrateAsOnPage(t, env)
-	run := build(t, productionPage, strings.NewReplacer(`"orders"`, `"`+name+`"`, `"shipping"`, `"`+name+`"`))
+	run := build(t, productionPage, strings.NewReplacer(`"orders"`, `"`+name+`"`, `"shipping"`, `"`+name+`"`, "MaxConns = 13", "MaxConns = 2"))
 	address := freeAddress(t)
 	_, stop := run(append(env, "INTERNAL_ADDR="+address))
 	awaitAnswer := func(path, want string) {
-		await.True(t, func() bool { return regexp.MustCompile(want).MatchString(get(t, address+path, "kari")) }, "%s lacks %s", path, want)
+		await.True(t, func() bool { return regexp.MustCompile(want).MatchString(get(t, address+path)) }, "%s lacks %s", path, want)
 	}
 
 	send("O-104", "O-104", "broken", "O-105")
 	await.Value(t, "O-104 O-105", labels)
-	awaitAnswer("/idempotency/", `(?s)order-placed/broken.*Discard`)
-	require.NotContains(t, get(t, address+"/idempotency/", ""), "Discard")
+	awaitAnswer("/idempotency/", `order-placed/broken`)
+	require.NotContains(t, get(t, address+"/idempotency/"), "Discard")
 	awaitAnswer("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} 1`)
 	awaitAnswer("/health", `^200`)
 
@@ -62,6 +62,20 @@ func TestProduction(t *testing.T) {
 	change("alter table away rename to idempotency_claim")
 	await.Value(t, "O-104 O-105 O-106", labels)
 	awaitAnswer("/health", `^200`)
+
+	// A hanging handler occupies all connections that events may have.
+	lock, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = lock.Rollback() }()
+	_, err = lock.ExecContext(t.Context(), "lock table label")
+	require.NoError(t, err)
+	send("O-107", "O-108")
+	await.True(t, func() (isWaiting bool) {
+		require.NoError(t, db.QueryRowContext(t.Context(), "select count(*) > 0 from pg_locks where relation = 'label'::regclass and not granted").Scan(&isWaiting))
+		return isWaiting
+	})
+	awaitAnswer("/idempotency/", `order-placed/broken`)
+	awaitAnswer("/metrics", `\nidempotency_parked`)
 
 	stop()
 }
@@ -95,11 +109,10 @@ func newProducer(t *testing.T, topic string) (send func(orders ...string)) {
 }
 
 // get returns the status and the body of a response.
-func get(t *testing.T, address, user string) string {
+func get(t *testing.T, address string) string {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address, http.NoBody)
 	require.NoError(t, err)
-	request.Header.Set("X-Forwarded-User", user)
 	response, err := http.DefaultClient.Do(request)
 	require.NoError(t, err)
 	defer func() { _ = response.Body.Close() }()
