@@ -31,7 +31,7 @@ type mySQL struct {
 func openMySQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
 	m, err := findMySQL(ctx, db, c)
 	if err == nil && m.maxLength == 0 {
-		err = fmt.Errorf("%w: there is no table %s; run Migrate, or apply the file of idempotency write-migrations --outbox", idempotency.ErrSetup, m.table)
+		err = migrations.MissingOutbox(m.table)
 	}
 	if err != nil {
 		return nil, "", err

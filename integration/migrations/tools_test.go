@@ -54,15 +54,18 @@ func TestTools(t *testing.T) {
 	}
 	run := func(name string, test func(t *testing.T)) { t.Run(name, func(t *testing.T) { t.Parallel(); test(t) }) }
 
-	for name, tool := range map[string]tool{"GolangMigrate": golangMigrate, "Goose": goose} {
-		for kind, create := range map[string]func(*testing.T) database{"PostgreSQL": newPostgreSQL, "MySQL": newMySQL, "SQLite": newSQLite} {
-			want := create(t).open(t).tables(t)
+	tools := map[string]tool{"GolangMigrate": golangMigrate, "Goose": goose}
+	for kind, create := range map[string]func(*testing.T) database{"PostgreSQL": newPostgreSQL, "MySQL": newMySQL, "SQLite": newSQLite} {
+		want := create(t).open(t).tables(t)
+		for name, tool := range tools {
 			run(name+"/"+kind+"/UpDownUp", func(t *testing.T) { tool.testUpDownUp(t, create(t), want) })
 			run(name+"/"+kind+"/AfterOpen", func(t *testing.T) { tool.testAfterOpen(t, create(t), want) })
 			if kind != "SQLite" {
 				run(name+"/"+kind+"/OtherSchema", func(t *testing.T) { tool.testOtherSchema(t, create(t), create(t), want) })
 			}
 		}
+	}
+	for name, tool := range tools {
 		run(name+"/HiddenClaims", tool.testHiddenClaims)
 		run(name+"/RenamedFiles", tool.testRenamedFiles)
 	}

@@ -64,3 +64,8 @@ func tooOld(kind tables.Dialect, quoted string, version int) error {
 	}
 	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate, or apply the file of idempotency write-migrations", idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 }
+
+// MissingOutbox returns the error for an outbox whose table does not exist.
+func MissingOutbox(table string) error {
+	return fmt.Errorf("%w: table %s does not exist; run Migrate, or add it to your migrations with idempotency write-migrations --outbox", idempotency.ErrSetup, table)
+}

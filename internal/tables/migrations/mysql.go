@@ -41,7 +41,7 @@ func MySQLSchema(ctx context.Context, db *sql.DB, schema string) (string, error)
 		}
 		schema = *name
 	}
-	return quote("`", schema) + ".", nil
+	return tables.Quote("`", schema) + ".", nil
 }
 
 func (mySQL) locate(ctx context.Context, db *sql.DB, _ Set, schema string) (string, error) {

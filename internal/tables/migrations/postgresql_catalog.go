@@ -41,7 +41,7 @@ func (postgreSQL) version(ctx context.Context, db queryer, set Set, quoted strin
 func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (quoted string, err error) {
 	t, err := find(ctx, db, log, schema, set)
 	if err == nil && !t.exists {
-		err = fmt.Errorf("%w: there is no table %s%s; run Migrate, or apply the file of idempotency write-migrations --outbox", idempotency.ErrSetup, t.schema, set.Table)
+		err = MissingOutbox(t.schema + set.Table)
 	}
 	if err == nil {
 		err = keepPlace(ctx, db, log, schema, set.Table, t.schema)

@@ -83,9 +83,9 @@ func (postgreSQL) schemaScript(schema string) (quoted, script string) {
 	if schema == "" {
 		return "", refuseHiding
 	}
-	name := quote(`"`, schema)
+	name := tables.Quote(`"`, schema)
 	// Even "if not exists" needs the privilege to create.
-	return name + ".", fmt.Sprintf("\ndo $$ begin if to_regnamespace(%s) is null then create schema %s; end if; end $$;\n", quote("'", name), name)
+	return name + ".", fmt.Sprintf("\ndo $$ begin if to_regnamespace(%s) is null then create schema %s; end if; end $$;\n", tables.Quote("'", name), name)
 }
 
 var (
@@ -114,7 +114,7 @@ func (mySQL) schemaScript(schema string) (quoted, script string) {
 	if schema == "" {
 		return "", ""
 	}
-	name := quote("`", schema)
+	name := tables.Quote("`", schema)
 	return name + ".", "\ncreate database if not exists " + name + ";\n"
 }
 
@@ -132,7 +132,7 @@ func (mySQL) scripts(set Set, steps []step, _ int, quoted string) (texts []strin
 		text := tables.In(quoted)(strings.Replace(s.text, "as (length(envelope)) stored", "default (length(envelope))", 1))
 		if set.isStore() {
 			text = oneLineStatement.ReplaceAllStringFunc(text, func(statement string) string {
-				return fmt.Sprintf(belowVersion, quoted, s.version, quote("'", strings.TrimSuffix(statement, ";")))
+				return fmt.Sprintf(belowVersion, quoted, s.version, tables.Quote("'", strings.TrimSuffix(statement, ";")))
 			})
 		}
 		texts = append(texts, text)
@@ -145,6 +145,3 @@ func (sqlite) schemaScript(string) (quoted, script string) { return "", "" }
 func (sqlite) scripts(_ Set, steps []step, _ int, quoted string) []string {
 	return textsAfter(0, steps, quoted)
 }
-
-// quote encloses a name or a text in a mark, and doubles that mark within it.
-func quote(mark, text string) string { return mark + strings.ReplaceAll(text, mark, mark+mark) + mark }

@@ -102,7 +102,7 @@ func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
 	err = t.tables.Read(ctx, t.findOutboxes, nil, tables.EachRow(func(row *sql.Rows) error {
 		var o outbox
 		err := row.Scan(&o.schema, &o.table)
-		o.schema = "`" + strings.ReplaceAll(o.schema, "`", "``") + "`."
+		o.schema = tables.Quote("`", o.schema) + "."
 		hasClaims[o.schema] = hasClaims[o.schema] || o.table == "idempotency_claim"
 		found = append(found, o)
 		return err
