@@ -27,7 +27,7 @@ type dbtx interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }
 
-var _ dbtx = (*postgres.DB)(nil)
+var _, _ dbtx = (*postgres.DB)(nil), postgres.Pool(nil)
 
 // writeAll writes one effect with each method.
 func (b backend) writeAll(ctx context.Context, db dbtx) error {
