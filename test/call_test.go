@@ -418,6 +418,15 @@ func TestFailedCall(t *testing.T) {
 		})
 	}
 
+	inBubble(t, "IsUncertainIfDoSaysSoDespiteAFailedDial", func(t *testing.T) {
+		s := openShop(t)
+		s.answer = failTwice(errors.Join(idempotency.ErrUncertain, &net.OpError{Op: "dial", Err: errTimeout}))
+
+		require.ErrorIs(t, s.deliver("1", "P-1"), idempotency.ErrUncertain)
+
+		require.Len(t, s.charges, 1)
+	})
+
 	inBubble(t, "IsUncertainUntilAPersonAnswersIt", func(t *testing.T) {
 		s := openShop(t)
 		s.answer = failTwice(errTimeout)
@@ -711,6 +720,20 @@ func TestLedger(t *testing.T) {
 			err, lost = lost, nil
 			return err
 		}
+
+		require.NoError(t, s.deliver("1", "P-1"))
+
+		require.Len(t, s.charges, 1)
+	})
+
+	inBubble(t, "KeepsTheRecordOfAnEarlierAttemptIfItFails", func(t *testing.T) {
+		s := openShop(t)
+		s.capture.Find = func(context.Context, string, payment) (receipt, error) { return receipt{"found"}, nil }
+		s.answer = func(context.Context, int) error {
+			s.ledger.begin = func() error { s.ledger.begin = nil; return errDown }
+			return errTimeout
+		}
+		s.ledger.begin = func() error { s.ledger.begin = nil; return errDown }
 
 		require.NoError(t, s.deliver("1", "P-1"))
 

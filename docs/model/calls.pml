@@ -45,6 +45,15 @@ bit answer[2];		/* which is there */
 /* The processes. */
 bit busy[2];
 bit crash[2];
+bit called[2];		/* this delivery may have executed the call */
+bit unmade[2];		/* it has surely not, although the record may be its own */
+
+/* Which record of its own may a delivery delete? */
+#ifdef FORGOTTEN_AFTER_FAILED_PARKING
+#define may_withdraw	(!called[me] || !repeatable)
+#else
+#define may_withdraw	unmade[me]
+#endif
 
 inline begin()
 {
@@ -88,6 +97,8 @@ handler:
 #else
 			:: record == none -> begin()
 #endif
+			:: record == none && FAULT; begin(); unmade[me] = !called[me]; goto handler	/* its answer is lost */
+			:: record == open && mine && !repeated && may_withdraw -> record = none; held = 0; unmade[me] = 0; goto handler
 			:: record == open && repeatable && (!held || mine) -> holder = me + 1; held = 1; repeated = 1
 #ifdef REPEAT_FOREVER
 			:: record == open && !young && !held -> holder = me + 1; held = 1; repeated = 1
@@ -98,11 +109,12 @@ handler:
 
 		/* Do. Its deadline is a little before others may call. */
 		atomic {
+			unmade[me] = 0;
 			if
 #ifdef NO_DEADLINE
-			:: sent[me]++; waiting[me] = 1
+			:: sent[me]++; waiting[me] = 1; called[me] = 1
 #else
-			:: held && mine -> sent[me]++; waiting[me] = 1
+			:: held && mine -> sent[me]++; waiting[me] = 1; called[me] = 1
 			:: !held || !mine -> goto failed
 #endif
 			:: FAULT -> goto not_executed
@@ -169,7 +181,8 @@ failed:
 		atomic { record = none; held = 0; goto handler };
 #endif
 		if
-		:: goto handler
+		:: repeatable -> goto handler
+		:: !repeatable && !held -> goto find
 		:: !repeatable -> goto refuse
 		fi;
 
@@ -184,14 +197,21 @@ find:
 			:: goto refuse
 			fi
 		};
+
+		/* The event is parked. If that fails, the same delivery makes another attempt. */
 refuse:
-		message[m] = refused;
+		atomic {
+			if
+			:: message[m] = refused
+			:: FAULT -> goto handler
+			fi
+		};
 idle:
-		atomic { busy[me] = 0; m = 0 }
+		atomic { busy[me] = 0; called[me] = 0; unmade[me] = 0; m = 0 }
 	} unless {
 		atomic {
 			crash[me];
-			crash[me] = 0; busy[me] = 0; waiting[me] = 0; answer[me] = 0; m = 0
+			crash[me] = 0; busy[me] = 0; waiting[me] = 0; answer[me] = 0; called[me] = 0; unmade[me] = 0; m = 0
 		}
 	};
 	goto end_idle

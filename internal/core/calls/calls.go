@@ -94,6 +94,9 @@ type Calls struct {
 	holder          string
 	// answers has the calls that were made, or may have been.
 	answers map[ID]*savedAnswer
+	// unmade has the calls that this delivery has surely not made, although the ledger may have their records. No other record is
+	// ever deleted.
+	unmade map[ID]Intent
 
 	// run counts the runs of the handler.
 	run int
@@ -195,7 +198,7 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 		return fault.Database, fmt.Errorf("%w: a %s cannot remember calls; it is not a CallLedger", fault.ErrSetup, c.StoreType)
 	}
 	if c.answers == nil {
-		c.answers, c.suspects, c.holder = make(map[ID]*savedAnswer), make(map[ID]int), watermill.NewUUID()
+		c.answers, c.unmade, c.suspects, c.holder = map[ID]*savedAnswer{}, map[ID]Intent{}, map[ID]int{}, watermill.NewUUID()
 	}
 	call.Holder = c.holder
 
@@ -233,6 +236,7 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 		if paused := c.breakers.admit(call); paused != nil {
 			return c.explain(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, paused))
 		}
+		delete(c.unmade, call.ID)
 		call.answer, err = call.run(ctx, call.Do)
 		return c.explain(ctx, call, err)
 	case !bytes.Equal(record.Request, call.Request):
@@ -253,9 +257,11 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 		// The deadline is set first, so that it passes before others may call.
 		call.deadline = time.Now().Add(call.Timeout)
 		record, err = c.Ledger.BeginCall(ctx, call.Intent)
-		if n == 1 && record != nil && record.Answer == nil && c.answers[call.ID] == nil {
-			// The record may be of this delivery, from before the database failed. If so, the call was not executed.
-			if _, err = c.Ledger.EndCall(ctx, call.Intent, nil); err == nil {
+		if _, isUnmade := c.unmade[call.ID]; err != nil {
+			// The ledger may have saved the record before it failed.
+			c.markUnmade(call)
+		} else if isUnmade && record != nil {
+			if err = c.withdraw(ctx, call.ID); err == nil {
 				continue
 			}
 		}
@@ -269,6 +275,23 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// markUnmade notes that this attempt has not made the call. That means nothing if an earlier attempt may have made it.
+func (c *Calls) markUnmade(call *Pending) {
+	if c.answers[call.ID] == nil {
+		c.unmade[call.ID] = call.Intent
+	}
+}
+
+// withdraw deletes this delivery's record of a call if it has surely not made that call.
+func (c *Calls) withdraw(ctx context.Context, id ID) (err error) {
+	if intent, isUnmade := c.unmade[id]; isUnmade {
+		if _, err = c.Ledger.EndCall(ctx, intent, nil); err == nil {
+			delete(c.unmade, id)
+		}
+	}
+	return err
 }
 
 // run calls the other service. A closing router does not cancel that, because the answer would be lost.
@@ -290,15 +313,17 @@ func (c *Calls) explain(ctx context.Context, call *Pending, err error) (fault.Ki
 	switch {
 	case err == nil:
 		return 0, nil
-	case errors.Is(err, fault.ErrNotExecuted), isUnsent:
-		_, endErr := c.Ledger.EndCall(context.WithoutCancel(ctx), call.Intent, nil)
-		if endErr != nil {
+	case (errors.Is(err, fault.ErrNotExecuted) || isUnsent) && !errors.Is(err, fault.ErrUncertain):
+		c.markUnmade(call)
+		if endErr := c.withdraw(context.WithoutCancel(ctx), call.ID); endErr != nil {
 			// Only this delivery can delete the record, so no mark may end it.
 			return fault.Database, errors.Join(err, endErr)
 		}
 		return faultOfCall(err), err
-	case call.Repeat > 0, call.Find != nil:
-		c.answers[call.ID] = &savedAnswer{call.Request, nil, c.run}
+	}
+	// Another attempt may follow even an uncertain call, for example if the event cannot be parked.
+	c.answers[call.ID] = &savedAnswer{call.Request, nil, c.run}
+	if call.Repeat > 0 || call.Find != nil {
 		call.isUncertain = call.Repeat <= 0 || errors.Is(err, fault.ErrUncertain)
 		return faultOfCall(err), err
 	}

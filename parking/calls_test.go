@@ -1,0 +1,67 @@
+package parking_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+func TestUncertainCallIsNotMadeAgainIfItsEventCannotBeParked(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		limit          int64
+		hinder, repair string
+	}{
+		"the table refuses it": {
+			9, "alter table %s.idempotency_parked add constraint refusal check (event_id <> 'b1')",
+			"alter table %s.idempotency_parked drop constraint refusal",
+		},
+		"parking is full": {limit: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s := newShop(t, parking.WithLimit(c.limit, 1<<20), parking.WithBackoff(10*time.Second, 10*time.Second))
+				var charges atomic.Int64
+				// The Timeout is short, because the table of calls has the server's clock.
+				pay := idempotency.Call[string, string]{Name: "pay", Timeout: time.Millisecond, Do: func(context.Context, string, string) (string, error) {
+					charges.Add(1)
+					return "", errors.New("the answer is lost")
+				}}
+				in := s.start(func(msg *message.Message) (err error) {
+					if msg.UUID == "b1" {
+						_, err = pay.Once(msg.Context(), "P-1", "")
+					}
+					return errors.Join(err, s.failing("a1", errBroken)(msg))
+				})
+				in.ship.send("a1")
+				if c.hinder != "" {
+					s.exec(c.hinder)
+				}
+
+				payment := in.ship.offer("b1")
+				<-time.After(5 * time.Second)
+				if s.isFixed.Store(true); c.repair != "" {
+					s.exec(c.repair)
+				}
+				await.Receive(t, payment.Acked())
+
+				require.EqualValues(t, 1, charges.Load())
+				require.Contains(t, s.awaitParked(parking.Retrying)[0].Error, idempotency.ErrUncertain.Error())
+				lines := s.log.With("cannot park the event")
+				require.NotEmpty(t, lines)
+				require.Regexp(t, "pay/P-1.*may have been executed", lines[0], "docs/upgrading.md searches for this line")
+			})
+		})
+	}
+}
