@@ -33,7 +33,8 @@ func (l *Lot) checkMove(ctx context.Context, host *parked.Host, id, topic string
 	switch _, hasClaims, err := l.table.LastTopic(ctx, host.DefaultID); {
 	case err != nil:
 		return err
-	case hasClaims:
+	// If the IDs are equal, another instance has just committed the handler's first claim.
+	case hasClaims && host.DefaultID != id:
 		return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; pass that ID to "+
 			"parking.Subscriber, or rename the handler if the claims are another handler's", host.DefaultID)
 	}

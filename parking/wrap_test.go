@@ -1,11 +1,14 @@
 package parking_test
 
 import (
+	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -67,5 +70,38 @@ func TestWrapRefusesMistakesAtTheStart(t *testing.T) {
 			s.handler("create", newFeed(t), succeed)(router)
 			s.handler("query", parking.Wrap(newFeed(t)), succeed)(router)
 		})
+	})
+}
+
+// beforeTopicQuery is a tracer for pgx that runs before each query for the topic of a subscriber's last claim.
+type beforeTopicQuery func()
+
+func (beforeTopicQuery) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+func (f beforeTopicQuery) TraceQueryStart(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryStartData) context.Context {
+	if strings.HasPrefix(query.SQL, "select topic from") {
+		f()
+	}
+	return ctx
+}
+
+func TestWrapStartsBesideTheFirstClaimOfAnotherInstance(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		var s *shop
+		config, queries := pgtest.Config(t, 3), 0
+		config.ConnConfig.Tracer = beforeTopicQuery(func() {
+			if queries++; queries == 2 {
+				tx, _, err := s.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "ship", EventID: "a1"}, Topic: "orders"})
+				require.NoError(t, err)
+				require.NoError(t, tx.Commit(t.Context(), nil))
+			}
+		})
+		s = newShopOn(t, config)
+
+		_, err := s.try(s.handler("ship", parking.Wrap(newFeed(t)), succeed))
+
+		require.NoError(t, err)
+		require.GreaterOrEqual(t, queries, 2)
 	})
 }
