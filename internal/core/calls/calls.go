@@ -3,6 +3,7 @@ package calls
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
@@ -87,6 +89,8 @@ type Calls struct {
 	Waiter Waiter
 	// IsParkedRetry makes the event wait in the table while its call is under way elsewhere.
 	IsParkedRetry bool
+	// Closing is closed when the router closes. It is nil without Install.
+	Closing <-chan struct{}
 
 	next *Pending
 	// hasLedgerFailed reports whether the last call ended with an error of the ledger.
@@ -134,7 +138,7 @@ func (c *Calls) Abandon() { c.next, c.mustAskAgain = nil, false }
 // Ask returns a saved answer. Without one, it returns the cause that ends the attempt, so that the call can be made.
 func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) {
 	saved := c.answers[next.ID]
-	isSame := saved != nil && bytes.Equal(saved.request, next.Request)
+	isSame := saved != nil && isSameRequest(saved.request, next.Request)
 	if isSame {
 		saved.run = c.run
 	}
@@ -158,6 +162,11 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	return nil, ErrMakeCall
 }
 
+// isSameRequest compares JSON by value, because versions of Go spell the same request differently.
+func isSameRequest(a, b []byte) bool {
+	return bytes.Equal(a, b) || bytes.Equal(canonical.JSON(a), canonical.JSON(b))
+}
+
 // isSuspect reports whether the handler may have made this call before, with another key. If its key is random or contains the
 // time, it never asks for the old key again. If it makes several equal calls in any order, it soon does.
 func (c *Calls) isSuspect(next *Pending) bool {
@@ -166,7 +175,7 @@ func (c *Calls) isSuspect(next *Pending) bool {
 		first = c.run
 	}
 	for id, saved := range c.answers {
-		if saved.run < first && id.Name == next.Name && bytes.Equal(saved.request, next.Request) {
+		if saved.run < first && id.Name == next.Name && isSameRequest(saved.request, next.Request) {
 			c.suspects[next.ID] = first
 			return true
 		}
@@ -212,7 +221,9 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 		// The call stays pending, so that an outage of the database does not lose its answer.
 		c.next = call
 	}
-	first, err := c.Ledger.EndCall(context.WithoutCancel(ctx), call.Intent, call.answer)
+	saving, cancel := wait.Outlast(ctx, c.Closing, limits.LedgerGrace)
+	defer cancel()
+	first, err := c.Ledger.EndCall(saving, call.Intent, call.answer)
 	if err != nil {
 		return fault.Database, err
 	}
@@ -232,9 +243,9 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 	case record != nil && record.IsUnderWay:
 		return fault.Handler, fault.UnavailableService(call.Name, errUnderWay)
 	case record == nil:
-		// A pause may have begun while the call waited for the database.
-		if paused := c.breakers.admit(call); paused != nil {
-			return c.explain(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, paused))
+		// A pause or a shutdown may have begun while the call waited for the database.
+		if obstacle := cmp.Or(c.breakers.admit(call), ctx.Err()); obstacle != nil {
+			return c.explain(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, obstacle))
 		}
 		delete(c.unmade, call.ID)
 		call.answer, err = call.run(ctx, call.Do)
@@ -249,49 +260,6 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 		return faultOfCall(err), err
 	}
 	return fault.Handler, fault.ErrUncertain
-}
-
-// begin asks for permission to call. It waits while somebody else is calling, or has died while calling. A parked event does not.
-func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err error) {
-	for n := 1; ; n++ {
-		// The deadline is set first, so that it passes before others may call.
-		call.deadline = time.Now().Add(call.Timeout)
-		record, err = c.Ledger.BeginCall(ctx, call.Intent)
-		if _, isUnmade := c.unmade[call.ID]; err != nil {
-			// The ledger may have saved the record before it failed.
-			c.markUnmade(call)
-		} else if isUnmade && record != nil {
-			if err = c.withdraw(ctx, call.ID); err == nil {
-				continue
-			}
-		}
-		if err != nil || record == nil || !record.IsUnderWay || c.IsParkedRetry {
-			return record, err
-		}
-		if n == 3 {
-			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("another delivery is making it, or has died meanwhile")))
-		}
-		if !wait.Backoff(ctx, limits.FirstHandlerPause, min(n, 3)) {
-			return nil, ctx.Err()
-		}
-	}
-}
-
-// markUnmade notes that this attempt has not made the call. That means nothing if an earlier attempt may have made it.
-func (c *Calls) markUnmade(call *Pending) {
-	if c.answers[call.ID] == nil {
-		c.unmade[call.ID] = call.Intent
-	}
-}
-
-// withdraw deletes this delivery's record of a call if it has surely not made that call.
-func (c *Calls) withdraw(ctx context.Context, id ID) (err error) {
-	if intent, isUnmade := c.unmade[id]; isUnmade {
-		if _, err = c.Ledger.EndCall(ctx, intent, nil); err == nil {
-			delete(c.unmade, id)
-		}
-	}
-	return err
 }
 
 // run calls the other service. A closing router does not cancel that, because the answer would be lost.
@@ -315,7 +283,7 @@ func (c *Calls) explain(ctx context.Context, call *Pending, err error) (fault.Ki
 		return 0, nil
 	case (errors.Is(err, fault.ErrNotExecuted) || isUnsent) && !errors.Is(err, fault.ErrUncertain):
 		c.markUnmade(call)
-		if endErr := c.withdraw(context.WithoutCancel(ctx), call.ID); endErr != nil {
+		if endErr := c.withdraw(ctx, call.ID); endErr != nil {
 			// Only this delivery can delete the record, so no mark may end it.
 			return fault.Database, errors.Join(err, endErr)
 		}

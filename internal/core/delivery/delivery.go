@@ -131,8 +131,11 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 		return nil, nil
 	}
 	d.watch.ReceivedAt, d.watch.IsParkedRetry = arrival.At, d.parker.IsRetry()
-	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry()}
+	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry(), Closing: arrival.Closing}
 	defer func() {
+		if err := d.calls.Close(d.Ctx); err != nil {
+			r.Logger.Error("idempotency: cannot save the result of a call; settle it if it is listed as uncertain", err, d.Info().Fields())
+		}
 		d.parker.End(d.result.Outcome == event.Processed || d.result.Outcome == event.Duplicate)
 		// Recovery starts afterwards, because this may be the redelivery of the event whose messages are left.
 		if d.claim.SubscriberID != "" {

@@ -55,6 +55,20 @@ func Detached(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), limits.CleanupTimeout)
 }
 
+// Outlast returns a context with the values of ctx that ends only when the grace has passed after end is closed.
+func Outlast(ctx context.Context, end <-chan struct{}, grace time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	go func() {
+		defer cancel()
+		select {
+		case <-end:
+			Sleep(ctx, grace)
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
 // Every runs pass after each interval until ctx ends.
 func Every(ctx context.Context, interval time.Duration, pass func()) {
 	for !ClosesWithin(ctx.Done(), interval) {

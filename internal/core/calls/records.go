@@ -1,0 +1,100 @@
+package calls
+
+// This file saves the record of a call before the call is made, and deletes it if the call was surely not made.
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Close must be called when the delivery ends. It saves what only this delivery knows of its calls, because others would have to
+// take them for uncertain.
+func (c *Calls) Close(ctx context.Context) error {
+	hasAnswer := c.next != nil && c.next.answer != nil
+	if !hasAnswer && len(c.unmade) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limits.LedgerGrace)
+	defer cancel()
+	var errs []error
+	end := func(call Intent, answer []byte, result string) {
+		for n := 1; ; n++ {
+			if _, err := c.Ledger.EndCall(ctx, call, answer); err == nil {
+				return
+			} else if !wait.Backoff(ctx, limits.FirstHandlerPause, n) {
+				errs = append(errs, fault.OfCall(call.ID, fmt.Errorf("%s: %w", result, err)))
+				return
+			}
+		}
+	}
+	if hasAnswer {
+		end(c.next.Intent, c.next.answer, "it was executed")
+	}
+	for _, call := range c.unmade {
+		end(call, nil, "this delivery has not made it")
+	}
+	return errors.Join(errs...)
+}
+
+// begin asks for permission to call. It waits while somebody else is calling, or has died while calling. A parked event does not.
+func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err error) {
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	// A COMMIT that is cancelled can still succeed, and nobody would know when to delete its record.
+	saving, cancel := wait.Outlast(ctx, ctx.Done(), limits.LedgerGrace)
+	defer cancel()
+	for n := 1; ; n++ {
+		// The deadline is set first, so that it passes before others may call.
+		call.deadline = time.Now().Add(call.Timeout)
+		record, err = c.Ledger.BeginCall(saving, call.Intent)
+		if _, isUnmade := c.unmade[call.ID]; err != nil {
+			// The ledger may have saved the record before it failed.
+			c.markUnmade(call)
+		} else if isUnmade && record != nil {
+			if err = c.withdraw(ctx, call.ID); err == nil {
+				continue
+			}
+		}
+		// The ledger compares bytes, so it allows a repetition only with the spelling that it has saved.
+		if record != nil && !bytes.Equal(record.Request, call.Request) && isSameRequest(record.Request, call.Request) {
+			call.Request = record.Request
+			continue
+		}
+		if err != nil || record == nil || !record.IsUnderWay || c.IsParkedRetry {
+			return record, err
+		}
+		if n == 3 {
+			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("another delivery is making it, or has died meanwhile")))
+		}
+		if !wait.Backoff(ctx, limits.FirstHandlerPause, min(n, 3)) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// markUnmade notes that this attempt has not made the call. That means nothing if an earlier attempt may have made it.
+func (c *Calls) markUnmade(call *Pending) {
+	if c.answers[call.ID] == nil {
+		c.unmade[call.ID] = call.Intent
+	}
+}
+
+// withdraw deletes this delivery's record of a call if it has surely not made that call.
+func (c *Calls) withdraw(ctx context.Context, id ID) (err error) {
+	if intent, isUnmade := c.unmade[id]; isUnmade {
+		saving, cancel := wait.Outlast(ctx, c.Closing, limits.LedgerGrace)
+		defer cancel()
+		if _, err = c.Ledger.EndCall(saving, intent, nil); err == nil {
+			delete(c.unmade, id)
+		}
+	}
+	return err
+}
