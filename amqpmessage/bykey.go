@@ -55,7 +55,9 @@ import (
 // # Crashes and the delivery limit
 //
 // After a crash or a lost connection, RabbitMQ redelivers all messages without an ack, even those that the handler has
-// processed. The middleware skips these duplicates.
+// processed. The middleware skips these duplicates. Once the subscriber has noticed the loss, running handlers finish, but the
+// middleware starts no other for the messages of that connection. A dead letter whose ack was lost before has no claim. It runs
+// again, perhaps after a later message of its ordering key.
 //
 // A quorum queue counts that as a failed delivery of every message that the service has fetched. After 20 failed deliveries,
 // RabbitMQ 4 sends a message to the dead-letter exchange, or drops it if there is none. So one message that crashes the service

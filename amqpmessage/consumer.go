@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -39,6 +40,8 @@ type consumer struct {
 	channel *amqp091.Channel
 	closed  chan *amqp091.Error
 	warning sync.Once
+	// isReleased is set before the held messages go back to the queue.
+	isReleased atomic.Bool
 	// logSuspects explains why the consumer is slow for a while.
 	logSuspects sync.Once
 	// ackErrors keeps a lost connection from logging a line for each message.
@@ -219,10 +222,14 @@ func (c *consumer) isFull() bool {
 	return len(c.held) >= c.window()
 }
 
+// isLost reports whether the consumer can no longer ack its messages.
+func (c *consumer) isLost() bool { return c.isReleased.Load() || c.channel.IsClosed() }
+
 // release returns all held messages in their order. A closed channel does that as well, but counts as a failed delivery.
 // A single active consumer has no choice, because a cancel would give later messages to the next one. Before RabbitMQ 4.3,
 // a nack counts too, and may change the order. isActive is false if RabbitMQ has cancelled the consumer.
 func (c *consumer) release(isActive bool) {
+	c.isReleased.Store(true)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer func() { _ = c.channel.Close() }()

@@ -3,10 +3,12 @@ package amqpmessage_test
 import (
 	"fmt"
 	"go/version"
+	"net"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill/message"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -230,4 +232,50 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 			seen[uuid] = true
 		}
 	}
+}
+
+// After a consumer timeout, a standby gets the messages while the subscriber is still closing its channel.
+func TestMessagesAreLostAsSoonAsTheConsumerIsCancelled(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, amqp091.Table{"x-queue-type": "quorum"})
+	q.fill("a")
+	var writes sync.Mutex
+	// Missing heartbeats would soon close the channel.
+	q.config.Connection.AmqpConfig = &amqp091.Config{Heartbeat: patience, Dial: func(network, address string) (net.Conn, error) {
+		conn, err := amqp091.DefaultDial(patience)(network, address)
+		return gatedConn{conn, &writes}, err
+	}}
+	isLost := receive(t, q.subscribeWith(q.config)).Context().Value(struct{ IdempotencyLost bool }{}).(func() bool)
+	require.False(t, isLost())
+
+	writes.Lock()
+	defer writes.Unlock()
+	_, err := q.QueueDelete(q.name, false, false, false)
+	require.NoError(t, err)
+
+	await(t, isLost)
+}
+
+// subscribeWith returns the messages of a subscriber that the test closes.
+func (q *queue) subscribeWith(config amqp.Config) <-chan *message.Message {
+	q.Helper()
+	subscriber, err := amqpmessage.ParallelByKey(config, 4, keyOf, nil)
+	require.NoError(q, err)
+	q.Cleanup(func() { _ = subscriber.Close() })
+	messages, err := subscriber.Subscribe(q.Context(), q.name)
+	require.NoError(q, err)
+	return messages
+}
+
+// gatedConn sends nothing while the gate is locked.
+type gatedConn struct {
+	net.Conn
+	gate *sync.Mutex
+}
+
+// Write implements net.Conn.
+func (c gatedConn) Write(data []byte) (int, error) {
+	c.gate.Lock()
+	defer c.gate.Unlock()
+	return c.Conn.Write(data)
 }

@@ -14,12 +14,14 @@ type (
 	batchSlotKey = struct{ IdempotencyBatchSlot bool }
 	lineKey      = struct{ IdempotencyLine bool }
 	keepKey      = struct{ IdempotencyKeep bool }
+	lostKey      = struct{ IdempotencyLost bool }
 	orderKey     = struct{ IdempotencyOrder bool }
 	capacityKey  = struct{ IdempotencyCapacity bool }
 	mistakeKey   = struct{ IdempotencyMistake bool }
 
 	slotFunc     = func(isNeeded bool)
 	keepFunc     = func()
+	lostFunc     = func() bool
 	capacityFunc = func(owner message.Subscriber, n int)
 	mistakeFunc  = func(line string) string
 	orderedLine  = interface {
@@ -30,7 +32,10 @@ type (
 	}
 )
 
-var _ orderedLine = (*handover)(nil)
+var (
+	_ orderedLine = (*handover)(nil)
+	_ lostFunc    = new(consumer).isLost
+)
 
 // announceCapacity lets retries share the n messages that the handlers of all subscriptions with this owner get at once.
 func announceCapacity(ctx context.Context, owner message.Subscriber, n int) {

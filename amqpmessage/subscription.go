@@ -143,7 +143,7 @@ func (s *subscription) receive(ctx context.Context, c *consumer) {
 // handle gives the message to the handler until it acks. Returning it to the queue would let later messages overtake it. After the
 // channel has closed, RabbitMQ redelivers the message.
 func (s *subscription) handle(ctx context.Context, c *consumer, delivery amqp091.Delivery, msg *message.Message, p *place) {
-	for h := p.awaitHandover(); ctx.Err() == nil && !c.channel.IsClosed() && !s.try(ctx, c, delivery, msg, h); h = p.awaitHandover() {
+	for h := p.awaitHandover(); ctx.Err() == nil && !c.isLost() && !s.try(ctx, c, delivery, msg, h); h = p.awaitHandover() {
 		if !h.isPostponed.Load() {
 			p.hasFailed.Store(true)
 			p.awaitEarlier()
@@ -196,8 +196,8 @@ func (s *subscription) attempt(ctx context.Context, c *consumer, msg *message.Me
 	}
 	defer own.end()
 	defer cancel()
-	msg.SetContext(own.offer(ctx))
-	if ctx.Err() != nil || c.channel.IsClosed() {
+	msg.SetContext(context.WithValue(own.offer(ctx), lostKey{}, c.isLost))
+	if ctx.Err() != nil || c.isLost() {
 		return false
 	}
 	select {

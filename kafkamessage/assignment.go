@@ -151,6 +151,9 @@ func (a *assignment) start(h *handover) bool {
 	return true
 }
 
+// isLost reports true as soon as the session ends, so that the last checkpoint has the acks of all events before one that has started.
+func (a *assignment) isLost() bool { return a.owned.Err() != nil }
+
 func (a *assignment) wake() {
 	select {
 	case a.changed <- struct{}{}:

@@ -39,6 +39,8 @@ func (c *eventContext) Value(key any) any {
 		return c.handover
 	case slotKey{}:
 		return c.slot.need
+	case lostKey{}:
+		return c.slot.isLost
 	case kafkaKey{}:
 		return keyKey
 	}

@@ -10,11 +10,13 @@ const positionKey = "idempotency.position"
 type (
 	slotKey     = struct{ IdempotencySlot bool }
 	lineKey     = struct{ IdempotencyLine bool }
+	lostKey     = struct{ IdempotencyLost bool }
 	kafkaKey    = struct{ IdempotencyKafka bool }
 	capacityKey = struct{ IdempotencyCapacity bool }
 	mistakeKey  = struct{ IdempotencyMistake bool }
 
 	slotFunc     = func(isNeeded bool)
+	lostFunc     = func() bool
 	capacityFunc = func(owner message.Subscriber, n int)
 	mistakeFunc  = func(line string) string
 	orderedLine  = interface {
@@ -30,4 +32,5 @@ var (
 	_ orderedLine = (*handover)(nil)
 	_ revocation  = revokedError{}
 	_ slotFunc    = new(slot).need
+	_ lostFunc    = new(assignment).isLost
 )

@@ -120,12 +120,12 @@ type Subscriber struct {
 // After a crash, Kafka waits for Consumer.Group.Session.Timeout, by default 10 seconds, and then gives the partitions to
 // another consumer. That consumer gets the events that were not finished at the last commit, and the middleware skips those
 // that have a claim. An event that became a dead letter since that commit has no claim. It runs again, perhaps after a later
-// event of its ordering key.
+// event of its ordering key. The same holds if the last commit before a rebalance does not reach Kafka.
 //
-// A rebalance waits only a second for running handlers, so partitions move within seconds. An event that fails is left to the
-// next owner. A handler that is still running may go on for Consumer.Group.Rebalance.Timeout, by default 60 seconds, and then
-// its context ends. The next owner gets the same event meanwhile, and its middleware waits for the result of the first
-// handler's transaction.
+// A rebalance waits only a second for running handlers, so partitions move within seconds. Once it has begun, the middleware
+// starts no handler, and leaves events that wait for a batch or a retry to the next owner. A handler that is still running may
+// go on for Consumer.Group.Rebalance.Timeout, by default 60 seconds, and then its context ends. The next owner gets the same
+// event meanwhile, and its middleware waits for the result of the first handler's transaction.
 //
 // If Kafka has expelled the consumer, for example after its machine was paused, the contexts of its handlers end at once.
 //

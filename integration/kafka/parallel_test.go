@@ -64,3 +64,27 @@ func TestKafkaRefusedEventsNameTheirKeyAndPosition(t *testing.T) {
 	require.Len(t, s.DeadLetters(t), 1)
 	require.Subset(t, msg.Metadata, message.Metadata{"kafka_key": "row-7", "kafka_topic": s.Orders, "kafka_partition": "0", "kafka_offset": "0"})
 }
+
+func TestNoEventStartsAfterARebalance(t *testing.T) {
+	t.Parallel()
+	shoptest.Handover(t, parallel, func(t *testing.T, s *shoptest.Shop) shoptest.Line {
+		t.Helper()
+		k := s.Broker.(*kafkaBroker)
+		producer := k.producer(t, func(*sarama.Config) {})
+		order := func(t *testing.T, eventIDs ...string) {
+			t.Helper()
+			for _, id := range eventIDs {
+				_, _, err := producer.SendMessage(record(s.Orders, id, id))
+				require.NoError(t, err)
+			}
+		}
+		// The new member of the group reads another topic, so the partition comes back to the first one.
+		join := func() {
+			other := s.Subscriber(t, s.Orders)
+			t.Cleanup(func() { require.NoError(t, other.Close()) })
+			_, err := other.Subscribe(t.Context(), s.Labels)
+			require.NoError(t, err)
+		}
+		return shoptest.Line{Subscriber: s.Subscriber(t, s.Orders), Order: order, Interrupt: join}
+	})
+}

@@ -10,9 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/integration/internal/rabbitmqtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/shoptest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 )
 
 // TestBrokerGivesUpOnAnEvent deletes an event whose label is not published yet. Another instance publishes it.
@@ -40,6 +42,18 @@ func TestBrokerGivesUpOnAnEvent(t *testing.T) {
 	s.Order(t, "2")
 
 	s.RequireProcessedOnce(t, i, "1", "2")
+}
+
+func TestNoEventStartsAfterALostConnection(t *testing.T) {
+	t.Parallel()
+	shoptest.Handover(t, rabbitmqtest.Quorum, func(t *testing.T, s *shoptest.Shop) shoptest.Line {
+		t.Helper()
+		config, network := s.Broker.(*rabbitmqtest.Rabbit).Config, &nettest.Network{}
+		config.Connection.AmqpConfig = &amqp091.Config{Dial: network.Dial}
+		subscriber, err := amqpmessage.ParallelByKey(config, 4, func(*message.Message) string { return "" }, nil)
+		require.NoError(t, err)
+		return shoptest.Line{Subscriber: subscriber, Order: s.Order, Interrupt: func() { network.Cut() }}
+	})
 }
 
 // The database is away for the first delivery.

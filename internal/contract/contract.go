@@ -22,6 +22,8 @@ type (
 	LineKey = struct{ IdempotencyLine bool }
 	// KeepKey finds a [KeepFunc].
 	KeepKey = struct{ IdempotencyKeep bool }
+	// LostKey finds a [LostFunc].
+	LostKey = struct{ IdempotencyLost bool }
 	// OrderKey finds the ordering key as a string, so that the message is parked with the same one.
 	OrderKey = struct{ IdempotencyOrder bool }
 	// KafkaKey finds one context key of watermill-kafka, from which package parking derives the others.
@@ -50,6 +52,8 @@ type (
 	SlotFunc = func(isNeeded bool)
 	// KeepFunc precedes the nack of a healthy message, so that a subscriber that drops nacked messages keeps this one.
 	KeepFunc = func()
+	// LostFunc reports whether the subscriber has lost the partition or channel of a message. The middleware then does not start the handler.
+	LostFunc = func() bool
 	// CapacityFunc is called by a subscriber that delivers n messages at once. Subscriptions with equal owners share those with their
 	// retries.
 	CapacityFunc = func(owner message.Subscriber, n int)

@@ -319,6 +319,10 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 
 // Admit implements [transaction.Work].
 func (d *delivery) Admit() error {
+	// The next owner of a lost message may be past it. If the message is lost after this check, that owner waits for the claim.
+	if d.arrival.IsLost() && handlerctx.From(d.Ctx) == nil {
+		return inbound.ErrLost
+	}
 	if err := d.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
 		return err
 	}

@@ -48,6 +48,10 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 	if batch.Postpone(d.Ctx, err) {
 		return false, nil
 	}
+	if errors.Is(err, inbound.ErrLost) {
+		d.nack(err)
+		return false, nil
+	}
 	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
 	d.result.IsDeadlock = d.result.IsDeadlock || isSlowDeadlock
 	took := d.watch.Took

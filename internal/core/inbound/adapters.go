@@ -13,6 +13,16 @@ func isRevoked(ctx context.Context) bool {
 	return errors.As(context.Cause(ctx), &cause) && cause.Revoked()
 }
 
+// ErrLost returns a message to its subscriber without counting as a failure of the handler.
+var ErrLost = errors.New("the subscriber can no longer ack the message; the broker redelivers it")
+
+// IsLost reports whether the subscriber can no longer ack the message. Unlike the end of Ctx, that interrupts no handler and no call.
+func (a *Arrival) IsLost() bool {
+	isLost, ok := a.Ctx.Value(contract.LostKey{}).(contract.LostFunc)
+	// An in-memory broker may pass on the context of another arrival, and would redeliver its message forever.
+	return ok && isLost() && a.Ctx.Value(arrivalKey{}) == nil
+}
+
 // positionOf returns the metadata that lets a dead letter keep the key and the position of its record.
 func positionOf(ctx context.Context) map[string]string {
 	position, _ := ctx.Value(contract.PositionKey).(map[string]string)
