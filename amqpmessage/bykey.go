@@ -47,7 +47,7 @@ import (
 //
 //   - Consume.Qos, because the prefetch count follows from n.
 //   - Consume.NoWait, because the subscriber always waits for RabbitMQ's answer.
-//   - Connection.Reconnect, because the subscriber tries to connect each second.
+//   - Connection.Reconnect and Connection.AmqpConfig.Recovery, because the subscriber tries to connect each second.
 //
 // With Consume.NoRequeueOnNack, a message that fails or cannot be decoded goes to the queue's dead-letter exchange. If there is
 // none, RabbitMQ deletes it. A healthy message that the middleware nacks during an outage is kept and delivered again.
@@ -130,7 +130,7 @@ func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string,
 	}
 	logSubscriberSettings(config, logger)
 	s := &Subscriber{
-		config: config, key: key, n: n, shared: make(chan struct{}, n-1), logger: logger, connection: connection{config: config.Connection},
+		config: config, key: key, n: n, shared: make(chan struct{}, n-1), logger: logger, connection: newConnection(config.Connection),
 		standbyPause: standbyPause,
 	}
 	s.closing, s.cancel = context.WithCancel(context.Background())
@@ -145,7 +145,7 @@ type Subscriber struct {
 	// shared has an element for each message that a handler has beside its first.
 	shared     chan struct{}
 	logger     watermill.LoggerAdapter
-	connection connection
+	connection *connection
 	// standbyPause is a field, so that tests can change it.
 	standbyPause time.Duration
 

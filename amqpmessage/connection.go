@@ -1,7 +1,9 @@
 package amqpmessage
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
@@ -11,9 +13,19 @@ import (
 // connection connects when it is needed, and again after RabbitMQ was away.
 type connection struct {
 	config amqp.ConnectionConfig
+	// properties is a copy, because the client writes to it in each handshake. Other connections may do that to the user's map at any time.
+	properties amqp091.Table
 
 	mu   sync.Mutex
 	open *amqp091.Connection
+}
+
+func newConnection(config amqp.ConnectionConfig) *connection {
+	c := &connection{config: config}
+	if config.AmqpConfig != nil {
+		c.properties = maps.Clone(config.AmqpConfig.Properties)
+	}
+	return c
 }
 
 func (c *connection) channel() (*amqp091.Channel, error) {
@@ -24,9 +36,11 @@ func (c *connection) channel() (*amqp091.Channel, error) {
 		if c.config.AmqpConfig != nil {
 			config = *c.config.AmqpConfig
 		}
-		if c.config.TLSConfig != nil {
-			config.TLSClientConfig = c.config.TLSConfig
-		}
+		config.Properties = c.properties
+		// The client writes the server's name to the TLS configuration.
+		config.TLSClientConfig = cmp.Or(c.config.TLSConfig, config.TLSClientConfig).Clone()
+		// The client's recovery numbers the deliveries of a channel anew, so a late ack would remove another message.
+		config.Recovery = nil
 		open, err := amqp091.DialConfig(c.config.AmqpURI, config)
 		if err != nil {
 			return nil, err

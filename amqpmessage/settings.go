@@ -21,6 +21,7 @@ func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	ignore(qos.PrefetchCount > 1 || qos.PrefetchSize != 0 || qos.Global, "Consume.Qos", "it fetches 4 times as many messages as it handles at once")
 	ignore(config.Consume.NoWait, "Consume.NoWait", "it waits for RabbitMQ's answer")
 	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "it tries to connect each second")
+	ignore(hasRecovery(config), "Connection.AmqpConfig.Recovery", "it tries to connect each second")
 	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
 		logger.Error("Consume.NoRequeueOnNack deletes failed messages, unless a policy gives the queue a dead-letter exchange",
 			errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off"), nil)
@@ -39,6 +40,11 @@ func logPublisherSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	ignore(config.Publish.Transactional, "Publish.Transactional", "RabbitMQ confirms each message on its own")
 	ignore(config.Publish.Immediate, "Publish.Immediate", "messages wait in their queues")
 	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "each Publish connects if necessary")
+	ignore(hasRecovery(config), "Connection.AmqpConfig.Recovery", "each Publish connects if necessary")
+}
+
+func hasRecovery(config amqp.Config) bool {
+	return config.Connection.AmqpConfig != nil && config.Connection.AmqpConfig.Recovery != nil
 }
 
 func hasDeadLetterExchange(config amqp.Config) bool {

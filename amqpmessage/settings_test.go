@@ -38,11 +38,13 @@ func TestPublisherLogsToTheGivenLogger(t *testing.T) {
 	var log logText
 	config := amqp3.NewDurableQueueConfig("amqp://unused")
 	config.Publish.Immediate = true
+	config.Connection.AmqpConfig = &amqp091.Config{Recovery: &amqp091.Recovery{}}
 
 	_, err := amqpv3.NewPublisherWithLogger(config, watermill.NewSlogLogger(log.logger()))
 
 	require.NoError(t, err)
 	require.Contains(t, log.String(), "setting=Publish.Immediate")
+	require.Contains(t, log.String(), "setting=Connection.AmqpConfig.Recovery")
 }
 
 func audit[C any](t *testing.T, config C, publisher func(C) (message.Publisher, error),
