@@ -52,6 +52,9 @@ import (
 // With Consume.NoRequeueOnNack, a message that fails or cannot be decoded goes to the queue's dead-letter exchange. If there is
 // none, RabbitMQ deletes it. A healthy message that the middleware nacks during an outage is kept and delivered again.
 //
+// ParallelByKey logs the settings that lose messages, such as an auto-delete queue. By default, a stream skips events after each
+// restart or lost connection. Set x-stream-offset to "first" in Consume.Arguments, and let claims outlast the stream's retention.
+//
 // # Crashes and the delivery limit
 //
 // After a crash or a lost connection, RabbitMQ redelivers all messages without an ack, even those that the handler has

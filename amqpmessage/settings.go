@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -25,6 +26,24 @@ func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
 		logger.Error("Consume.NoRequeueOnNack deletes failed messages, unless a policy gives the queue a dead-letter exchange",
 			errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off"), nil)
+	}
+	// A number or a time names a fixed place in the stream. The other offsets count from the moment of each subscription.
+	offset := config.Consume.Arguments["x-stream-offset"]
+	if name, isName := offset.(string); isName && name != "first" || offset == nil && config.Queue.Arguments["x-queue-type"] == "stream" {
+		logger.Error("The stream skips events after each restart or lost connection",
+			errors.New(`RabbitMQ keeps no position for its reader; set x-stream-offset in Consume.Arguments to "first"`), nil)
+	}
+	queue, drops := config.Queue, !hasDeadLetterExchange(config)
+	overflows := drops && !strings.HasPrefix(text(queue.Arguments["x-overflow"]), "reject-publish")
+	for setting, deletes := range map[string]bool{
+		"Queue.Durable": !queue.Durable, "Queue.AutoDelete": queue.AutoDelete, "Queue.Exclusive": queue.Exclusive,
+		"x-expires": queue.Arguments["x-expires"] != nil, "x-message-ttl": drops && queue.Arguments["x-message-ttl"] != nil,
+		"x-max-length": overflows && queue.Arguments["x-max-length"] != nil, "x-max-length-bytes": overflows && queue.Arguments["x-max-length-bytes"] != nil,
+	} {
+		// This is not an error, because some queues are meant to be temporary.
+		if deletes {
+			logger.Info("RabbitMQ can delete messages of this queue before they are processed", watermill.LogFields{"setting": setting})
+		}
 	}
 }
 

@@ -33,6 +33,43 @@ func TestEachSettingIsHonouredOrLogged(t *testing.T) { //nolint:paralleltest // 
 	audit(t, amqp3.NewDurableQueueConfig("amqp://unused"), amqpv3.NewPublisher, amqpv3.ParallelByKey)
 }
 
+func TestSettingsThatLoseMessagesAreLogged(t *testing.T) {
+	t.Parallel()
+	type table = amqp091.Table
+	stream := table{"x-queue-type": "stream"}
+	for name, c := range map[string]struct {
+		queue   amqp3.QueueConfig
+		consume table
+		// want is empty if nothing may be logged.
+		want string
+	}{
+		"Stream":             {amqp3.QueueConfig{Durable: true, Arguments: stream}, nil, "x-stream-offset"},
+		"StreamFromLast":     {amqp3.QueueConfig{Durable: true}, table{"x-stream-offset": "last"}, "x-stream-offset"},
+		"StreamFromAnAge":    {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": "1h"}, "x-stream-offset"},
+		"StreamFromFirst":    {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": "first"}, ""},
+		"StreamFromANumber":  {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": 7}, ""},
+		"Transient":          {amqp3.QueueConfig{}, nil, "Queue.Durable"},
+		"AutoDelete":         {amqp3.QueueConfig{Durable: true, AutoDelete: true}, nil, "Queue.AutoDelete"},
+		"Exclusive":          {amqp3.QueueConfig{Durable: true, Exclusive: true}, nil, "Queue.Exclusive"},
+		"Expires":            {amqp3.QueueConfig{Durable: true, Arguments: table{"x-expires": 1}}, nil, "x-expires"},
+		"TTL":                {amqp3.QueueConfig{Durable: true, Arguments: table{"x-message-ttl": 1}}, nil, "x-message-ttl"},
+		"TTLWithDeadLetters": {amqp3.QueueConfig{Durable: true, Arguments: table{"x-message-ttl": 1, "x-dead-letter-exchange": ""}}, nil, ""},
+		"Length":             {amqp3.QueueConfig{Durable: true, Arguments: table{"x-max-length": 1}}, nil, "x-max-length"},
+		"LengthThatRejects":  {amqp3.QueueConfig{Durable: true, Arguments: table{"x-max-length": 1, "x-overflow": "reject-publish"}}, nil, ""},
+	} {
+		var log logText
+		config := amqp3.NewDurableQueueConfig("amqp://unused")
+		c.queue.GenerateName = config.Queue.GenerateName
+		config.Queue, config.Consume.Arguments = c.queue, c.consume
+
+		_, err := amqpv3.ParallelByKey(config, 1, keyOf, watermill.NewSlogLogger(log.logger()))
+
+		require.NoError(t, err, name)
+		require.Contains(t, log.String(), c.want, name)
+		require.Equal(t, c.want == "", log.String() == "", name)
+	}
+}
+
 func TestPublisherLogsToTheGivenLogger(t *testing.T) {
 	t.Parallel()
 	var log logText

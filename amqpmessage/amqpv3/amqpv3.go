@@ -41,7 +41,7 @@ func convert(c amqp.Config) amqp2.Config {
 		Exchange: amqp2.ExchangeConfig{GenerateName: c.Exchange.GenerateName, Type: c.Exchange.Type},
 		Queue: amqp2.QueueConfig{
 			GenerateName: amqp2.QueueNameGenerator(c.Queue.GenerateName),
-			Durable:      c.Queue.Durable, AutoDelete: c.Queue.AutoDelete, Arguments: c.Queue.Arguments,
+			Durable:      c.Queue.Durable, AutoDelete: c.Queue.AutoDelete, Exclusive: c.Queue.Exclusive, Arguments: c.Queue.Arguments,
 		},
 		Publish: amqp2.PublishConfig{
 			GenerateRoutingKey: c.Publish.GenerateRoutingKey, ChannelPoolSize: c.Publish.ChannelPoolSize,
