@@ -177,7 +177,13 @@ type topicBuilder interface {
 	BuildTopic(channel *amqp091.Channel, topic, queue string, logger watermill.LoggerAdapter) error
 }
 
-func (s *Subscriber) declare(channel *amqp091.Channel, topic, queue string) error {
+func (s *Subscriber) declare(channel *amqp091.Channel, topic, queue string) (err error) {
+	// The configuration's validation checks neither field, and a panic during a reconnect would kill the process.
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("the topology builder panicked: %v; check TopologyBuilder and QueueBind.GenerateRoutingKey", cause)
+		}
+	}()
 	if builder, ok := s.config.TopologyBuilder.(topicBuilder); ok {
 		return builder.BuildTopic(channel, topic, queue, s.logger)
 	}

@@ -121,6 +121,23 @@ func audit[C any](t *testing.T, config C, publisher func(C) (message.Publisher, 
 	visit(nil, reflect.ValueOf(&config).Elem())
 }
 
+func TestAnIncompleteTopologyIsAnError(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, nil)
+	withoutBuilder := amqp3.NewDurableQueueConfig(q.config.Connection.AmqpURI)
+	withoutKey := withoutBuilder
+	withoutBuilder.TopologyBuilder, withoutKey.QueueBind.GenerateRoutingKey = nil, nil
+	for _, config := range []amqp3.Config{withoutBuilder, withoutKey} {
+		subscriber, err := amqpv3.ParallelByKey(config, 1, keyOf, nil)
+		require.NoError(t, err)
+
+		_, err = subscriber.Subscribe(t.Context(), q.name)
+
+		require.ErrorContains(t, err, "check TopologyBuilder and QueueBind.GenerateRoutingKey")
+		require.NoError(t, subscriber.Close())
+	}
+}
+
 func TestVersion3BindsTheTopic(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, nil)
