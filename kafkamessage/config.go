@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -71,6 +72,14 @@ func adapt(c *sarama.Config) watermill.LogFields {
 		c.ChannelBufferSize = channelBufferSize
 		differences["ChannelBufferSize"] = fmt.Sprint(channelBufferSize, ", to save memory")
 	}
+	if c.Consumer.Fetch.Max > 0 {
+		c.Consumer.Fetch.Max = 0
+		differences["Consumer.Fetch.Max"] = "0, because Sarama skips events that do not fit"
+	}
+	if c.MetricRegistry == nil {
+		c.MetricRegistry = defaults.MetricRegistry
+		differences["MetricRegistry"] = "a new one, because Sarama panics without it"
+	}
 	if c.Consumer.Group.InstanceId != "" {
 		differences["Consumer.Group.InstanceId"] = "with the topic appended, because each topic has its own member"
 	}
@@ -79,6 +88,9 @@ func adapt(c *sarama.Config) watermill.LogFields {
 		if *strategy != nil && reflect.ValueOf(*strategy).MethodByName("SupportedProtocols").IsValid() {
 			*strategy = eager{*strategy}
 			differences[setting] = "not cooperative, so that partitions move while handlers are busy"
+		} else if sticky := sarama.NewBalanceStrategySticky(); reflect.TypeOf(*strategy) == reflect.TypeOf(sticky) {
+			// Consumers of other packages may use the original without the lock.
+			*strategy = eager{sticky}
 		}
 	}
 	rebalance := &c.Consumer.Group.Rebalance
@@ -94,6 +106,16 @@ func adapt(c *sarama.Config) watermill.LogFields {
 // partition only by closing its channel, which a busy consumer does not read. The name stays, so cooperative members accept this one.
 type eager struct{ sarama.BalanceStrategy }
 
+// planning guards the maps in which sticky strategies plan. All subscriptions share a strategy, and each may lead its group.
+var planning sync.Mutex
+
+// Plan implements [sarama.BalanceStrategy].
+func (e eager) Plan(members map[string]sarama.ConsumerGroupMemberMetadata, topics map[string][]int32) (sarama.BalanceStrategyPlan, error) {
+	planning.Lock()
+	defer planning.Unlock()
+	return e.BalanceStrategy.Plan(members, topics)
+}
+
 func validate(config kafka.SubscriberConfig, n int) error {
 	var errs []error
 	if n < 1 {
@@ -105,6 +127,9 @@ func validate(config kafka.SubscriberConfig, n int) error {
 	if config.OverwriteSaramaConfig.Consumer.Offsets.Initial != sarama.OffsetOldest {
 		errs = append(errs, errors.New("OffsetNewest can lose events; set Consumer.Offsets.Initial to sarama.OffsetOldest, "+
 			"and to skip old events, first run kafka-consumer-groups.sh --reset-offsets --to-current"))
+	}
+	if proxy := config.OverwriteSaramaConfig.Net.Proxy; proxy.Enable && proxy.Dialer == nil {
+		errs = append(errs, errors.New("the proxy has no dialer; set Net.Proxy.Dialer"))
 	}
 	return errors.Join(append(errs, config.OverwriteSaramaConfig.Validate())...)
 }

@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -18,16 +19,17 @@ import (
 var (
 	asInTheAdapter = strings.Fields(`
 		Brokers Unmarshaler OverwriteSaramaConfig NackResendSleep ReconnectRetrySleep InitializeTopicDetails OTELEnabled Tracer
-		Admin Net Producer ClientID RackID ApiVersionsRequest Version MetricRegistry
+		Admin Net Producer ClientID RackID ApiVersionsRequest Version
 		Metadata.Retry Metadata.Full Metadata.Timeout Metadata.AllowAutoTopicCreation Metadata.SingleFlight
-		Consumer.Retry Consumer.Fetch Consumer.MaxWaitTime Consumer.MaxProcessingTime Consumer.Interceptors
+		Consumer.Fetch.Min Consumer.Fetch.Default Consumer.Fetch.MaxBytes
+		Consumer.Retry Consumer.MaxWaitTime Consumer.MaxProcessingTime Consumer.Interceptors
 		Consumer.Group.Session Consumer.Group.Heartbeat Consumer.Group.Member Consumer.Group.ResetInvalidOffsets
 		Consumer.Group.Rebalance.Timeout Consumer.Group.Rebalance.Retry
 		Consumer.Offsets.CommitInterval Consumer.Offsets.AutoCommit.Interval Consumer.Offsets.Retention Consumer.Offsets.Retry`)
 	validated = []string{"ConsumerGroup", "Consumer.Offsets.Initial"}
 	logged    = strings.Fields(`
 		ChannelBufferSize Metadata.RefreshFrequency Consumer.IsolationLevel Consumer.Return.Errors Consumer.Offsets.AutoCommit.Enable
-		Consumer.Group.InstanceId Consumer.Group.Rebalance.Strategy Consumer.Group.Rebalance.GroupStrategies`)
+		Consumer.Group.InstanceId Consumer.Group.Rebalance.Strategy Consumer.Group.Rebalance.GroupStrategies Consumer.Fetch.Max MetricRegistry`)
 )
 
 // cooperative has the method by which Sarama 1.61 knows a cooperative strategy.
@@ -41,6 +43,7 @@ func TestEachSettingWorksOrIsLogged(t *testing.T) {
 	own.Consumer.Offsets.AutoCommit.Enable, own.Consumer.Group.InstanceId = false, "pod-0"
 	own.Consumer.Group.Rebalance.Strategy = strategy
 	own.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{strategy}
+	own.Consumer.Fetch.Max, own.MetricRegistry = 1024, nil
 	own.Producer.Partitioner = nil // functions cannot be compared
 	given := kafka.SubscriberConfig{OverwriteSaramaConfig: own, Unmarshaler: broken{}, NackResendSleep: kafka.NoSleep, ReconnectRetrySleep: time.Hour}
 
@@ -53,6 +56,8 @@ func TestEachSettingWorksOrIsLogged(t *testing.T) {
 	audit(t, "", reflect.ValueOf(*own), reflect.ValueOf(*changed))
 	require.Equal(t, refreshFrequency, changed.Metadata.RefreshFrequency)
 	require.Equal(t, channelBufferSize, changed.ChannelBufferSize)
+	require.Zero(t, changed.Consumer.Fetch.Max)
+	require.NotNil(t, changed.MetricRegistry)
 	require.Equal(t, eager{strategy}, changed.Consumer.Group.Rebalance.GroupStrategies[0])
 	require.Equal(t, strategy, own.Consumer.Group.Rebalance.GroupStrategies[0])
 }
@@ -78,4 +83,58 @@ func TestChosenSettingsAreKept(t *testing.T) {
 	own.Consumer.IsolationLevel, own.ChannelBufferSize, own.Metadata.RefreshFrequency = sarama.ReadCommitted, 1000, time.Hour
 
 	require.Empty(t, adapt(own))
+}
+
+// The race detector finds plans that share their maps.
+func TestSubscriptionsCanShareAStickyStrategy(t *testing.T) {
+	t.Parallel()
+	own, sticky := sarama.NewConfig(), sarama.NewBalanceStrategySticky()
+	own.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{sticky}
+	adapt(own)
+	used := own.Consumer.Group.Rebalance.GroupStrategies[0]
+
+	var leaders sync.WaitGroup
+	for _, strategy := range []sarama.BalanceStrategy{used, used, used, sticky} {
+		leaders.Go(func() {
+			members := map[string]sarama.ConsumerGroupMemberMetadata{"leader": {Topics: []string{"orders"}}}
+			if _, err := strategy.Plan(members, map[string][]int32{"orders": {0, 1}}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	leaders.Wait()
+
+	require.IsType(t, eager{}, used)
+	require.Equal(t, sticky.Name(), used.Name())
+}
+
+func TestAProxyWithoutADialerIsRefused(t *testing.T) {
+	t.Parallel()
+	own := sarama.NewConfig()
+	own.Net.Proxy.Enable = true
+
+	_, err := Parallel(kafka.SubscriberConfig{OverwriteSaramaConfig: own}, 1, nil)
+
+	require.ErrorContains(t, err, "set Net.Proxy.Dialer")
+}
+
+// The connection that watches a topic closes with each session.
+func TestWatchingATopicRemovesNoMetrics(t *testing.T) {
+	t.Parallel()
+	server := sarama.NewMockBroker(t, 1)
+	defer server.Close()
+	server.SetHandlerByMap(map[string]sarama.MockResponse{
+		"ApiVersionsRequest": sarama.NewMockApiVersionsResponse(t), "MetadataRequest": sarama.NewMockMetadataResponse(t),
+	})
+	m := &member{subscription: &subscription{Subscriber: newSubscriber(t, 1, nil)}}
+	other := sarama.NewBroker(server.Addr())
+	require.NoError(t, other.Open(m.config.OverwriteSaramaConfig))
+	defer func() { require.NoError(t, other.Close()) }()
+	_, err := other.Connected()
+	require.NoError(t, err)
+
+	_, err = m.askOrigin(sarama.NewBroker(server.Addr()))
+
+	require.ErrorContains(t, err, "the topic is missing")
+	require.NotNil(t, m.config.OverwriteSaramaConfig.MetricRegistry.Get("request-rate"))
 }

@@ -55,6 +55,8 @@ func (m *member) askOrigin(broker *sarama.Broker) (_ origin, err error) {
 	}()
 	config := *m.config.OverwriteSaramaConfig
 	config.Version = sarama.V2_8_0_0
+	// A connection that closes removes the metrics of all others from its registry.
+	config.MetricRegistry = sarama.NewConfig().MetricRegistry
 	if err := broker.Open(&config); err != nil && !errors.Is(err, sarama.ErrAlreadyConnected) {
 		return origin{}, err
 	}

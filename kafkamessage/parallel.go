@@ -77,6 +77,8 @@ type Subscriber struct {
 //     commits past these events and past transaction markers, so its lag reaches 0.
 //   - Consumer.Offsets.AutoCommit.Enable is always true. Only finished events are committed.
 //   - Consumer.Return.Errors is always true, so that the subscriber can log the errors.
+//   - Consumer.Fetch.Max is always 0, because Sarama skips an event if a broker sends only the part that fits.
+//   - MetricRegistry is a new registry if it is nil.
 //   - Consumer.Group.InstanceId gets the topic and a number appended, because each subscription is a member of its own. For
 //     example, pod-1 becomes pod-1.orders.0. When you switch to these IDs, partitions wait once for
 //     Consumer.Group.Session.Timeout.
