@@ -90,8 +90,12 @@ import (
 // # The consumer timeout
 //
 // RabbitMQ redelivers a message that has had no ack for its consumer_timeout, by default 30 minutes. The subscriber then logs
-// an error and subscribes again. It keeps its messages for a whole outage to preserve their order, so idempotency.WithMaxHold
-// does not prevent these timeouts.
+// an error and subscribes again. The time counts from the fetch, so a slow backlog can use it up. So can an outage, because the
+// subscriber keeps its messages beyond idempotency.WithMaxHold.
+//
+// If the queue has a standby, a timeout can break the order. RabbitMQ 4.3 takes back only the oldest messages, and gives the
+// standby new ones before the others are back. So set x-consumer-timeout in Consume.Arguments to more milliseconds than your
+// longest outage takes. A standby then replaces an instance whose handler hangs only after that time.
 //
 // On RabbitMQ 4.3, a timeout uses up no delivery. Older servers count each one as a failed delivery, so an outage of five hours
 // uses up half of the default limit.

@@ -218,7 +218,7 @@ func TestConsumerTimeoutsKeepMessagesInOrder(t *testing.T) {
 		q.send(q.name, amqp091.Publishing{MessageId: uuid})
 	}
 	if q.forgivesNacks() {
-		s.awaitLog("consumer timeout")
+		s.awaitLog("raise x-consumer-timeout")
 	}
 	held.Nack()
 

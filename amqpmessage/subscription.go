@@ -62,7 +62,8 @@ func (s *subscription) run(ctx context.Context, c *consumer) {
 			return
 		}
 		c.release(false)
-		err := errors.New("RabbitMQ has cancelled the consumer; see whether the queue was deleted or its consumer timeout has passed")
+		err := errors.New("RabbitMQ has cancelled the consumer; see whether the queue was deleted or its consumer timeout has passed; " +
+			"a timeout lets a standby change the order, so raise x-consumer-timeout in Consume.Arguments")
 		if closed := <-c.closed; closed != nil {
 			err = closed
 		}

@@ -31,6 +31,7 @@ func Example() {
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
+	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000} // a day, because a timeout can break the order
 	config.Marshaler = amqpmessage.Marshaler{}
 
 	publisher, err := amqpv3.NewPublisher(config)

@@ -24,7 +24,8 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
-	config.Marshaler = amqpmessage.Marshaler{} // the default one refuses redelivered messages
+	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000} // a day, because a timeout can break the order
+	config.Marshaler = amqpmessage.Marshaler{}                                 // the default one refuses redelivered messages
 
 	publisher, err := amqpmessage.NewPublisher(config)
 	if err != nil {
