@@ -20,8 +20,8 @@ import (
 // # Size and timing
 //
 // While one batch runs, the middleware collects new events for the next one. It uses no timer, so a single event starts at once, and
-// batches grow with the load. A batch has at most as many events as you let the subscriber deliver at once.
-// It never exceeds 1,000 events or 4 MiB.
+// batches grow with the load. A batch has at most as many events as you let the subscriber deliver at once,
+// except with [AddOrderedBatchHandler]. No batch exceeds 1,000 events or 4 MiB.
 //
 // At Read Committed, the next batch begins while the last one commits, and a third gathers in the meantime. So batches use two
 // connections, and about three times the subscriber's number of events are in flight. If a batch takes more than a second, the next
@@ -76,21 +76,26 @@ func AddBatchHandler(router *message.Router, name, topic string, subscriber mess
 //
 // No event takes effect, is parked or fails before the earlier ones of its ordering key are committed or acked.
 //
+// After a failure, or if a batch takes more than a second, the waiting events join one batch. That may have several times as many events
+// as the subscriber delivers at once.
+//
 // # Your other middleware
 //
 // kafkamessage.Parallel and amqpmessage.ParallelByKey deliver an event as soon as the previous one of its ordering key has joined a
 // batch. So your other middleware gets these events in order, but has several of them at once. If it rejects a message by itself, a
 // PoisonQueue may get that before the earlier events have committed. To avoid that, validate events in handle.
 //
+// Remove Watermill's Deduplicator, because it loses healthy events that come twice. Remove its Retry, which gives up if a Timeout has
+// ended while the event waited for its turn. Filter events in handle, because each message that middleware acks by itself ends a batch.
+//
 // If middleware replaces a message with a copy, the next event waits for the ack, as with AddBatchHandler. Middleware that splits a
 // message into several events must therefore pass on new messages.
 //
 // # If an event fails
 //
-// The later events of its ordering key wait in the middleware, and then join a batch again. That batch may have more events than the
-// subscriber delivers at once. The waiting events are nacked if the failed one gets no ack within a second of leaving
-// the middleware. The subscriber delivers them again by itself, so they use up no retry and no delivery limit.
-// Watermill's own metrics count these nacks, but observers and the log do not see them.
+// The later events of its ordering key wait in the middleware, and then join a batch again. They are nacked if the failed one
+// gets no ack within a second of leaving the middleware. The subscriber delivers them again by itself, so they use up no retry and no
+// delivery limit. Watermill's own metrics count these nacks, but observers and the log do not see them.
 func AddOrderedBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	h := batch.NewHandler(name, handle, router.Logger())
 	h.IsOrdered = true

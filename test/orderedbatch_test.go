@@ -207,6 +207,44 @@ func TestSmallBatches(t *testing.T) {
 	}
 }
 
+func TestSmallOrderedBatches(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		// The filter acks one of this many events, and the subscriber gets them in bursts of perLine.
+		every, perLine int
+		want           string
+	}{
+		"AreLoggedBehindAFilter":    {5, 600, "batches stay small"},
+		"OfOneAreLoggedWithTheCure": {2, 600, "one by one"},
+		"AreNormalInShortBursts":    {1000, 10, ""},
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			b, arrived := newOrdered(t), new(atomic.Int64)
+			b.run(t, func(next message.HandlerFunc) message.HandlerFunc {
+				return func(msg *message.Message) ([]*message.Message, error) {
+					if arrived.Add(1)%int64(c.every) == 0 {
+						return nil, nil
+					}
+					// The real subscribers lend their slots.
+					msg.SetContext(context.WithValue(msg.Context(), struct{ IdempotencySlot bool }{}, func(bool) {}))
+					return next(msg)
+				}
+			})
+
+			for from := 0; from < 600; from += c.perLine {
+				b.line(orders(numbers(from, from+c.perLine)...)...)
+				wait(time.Minute)
+			}
+
+			if c.want == "" {
+				require.Empty(t, b.ownLogs())
+			} else {
+				require.Len(t, b.logs.With(c.want, "filter events in the handler"), 1)
+			}
+		})
+	}
+}
+
 // ordering is a router with an ordered batch handler, and a subscriber that takes invitations as kafkamessage.Parallel does.
 type ordering struct {
 	*batching

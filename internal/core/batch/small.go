@@ -16,6 +16,7 @@ type smallBatches struct {
 // count notes a batch that has ended. At most once, it returns a log line.
 func (s *smallBatches) count(b *batch, members []*Member) (advice string) {
 	const takeSeveral = "use AddOrderedBatchHandler, or give the events different ordering keys; see docs/guides/batches.md"
+	const passAll = "let the subscriber deliver many at once, filter events in the handler, and remove middleware or decorators that replace messages"
 	if s.hasReported {
 		return ""
 	}
@@ -23,10 +24,13 @@ func (s *smallBatches) count(b *batch, members []*Member) (advice string) {
 	case areLone && first.slot == nil:
 		advice = oneByOne + "its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
 	case areLone && first.place != nil:
-		advice = oneByOne + "let the subscriber deliver many at once, and remove middleware or decorators that replace its messages"
+		advice = oneByOne + passAll
 	case areLone:
 		advice = oneByOne + "let the subscriber deliver many at once, and " + takeSeveral
-	case first.place == nil && s.busy.count(members):
+	case !s.busy.count(members):
+	case first.place != nil:
+		advice = "idempotency: batches stay small, although many events wait; " + passAll
+	default:
 		advice = "idempotency: batches stay small, because events wait for others with their ordering key; " + takeSeveral
 	}
 	s.hasReported = advice != ""
@@ -44,7 +48,8 @@ func (k *busyKeys) count(members []*Member) (areBusy bool) {
 	}
 	k.batches, k.events = k.batches+1, k.events+len(members)
 	for _, m := range members {
-		if line := m.Arrival.Line(); line != nil {
+		// An invited event has not waited for an ack, so its line says nothing.
+		if line := m.Arrival.Line(); line != nil && (m.place == nil || m.place.earlier == nil) {
 			k.inLine += line.Length()
 		}
 	}
