@@ -17,6 +17,10 @@ const (
 	maxLeased = 16
 	// maxInARow is how many events of one key a worker delivers before other keys get their turn.
 	maxInARow = 100
+	// keepFor is how long a connection stays free for a worker between two events. That worker usually needs only a few statements.
+	keepFor = 500 * time.Millisecond
+	// usageMemory is how long the retries of a handler count against it. An old backlog must not put it behind the others for hours.
+	usageMemory = time.Minute
 	// lease is how long the events of a dead instance wait. If it ends too early, the claim keeps an event from running twice.
 	lease = 10 * time.Second
 	// maxAbandoned ends a loop of crashes. A healthy event is seldom under way in so many crashes in a row.

@@ -62,7 +62,7 @@ func (s *scheduler) beginRelease() {
 // run returns when ctx has ended and all workers have.
 func (s *scheduler) run(ctx context.Context) {
 	defer s.watch(ctx)()
-	rolledOut, hadEvents := time.After(rollout), false
+	rolledOut, hadEvents, pool := time.After(rollout), false, s.sub.connections
 	for ctx.Err() == nil {
 		mayBeDue := false
 		select {
@@ -80,6 +80,7 @@ func (s *scheduler) run(ctx context.Context) {
 				s.sub.log.logger.Info("parking: no event is parked any more", nil)
 			}
 			hadEvents = backlog.Events > 0
+			pool.change(func() { pool.hasEvents = backlog.IsDue || backlog.HasRetrying })
 			if mayBeDue = backlog.IsDue; mayBeDue {
 				s.outage.allowOne()
 			} else if s.running == 0 {
@@ -95,6 +96,8 @@ func (s *scheduler) run(ctx context.Context) {
 		if mayBeDue {
 			s.startRetries(ctx)
 		}
+		// A worker counts until its successor has started, so that its connection stays kept.
+		pool.change(func() { pool.workers = s.running })
 	}
 	for s.running > 0 {
 		(<-s.finished)()

@@ -80,6 +80,9 @@ import (
 // If the pool has three connections or more, the retries of all its handlers together leave one to the broker's messages. Waiting
 // for a connection uses up no retry.
 //
+// If retries wait for a connection, the handler that has lately used the least time goes first. So a handler with slow retries
+// cannot starve the others. A running retry is never interrupted, so they may have to wait until one has ended.
+//
 // # Several instances and crashes
 //
 // Any instance may retry a parked event. It takes a lease on the event, which keeps other instances away for 10 seconds, and

@@ -31,7 +31,7 @@ type subscription struct {
 
 	share       *share
 	pace        *pace
-	connections connections
+	connections *user
 
 	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
 	lastKey  string
@@ -73,8 +73,8 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 //nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
 	defer s.share.leave()
-	var leavePool func() bool
-	s.connections, leavePool = joinPool(s.table.Pool())
+	var leavePool func()
+	s.connections, leavePool = joinPool(s.table.Pool(), s.share)
 	defer leavePool()
 	var jobs sync.WaitGroup
 	defer jobs.Wait()

@@ -71,7 +71,7 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	case t.retry == nil:
 		return t.sub.share.take(ctx, false)
 	}
-	done, wasFull, err := t.sub.connections.take(ctx, t.sub.share)
+	done, wasFull, err := t.sub.connections.take(ctx)
 	t.wasPoolFull.Store(wasFull)
 	t.hasMissedPermit.Store(err != nil)
 	return done, err
