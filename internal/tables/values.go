@@ -63,6 +63,8 @@ func arrayOf[T any](list []T, escape func(T) string) string {
 type metadata struct {
 	Text   map[string]string `json:"text,omitempty"`
 	Binary []binaryEntry     `json:"binary,omitempty"`
+	// IsNil is set if the payload has no bytes. Columns and drivers confuse nil with empty, but only nil is a tombstone on Kafka.
+	IsNil *bool `json:"nil_payload,omitempty"`
 }
 
 type binaryEntry struct {
@@ -71,9 +73,12 @@ type binaryEntry struct {
 }
 
 // EncodeMetadata returns the stored form of a message's metadata.
-func EncodeMetadata(from message.Metadata) []byte {
-	m := metadata{Text: make(map[string]string, len(from))}
-	for name, value := range from {
+func EncodeMetadata(from *message.Message) []byte {
+	m := metadata{Text: make(map[string]string, len(from.Metadata))}
+	if isNil := from.Payload == nil; len(from.Payload) == 0 {
+		m.IsNil = &isNil
+	}
+	for name, value := range from.Metadata {
 		if utf8.ValidString(name) && utf8.ValidString(value) {
 			m.Text[name] = value
 		} else {
@@ -85,17 +90,23 @@ func EncodeMetadata(from message.Metadata) []byte {
 	return data
 }
 
-// DecodeMetadata adds the entries that [EncodeMetadata] has stored.
-func DecodeMetadata(data []byte, to message.Metadata) error {
+// DecodeMetadata completes a message that has its stored payload with what [EncodeMetadata] has stored.
+func DecodeMetadata(data []byte, to *message.Message) error {
 	var m metadata
 	if err := json.Unmarshal(data, &m); err != nil {
 		return fmt.Errorf("metadata of a stored message: %w", err)
 	}
 	for name, value := range m.Text {
-		to[name] = value
+		to.Metadata[name] = value
 	}
 	for _, entry := range m.Binary {
-		to[string(entry.Name)] = string(entry.Value)
+		to.Metadata[string(entry.Name)] = string(entry.Value)
+	}
+	// Somebody may have filled in the payload by hand.
+	if m.IsNil != nil && len(to.Payload) == 0 {
+		if to.Payload = nil; !*m.IsNil {
+			to.Payload = []byte{}
+		}
 	}
 	return nil
 }

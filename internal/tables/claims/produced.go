@@ -17,7 +17,7 @@ func (t *Table) ProducedArgs(key idempotency.Key, mark string, produced []*messa
 		uuids, metadata, payloads := make([]string, len(batch)), make([][]byte, len(batch)), make([][]byte, len(batch))
 		for i, msg := range batch {
 			// The append turns a nil payload, which would be NULL, into an empty one.
-			uuids[i], metadata[i], payloads[i] = msg.UUID, tables.EncodeMetadata(msg.Metadata), append([]byte{}, msg.Payload...)
+			uuids[i], metadata[i], payloads[i] = msg.UUID, tables.EncodeMetadata(msg), append([]byte{}, msg.Payload...)
 		}
 		n := len(args) * t.produceSize
 		if t.produceSize == 1 {

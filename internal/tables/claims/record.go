@@ -37,7 +37,7 @@ func ReadRecord(rows tables.Rows, key idempotency.Key) (record *idempotency.Reco
 			break
 		}
 		msg := message.NewMessage(*uuid, payload)
-		if err := tables.DecodeMetadata(metadata, msg.Metadata); err != nil {
+		if err := tables.DecodeMetadata(metadata, msg); err != nil {
 			return nil, false, err
 		}
 		record.Produced = append(record.Produced, msg)

@@ -118,7 +118,7 @@ func scanLeased(rows *sql.Rows, e *parked.Leased, more ...any) error {
 	}
 	e.Message = message.NewMessage(uuid, payload)
 	e.Waited, e.DueIn = time.Duration(waited)*time.Microsecond, time.Duration(dueIn)*time.Microsecond
-	return tables.DecodeMetadata(metadata, e.Message.Metadata)
+	return tables.DecodeMetadata(metadata, e.Message)
 }
 
 // Hold implements [parked.Table].

@@ -116,9 +116,9 @@ func (p *Table) Content(ctx context.Context, id int64, maxBytes int) (*parked.Co
 		if err := rows.Scan(encodedText{&c.UUID}, tables.Bytes{To: &metadata}, tables.Bytes{To: &c.Payload}, &c.PayloadBytes, encodedText{&topic}, tables.Bytes{To: &stored}); err != nil {
 			return err
 		}
-		notes := notesOf(stored)
-		c.Metadata = message.Metadata{}
-		err := tables.DecodeMetadata(metadata, c.Metadata)
+		notes, msg := notesOf(stored), message.NewMessage("", c.Payload)
+		err := tables.DecodeMetadata(metadata, msg)
+		c.Metadata, c.Payload = msg.Metadata, msg.Payload
 		c.IsCut = cutMetadata(c.Metadata, maxBytes) || len(c.UUID) > maxBytes || c.PayloadBytes > int64(maxBytes) || len(notes.Correction) > maxBytes
 		c.Position, c.Correction = notes.Position(topic), notes.Correction[:min(len(notes.Correction), maxBytes)]
 		c.UUID = c.UUID[:min(len(c.UUID), maxBytes)]

@@ -117,7 +117,7 @@ type arrival struct {
 }
 
 func newArrival(e parked.Event, f parked.Failure) arrival {
-	a := arrival{Event: e, Failure: storable(f), eventHash: hashOf(e.Name, e.EventID), metadata: tables.EncodeMetadata(e.Message.Metadata)}
+	a := arrival{Event: e, Failure: storable(f), eventHash: hashOf(e.Name, e.EventID), metadata: tables.EncodeMetadata(e.Message)}
 	if !f.IsAside && (e.Key != "" || e.EventID != "") {
 		a.line = lineOf(e.Name, e.Key, e.EventID)
 	}

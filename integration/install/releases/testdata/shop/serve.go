@@ -34,7 +34,9 @@ func serve(ctx context.Context, pool *sql.DB, idem *idempotency.Middleware) {
 		if err == nil && box != nil {
 			err = box.Publish("labels", message.NewMessageWithContext(msg.Context(), rand.Text(), nil))
 		}
-		return []*message.Message{message.NewMessage(rand.Text(), []byte(receipt))}, err
+		// Messages without bytes are stored with a field that older releases must ignore.
+		tombstone, empty := message.NewMessage(rand.Text(), nil), message.NewMessage(rand.Text(), []byte{})
+		return []*message.Message{message.NewMessage(rand.Text(), []byte(receipt)), tombstone, empty}, err
 	})
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		labels, err := ship(message.NewMessage(lines.Text(), nil))
@@ -44,6 +46,6 @@ func serve(ctx context.Context, pool *sql.DB, idem *idempotency.Middleware) {
 			waiting, _, err = box.Backlog(ctx)
 			check(err)
 		}
-		fmt.Println(labels[0].UUID, string(labels[0].Payload), waiting)
+		fmt.Println(labels[0].UUID, string(labels[0].Payload), labels[1].UUID, labels[1].Metadata, len(labels[1].Payload), len(labels[2].Payload), waiting)
 	}
 }

@@ -159,7 +159,7 @@ explain
 -- Open
 explain insert into `shop`.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 	select _binary'', _binary'', 0, p.uuid, p.metadata, p.payload
-	from (select _binary'' as uuid, _binary'{}' as metadata, _binary'' as payload) p, `shop`.idempotency_claim
+	from (select _binary'' as uuid, _binary'{"nil_payload":true}' as metadata, _binary'' as payload) p, `shop`.idempotency_claim
 	where subscriber_id = _binary'' and event_id = _binary'' and claimed_at = cast(_binary'2000-01-01' as datetime(6))
 	on duplicate key update uuid = p.uuid, metadata = p.metadata, payload = p.payload;
 

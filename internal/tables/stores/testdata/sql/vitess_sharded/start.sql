@@ -161,7 +161,7 @@ explain
 
 -- Open
 explain insert into `shop`.idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
-	select shard_key, _binary'', _binary'', 0, _binary'', _binary'{}', _binary'' from `shop`.idempotency_claim
+	select shard_key, _binary'', _binary'', 0, _binary'', _binary'{"nil_payload":true}', _binary'' from `shop`.idempotency_claim
 	where shard_key = _binary'0' and subscriber_id = _binary'' and event_id = _binary'' and claimed_at = cast(_binary'2000-01-01' as datetime(6))
 	on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload);
 
