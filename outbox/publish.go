@@ -122,7 +122,7 @@ func wrap(topic string, msg *message.Message) ([]byte, error) {
 		msg.UUID = watermill.NewUUID()
 	}
 	// JSON would replace the invalid bytes.
-	if !utf8.ValidString(fmt.Sprint(topic, msg.UUID, msg.Metadata)) {
+	if !utf8.ValidString(fmt.Sprintln(topic, msg.UUID, msg.Metadata)) {
 		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
 	e := outboxes.Envelope{Topic: topic, UUID: msg.UUID, Payload: msg.Payload, Metadata: msg.Metadata}

@@ -18,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/repairtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
@@ -60,6 +61,11 @@ func TestUnprotectedWrites(t *testing.T) {
 func TestRepairs(t *testing.T) {
 	t.Parallel()
 	repairtest.Run(t, drivers)
+}
+
+func TestStoredMessages(t *testing.T) {
+	t.Parallel()
+	storedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
 }
 
 func TestSearch(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/repairtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
@@ -75,6 +76,11 @@ func TestUnprotectedWrites(t *testing.T) {
 func TestRepairs(t *testing.T) {
 	t.Parallel()
 	repairtest.Run(t, drivers)
+}
+
+func TestStoredMessages(t *testing.T) {
+	t.Parallel()
+	storedtest.Run(t, drivers)
 }
 
 func TestSearch(t *testing.T) {

@@ -26,6 +26,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/pooltest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
@@ -100,6 +101,11 @@ func TestTransactionOutsideOfAHandlerLosesItsConnection(t *testing.T) {
 		require.Error(t, tx.Commit())
 		s.RequireIdle(t)
 	}})
+}
+
+func TestStoredMessages(t *testing.T) {
+	t.Parallel()
+	storedtest.Run(t, further)
 }
 
 func TestSearch(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
@@ -31,6 +32,11 @@ func TestBatches(t *testing.T) {
 func TestParking(t *testing.T) {
 	t.Parallel()
 	parkingtest.Run(t, drivers)
+}
+
+func TestStoredMessages(t *testing.T) {
+	t.Parallel()
+	storedtest.Run(t, drivers)
 }
 
 func TestSearch(t *testing.T) {
