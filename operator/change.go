@@ -133,7 +133,7 @@ func (c *change) result() url.Values {
 	return query
 }
 
-// Seen identifies what the person sees. A number needs no state, because it always stands for the same message.
+// Seen identifies what the person sees. The number of a parked event needs no state, because it always stands for the same message.
 func (c *change) Seen() string {
 	var state string
 	switch {
@@ -149,6 +149,8 @@ func (c *change) Seen() string {
 		state = fmt.Sprint(c.Call.BegunAt.UnixNano(), c.Call.Attempts, string(c.Call.Answer))
 	case c.Correction != nil:
 		state = string(c.Correction.before)
+	case c.OutboxMessage != nil:
+		state = fmt.Sprint(c.OutboxMessage.Stamp)
 	}
 	return digest(state)
 }

@@ -137,7 +137,7 @@ func readOutboxChange(ctx context.Context, s Store, c *change) (err error) {
 
 func discardFromOutbox(ctx context.Context, _ Store, c *change) (bool, error) {
 	m := c.OutboxMessage
-	existed, err := m.db.Outboxes.Discard(ctx, m.table, m.Number)
+	existed, err := m.db.Outboxes.Discard(ctx, m.table, m.Number, m.Stamp)
 	if existed && err == nil {
 		recordIn(ctx, m.db, audit.Subject{EventID: m.ID(), Position: fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic)})
 	}

@@ -159,7 +159,7 @@ func (f *forwarder) forwardBatch(ctx context.Context) time.Duration {
 
 // publishAll publishes messages until one fails or the time is up, and releases the lease.
 func (f *forwarder) publishAll(ctx context.Context, next []stored) {
-	var published []int64
+	var published []rowID
 	hasLease := true
 	releaseLease := func() {
 		if len(published) > 0 {
@@ -184,13 +184,16 @@ func (f *forwarder) publishAll(ctx context.Context, next []stored) {
 			f.broker.note(messageError{s.offset, f.failure})
 			return
 		}
-		published = append(published, s.offset)
+		published = append(published, s.rowID)
 	}
 }
 
+// rowID identifies a message even if its offset repeats. Package outboxes explains the stamp.
+type rowID struct{ offset, stamp int64 }
+
 // stored is a message in the table.
 type stored struct {
-	offset   int64
+	rowID
 	envelope []byte
 }
 
@@ -228,7 +231,7 @@ func (f *forwarder) setLease(ctx context.Context, first stored, d time.Duration)
 }
 
 // delete deletes what is published. It goes on until it succeeds, because the next batch would publish the same messages.
-func (f *forwarder) delete(ctx context.Context, published []int64) {
+func (f *forwarder) delete(ctx context.Context, published []rowID) {
 	for {
 		longer, cancel := outlive(ctx)
 		err := f.inTx(longer, func(conn *sql.Conn) error { return f.dialect.delete(longer, conn, published) })

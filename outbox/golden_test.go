@@ -74,7 +74,7 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	f.Add("setLease")(d.setLease(ctx, conn, 1, lease))
 	f.Add("hold")(d.hold(ctx, conn, 9))
 	f.Add("release")(d.release(ctx, conn, 9))
-	f.Add("delete")(d.delete(ctx, conn, []int64{1, 2}))
+	f.Add("delete")(d.delete(ctx, conn, []rowID{{1, 10}, {2, 20}}))
 	f.Add("backlog")(d.backlog(ctx, conn))
 	f.Add("commit")(d.commit(ctx, conn))
 	f.Add("rollback")(d.rollback(ctx, conn))

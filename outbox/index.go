@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// maxIndexBytes has room for 2.7 million messages of a few keys, or for 400,000 with a key each.
+	// maxIndexBytes has room for 2 million messages of a few keys, or for 400,000 with a key each.
 	maxIndexBytes = 64 << 20
-	entryBytes    = 24
+	entryBytes    = 32
 	queueBytes    = 136
 
 	// A step of a pass lists up to maxPages pages of pageSize messages, so that publishing never waits long for it.
@@ -44,8 +44,8 @@ type queue struct {
 
 // entry is a message without its envelope.
 type entry struct {
-	offset int64
-	size   int
+	rowID
+	size int
 }
 
 // pass has yet to list the offsets above after, up to last. Before its first step, both are zero.
@@ -132,7 +132,7 @@ func (x *index) add(s *step, keyOf func(stored) uint64) {
 			q = &queue{key: key}
 			x.queues[key], x.ready = q, append(x.ready, q)
 		}
-		q.entries = append(q.entries, entry{m.offset, len(m.envelope)})
+		q.entries = append(q.entries, entry{m.rowID, len(m.envelope)})
 		x.known.add(m.offset)
 		x.seen.add(m.offset)
 	}

@@ -31,7 +31,7 @@ type keyed struct {
 	runs  []*run
 	wake  chan struct{}
 	// published has the messages that wait to be deleted.
-	published []int64
+	published []rowID
 
 	// heldSince is zero while the instance does not have the lease. The fields below it count from that time.
 	heldSince    time.Time

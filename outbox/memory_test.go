@@ -38,7 +38,7 @@ func TestRunsCountBytes(t *testing.T) {
 func TestIndexCountsBytes(t *testing.T) {
 	t.Parallel()
 	x := index{pass: pass{last: 3}}
-	table := listed{entries: []entry{{1, 3 << 20}, {2, 3 << 20}, {3, 3 << 20}}}
+	table := listed{entries: []entry{{rowID{offset: 1}, 3 << 20}, {rowID{offset: 2}, 3 << 20}, {rowID{offset: 3}, 3 << 20}}}
 
 	s, err := x.read(t.Context(), table, nil)
 	require.NoError(t, err)

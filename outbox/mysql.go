@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // mySQL is the [dialect] on MySQL and MariaDB. Its statements have no arguments, because drivers convert texts to a character set that
@@ -161,7 +161,8 @@ func (m mySQL) list(ctx context.Context, on querier, after, last int64, limit in
 
 // load has a limit, which overrides sql_select_limit of the session.
 func (m mySQL) load(ctx context.Context, on querier, ids []int64) ([]stored, error) {
-	return readStored(on.QueryContext(ctx, m.text("select id, envelope from {table} where id in (%s) order by id limit %d", commas(ids), len(ids))))
+	return readStored(on.QueryContext(ctx, m.text("select id, %s, envelope from {table} where id in (%s) order by id limit %d",
+		outboxes.MySQLStamp, commas(ids), len(ids))))
 }
 
 func (m mySQL) hold(ctx context.Context, on querier, owner int64) (hasLease bool, err error) {
@@ -182,19 +183,19 @@ func (m mySQL) setLease(ctx context.Context, on querier, first int64, d time.Dur
 		d/time.Second, first))
 }
 
-func (m mySQL) delete(ctx context.Context, on querier, published []int64) error {
+func (m mySQL) delete(ctx context.Context, on querier, published []rowID) error {
 	ids := make([]string, len(published))
 	for i, id := range published {
-		ids[i] = "select " + strconv.FormatInt(id, 10) + " as id"
+		ids[i] = fmt.Sprintf("select %d as id, %d as stamp", id.offset, id.stamp)
 	}
 	// With IN, the server may scan and lock the whole table, and wait for handlers that have not committed yet. An alias would
 	// need a default database.
-	err := execute(ctx, on, m.text("delete {table} from (%s) published straight_join {table} force index (primary) on {table}.id = published.id",
-		strings.Join(ids, " union all ")))
+	err := execute(ctx, on, m.text("delete {table} from (%s) published straight_join {table} force index (primary) on {table}.id = published.id and %s = stamp",
+		strings.Join(ids, " union all "), outboxes.MySQLStamp))
 	if err != nil {
 		return err
 	}
-	return m.setLease(ctx, on, published[0], 0)
+	return m.setLease(ctx, on, published[0].offset, 0)
 }
 
 func (m mySQL) backlog(ctx context.Context, on querier) (messages int, seconds float64, err error) {

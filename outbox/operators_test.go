@@ -33,7 +33,7 @@ func discardHead(t *testing.T, boxes *outboxes.Tables, name string) *outboxes.Me
 	t.Helper()
 	head, err := boxes.Message(t.Context(), name, 0, 100)
 	require.NoError(t, err)
-	existed, err := boxes.Discard(t.Context(), name, head.Number)
+	existed, err := boxes.Discard(t.Context(), name, head.Number, head.Stamp)
 	require.NoError(t, err)
 	require.True(t, existed)
 	return head
@@ -100,7 +100,7 @@ func TestOperatorsWithFewPrivileges(t *testing.T) {
 	_, err = boxes.ListOutboxes(ctx)
 	require.NoError(t, err)
 
-	_, err = boxes.Discard(ctx, defaultTable, 1)
+	_, err = boxes.Discard(ctx, defaultTable, 1, 0)
 	require.ErrorContains(t, err, "grant DELETE")
 	s.exec(t, "grant delete on {table} to "+role)
 	discardHead(t, boxes, defaultTable)

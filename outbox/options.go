@@ -75,7 +75,7 @@ func WithName(name string) Option { return func(c *config) { c.name = name } }
 //     ordering keys wait.
 //   - Messages that take more than 64 KiB in the table share a further 32 MiB. A single message may exceed that. When this room
 //     is full, other large messages wait, and small ones go on.
-//   - The index takes up to 64 MiB. That is enough for 2.7 million messages of a few ordering keys, or for 400,000 with one
+//   - The index takes up to 64 MiB. That is enough for 2 million messages of a few ordering keys, or for 400,000 with one
 //     each. Later messages wait until earlier ones have left.
 func WithKey(fn func(topic string, msg *message.Message) string) Option {
 	return func(c *config) { c.key = &fn }

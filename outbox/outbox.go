@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
@@ -51,7 +52,7 @@ type dialect interface {
 	// setLease makes the lease on the batch that begins with first expire after d.
 	setLease(ctx context.Context, on querier, first int64, d time.Duration) error
 	// delete deletes messages, beginning with the first one of the batch, and releases the lease.
-	delete(ctx context.Context, on querier, published []int64) error
+	delete(ctx context.Context, on querier, published []rowID) error
 	backlog(ctx context.Context, on querier) (messages int, seconds float64, err error)
 
 	// hold takes or renews the lease for an instance with keys, and reports whether that has it.
@@ -142,7 +143,8 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 // rehearse stores a message and rolls back.
 func (o *Outbox) rehearse(ctx context.Context) error {
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
-	if _, ok := o.dialect.(*vitess); ok {
+	_, isVitess := o.dialect.(*vitess)
+	if isVitess {
 		// The level would stay in the session. All vindexes accept this key.
 		options, ctx = nil, OnShard(ctx, "0")
 	}
@@ -154,8 +156,21 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 	if err := o.locate(ctx, tx); err != nil {
 		return err
 	}
+	// The new message must get a higher number than all others. On Vitess, the query would spread the transaction over all shards.
+	var before int64
+	if !isVitess {
+		if before, err = o.dialect.last(ctx, tx); err != nil {
+			return err
+		}
+	}
 	if err := o.Publish("rehearsal", message.NewMessageWithContext(InTx(ctx, tx), "", nil)); err != nil {
 		return err
+	}
+	if before > 0 {
+		if after, err := o.dialect.last(ctx, tx); err == nil && after == before {
+			logs.To(o.logger).ErrorContext(ctx, "idempotency: outbox has a sequence that is behind, so new messages overtake those that wait; "+
+				"raise it above the highest number with setval", "table", o.table, "highest_number", before)
+		}
 	}
 	return o.dialect.rehearse(ctx, tx)
 }

@@ -37,7 +37,7 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 			require.NoError(t, err)
 			require.NotEmpty(t, next)
 			require.NoError(t, p.setLease(ctx, conn, first.Int64, lease))
-			require.NoError(t, p.delete(ctx, conn, []int64{first.Int64}))
+			require.NoError(t, p.delete(ctx, conn, []rowID{next[0].rowID}))
 			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
 		}))
 		return read

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 // postgreSQL is the [dialect] on PostgreSQL.
@@ -50,7 +51,7 @@ const inspectQuery = `select current_database(), coalesce(max(atttypid::regtype:
 
 // text returns a statement on the table.
 func (p postgreSQL) text(statement string) string {
-	marks := tables.Marks{"table": p.table, "payloadSize": "octet_length(payload)"}
+	marks := tables.Marks{"table": p.table, "payloadSize": "octet_length(payload)", "stamp": outboxes.PostgreSQLStamp}
 	if strings.HasPrefix(p.payloadType, "json") {
 		marks["payloadSize"] = "octet_length(payload::text)"
 	}
@@ -98,7 +99,7 @@ func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
 	if _, err := tx.ExecContext(ctx, "explain "+p.text(takeQuery), p.takeArgs()...); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, "explain "+p.text(deleteQuery), "")
+	_, err := tx.ExecContext(ctx, "explain "+p.text(deleteQuery), "", "")
 	return err
 }
 
@@ -149,16 +150,16 @@ const (
 // older versions hold this lock and locks on rows while they publish.
 const lockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
 
-// takeQuery leases the next batch, unless another instance has the lease.
+// takeQuery leases the next batch, unless another instance has the lease. If the first offset repeats, several rows get the lease.
 const takeQuery = `with next as (
-		select "offset", payload, ` + isLeased + ` as is_leased, sum({payloadSize}) over (order by "offset") as size
+		select "offset", {stamp} as stamp, payload, ` + isLeased + ` as is_leased, sum({payloadSize}) over (order by "offset") as size
 		from (select * from {table} order by "offset" limit $2) first
 	), lease as (
 		update {table} set metadata = ` + leased + `
 		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not ` + isLeased + `
 		returning "offset"
 	)
-	select next."offset", next.payload from next, lease
+	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
 
 func (p postgreSQL) takeArgs() []any { return []any{lease.Seconds(), maxMessages, maxBytes} }
@@ -217,17 +218,18 @@ func (p postgreSQL) list(ctx context.Context, on querier, after, last int64, lim
 
 const (
 	isListed    = `"offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))`
-	deleteQuery = `delete from {table} where ` + isListed
+	deleteQuery = `delete from {table} where ` + isListed + ` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
 )
 
 func (p postgreSQL) load(ctx context.Context, on querier, offsets []int64) ([]stored, error) {
-	return readStored(on.QueryContext(ctx, p.text(`select "offset", payload from {table} where `+isListed+` order by "offset"`), commas(offsets)))
+	return readStored(on.QueryContext(ctx, p.text(`select "offset", {stamp}, payload from {table} where `+isListed+` order by "offset"`), commas(offsets)))
 }
 
-func (p postgreSQL) delete(ctx context.Context, on querier, published []int64) error {
-	deleted, err := tables.Affected(on.ExecContext(ctx, p.text(deleteQuery), commas(published)))
+func (p postgreSQL) delete(ctx context.Context, on querier, published []rowID) error {
+	offsets, stamps := split(published)
+	deleted, err := tables.Affected(on.ExecContext(ctx, p.text(deleteQuery), commas(offsets), commas(stamps)))
 	if err == nil && deleted < int64(len(published)) {
-		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), 0.0, maxMessages, fmt.Sprint(published[0]))
+		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), 0.0, maxMessages, fmt.Sprint(offsets[0]))
 	}
 	return err
 }

@@ -33,8 +33,9 @@ func (u unleased) take(ctx context.Context, on querier) ([]stored, error) {
 	return u.load(ctx, on, fit(next, maxMessages, maxBytes))
 }
 
-func (u unleased) delete(ctx context.Context, on querier, published []int64) error {
-	_, err := on.ExecContext(ctx, u.text(deleteQuery), commas(published))
+func (u unleased) delete(ctx context.Context, on querier, published []rowID) error {
+	offsets, stamps := split(published)
+	_, err := on.ExecContext(ctx, u.text(deleteQuery), commas(offsets), commas(stamps))
 	return err
 }
 

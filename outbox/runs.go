@@ -71,14 +71,14 @@ func (k *keyed) plan() (planned []*run) {
 
 // start starts the runs. Their messages' contexts end with longer.
 func (k *keyed) start(ctx, longer context.Context, planned []*run, loaded []stored) {
-	byOffset := make(map[int64]stored, len(loaded))
+	byID := make(map[rowID]stored, len(loaded))
 	for _, s := range loaded {
-		byOffset[s.offset] = s
+		byID[s.rowID] = s
 	}
 	for _, r := range planned {
 		r.messages = make([]stored, len(r.offsets))
-		for i, offset := range r.offsets {
-			r.messages[i] = byOffset[offset]
+		for i := range r.offsets {
+			r.messages[i] = byID[r.queue.entries[i].rowID]
 		}
 		needed, withdraw := context.WithCancel(longer)
 		r.queue.run, r.began, r.withdraw = r, time.Now(), withdraw
@@ -122,8 +122,8 @@ func (k *keyed) collect() {
 	k.runs = slices.DeleteFunc(k.runs, func(r *run) bool {
 		isOver := r.isOver.Load()
 		for ; r.collected < r.published.Load(); r.collected++ {
-			if offset := r.messages[r.collected].offset; offset != 0 {
-				k.published = append(k.published, offset)
+			if id := r.messages[r.collected].rowID; id.offset != 0 {
+				k.published = append(k.published, id)
 			}
 			k.remove(r.queue, r.offsets[r.collected])
 		}

@@ -19,6 +19,13 @@ func commas(offsets []int64) string {
 	return strings.ReplaceAll(strings.Trim(fmt.Sprint(offsets), "[]"), " ", ",")
 }
 
+func split(ids []rowID) (offsets, stamps []int64) {
+	for _, id := range ids {
+		offsets, stamps = append(offsets, id.offset), append(stamps, id.stamp)
+	}
+	return offsets, stamps
+}
+
 func execute(ctx context.Context, on querier, statements ...string) error {
 	for _, statement := range statements {
 		if _, err := on.ExecContext(ctx, statement); err != nil {
@@ -38,7 +45,7 @@ func hasChanged(result sql.Result, err error) (bool, error) {
 }
 
 func readStored(rows *sql.Rows, err error) ([]stored, error) {
-	return readAll(rows, err, func(s *stored) error { return rows.Scan(&s.offset, &s.envelope) })
+	return readAll(rows, err, func(s *stored) error { return rows.Scan(&s.offset, &s.stamp, &s.envelope) })
 }
 
 func readEntries(rows *sql.Rows, err error) ([]entry, error) {

@@ -5,11 +5,13 @@ import (
 	"database/sql"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
 const (
@@ -129,13 +131,17 @@ func (v vitess) load(ctx context.Context, on querier, ids []int64) ([]stored, er
 }
 
 // delete names the index, because a scan would wait for handlers that have not committed yet.
-func (v vitess) delete(ctx context.Context, on querier, published []int64) error {
-	err := execute(ctx, on, v.text("delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s)",
-		v.table[len(v.schema):], commas(published)))
+func (v vitess) delete(ctx context.Context, on querier, published []rowID) error {
+	offsets, pairs := make([]int64, len(published)), make([]string, len(published))
+	for i, id := range published {
+		offsets[i], pairs[i] = id.offset, fmt.Sprintf("(%d, %d)", id.offset, id.stamp)
+	}
+	err := execute(ctx, on, v.text("delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and (id, %s) in (%s)",
+		v.table[len(v.schema):], commas(offsets), outboxes.MySQLStamp, strings.Join(pairs, ", ")))
 	if err != nil {
 		return err
 	}
-	return v.setLease(ctx, on, published[0], 0)
+	return v.setLease(ctx, on, offsets[0], 0)
 }
 
 // backlog lets each shard compute its age, because vtgate cannot.

@@ -9,6 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
 
@@ -31,13 +32,17 @@ func (m *Meter) Outboxes(t *testing.T) {
 	boxes := m.parts.Outboxes
 
 	var all []idempotency.OutboxStats
+	var first *outboxes.Message
 	for _, op := range []Operation{
 		{"List", catalogue + 10_000, func() (err error) {
 			all, err = boxes.List(ctx)
 			return err
 		}},
-		{"Message", catalogue, func() error { return dbtest.ErrorOf(boxes.Message(ctx, name, 0, 100)) }},
-		{"Discard", catalogue, func() error { return dbtest.ErrorOf(boxes.Discard(ctx, name, 1)) }},
+		{"Message", catalogue, func() (err error) {
+			first, err = boxes.Message(ctx, name, 0, 100)
+			return err
+		}},
+		{"Discard", catalogue, func() error { return dbtest.ErrorOf(boxes.Discard(ctx, name, first.Number, first.Stamp)) }},
 	} {
 		before := m.Reads()
 		require.NoError(t, op.Run(), op.Name)

@@ -1,10 +1,12 @@
 package outboxtest
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -43,7 +45,9 @@ func Head(t *testing.T, store stores.Source, name string) *outboxes.Message {
 // Discard discards a message, and reports whether it existed.
 func Discard(t *testing.T, store stores.Source, name string, number int64) bool {
 	t.Helper()
-	existed, err := Of(t, store).Discard(t.Context(), name, number)
+	m, err := Of(t, store).Message(t.Context(), name, number, 0)
+	require.NoError(t, err)
+	existed, err := Of(t, store).Discard(t.Context(), name, number, cmp.Or(m, &outboxes.Message{}).Stamp)
 	require.NoError(t, err)
 	return existed
 }
@@ -119,7 +123,7 @@ func testShowsMessages(t *testing.T, d dbtest.Driver) {
 	head := Head(t, s, defaultTable)
 	bare, err := Of(t, s).Message(t.Context(), defaultTable, head.Number, 0)
 	require.NoError(t, err)
-	want := outboxes.Message{Number: head.Number, Topic: "labels", UUID: "u", EventID: "é", StoredAt: head.StoredAt, Bytes: 12}
+	want := outboxes.Message{Number: head.Number, Stamp: head.Stamp, Topic: "labels", UUID: "u", EventID: "é", StoredAt: head.StoredAt, Bytes: 12}
 	require.Equal(t, want, *bare)
 	want.Metadata, want.Payload, want.IsCut = msg.Metadata, msg.Payload[:3], true
 	require.Equal(t, want, *head)
@@ -187,6 +191,42 @@ func testForgetsADiscardedMessage(key outbox.Option) func(t *testing.T, d dbtest
 			close(confirmed)
 
 			require.Equal(t, []string{"a0", "a2"}, broker.UUIDs(t, 2))
+		})
+	}
+}
+
+// A failover undoes a message that is on its way to the broker, and the new primary gives its number to another one.
+func testKeepsASuccessorWithTheSameNumber(key outbox.Option) func(t *testing.T, d dbtest.Driver) {
+	return func(t *testing.T, d dbtest.Driver) {
+		d.Simulate(t, func(t *testing.T) {
+			s, broker := d.Open(t), NewBroker()
+			box := Open(t, s.Pool, key)
+			Publish(t, s.Pool, box, "a0")
+			entered, confirmed := make(chan struct{}, 2), make(chan struct{})
+			broker.Refuse = func(*message.Message) error {
+				entered <- struct{}{}
+				<-confirmed
+				return nil
+			}
+			confirm := sync.OnceFunc(func() { close(confirmed) })
+			defer confirm()
+			Forward(t, box, broker)
+			await.Receive(t, entered)
+			undone, column := Head(t, s, defaultTable), `"offset"`
+			if d.Is("MySQL") {
+				column = "id"
+			}
+			s.Exec(t, "delete from "+defaultTable)
+			Publish(t, s.Pool, box, "a1")
+			s.Exec(t, fmt.Sprintf("update %s set %s = %d", defaultTable, column, undone.Number))
+
+			existed, err := Of(t, s).Discard(t.Context(), defaultTable, undone.Number, undone.Stamp)
+			confirm()
+
+			require.NoError(t, err)
+			require.False(t, existed)
+			require.Equal(t, []string{"a0", "a1"}, broker.UUIDs(t, 2))
+			AwaitEmpty(t, box)
 		})
 	}
 }

@@ -38,6 +38,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"GoesOnAfterADiscard/keyed":                testGoesOnAfterADiscard(ByLetter),
 		"ForgetsADiscardedMessage/total":           testForgetsADiscardedMessage(outbox.WithKey(nil)),
 		"ForgetsADiscardedMessage/keyed":           testForgetsADiscardedMessage(ByLetter),
+		"KeepsASuccessorWithTheSameNumber/total":   testKeepsASuccessorWithTheSameNumber(outbox.WithKey(nil)),
+		"KeepsASuccessorWithTheSameNumber/keyed":   testKeepsASuccessorWithTheSameNumber(ByLetter),
 	})
 }
 

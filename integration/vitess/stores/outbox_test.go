@@ -71,7 +71,7 @@ func TestVitessOutbox(t *testing.T) {
 				head, err := boxes.Message(t.Context(), table, 0, 0)
 				require.NoError(t, err)
 				require.Equal(t, uuid, head.UUID)
-				existed, err := boxes.Discard(t.Context(), table, head.Number)
+				existed, err := boxes.Discard(t.Context(), table, head.Number, head.Stamp)
 				require.NoError(t, err)
 				require.True(t, existed)
 			}

@@ -30,6 +30,8 @@ type Envelope struct {
 // Message waits in an outbox. If its envelope is corrupt, it has no topic, and the stored bytes are its payload.
 type Message struct {
 	Number int64
+	// Stamp distinguishes messages with the same number.
+	Stamp int64 `json:"-"`
 	// EventID is empty unless the metadata has [idempotency.EventIDMetadata].
 	Topic, UUID, EventID string
 	StoredAt             time.Time
@@ -52,7 +54,7 @@ func (t *Tables) Message(ctx context.Context, name string, number int64, maxByte
 	var stored []byte
 	err = t.read(ctx, *o, t.readMessage, []any{number, cmp.Or(number, math.MaxInt64)}, func(row *sql.Rows) error {
 		m = new(Message)
-		return row.Scan(&m.Number, tables.Timestamp{To: &m.StoredAt}, &stored)
+		return row.Scan(&m.Number, tables.Timestamp{To: &m.StoredAt}, &stored, &m.Stamp)
 	})
 	if err != nil || m == nil {
 		return nil, o.explainRead(err)
@@ -71,7 +73,7 @@ func (t *Tables) Message(ctx context.Context, name string, number int64, maxByte
 // Discard deletes a message, and reports whether it existed. A call of the publisher that is under way may still deliver it.
 //
 // A forwarder may have the message in memory behind others. So unless it is the first one, Discard returns only after [FreshFor].
-func (t *Tables) Discard(ctx context.Context, name string, number int64) (existed bool, err error) {
+func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) (existed bool, err error) {
 	o, err := t.named(ctx, name)
 	if o == nil {
 		return false, err
@@ -90,7 +92,7 @@ func (t *Tables) Discard(ctx context.Context, name string, number int64) (existe
 			_, err = conn.ExecContext(ctx, t.lockOutbox, o.schema+o.table)
 		}
 		if err == nil {
-			deleted, err = tables.Affected(conn.ExecContext(ctx, o.text(statement), number))
+			deleted, err = tables.Affected(conn.ExecContext(ctx, o.text(statement), number, stamp))
 		}
 		return err
 	})

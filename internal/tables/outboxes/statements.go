@@ -1,5 +1,12 @@
 package outboxes
 
+// A stamp is a bigint that distinguishes messages with the same number. Numbers repeat if a sequence falls behind, as after a move of
+// the database or a failover. So each statement that deletes a message also names its stamp.
+const (
+	PostgreSQLStamp = `hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)`
+	MySQLStamp      = `coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)`
+)
+
 // Statements are the texts that differ between dialects. Each call fills in their marks, because outboxes come and go.
 type Statements struct {
 	findOutboxes, firstMessages, lastNumber, readMessage, discardMessage string
@@ -25,15 +32,16 @@ var postgreSQLStatements = Statements{
 	beforeRead:    `set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex'`,
 	firstMessages: `select "offset", to_json(created_at at time zone {zone}) from {table} order by "offset" limit $1`,
 	lastNumber:    `select "offset" from {table} order by "offset" desc limit 1`,
-	readMessage:   `select "offset", to_json(created_at at time zone {zone}), payload from {table} where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1`,
+	readMessage: `select "offset", to_json(created_at at time zone {zone}), payload, ` + PostgreSQLStamp + `
+		from {table} where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1`,
 
 	// Forwarders take this lock before they take or renew the lease.
 	lockOutbox: `select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
 		pg_advisory_xact_lock(hashtextextended($1, 0))`,
-	discardMessage: `delete from {table} where "offset" = $1`,
+	discardMessage: `delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2`,
 	// The lease moves to the next message, because a second instance would otherwise publish what the holder has in memory. The holder
 	// finds it by the field batch. A forwarder that has locked a message is deleting it, and may wait for lockOutbox.
-	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 returning "offset", metadata), moved as (
+	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 returning "offset", metadata), moved as (
 			update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
 			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
 				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)
@@ -50,6 +58,6 @@ var mySQLStatements = Statements{
 		where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000`,
 	firstMessages:  selectBriefly + `id, concat(created_at) from {table} order by id limit $1`,
 	lastNumber:     selectBriefly + `id from {table} where envelope is not null order by id desc limit 1`,
-	readMessage:    selectBriefly + `id, concat(created_at), envelope from {table} where id >= $1 and id <= $2 order by id limit 1`,
-	discardMessage: `delete from {table} where id = $1`,
+	readMessage:    selectBriefly + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
 }

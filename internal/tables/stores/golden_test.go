@@ -191,9 +191,9 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 
 	f.Add("List")(p.Outboxes.List(ctx))
 	f.Add("Message")(p.Outboxes.Message(ctx, name, 0, 0))
-	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7))
+	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7, 70))
 	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, false, true}})
-	f.Add("Discard with local times and without UPDATE")(p.Outboxes.Discard(ctx, name, 7))
+	f.Add("Discard with local times and without UPDATE")(p.Outboxes.Discard(ctx, name, 7, 70))
 	return f
 }
 

@@ -50,6 +50,9 @@ alter table `shop`.idempotency_outbox modify size integer default (length(envelo
 select @@hostname, @@port, @@server_id limit 1;
 
 -- New
+select max(id) from `shop`.idempotency_outbox;
+
+-- New
 insert into `shop`.idempotency_outbox (created_at, envelope) values (utc_timestamp(6), from_base64('...'));
 
 -- New
@@ -62,7 +65,7 @@ select id, size from `shop`.idempotency_outbox where id > 0 and id <= 9223372036
 update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_timestamp(6) + interval 10 second where id = 1;
 
 -- New
-select id, envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
 
 -- New
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 0;
@@ -83,14 +86,11 @@ start transaction;
 -- first
 select min(id) from `shop`.idempotency_outbox;
 
--- last
-select max(id) from `shop`.idempotency_outbox;
-
 -- list
 select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;
 
 -- load
-select id, envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
 
 -- setLease
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 10 second where id = 1 and message_id = 1;
@@ -106,7 +106,7 @@ select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
 
 -- delete
-delete `shop`.idempotency_outbox from (select 1 as id union all select 2 as id) published straight_join `shop`.idempotency_outbox force index (primary) on `shop`.idempotency_outbox.id = published.id;
+delete `shop`.idempotency_outbox from (select 1 as id, 10 as stamp union all select 2 as id, 20 as stamp) published straight_join `shop`.idempotency_outbox force index (primary) on `shop`.idempotency_outbox.id = published.id and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) = stamp;
 
 -- delete
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;

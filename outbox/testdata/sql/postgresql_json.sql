@@ -108,6 +108,9 @@ select current_database(), coalesce(max(atttypid::regtype::text) filter (where a
 select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
+select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
+
+-- New
 insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values ($3::json)) message (payload)
 	where (select case when current_database() = $1::text then true
@@ -116,18 +119,18 @@ insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 
 -- New
 explain with next as (
-	select "offset", payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload::text)) over (order by "offset") as size
+	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload::text)) over (order by "offset") as size
 	from (select * from shop.idempotency_outbox order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
 	returning "offset"
 	)
-	select next."offset", next.payload from next, lease
+	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset";
 
 -- New
-explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
+explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- begin
 begin read write, isolation level read committed;
@@ -141,26 +144,23 @@ begin read write, isolation level read committed;
 -- first
 select (select "offset" from shop.idempotency_outbox order by "offset" limit 1);
 
--- last
-select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
-
 -- list
 select "offset", coalesce(octet_length(payload::text), 0) from shop.idempotency_outbox
 	where "offset" > $1 and "offset" <= $2 order by "offset" limit $3;
 
 -- load
-select "offset", payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
+select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
 
 -- take
 with next as (
-	select "offset", payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload::text)) over (order by "offset") as size
+	select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) as stamp, payload, coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp()) as is_leased, sum(octet_length(payload::text)) over (order by "offset") as size
 	from (select * from shop.idempotency_outbox order by "offset" limit $2) first
 	), lease as (
 	update shop.idempotency_outbox set metadata = json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)
 	where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())
 	returning "offset"
 	)
-	select next."offset", next.payload from next, lease
+	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
 	where next.size <= $3 or next."offset" = lease."offset" order by next."offset";
 
 -- setLease
@@ -179,7 +179,7 @@ update shop.idempotency_outbox set metadata = '{}'
 	where "offset" = any (array(select "offset" from shop.idempotency_outbox order by "offset" limit $1)) and metadata ->> 'owner' = $2;
 
 -- delete
-delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- delete
 update shop.idempotency_outbox set metadata = (metadata::jsonb || json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)::jsonb)::json

@@ -108,6 +108,9 @@ select current_database(), coalesce(max(atttypid::regtype::text) filter (where a
 select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
+select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
+
+-- New
 insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
 	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values ($3::bytea)) message (payload)
 	where (select case when current_database() = $1::text then true
@@ -132,21 +135,18 @@ begin read write, isolation level read committed;
 -- first
 select (select "offset" from shop.idempotency_outbox order by "offset" limit 1);
 
--- last
-select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
-
 -- list
 select "offset", coalesce(octet_length(payload), 0) from shop.idempotency_outbox
 	where "offset" > $1 and "offset" <= $2 order by "offset" limit $3;
 
 -- load
-select "offset", payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
+select "offset", hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0), payload from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) order by "offset";
 
 -- take
 select from shop.idempotency_outbox order by "offset" limit 1 for update;
 
 -- delete
-delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])));
+delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- backlog
 select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8

@@ -71,7 +71,7 @@ select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by
 set workload = 'olap';
 
 -- load
-select id, envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1,2) order by id limit 2;
 
 -- take
 select id, size from `shop`.idempotency_outbox where id > 0 and id <= 1 order by id limit 100;
@@ -81,7 +81,7 @@ update `shop`.idempotency_outbox_lease set message_id = 1, held_until = utc_time
 	where id = 1 and held_until <= utc_timestamp(6);
 
 -- take
-select id, envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
+select id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0), envelope from `shop`.idempotency_outbox where id in (1) order by id limit 1;
 
 -- take
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 1;
@@ -100,7 +100,7 @@ select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
 
 -- delete
-delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2);
+delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and (id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)) in ((1, 10), (2, 20));
 
 -- backlog
 select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;

@@ -30,14 +30,15 @@ commit;
 select "offset", to_json(created_at at time zone 'UTC') from shop.idempotency_outbox order by "offset" limit $1;
 
 -- Message
-select "offset", to_json(created_at at time zone 'UTC'), payload from shop.idempotency_outbox where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1;
+select "offset", to_json(created_at at time zone 'UTC'), payload, hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)
+	from shop.idempotency_outbox where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1;
 
 -- Discard
 select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
 	pg_advisory_xact_lock(hashtextextended($1, 0));
 
 -- Discard
-with gone as (delete from shop.idempotency_outbox where "offset" = $1 returning "offset", metadata), moved as (
+with gone as (delete from shop.idempotency_outbox where "offset" = $1 and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = $2 returning "offset", metadata), moved as (
 	update shop.idempotency_outbox next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
 	where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
 	and next."offset" = (select "offset" from shop.idempotency_outbox where "offset" > $1 order by "offset" limit 1 for update skip locked)
@@ -47,4 +48,4 @@ with gone as (delete from shop.idempotency_outbox where "offset" = $1 returning 
 select "offset", to_json(created_at at time zone current_setting('TimeZone')) from shop.idempotency_outbox order by "offset" limit $1;
 
 -- Discard with local times and without UPDATE
-delete from shop.idempotency_outbox where "offset" = $1;
+delete from shop.idempotency_outbox where "offset" = $1 and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = $2;

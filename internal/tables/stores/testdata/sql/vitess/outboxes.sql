@@ -16,7 +16,7 @@ set autocommit = 1, transaction_mode = 'MULTI', workload = 'OLTP';
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 10000;
 
 -- Message
-/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope from `shop`.idempotency_outbox where id >= 0 and id <= 9223372036854775807 order by id limit 1;
+/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at), envelope, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) from `shop`.idempotency_outbox where id >= 0 and id <= 9223372036854775807 order by id limit 1;
 
 -- Discard
 /*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ id, concat(created_at) from `shop`.idempotency_outbox order by id limit 1;
@@ -27,7 +27,7 @@ set session transaction isolation level read committed;
 start transaction read write;
 
 -- Discard
-/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7;
+/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_outbox where id = 7 and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) = 70;
 
 -- Discard
 commit;

@@ -1,0 +1,111 @@
+package outbox_test
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// rewind leaves the sequence as logical replication does, which copies none.
+func (s *service) rewind(t *testing.T) {
+	t.Helper()
+	s.exec(t, "select setval('{table}_offset_seq', 1, false)")
+}
+
+// Three messages have each number, so a batch of 100 ends between them.
+func TestForwardSendsAllMessagesWhoseNumbersRepeat(t *testing.T) {
+	t.Parallel()
+	byPayload := func(_ string, msg *message.Message) string { return string(msg.Payload) }
+	for name, test := range map[string]struct {
+		key    func(string, *message.Message) string
+		update string
+	}{
+		"plain":              {nil, "update"},
+		"keyed":              {byPayload, "update"},
+		"unleased":           {nil, "update (uuid)"},
+		"keyed and unleased": {byPayload, "update (uuid)"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s, broker := setup(t), newBroker()
+				role, db := s.newRole(t)
+				for _, privilege := range []string{"usage on schema " + s.schema, "usage on {table}_offset_seq", "select, insert, delete, " + test.update + " on {table}"} {
+					s.exec(t, "grant "+privilege+" to "+role)
+				}
+				box, err := outbox.New(t.Context(), db, outbox.WithSchema(s.schema), outbox.WithKey(test.key))
+				require.NoError(t, err)
+				var want []string
+				for _, key := range []string{"a", "a", "b"} {
+					s.rewind(t)
+					want = append(want, s.publish(t, slices.Repeat([]string{key}, 40)...)...)
+				}
+
+				stop := (&service{Outbox: box}).forward(t, broker)
+				s.requireAllForwarded(t)
+				stop()
+
+				got := broker.uuids(t, len(broker.messages))
+				if test.key != nil {
+					got = slices.Compact(slices.Sorted(slices.Values(got)))
+				}
+				require.ElementsMatch(t, want, got)
+			})
+		})
+	}
+}
+
+func TestDiscardLeavesAnotherMessageWithTheSameNumber(t *testing.T) {
+	t.Parallel()
+	for _, update := range []string{"update", "update (uuid)"} {
+		t.Run(update, func(t *testing.T) {
+			t.Parallel()
+			s := setup(t)
+			role, db := s.newRole(t)
+			s.exec(t, "grant usage on schema "+s.schema+" to "+role+"; grant select, delete, "+update+" on {table} to "+role)
+			var uuids []string
+			for range 2 {
+				s.rewind(t)
+				uuids = append(uuids, s.publish(t, "label")...)
+			}
+
+			first := discardHead(t, s.seenFrom(db), s.schema+"."+defaultTable)
+
+			require.Equal(t, 1, s.waiting(t))
+			require.ElementsMatch(t, uuids, []string{first.UUID, discardHead(t, s.seenFrom(db), s.schema+"."+defaultTable).UUID})
+		})
+	}
+}
+
+func TestNewLogsASequenceThatIsBehind(t *testing.T) {
+	t.Parallel()
+	s, log := setup(t), &logtest.Log{}
+	start := func() []string {
+		_, err := outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema), outbox.WithLogger(log.Logger()))
+		require.NoError(t, err)
+		return log.With("level=ERROR", "sequence")
+	}
+	require.Empty(t, start())
+	s.publish(t, "1", "2")
+	require.Empty(t, start())
+
+	s.rewind(t)
+
+	require.Len(t, start(), 1)
+
+	page, err := os.ReadFile("../docs/tables.md")
+	require.NoError(t, err)
+	require.NoError(t, parking.Migrate(t.Context(), s.store))
+	s.rewind(t)
+	s.exec(t, string(regexp.MustCompile("(?s)## Move the database.*?```sql\n(.*?)```").FindSubmatch(page)[1]))
+	require.Len(t, start(), 1, "the statements of the manual must end the error")
+}
