@@ -1,0 +1,140 @@
+package swarm
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// stuck is the kind of the entry that the checker adds when it sees an event wait for a person.
+const stuck kind = "is stuck"
+
+// violation is a broken rule.
+type violation struct {
+	rule, problem string
+	subjects      []string
+}
+
+// judge waits until the service is at rest and all rules hold, and ends the run if they do not. It calls help before each look.
+// A look may come too early, but the last one follows the shutdown.
+func (r *run) judge(help func()) {
+	var violations []violation
+	if r.await(r.patience, func() bool {
+		help()
+		violations = r.look().violations()
+		return len(violations) == 0
+	}) {
+		return
+	}
+	for _, v := range violations[:min(3, len(violations))] {
+		r.breakRule(v.rule, v.problem, v.subjects...)
+	}
+	r.t.FailNow()
+}
+
+func (r *run) breakRule(rule, problem string, subjects ...string) {
+	r.t.Errorf("broken rule: %s\n%s\n%s", rule, problem, r.history.of(subjects...))
+}
+
+// snapshot is what the database has committed.
+type snapshot struct {
+	*run
+	// committed has the subjects of the effects, in their order.
+	committed []string
+	parked    []parking.Event
+	courses   map[string]*course
+}
+
+// course is what has become of an event in one handler.
+type course struct {
+	*run
+	*event
+	subject string
+	effects []effect
+	parked  []parking.Event
+	// isDropped reports whether a person's discard or skip has taken the place of the claim.
+	isClaimed, isDropped           bool
+	hasStoredMessages, hasOpenCall bool
+}
+
+func (r *run) look() *snapshot {
+	s := &snapshot{run: r, parked: r.person.parkedEvents(), courses: map[string]*course{}}
+	for _, e := range s.parked {
+		if subject := e.SubscriberID + "/" + e.EventID; e.State == parking.Stuck && !r.saw(stuck, subject) {
+			r.note("checker", stuck, subject, e.Error)
+		}
+	}
+	openCalls := r.person.openCalls()
+	for _, handler := range r.handlers {
+		for _, e := range r.events {
+			c := &course{run: r, event: e, subject: handler + "/" + e.id}
+			c.hasOpenCall = slices.ContainsFunc(openCalls, func(call idempotency.CallRecord) bool { return call.Key == e.payment })
+			s.courses[c.subject] = c
+		}
+	}
+	for _, e := range s.parked {
+		if c := s.courses[e.SubscriberID+"/"+e.EventID]; c != nil {
+			c.parked = append(c.parked, e)
+		}
+	}
+	for _, row := range r.person.query("select subject, run, payload, receipt from effect order by n") {
+		c := s.courses[row[0]]
+		s.committed, c.effects = append(s.committed, c.subject), append(c.effects, effect{row[0], row[1], row[2], row[3]})
+	}
+	for _, row := range r.person.query("select " + subjectColumn + ", topic from idempotency_claim") {
+		if c := s.courses[row[0]]; c != nil {
+			c.isDropped = strings.HasPrefix(row[1], "(discarded)")
+			c.isClaimed = !c.isDropped
+		}
+	}
+	for _, row := range r.person.query("select " + subjectColumn + " from idempotency_produced_message") {
+		s.courses[row[0]].hasStoredMessages = true
+	}
+	return s
+}
+
+func (s *snapshot) violations() (found []violation) {
+	if subjects := s.unfinished(); len(subjects) > 0 {
+		return []violation{{"The service comes to rest", fmt.Sprint("unfinished: ", subjects), subjects[:1]}}
+	}
+	for rule, holds := range eventRules {
+		for _, c := range s.courses {
+			if !holds(c) {
+				found = append(found, violation{rule, fmt.Sprintf("%s has the effects %v", c.subject, c.effects), []string{c.subject, c.payment}})
+			}
+		}
+	}
+	for rule, find := range serviceRules {
+		if problem, subjects := find(s); problem != "" {
+			found = append(found, violation{rule, problem, subjects})
+		}
+	}
+	return found
+}
+
+// isBlocked reports whether an earlier event of the same ordering key is stuck.
+func (s *snapshot) isBlocked(e parking.Event) bool {
+	return slices.ContainsFunc(s.parked, func(other parking.Event) bool {
+		return other.State == parking.Stuck && other.SubscriberID == e.SubscriberID && other.Key == e.Key
+	})
+}
+
+func (c *course) isDone() bool { return len(c.effects) > 0 }
+
+// isNewlyDone leaves out the events from before the run.
+func (c *course) isNewlyDone() bool { return c.isDone() && c.age == 0 }
+
+func (c *course) hasTwin() bool { return slices.Contains(c.copies, twin) }
+
+func (c *course) isOfCommittedRun(e entry) bool { return c.isDone() && e.detail == c.effects[0].run }
+
+func (c *course) hasFailedWith(cause error) bool {
+	// The observer does not learn of a parked event whose messages are refused, so the error in the table counts as well.
+	return slices.ContainsFunc(slices.Concat(c.find(failed, c.subject), c.find(stuck, c.subject)), func(e entry) bool {
+		return errors.Is(e.err, cause) || strings.Contains(e.detail, cause.Error())
+	})
+}

@@ -1,0 +1,181 @@
+package swarm
+
+import (
+	"fmt"
+	"hash/fnv"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const off = ""
+
+// These features make up the service.
+var (
+	store     = choice("store", "sqlite", "pgx", "sql", "mariadb")
+	isolation = choice("isolation", off, off, "repeatable", "serializable").onlyIf(setup.hasRealClock)
+	smallPool = choice("pool", off, off, "4", "2", "1")
+	server    = choice("server", off, off, "kafka", "rabbitmq").onlyIf(setup.hasRealClock)
+	// The simulated broker delivers one message of a partition at a time, one of each ordering key, or all at once.
+	delivery     = choice("delivery", "serial", "keyed", "keyed", "competing").onlyIf(func(s setup) bool { return !s.has(server) })
+	handlerKind  = choice("handler", "plain", "plain", "batch", "ordered", "ordered")
+	twoHandlers  = toggle("two-handlers")
+	twoInstances = toggle("two-instances")
+
+	parks        = choice("parking", off, off, "ordered", "ordered", "unordered")
+	parkingLimit = choice("parking-limit", off, off, "on").onlyIf(having(parks))
+	poisonQueue  = choice("poison-queue", off, "on", "on")
+	retries      = choice("retries", off, "0", "1")
+	shortHold    = choice("short-hold", off, off, "on")
+	retention    = choice("retention", off, off, "on").onlyIf(setup.takesFailures)
+
+	outerRetry   = choice("outer-retry", off, off, "on")
+	timeout      = choice("timeout", off, off, "first", "last", "inside")
+	copiesEvents = choice("copying-middleware", off, off, off, "on")
+
+	savepoints  = toggle("savepoints")
+	hotRows     = toggle("hot-rows")
+	returns     = toggle("returns").onlyIf(func(s setup) bool { return s[handlerKind] == "plain" })
+	usesOutbox  = choice("outbox", off, "plain", "keyed").onlyIf(setup.hasRealClock)
+	afterCommit = toggle("after-commit")
+	call        = choice("call", off, off, "plain", "plain", "repeat", "find")
+)
+
+// These features make up the traffic.
+var (
+	duplicates = toggle("duplicates")
+	conflicts  = toggle("conflicts").onlyIf(setup.takesFailures)
+	missingIDs = toggle("missing-ids").onlyIf(setup.takesFailures)
+	slowEvents = toggle("slow-events")
+
+	// An event with one of these flaws fails in its first few runs.
+	plainErrors  = toggle("errors")
+	panics       = toggle("panics")
+	sqlErrors    = toggle("sql-errors")
+	hiddenErrors = toggle("hidden-sql-errors")
+	unavailable  = toggle("unavailable")
+	hangs        = toggle("hangs").onlyIf(having(timeout))
+	// An event with one of these flaws fails until the repair. A premature one also succeeds after a later one of its ordering key.
+	badEvents       = toggle("bad-events")
+	permanentErrors = toggle("permanent-errors")
+	prematureEvents = toggle("premature-events")
+)
+
+// These features are faults. Half of all runs have none of the database, because some rules hold only then.
+var (
+	badDatabase    = toggle("bad-database")
+	cuts           = toggle("cuts").onlyIf(having(badDatabase))
+	lostCommits    = choice("lost-commits", off, "on", "on").onlyIf(having(badDatabase))
+	freezes        = choice("freezes", off, off, "on").onlyIf(having(badDatabase))
+	databaseOutage = toggle("database-outages").onlyIf(having(badDatabase))
+	lag            = toggle("lag")
+	badPublisher   = toggle("bad-publisher").onlyIf(func(s setup) bool { return s.has(returns) || s.has(usesOutbox) || s.has(poisonQueue) && !s.has(parks) })
+	badProvider    = choice("bad-provider", off, "on", "on").onlyIf(having(call))
+	lostAcks       = choice("lost-acks", off, off, "on")
+	rebalances     = toggle("rebalances")
+	restarts       = toggle("restarts")
+	crashes        = choice("crashes", off, off, "on")
+)
+
+// These features are what a person does while the faults go on.
+var (
+	retryByHand = toggle("retry").onlyIf(having(parks))
+	discard     = toggle("discard").onlyIf(having(parks))
+	correct     = toggle("correct").onlyIf(having(parks))
+	skip        = toggle("skip")
+	settle      = toggle("settle").onlyIf(having(badProvider))
+	purge       = toggle("purge").onlyIf(having(retention))
+)
+
+// feature is something that a seed turns on or off, or gives one of several values.
+type feature struct {
+	name string
+	// A repeated value is more likely.
+	values    []string
+	isAllowed func(setup) bool
+}
+
+// features has each feature after those that its condition reads, because Go initialises variables in that order.
+var features []*feature
+
+func choice(name string, values ...string) *feature {
+	f := &feature{name, values, func(setup) bool { return true }}
+	features = append(features, f)
+	return f
+}
+
+func toggle(name string) *feature { return choice(name, off, "on") }
+
+func (f *feature) onlyIf(isAllowed func(setup) bool) *feature {
+	f.isAllowed = isAllowed
+	return f
+}
+
+func having(f *feature) func(setup) bool { return func(s setup) bool { return s.has(f) } }
+
+// setup has the value of each feature in one run.
+type setup map[*feature]string
+
+// draw returns the set-up of a seed. The words of wanted replace the values of features, as in "parking= call=plain|find".
+func draw(seed uint64, wanted string) (setup, error) {
+	s, replaced := setup{}, map[string][]string{}
+	for word := range strings.FieldsSeq(wanted) {
+		name, values, _ := strings.Cut(word, "=")
+		replaced[name] = strings.Split(values, "|")
+	}
+	for _, f := range features {
+		values, isReplaced := replaced[f.name]
+		if delete(replaced, f.name); !isReplaced {
+			values = f.values
+		}
+		value := pick(dice(seed, f.name), values)
+		if value != off && !slices.Contains(f.values, value) {
+			return nil, fmt.Errorf("%s cannot be %q; choose among %q", f.name, value, f.values)
+		}
+		if f.isAllowed(s) {
+			s[f] = value
+		}
+	}
+	for name := range replaced {
+		return nil, fmt.Errorf("there is no feature %q; see features_test.go", name)
+	}
+	return s, nil
+}
+
+func (s setup) has(f *feature) bool { return s[f] != off }
+
+// number returns the value of a feature, or ifOff.
+func (s setup) number(f *feature, ifOff int) int {
+	if n, err := strconv.Atoi(s[f]); err == nil {
+		return n
+	}
+	return ifOff
+}
+
+func (s setup) hasRealClock() bool { return s[store] != "sqlite" }
+
+// takesFailures reports whether an event that can never succeed has a place to go.
+func (s setup) takesFailures() bool { return s.has(parks) || s.has(poisonQueue) }
+
+// keepsOrder reports whether the manual promises the order of each ordering key.
+func (s setup) keepsOrder() bool { return s[delivery] != "competing" && s[parks] != "unordered" }
+
+// words returns the features that are on, as in "handler=batch".
+func (s setup) words() (words []string) {
+	for _, f := range features {
+		if s.has(f) {
+			words = append(words, f.name+"="+s[f])
+		}
+	}
+	return words
+}
+
+// dice gives each purpose its own random numbers, so that a new feature changes nothing else of a seed.
+func dice(seed uint64, purpose ...any) *rand.Rand {
+	hash := fnv.New64a()
+	_, _ = fmt.Fprint(hash, purpose...)
+	return rand.New(rand.NewPCG(seed, hash.Sum64()))
+}
+
+func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }

@@ -1,0 +1,145 @@
+package swarm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+)
+
+// kind says what has happened. The rules read these kinds, and all others are only for the reader of a failure.
+type kind string
+
+const (
+	started        kind = "handler started"
+	startedLate    kind = "handler started for a lost message"
+	spoilt         kind = "handler failed"
+	processed      kind = "processed"
+	failed         kind = "failed"
+	ranAfterCommit kind = "AfterCommit ran"
+	returned       kind = "returned message published"
+	forwarded      kind = "outbox message published"
+	deadLetter     kind = "dead letter published"
+	ackLost        kind = "ack lost"
+	// disconnected has the name of an instance as its subject.
+	disconnected kind = "lost its broker"
+
+	// These kinds have a payment as their subject.
+	charged    kind = "charged"
+	unanswered kind = "call got no answer"
+
+	dropping  kind = "person tries to discard or skip"
+	dropped   kind = "person has discarded or skipped"
+	corrected kind = "person has corrected"
+	replayed  kind = "person replays the dead letter"
+)
+
+// entry is something that has happened outside the database.
+type entry struct {
+	at    time.Duration
+	actor string
+	kind  kind
+	// subject is mostly a handler and an event ID, as in "ship/e07". It is empty if the entry concerns all events.
+	subject string
+	// detail is the number of the handler's run if the entry stems from one.
+	detail string
+	err    error
+}
+
+func (e entry) String() string {
+	text := fmt.Sprintf("%9.3f %-7s %-9s %s %s", e.at.Seconds(), e.actor, e.subject, e.kind, e.detail)
+	if e.err != nil {
+		text += fmt.Sprintf(" %.300q", e.err)
+	}
+	return text
+}
+
+// history is safe for concurrent use.
+type history struct {
+	began time.Time
+
+	mu        sync.Mutex
+	entries   []entry
+	bySubject map[string][]entry
+}
+
+func (h *history) add(e entry) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	e.at = time.Since(h.began)
+	h.entries, h.bySubject[e.subject] = append(h.entries, e), append(h.bySubject[e.subject], e)
+	if testing.Verbose() {
+		fmt.Println(e)
+	}
+}
+
+func (h *history) note(actor string, k kind, subject, detail string) {
+	h.add(entry{actor: actor, kind: k, subject: subject, detail: detail})
+}
+
+// find returns the entries of one kind and subject.
+func (h *history) find(k kind, subject string) []entry {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return ofKind(k, h.bySubject[subject])
+}
+
+func (h *history) saw(k kind, subject string) bool { return len(h.find(k, subject)) > 0 }
+
+// all returns the entries of one kind.
+func (h *history) all(k kind) []entry {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return ofKind(k, h.entries)
+}
+
+func ofKind(k kind, entries []entry) (found []entry) {
+	for _, e := range entries {
+		if e.kind == k {
+			found = append(found, e)
+		}
+	}
+	return found
+}
+
+// of returns the entries of the subjects, and those that concern all. It leaves out the middle of a long history.
+func (h *history) of(subjects ...string) string {
+	const half = 60
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var lines []string
+	for _, e := range h.entries {
+		if e.subject == "" || e.subject == e.actor || slices.Contains(subjects, e.subject) {
+			lines = append(lines, e.String())
+		}
+	}
+	if len(lines) > 2*half {
+		lines = slices.Concat(lines[:half], []string{"..."}, lines[len(lines)-half:])
+	}
+	return strings.Join(lines, "\n")
+}
+
+// logger adds the errors that an instance logs to the history.
+type logger struct {
+	watermill.NopLogger
+	history *history
+	actor   string
+	fields  watermill.LogFields
+}
+
+func (l logger) Error(text string, err error, fields watermill.LogFields) {
+	subject := ""
+	if fields = l.fields.Add(fields); fields["event_id"] != nil {
+		subject = fmt.Sprint(fields["subscriber"], "/", fields["event_id"])
+	}
+	l.history.add(entry{actor: l.actor, kind: "logs", subject: subject, detail: text, err: err})
+}
+
+func (l logger) With(fields watermill.LogFields) watermill.LoggerAdapter {
+	l.fields = l.fields.Add(fields)
+	return l
+}

@@ -1,0 +1,149 @@
+package swarm
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// person is on call, and uses the command. Faults spare its connections.
+type person struct {
+	*process
+	// deadLetters counts those that the person has looked at.
+	deadLetters int
+}
+
+func (r *run) newPerson() *person {
+	p := &person{process: r.newProcess("person", 2)}
+	r.t.Cleanup(p.close)
+	serial := "serial"
+	if !r.hasRealClock() {
+		serial = "integer"
+	}
+	for _, statement := range []string{
+		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text)",
+		"create table total (id int primary key, n int)",
+		"insert into total values (0, 0), (1, 0), (2, 0)",
+	} {
+		check(p.exec(r.t.Context(), statement))
+	}
+	return p
+}
+
+// act takes an action in the middle of the storm, mostly on a parked event.
+func (p *person) act(action *feature) {
+	handler, eventID, number := p.handlers[p.below(len(p.handlers))], p.events[p.below(len(p.events))].id, ""
+	if parked := p.parkedEvents(); len(parked) > 0 && (action != skip || p.below(2) == 0) {
+		e := parked[p.below(1+p.below(len(parked)))]
+		handler, eventID, number = e.SubscriberID, e.EventID, fmt.Sprint("+", e.ID)
+	}
+	subject, hasActed := handler+"/"+eventID, false
+	switch {
+	case action == purge:
+		deleted, _ := p.store.Purge(p.t.Context(), handler, retentionPeriod)
+		hasActed = deleted > 0
+	case action == settle:
+		hasActed = p.settleCalls()
+	case action == skip:
+		hasActed = p.drop(subject, "skip", handler, eventID)
+	case number == "":
+	case action == discard:
+		hasActed = p.drop(subject, "discard-parked", handler, number)
+	case action == correct:
+		if hasActed = p.command(subject, "correct", handler, number, "-"); hasActed {
+			p.note(p.name, corrected, subject, "")
+		}
+	case p.below(2) == 0:
+		hasActed = p.command(subject, "retry", handler, number)
+	default:
+		hasActed = p.command("", "retry-all", handler)
+	}
+	if hasActed {
+		p.use(action)
+	}
+}
+
+// drop notes how many effects the event had when the command reported its success.
+func (p *person) drop(subject, command string, args ...string) (hasSucceeded bool) {
+	p.note(p.name, dropping, subject, "")
+	if hasSucceeded = p.command(subject, command, args...); hasSucceeded {
+		p.note(p.name, dropped, subject, p.query("select count(*) from effect where subject = '" + subject + "'")[0][0])
+	}
+	return hasSucceeded
+}
+
+// settleCalls looks each uncertain call up at the provider, and reports whether it has settled any.
+func (p *person) settleCalls() (hasSettled bool) {
+	for _, c := range p.openCalls() {
+		switch {
+		case c.IsUnderWay:
+		case p.saw(charged, c.Key):
+			hasSettled = p.command(c.Key, "executed", c.Name, c.Key, strconv.Quote(c.Key)) || hasSettled
+		default:
+			hasSettled = p.command(c.Key, "not-executed", c.Name, c.Key) || hasSettled
+		}
+	}
+	return hasSettled
+}
+
+// repair does what the manual says after a fix. Events that can never succeed are discarded, or stay dead letters.
+func (p *person) repair() {
+	p.settleCalls()
+	for _, e := range p.parkedEvents() {
+		subject, number := e.SubscriberID+"/"+e.EventID, fmt.Sprint("+", e.ID)
+		switch {
+		case e.State != parking.Stuck:
+		case e.EventID == "", p.eventOf(subject).age > 0, strings.Contains(e.Error, idempotency.ErrConflict.Error()):
+			p.command(subject, "discard-parked", e.SubscriberID, number)
+		default:
+			p.command(subject, "retry", e.SubscriberID, number)
+		}
+	}
+	for _, letter := range p.all(deadLetter)[p.deadLetters:] {
+		p.deadLetters++
+		handler, _, _ := strings.Cut(letter.subject, "/")
+		if e := p.eventOf(letter.subject); e != nil && len(p.query("select 1 from idempotency_claim where "+subjectColumn+" = '"+letter.subject+"'")) == 0 && e.age == 0 {
+			p.note(p.name, replayed, letter.subject, "")
+			p.broker.send(handler, e.message(original))
+		}
+	}
+}
+
+// command reports whether the command has succeeded. It may refuse, because the service goes on meanwhile.
+func (p *person) command(subject, name string, args ...string) bool {
+	var output strings.Builder
+	err := operator.Run(p.t.Context(), p.store, append([]string{name, "--yes"}, args...), strings.NewReader(correction), &output)
+	p.add(entry{actor: p.name, kind: kind("ran " + name), subject: subject, detail: strings.Join(args, " "), err: err})
+	return err == nil
+}
+
+func (p *person) parkedEvents() []parking.Event {
+	return must(must(parking.TableOf(p.store)).List(p.t.Context(), parking.Query{Limit: 1000}))
+}
+
+func (p *person) openCalls() []idempotency.CallRecord {
+	return must(p.store.OpenCalls(p.t.Context(), "", 0, 1000))
+}
+
+// subjectColumn is the subject of a row in the library's tables.
+const subjectColumn = "concat(subscriber_id, '/', event_id)"
+
+// query returns the committed rows as texts.
+func (p *person) query(query string) (all [][]string) {
+	rows := must(p.db.QueryContext(p.alive, query))
+	defer func() { check(rows.Close()) }()
+	for columns := len(must(rows.Columns())); rows.Next(); {
+		row, into := make([]string, columns), make([]any, columns)
+		for i := range row {
+			into[i] = &row[i]
+		}
+		check(rows.Scan(into...))
+		all = append(all, row)
+	}
+	check(rows.Err())
+	return all
+}

@@ -1,0 +1,181 @@
+package swarm
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+)
+
+// timeLimit is the Timeout of handlers. Calls have it as well if the clock is real, and otherwise their default.
+const timeLimit = 4 * time.Second
+
+// run is the world of one seed.
+type run struct {
+	setup
+	history
+	t    *testing.T
+	seed uint64
+	// unit is the scale of all times. patience is how long the service may take to come to rest.
+	unit, patience time.Duration
+	handlers       []string
+	// atOnce is how many messages a subscriber delivers at once.
+	atOnce int
+
+	events   []*event
+	database database
+	broker   broker
+	person   *person
+	// instances change only during the storm, in the goroutine that deploys.
+	instances []*instance
+	stopping  sync.WaitGroup
+
+	isStormy, isRepaired       atomic.Bool
+	instanceCount, handlerRuns atomic.Int64
+
+	mu        sync.Mutex
+	random    *rand.Rand
+	used      setup
+	downUntil map[*feature]time.Time
+}
+
+// play takes a service through a storm of faults, a calm in which it gets no help, a repair by a person, and a shutdown.
+func play(t *testing.T, seed uint64, s setup) {
+	t.Helper()
+	// The command logs each change there, which the history already has.
+	slog.SetDefault(slog.New(slog.DiscardHandler))
+	r := newRun(t, seed, s)
+	if r.has(retention) {
+		r.processPastEvents()
+	}
+	r.instances = append(r.instances, r.start())
+	if r.has(twoInstances) {
+		r.instances = append(r.instances, r.start())
+	}
+
+	r.storm()
+
+	r.note("run", "the calm begins", "", "")
+	// If a failed event has no place to go, it blocks its partition until the repair.
+	if r.takesFailures() && !r.has(parkingLimit) {
+		r.judge(func() {})
+	}
+
+	r.note("run", "the repair begins", "", "")
+	r.isRepaired.Store(true)
+	// A handler looks for the messages that a crash has left behind only after its first event, as docs/limits.md says.
+	r.send(r.events[len(r.events)-1].message(original))
+	r.judge(r.person.repair)
+
+	r.note("run", "the shutdown begins", "", "")
+	r.shutDown()
+	r.judge(func() {})
+}
+
+func newRun(t *testing.T, seed uint64, s setup) *run {
+	t.Helper()
+	r := &run{
+		setup: s, t: t, seed: seed, history: history{began: time.Now(), bySubject: map[string][]entry{}},
+		unit: time.Second, patience: time.Hour, handlers: []string{"ship"}, atOnce: pick(dice(seed, "at once"), []int{2, 4, 16}),
+		random: dice(seed), used: setup{}, downUntil: map[*feature]time.Time{},
+	}
+	if s.hasRealClock() {
+		r.unit, r.patience = 150*time.Millisecond, 2*time.Minute
+	}
+	if s.has(twoHandlers) {
+		r.handlers = append(r.handlers, "bill")
+	}
+	running := goleak.IgnoreCurrent()
+	// This function runs last, when all else is closed.
+	t.Cleanup(func() { r.finish(running) })
+	r.events, r.database, r.broker = r.drawEvents(), r.newDatabase(), r.newBroker()
+	r.person = r.newPerson()
+	t.Cleanup(r.shutDown)
+	return r
+}
+
+func (r *run) shutDown() {
+	for _, in := range r.instances {
+		r.stopping.Go(in.stop)
+	}
+	r.instances = nil
+	r.stopping.Wait()
+}
+
+// finish looks for leaked goroutines, and prints the verdict.
+func (r *run) finish(running goleak.Option) {
+	// The metrics of Sarama have one goroutine for the whole process.
+	ignored := []goleak.Option{running, goleak.IgnoreAnyFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick")}
+	r.await(time.Minute, func() bool { return goleak.Find(ignored...) == nil })
+	require.NoError(r.t, goleak.Find(ignored...))
+	if !r.t.Failed() {
+		fmt.Println("all rules hold; used:", strings.Join(r.usedSoFar().words(), " "))
+	}
+}
+
+// use notes that features have had an effect, if they are on.
+func (r *run) use(features ...*feature) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, f := range features {
+		r.used[f] = r.setup[f]
+	}
+}
+
+func (r *run) usedSoFar() setup {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.used)
+}
+
+func (r *run) hasUsed(anyOf ...*feature) bool { return slices.ContainsFunc(anyOf, r.usedSoFar().has) }
+
+// upTo returns a random duration.
+func (r *run) upTo(limit time.Duration) time.Duration { return time.Duration(r.below(int(limit))) }
+
+func (r *run) below(n int) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.random.IntN(n)
+}
+
+// await reports whether the condition came to hold within the limit.
+func (r *run) await(limit time.Duration, holds func() bool) bool {
+	for began := time.Now(); !holds(); <-time.After(r.unit + time.Since(began)/10) {
+		if time.Since(began) > limit {
+			return false
+		}
+	}
+	return true
+}
+
+// sleep returns the error of ctx if that ends first.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err()
+}
+
+// must ends the run if the harness itself fails. It may be called from any goroutine.
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}

@@ -1,0 +1,216 @@
+package swarm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// instance is one process of the service.
+type instance struct {
+	*process
+	idem   *idempotency.Middleware
+	outbox *outbox.Outbox
+
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+	// open counts the messages that the router is working on.
+	open atomic.Int64
+}
+
+// start wires a router as the set-up says, and returns when it runs.
+func (r *run) start() *instance {
+	in := &instance{process: r.newProcess(fmt.Sprint("i", r.instanceCount.Add(1)), r.number(smallPool, 8))}
+	ctx, cancel := context.WithCancel(in.alive)
+	in.cancel, in.idem = cancel, must(idempotency.New(in.store, in.options()...))
+	router := must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
+	in.idem.Install(router, r.handlers...)
+	router.AddMiddleware(in.middleware()...)
+	for _, handler := range r.handlers {
+		in.addHandler(router, handler)
+	}
+	router.AddConsumerHandler("idle", "idle", lastToStop{in}, func(*message.Message) error { return nil })
+	if r.has(usesOutbox) {
+		in.startOutbox(ctx)
+	}
+	in.running.Go(func() { check(router.Run(ctx)) })
+	<-router.Running()
+	in.isExposed.Store(true)
+	return in
+}
+
+func (in *instance) options() []idempotency.Option {
+	options := []idempotency.Option{idempotency.WithLogger(in.logger), idempotency.WithObserver(in.observe), idempotency.WithRetries(in.number(retries, 3))}
+	if in.has(shortHold) {
+		options = append(options, idempotency.WithMaxHold(2*in.unit))
+	}
+	if in.has(retention) {
+		options = append(options, idempotency.WithRetention(retentionPeriod), idempotency.WithReplayHorizon(replayHorizon, idempotency.MetadataTime("time")))
+	}
+	return options
+}
+
+// middleware returns the service's other middleware, outermost first.
+func (in *instance) middleware() []message.HandlerMiddleware {
+	all := []message.HandlerMiddleware{in.countOpen}
+	if in.setup[timeout] == "first" {
+		all = append(all, middleware.Timeout(timeLimit))
+	}
+	if in.has(poisonQueue) {
+		all = append(all, must(middleware.PoisonQueue(publisher{in.process}, string(deadLetter))))
+	}
+	if in.has(outerRetry) {
+		all = append(all, middleware.Retry{
+			MaxRetries: 2, InitialInterval: in.unit / 10, MaxInterval: in.unit, Multiplier: 2,
+			OnRetryHook: func(int, time.Duration) { in.use(outerRetry) },
+		}.Middleware)
+	}
+	if in.setup[timeout] == "last" {
+		all = append(all, middleware.Timeout(timeLimit))
+	}
+	if in.has(copiesEvents) {
+		all = append(all, func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) { return next(msg.CopyWithContext()) }
+		})
+	}
+	return all
+}
+
+func (in *instance) addHandler(router *message.Router, name string) {
+	subscriber := in.broker.subscriber(in.process, name)
+	if in.has(parks) {
+		options := []parking.Option{parking.WithKey(keyOf), parking.WithRetries(4), parking.WithBackoff(in.unit, 4*in.unit)}
+		if in.setup[parks] == "unordered" {
+			options[0] = parking.WithoutOrder()
+		}
+		if in.has(parkingLimit) {
+			options = append(options, parking.WithLimit(4, 1<<20), parking.WithKeyLimit(2, 1<<20))
+		}
+		subscriber = parking.Wrap(subscriber, options...)
+	}
+	handleBatch := func(msgs []*message.Message) error {
+		_, err := in.handleAll(name, msgs...)
+		return err
+	}
+	switch topic := in.topic(name); in.setup[handlerKind] {
+	case "batch":
+		idempotency.AddBatchHandler(router, name, topic, subscriber, handleBatch)
+	case "ordered":
+		idempotency.AddOrderedBatchHandler(router, name, topic, subscriber, handleBatch)
+	default:
+		router.AddHandler(name, topic, subscriber, string(returned), publisher{in.process}, func(msg *message.Message) ([]*message.Message, error) {
+			return in.handleAll(name, msg)
+		})
+	}
+}
+
+func (in *instance) startOutbox(ctx context.Context) {
+	options := []outbox.Option{outbox.WithLogger(in.logger)}
+	if in.setup[usesOutbox] == "keyed" {
+		options = append(options, outbox.WithKey(func(_ string, msg *message.Message) string { return keyOf(msg) }))
+	}
+	check(outbox.Migrate(ctx, in.db, options...))
+	in.outbox = must(outbox.New(ctx, in.db, options...))
+	in.running.Go(func() { check(in.outbox.Forward(ctx, publisher{in.process}, in.logger)) })
+}
+
+// observe adds each attempt to the history, and notes the features that it has used.
+func (in *instance) observe(_ context.Context, result idempotency.Result) {
+	e := entry{actor: in.name, kind: kind(result.Outcome.String()), subject: result.Key.SubscriberID + "/" + result.Key.EventID, err: result.Err}
+	switch result.Outcome {
+	case idempotency.Processed:
+		e.kind = processed
+		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows)
+		if result.BatchSize != 1 || in.setup[delivery] == "serial" {
+			in.use(handlerKind)
+		}
+	case idempotency.Duplicate:
+		in.use(duplicates)
+	case idempotency.Failed, idempotency.Refused, idempotency.Conflict:
+		e.kind = failed
+		in.use(retries)
+	case idempotency.Returned:
+		if time.Since(result.ReceivedAt) >= 2*in.unit {
+			in.use(shortHold)
+		}
+	case idempotency.Retried:
+	}
+	for cause, f := range map[error]*feature{idempotency.ErrConflict: conflicts, idempotency.ErrMissingKey: missingIDs, idempotency.ErrTooOld: retention} {
+		if errors.Is(result.Err, cause) {
+			in.use(f)
+		}
+	}
+	if result.IsParked {
+		e.detail = "and parked"
+		// The PoisonQueue has its part in this, because it must not get the event.
+		in.use(parks, poisonQueue, outerRetry)
+	}
+	if strings.Contains(fmt.Sprint(result.Err), "parking is full") {
+		in.use(parkingLimit)
+	}
+	in.add(e)
+}
+
+// stop shuts the instance down in order.
+func (in *instance) stop() {
+	const closeTimeout = 30 * time.Second
+	in.cancel()
+	late := time.AfterFunc(closeTimeout, func() {
+		if in.alive.Err() == nil {
+			in.breakRule("A shutdown ends in time", fmt.Sprint(in.name, " has ", in.open.Load(), " open messages"))
+		}
+	})
+	in.running.Wait()
+	late.Stop()
+	if !in.await(time.Minute, func() bool { return in.connectionsInUse() == 0 }) {
+		in.breakRule("A stopped instance keeps no connection", in.name)
+		return
+	}
+	in.close()
+}
+
+// countOpen counts a message until the middleware has returned and the router has answered the broker.
+func (in *instance) countOpen(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		in.open.Add(1)
+		defer func() {
+			go func() {
+				defer in.open.Add(-1)
+				select {
+				case <-msg.Acked():
+				case <-msg.Nacked():
+				}
+			}()
+		}()
+		return next(msg)
+	}
+}
+
+// lastToStop is a subscriber that keeps the router open while it has messages. The router's Close would wait for them with a mutex
+// locked, and that stops the simulated clock.
+type lastToStop struct{ *instance }
+
+func (lastToStop) Close() error { return nil }
+
+func (s lastToStop) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	none := make(chan *message.Message)
+	context.AfterFunc(ctx, func() {
+		defer close(none)
+		for isOpen := true; isOpen; isOpen = s.open.Load() > 0 {
+			<-time.After(s.unit / 10)
+		}
+	})
+	return none, nil
+}

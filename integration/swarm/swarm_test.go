@@ -1,0 +1,147 @@
+package swarm
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	simulatedSeeds = flag.Uint64("simulated", 150, "the number of seeds on SQLite")
+	serverSeeds    = flag.Uint64("servers", 0, "the number of seeds on real servers")
+	firstSeed      = flag.Uint64("seed", 1, "the first seed, or 0 for a new one")
+	wanted         = flag.String("with", "", "values that replace those of features, as in 'parking= call=plain|find'")
+	replay         = flag.Uint64("replay", 0, "a single seed to run in this process")
+	// A goroutine that waits for a mutex stops the simulated clock, so only the real one can end such a run.
+	seedTimeout = flag.Duration("seed-timeout", 10*time.Minute, "the real time after which a seed fails without a verdict")
+	// Runs on real servers mostly wait, and each takes up to 20 connections.
+	serverRuns = flag.Int("at-once", 8, "how many seeds run on real servers at once")
+)
+
+// verdict matches the last line of a run that has passed all rules.
+var verdict = regexp.MustCompile(`(?m)^all rules hold; used: (.*)$`)
+
+func TestSwarm(t *testing.T) {
+	if *replay != 0 {
+		playHere(t, *replay)
+		return
+	}
+	first := *firstSeed
+	if first == 0 {
+		first = 1 + rand.Uint64N(1e9)
+	}
+	t.Logf("the first seed is %d", first)
+	var met pairs
+	var lots []string
+	for _, lot := range []struct {
+		name, wanted string
+		seeds        uint64
+		atOnce       int
+	}{
+		{"Simulated", "store=sqlite " + *wanted, *simulatedSeeds, runtime.GOMAXPROCS(0)},
+		{"Servers", "store=pgx|sql|mariadb " + *wanted, *serverSeeds, *serverRuns},
+	} {
+		if lot.seeds > 0 {
+			lots = append(lots, lot.wanted)
+			t.Run(lot.name, func(t *testing.T) { playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met) })
+		}
+	}
+	met.report(t, lots)
+}
+
+// playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.
+func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *pairs) {
+	t.Helper()
+	args := []string{"-test.run=^TestSwarm$", "-test.timeout=" + seedTimeout.String(), "-with=" + wanted, "-replay"}
+	failFast := flag.Lookup("test.failfast").Value.String() == "true"
+	slots := make(chan struct{}, atOnce)
+	var running sync.WaitGroup
+	defer running.Wait()
+	for seed := first; seed < first+seeds && (!failFast || !t.Failed()); seed++ {
+		s, err := draw(seed, wanted)
+		require.NoError(t, err)
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			child := exec.CommandContext(t.Context(), os.Args[0], append(slices.Clip(args), strconv.FormatUint(seed, 10))...)
+			child.Env = append(os.Environ(), "GOGC=400")
+			if !s.hasRealClock() {
+				child.Env = append(child.Env, "GOMAXPROCS=1")
+			}
+			output, err := child.CombinedOutput()
+			if found := verdict.FindSubmatch(output); err == nil && found != nil {
+				met.add(strings.Fields(string(found[1])))
+				return
+			}
+			t.Errorf("seed %d did not pass (%v)\nset-up: %s\nreplay: go test ./integration/swarm -replay %[1]d -with '%[4]s'\n%[5]s",
+				seed, err, strings.Join(s.words(), " "), wanted, output)
+		})
+	}
+}
+
+func playHere(t *testing.T, seed uint64) {
+	t.Helper()
+	s, err := draw(seed, *wanted)
+	require.NoError(t, err)
+	t.Log("set-up:", s.words())
+	if s.hasRealClock() {
+		play(t, seed, s)
+	} else {
+		synctest.Test(t, func(t *testing.T) { play(t, seed, s) })
+	}
+}
+
+// pairs has the features that were on together.
+type pairs struct {
+	mu  sync.Mutex
+	all map[[2]string]bool
+}
+
+func (p *pairs) add(words []string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.all == nil {
+		p.all = map[[2]string]bool{}
+	}
+	for i, first := range words {
+		for _, second := range words[i+1:] {
+			p.all[[2]string{first, second}] = true
+		}
+	}
+}
+
+// report logs the pairs that seeds can draw, but that no run has really used.
+func (p *pairs) report(t *testing.T, lots []string) {
+	t.Helper()
+	var allowed pairs
+	for _, wanted := range lots {
+		// Even the rarest pair is in one of 300 set-ups.
+		for seed := range uint64(5000) {
+			s, err := draw(seed, wanted)
+			require.NoError(t, err)
+			allowed.add(s.words())
+		}
+	}
+	var missing []string
+	for pair := range maps.Keys(allowed.all) {
+		if !p.all[pair] {
+			missing = append(missing, fmt.Sprintf("\n%s with %s", pair[0], pair[1]))
+		}
+	}
+	slices.Sort(missing)
+	t.Logf("%d of %d allowed pairs have not met in a run that used both%s", len(missing), len(allowed.all), strings.Join(missing, ""))
+}
