@@ -314,16 +314,8 @@ func (f *forwarder) isGone(ctx context.Context, s stored) bool {
 }
 
 // outlive returns a context that ends some time after ctx.
-func outlive(ctx context.Context) (longer context.Context, cancel func()) {
-	longer, end := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		wait.Sleep(longer, grace)
-		end()
-	})
-	return longer, func() {
-		stop()
-		end()
-	}
+func outlive(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), grace)
 }
 
 // messageError lets the log name a message by its offset, which operators know as its number.

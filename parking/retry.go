@@ -55,7 +55,7 @@ func (s *subscription) retryTicket(e *parked.Leased) *ticket {
 // deliver gives the event to the router and saves the result. It may return the next event of the key, with a lease.
 func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (next *parked.Leased) {
 	// A retry that ends during a shutdown is still saved, so that its key need not wait for the lease.
-	closing, cancel := outlast(ctx, closeTimeout)
+	closing, cancel := wait.Outlast(ctx, ctx.Done(), closeTimeout)
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 	state, isProcessed := t.outcome()
@@ -153,13 +153,6 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 	}
 	_, err := t.Park(ctx, v)
 	return err
-}
-
-// outlast returns a context that ends d after ctx.
-func outlast(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(d, cancel) })
-	return longer, func() { stop(); cancel() }
 }
 
 func await(ctx context.Context, ch <-chan struct{}) {
