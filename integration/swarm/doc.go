@@ -2,7 +2,7 @@
 // set of rules then judges what is committed, and what the broker and the payment provider have seen.
 //
 //	go test ./integration/swarm                        # fixed seeds, on SQLite with simulated time
-//	make test-long PARTS=swarm                         # new seeds, also on PostgreSQL, MariaDB, Kafka and RabbitMQ
+//	make test-long PARTS=many-seeds                    # new seeds, also on PostgreSQL, MariaDB, Kafka and RabbitMQ
 //	go test ./integration/swarm -with 'handler=ordered parking= call=plain|find'
 //
 // A failure prints its set-up, the history of its event, and a command that replays it. A seed does not fix Go's scheduler or the
@@ -15,7 +15,7 @@
 //   - service_test.go, handler_test.go and traffic_test.go are the service and its events.
 //   - faults_test.go and person_test.go disturb it.
 //   - broker_test.go, servers_test.go, database_test.go and sqlite_test.go are its surroundings.
-//   - rules_test.go has the rules.
+//   - rules_test.go has the rules, and checker_test.go applies them.
 //
 // To add a feature, declare it, act on it where it belongs, and call run.use when it has had an effect. The report then shows whether it
 // has met each other feature. Give a rule an exception only if the manual admits that behaviour, and name the page.

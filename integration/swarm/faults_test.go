@@ -35,7 +35,7 @@ func (r *run) storm() {
 	every(4, r.replaceInstance, restarts, restarts, crashes)
 	every(3, func(*feature) { r.broker.rebalance() }, rebalances)
 	every(8, func(*feature) { r.broker.loseAcks() }, lostAcks)
-	every(5, r.beginOutage, databaseOutage, badPublisher, badProvider)
+	every(6, r.beginOutage, databaseOutage, badPublisher, badProvider)
 	every(1, r.person.act, retryByHand, retryByHand, discard, correct, skip, settle, purge)
 	r.sendTraffic()
 	actors.Wait()
@@ -58,7 +58,7 @@ func (r *run) replaceInstance(how *feature) {
 
 // beginOutage takes a system down. A few simulated outages outlast the longest hold of a message.
 func (r *run) beginOutage(f *feature) {
-	length := r.unit * []time.Duration{1, 1, 2, 5, 12, 30}[r.below(6)]
+	length := r.unit * []time.Duration{1, 1, 1, 1, 2, 2, 2, 5, 12, 30}[r.below(10)]
 	if !r.hasRealClock() && r.below(100) == 0 {
 		length = 16 * time.Minute
 	}
@@ -121,7 +121,7 @@ func (p *process) fateOf(ctx context.Context, statement []byte) (f fate) {
 		// The time is longer than the leases of parking and of the outbox.
 		p.note(p.name, "freezes", "", "")
 		_ = sleep(ctx, 12*time.Second)
-	case isCommit && p.strikes(lostCommits, 6):
+	case isCommit && p.strikes(lostCommits, 4):
 		// The delay lets others rely on the COMMIT that is under way.
 		_ = sleep(ctx, p.upTo(p.unit/5))
 		f = losesRequest + fate(p.below(2))

@@ -44,6 +44,8 @@ var (
 
 // These features make up the traffic.
 var (
+	// A backlog has many events in a few bursts, and most of them are healthy, so that one batch follows another.
+	backlog    = choice("backlog", off, off, "on")
 	duplicates = toggle("duplicates")
 	conflicts  = toggle("conflicts").onlyIf(setup.takesFailures)
 	missingIDs = toggle("missing-ids").onlyIf(setup.takesFailures)

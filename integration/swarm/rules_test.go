@@ -1,6 +1,7 @@
 package swarm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -125,12 +126,14 @@ func (c *course) mayBeUncertain() bool {
 	return c.saw(unanswered, c.payment) || c.hasUsed(crashes, badDatabase)
 }
 
-// mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts. According to
-// docs/guides/produced-messages.md, that includes an event whose messages the broker refuses.
+// mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
 func (c *course) mayFail() bool {
-	return c.flaw != nil && c.flaw != unavailable || c.hasTwin() || c.age > replayHorizon ||
-		c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain) ||
-		c.hasUsed(badPublisher) && c.hasFailedWith(idempotency.ErrUnpublishable)
+	isAtFault := c.flaw != nil && c.flaw != unavailable || c.hasTwin() || c.age > replayHorizon
+	// These three cases are in payments.md, produced-messages.md and production.md.
+	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
+	isRefusedByBroker := c.hasUsed(badPublisher) && c.hasFailedWith(idempotency.ErrUnpublishable)
+	hasHung := c.hasUsed(freezes, lag) && c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded)
+	return isAtFault || hasNoAnswer || isRefusedByBroker || hasHung
 }
 
 // findOvertaking looks for an event that comes after a later one with its handler and ordering key.

@@ -25,11 +25,12 @@ var (
 	serverSeeds    = flag.Uint64("servers", 0, "the number of seeds on real servers")
 	firstSeed      = flag.Uint64("seed", 1, "the first seed, or 0 for a new one")
 	wanted         = flag.String("with", "", "values that replace those of features, as in 'parking= call=plain|find'")
+	reportsPairs   = flag.Bool("pairs", true, "log the pairs of features that have not met")
 	replay         = flag.Uint64("replay", 0, "a single seed to run in this process")
 	// A goroutine that waits for a mutex stops the simulated clock, so only the real one can end such a run.
 	seedTimeout = flag.Duration("seed-timeout", 10*time.Minute, "the real time after which a seed fails without a verdict")
-	// Runs on real servers mostly wait, and each takes up to 20 connections.
-	serverRuns = flag.Int("at-once", 8, "how many seeds run on real servers at once")
+	// Runs on real servers mostly wait, but share the connections of the servers.
+	serverRuns = flag.Int("at-once", 12, "how many seeds run on real servers at once")
 )
 
 // verdict matches the last line of a run that has passed all rules.
@@ -60,7 +61,9 @@ func TestSwarm(t *testing.T) {
 			t.Run(lot.name, func(t *testing.T) { playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met) })
 		}
 	}
-	met.report(t, lots)
+	if *reportsPairs {
+		met.report(t, lots)
+	}
 }
 
 // playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.

@@ -63,6 +63,11 @@ func (r *run) eventOf(subject string) *event {
 func (r *run) drawEvents() (events []*event) {
 	random := dice(r.seed, "traffic")
 	count, keys := pick(random, []int{8, 20, 40}), pick(random, []float64{1, 3, 10})
+	// Each peculiarity of an event is so many times rarer than usual.
+	rarer := 1
+	if r.has(backlog) {
+		count, rarer = 100, 8
+	}
 	if r.has(retention) {
 		// The claim of the first event has expired. That of the second has not, and shows the retention that events were flowing.
 		events = []*event{{id: "a1", key: "past", age: 2 * retentionPeriod}, {id: "a2", key: "past", age: retentionPeriod / 2}}
@@ -71,7 +76,7 @@ func (r *run) drawEvents() (events []*event) {
 	for i := range count {
 		random := dice(r.seed, "event", i)
 		e := &event{id: fmt.Sprintf("e%02d", i), key: strconv.Itoa(int(random.Float64() * random.Float64() * keys)), failures: 1 + random.IntN(7)}
-		if flaw := pick(random, flaws); random.IntN(2) == 0 && r.has(flaw) {
+		if flaw := pick(random, flaws); random.IntN(2*rarer) == 0 && r.has(flaw) {
 			e.flaw = flaw
 		}
 		switch e.flaw {
@@ -80,20 +85,20 @@ func (r *run) drawEvents() (events []*event) {
 		case hangs:
 			e.failures = 1 + e.failures%2
 		}
-		if takes := time.Duration(random.Int64N(int64(2 * r.unit))); random.IntN(4) == 0 && r.has(slowEvents) {
+		if takes := time.Duration(random.Int64N(int64(2 * r.unit))); random.IntN(4*rarer) == 0 && r.has(slowEvents) {
 			e.takes = takes
 		}
 		// Neighbouring events may ask for the same payment.
-		if random.IntN(3) == 0 && r.has(call) {
+		if random.IntN(2*rarer) == 0 && r.has(call) {
 			e.payment = fmt.Sprint("p", i/2)
 		}
-		if random.IntN(3) == 0 && r.has(duplicates) {
+		if random.IntN(2*rarer) == 0 && r.has(duplicates) {
 			e.copies = append(e.copies, original)
 		}
-		if random.IntN(8) == 0 && r.has(conflicts) {
+		if random.IntN(8*rarer) == 0 && r.has(conflicts) {
 			e.copies = append(e.copies, twin)
 		}
-		e.copiesAfter = pick(random, []int{0, 0, 1, 4})
+		e.copiesAfter = pick(random, []int{0, 0, 0, 1, 4})
 		events = append(events, e)
 	}
 	return append(events, &event{id: "last", key: "last"})
@@ -102,9 +107,11 @@ func (r *run) drawEvents() (events []*event) {
 // sendTraffic sends the events in bursts, over most of the storm.
 func (r *run) sendTraffic() {
 	random, later := dice(r.seed, "pace"), map[int][]*message.Message{}
+	const bursts = 5
+	r.use(backlog)
 	for i, e := range r.events {
-		if random.IntN(6) == 0 {
-			<-time.After(time.Duration(random.Int64N(int64(8*stormUnits*r.unit) / int64(len(r.events)))))
+		if random.IntN(len(r.events)) < bursts {
+			<-time.After(time.Duration(random.Int64N(int64(stormUnits * r.unit / (bursts - 1)))))
 		}
 		if e.age == 0 {
 			r.send(e.message(original))
@@ -114,10 +121,10 @@ func (r *run) sendTraffic() {
 			later[due] = append(later[due], e.message(payload))
 		}
 		r.send(later[i]...)
-		if random.IntN(10) == 0 && r.has(missingIDs) {
+		if random.IntN(len(r.events)) < 3 && r.has(missingIDs) {
 			r.send((&event{key: e.key}).message(fmt.Sprint("no ID ", i)))
 		}
-		if past := r.events[random.IntN(2)]; random.IntN(4) == 0 && past.age > 0 {
+		if past := r.events[random.IntN(2)]; random.IntN(len(r.events)) < 4 && past.age > 0 {
 			r.send(past.message(original))
 		}
 	}
