@@ -44,7 +44,7 @@ func (s *subscription) probe(ctx context.Context, e *parked.Leased) parked.State
 
 func (s *subscription) retryTicket(e *parked.Leased) *ticket {
 	t := newTicket(s)
-	t.event, t.retry = e.Event, e
+	t.event, t.retry, t.takenAt = e.Event, e, time.Now()
 	if err := json.Unmarshal(e.Context, &t.notes); err != nil && len(e.Context) > 0 {
 		s.log.error("parking: cannot read the stored context of an event; retrying without it", err)
 	}
@@ -136,6 +136,10 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 	v := parked.Verdict{
 		State: parked.Retrying, Err: errReturned, DespiteClaim: t.isProcessed,
 		Logger: s.log.logger.With(watermill.LogFields{"event_id": t.event.EventID}),
+	}
+	// The event must not use up a retry because the database was away when the middleware tried to park it.
+	if t.unsaved != nil && !t.isProcessed {
+		v = *t.unsaved
 	}
 	if t.notPublished != nil {
 		v.Err, v.IsUnclear = fmt.Errorf("%w: %w", fault.ErrUnpublishable, t.notPublished), true

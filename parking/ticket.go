@@ -1,6 +1,7 @@
 package parking
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -23,6 +24,7 @@ type ticket struct {
 	notes parked.Notes
 	// retry is nil if the message comes from the broker.
 	retry   *parked.Leased
+	takenAt time.Time
 	isProbe bool
 	// sameKeys counts the broker's messages in a row with this ordering key.
 	sameKeys   int
@@ -39,6 +41,8 @@ type ticket struct {
 	state parked.State
 	// notPublished is the error of a retry's publisher.
 	notPublished error
+	// unsaved is the last verdict of the middleware if the table has not taken it.
+	unsaved *parked.Verdict
 }
 
 func newTicket(s *subscription) *ticket {
@@ -74,7 +78,19 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	done, wasFull, err := t.sub.connections.take(ctx)
 	t.wasPoolFull.Store(wasFull)
 	t.hasMissedPermit.Store(err != nil)
+	if err == nil && time.Since(t.takenAt) > lease/2 {
+		err = t.checkCorrection(ctx)
+	}
 	return done, err
+}
+
+// checkCorrection fails if a person has corrected the event since it was taken. That is possible if the lease could not be renewed.
+func (t *ticket) checkCorrection(ctx context.Context) error {
+	stored, err := t.sub.table.Content(ctx, t.retry.ID, len(t.notes.Correction)+1)
+	if stored != nil && !bytes.Equal(stored.Correction, t.notes.Correction) {
+		return fault.ErrCorrected
+	}
+	return err
 }
 
 // Gate implements [parked.Ticket].
@@ -89,12 +105,16 @@ func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, erro
 		return "", parked.ErrAskAgain
 	}
 	f := t.schedule(v)
-	if err := t.save(ctx, v, f); err != nil {
-		return "", err
+	err := t.save(ctx, v, f)
+	if err == nil {
+		t.report(v, f)
 	}
-	t.report(v, f)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if err != nil {
+		t.unsaved = &v
+		return "", err
+	}
 	t.state = f.State
 	return f.State, nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,8 +14,11 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // abandon takes the due event n times, as instances do that die with it. It returns the last lease, which has ended.
@@ -254,5 +258,58 @@ func TestEventThatMayCrashRunsAlone(t *testing.T) {
 		})
 
 		s.awaitParked()
+	})
+}
+
+func TestRetryThatWasCutOffGetsTheCorrection(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		var network nettest.Network
+		config := pgtest.Config(t, 3)
+		config.ConnConfig.DialFunc = network.DialContext
+		s := newShopOn(t, config)
+		s.leaveDue("a1")
+		other, err := postgres.New(t.Context(), pgtest.Open(t, pgtest.ShareClock(pgtest.Config(t, 2), s.schema)), postgres.WithSchema(s.schema))
+		require.NoError(t, err)
+		event, payloads := s.awaitParked(parking.Retrying)[0], make(chan string, 10)
+		cutOff := sync.OnceFunc(func() { network.Down() })
+		s.start(func(msg *message.Message) error {
+			cutOff()
+			payloads <- string(msg.Payload)
+			return nil
+		})
+		require.Empty(t, await.Receive(t, payloads))
+
+		<-time.After(time.Minute)
+		correction := parked.Correction{Name: "ship", ID: event.ID, Payload: []byte("corrected")}
+		require.NoError(t, other.ParkingTable().(parked.Operator).Correct(t.Context(), correction))
+		// Another instance takes the event, so that only the old retry goes on.
+		_, err = other.ParkingTable().Lease(t.Context(), "ship", 1, time.Hour)
+		require.NoError(t, err)
+		network.Up()
+
+		s.awaitEffects("ship", "a1")
+		require.Equal(t, "corrected", await.Receive(t, payloads))
+	})
+}
+
+func TestRetryThatCannotBeParkedInTimeUsesUpNoRetry(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t, parking.WithRetries(0))
+		s.leaveDue("a1")
+		s.exec("alter table %s.idempotency_parked add constraint refusal check (state <> 'unavailable')")
+		repair := sync.OnceFunc(func() { s.exec("alter table %s.idempotency_parked drop constraint refusal") })
+		s.middleware = append(s.middleware, idempotency.WithMaxHold(time.Second), idempotency.WithObserver(func(_ context.Context, r idempotency.Result) {
+			if r.Outcome == idempotency.Returned {
+				repair()
+			}
+		}))
+
+		s.start(s.failing("a1", idempotency.Unavailable(errBroken)))
+
+		s.awaitParked(parking.Unavailable)
+		s.isFixed.Store(true)
+		s.awaitEffects("ship", "a1")
 	})
 }

@@ -65,6 +65,8 @@ type Table interface {
 	ProbeRetrying(ctx context.Context, name, afterGroup string, limit int, d, lease time.Duration) ([]Leased, error)
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
+	// Content returns the stored message with at most maxBytes of each part, or nil if the event is gone.
+	Content(ctx context.Context, id int64, maxBytes int) (*Content, error)
 	// Reschedule saves another failure and ends the lease.
 	Reschedule(ctx context.Context, e Leased, f Failure) error
 	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it. Calls

@@ -34,7 +34,7 @@ func (s *streak) blame(kind fault.Kind, err error, now time.Time) fault.Kind {
 		return fault.Message
 	case errors.Is(err, fault.ErrSetup), errors.Is(err, fault.ErrNoTx):
 		return fault.Setup
-	case errors.Is(err, fault.ErrSharedName):
+	case errors.Is(err, fault.ErrSharedName), errors.Is(err, fault.ErrCorrected):
 		return fault.Service
 	case kind == fault.Database:
 		// After a lost connection the series goes on, because claims fail while the server still runs the last statement.
