@@ -422,7 +422,9 @@ func TestFailedCall(t *testing.T) {
 		s := openShop(t)
 		s.answer = failTwice(errors.Join(idempotency.ErrUncertain, &net.OpError{Op: "dial", Err: errTimeout}))
 
-		require.ErrorIs(t, s.deliver("1", "P-1"), idempotency.ErrUncertain)
+		for range 2 {
+			require.ErrorIs(t, s.deliver("1", "P-1"), idempotency.ErrUncertain)
+		}
 
 		require.Len(t, s.charges, 1)
 	})

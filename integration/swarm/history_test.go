@@ -106,18 +106,20 @@ func ofKind(k kind, entries []entry) (found []entry) {
 	return found
 }
 
-// of returns the entries of the subjects, and those that concern all. It leaves out the middle of a long history.
+// of returns the entries of the subjects, each after the last few that concern all. It leaves out the middle of a long history.
 func (h *history) of(subjects ...string) string {
-	const half = 60
+	const before, half = 3, 60
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var lines []string
+	var lines, general []string
 	for _, e := range h.entries {
-		if e.subject == "" || e.subject == e.actor || slices.Contains(subjects, e.subject) {
-			lines = append(lines, e.String())
+		if e.subject == "" || e.subject == e.actor {
+			general = append(general, e.String())
+		} else if slices.Contains(subjects, e.subject) {
+			lines, general = append(append(lines, general[max(0, len(general)-before):]...), e.String()), nil
 		}
 	}
-	if len(lines) > 2*half {
+	if lines = append(lines, general...); len(lines) > 2*half {
 		lines = slices.Concat(lines[:half], []string{"..."}, lines[len(lines)-half:])
 	}
 	return strings.Join(lines, "\n")

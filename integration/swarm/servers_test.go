@@ -14,6 +14,7 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
@@ -102,11 +103,14 @@ func (b *realBroker) subscriber(p *process, handler string) message.Subscriber {
 		r := b.from(must(strconv.Atoi(msg.Metadata["record"])))[0]
 		b.note(p.name, "receives", r.subject, string(msg.Payload))
 		go func() {
+			// An ack can still reach the broker in the moment of a crash.
+			ctx, cancel := wait.Outlast(p.alive, p.alive.Done(), 5*time.Second)
+			defer cancel()
 			select {
 			case <-msg.Acked():
 				r.isAcked.Store(true)
 			case <-msg.Nacked():
-			case <-p.alive.Done():
+			case <-ctx.Done():
 			}
 		}()
 	})(subscriber))
