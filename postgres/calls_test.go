@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -18,13 +19,12 @@ import (
 // interruptedLedger commits the record of a call, but loses the server's answer while the broker recalls the message.
 type interruptedLedger struct {
 	*postgres.Store
-	wire   *pgtest.Wire
-	recall func()
+	loseAnswer, recall func()
 }
 
 func (l interruptedLedger) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	defer l.recall()
-	l.wire.CutCommit(true)
+	l.loseAnswer()
 	return l.Store.BeginCall(ctx, c)
 }
 
@@ -35,7 +35,8 @@ func TestRecalledMessageLeavesNoRecordOfACallThatWasNotMade(t *testing.T) {
 	require.NoError(t, err)
 	ctx, recall := context.WithCancel(t.Context())
 	defer recall()
-	idem, err := idempotency.New(interruptedLedger{store, &wire, recall}, idempotency.WithSubscriberID("billing"), idempotency.WithLogger(watermill.NopLogger{}))
+	ledger := interruptedLedger{store, sync.OnceFunc(func() { wire.CutCommit(true) }), recall}
+	idem, err := idempotency.New(ledger, idempotency.WithSubscriberID("billing"), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(t, err)
 	pay := idempotency.Call[string, string]{Name: "pay", Do: func(context.Context, string, string) (string, error) { return "", errors.New("it was made") }}
 	msg := message.NewMessageWithContext(ctx, "1", nil)

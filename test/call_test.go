@@ -742,6 +742,19 @@ func TestLedger(t *testing.T) {
 		require.Len(t, s.charges, 1)
 	})
 
+	inBubble(t, "KeepsNoRecordOfRepeatableCallsThatWereNotMade", func(t *testing.T) {
+		s := openShop(t)
+		s.capture.Repeat = time.Hour
+		s.ledger.begun = func() error { s.ledger.begun = nil; return errDown }
+		s.answer = func(context.Context, int) error { return idempotency.Permanent(idempotency.ErrNotExecuted) }
+
+		require.ErrorIs(t, s.deliver("1", "P-1"), idempotency.ErrNotExecuted)
+
+		record, err := s.store.LookupCall(t.Context(), theCall)
+		require.NoError(t, err)
+		require.Nil(t, record)
+	})
+
 	inBubble(t, "IsDownTogetherWithTheOtherService", func(t *testing.T) {
 		s := openShop(t, idempotency.WithRetries(0))
 		recovery := time.Now().Add(3 * time.Minute)

@@ -12,24 +12,27 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// remoteLedger saves each write after a delay, even if the caller has stopped waiting for it.
+// remoteLedger saves no record before the time begins, even if the caller has stopped waiting for it. Other writes wait for ends.
 type remoteLedger struct {
 	*faultyLedger
-	beginning, ending time.Duration
+	begins, ends time.Time
 }
 
 func (l remoteLedger) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
-	return after(ctx, l.beginning, func() (*idempotency.CallRecord, error) { return l.faultyLedger.BeginCall(context.WithoutCancel(ctx), c) })
+	return after(ctx, time.Until(l.begins), func() (*idempotency.CallRecord, error) {
+		return l.faultyLedger.BeginCall(context.WithoutCancel(ctx), c)
+	})
 }
 
 func (l remoteLedger) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
-	return after(ctx, l.ending, func() ([]byte, error) { return l.faultyLedger.EndCall(ctx, c, answer) })
+	return after(ctx, time.Until(l.ends), func() ([]byte, error) { return l.faultyLedger.EndCall(ctx, c, answer) })
 }
 
 func after[T any](ctx context.Context, delay time.Duration, write func() (T, error)) (none T, _ error) {
 	var result T
 	written := make(chan error, 1)
-	time.AfterFunc(delay, func() {
+	// A later write waits for the locks of an earlier one, so it takes a little longer.
+	time.AfterFunc(delay-delay/100, func() {
 		var err error
 		result, err = write()
 		written <- err
@@ -46,7 +49,7 @@ func TestCallAtAShutdown(t *testing.T) {
 	t.Parallel()
 	// deploy stops the handler one second after an event has arrived, as a closing router does.
 	deploy := func(t *testing.T, s *shop, beginning, ending time.Duration) {
-		idem, err := idempotency.New(remoteLedger{s.ledger, beginning, ending}, subscriber, idempotency.WithLogger(s.logs.Brief()))
+		idem, err := idempotency.New(remoteLedger{s.ledger, time.Now().Add(beginning), time.Now().Add(ending)}, subscriber, idempotency.WithLogger(s.logs.Brief()))
 		require.NoError(t, err)
 		r, hasReturned := newRouter(t), make(chan bool, 1)
 		r.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
@@ -73,14 +76,16 @@ func TestCallAtAShutdown(t *testing.T) {
 		return record
 	}
 
-	inBubble(t, "IsWithdrawnAfterASlowCommit", func(t *testing.T) {
-		s := openShop(t)
+	for name, commit := range map[string]time.Duration{"ASlowCommit": 2 * time.Second, "AVerySlowCommit": 8 * time.Second} {
+		inBubble(t, "IsWithdrawnAfter"+name, func(t *testing.T) {
+			s := openShop(t)
 
-		deploy(t, s, 2*time.Second, 0)
+			deploy(t, s, commit, 0)
 
-		require.Nil(t, lookUp(t, s))
-		require.Empty(t, s.charges)
-	})
+			require.Nil(t, lookUp(t, s))
+			require.Empty(t, s.charges)
+		})
+	}
 
 	inBubble(t, "KeepsItsAnswerThroughAShortOutage", func(t *testing.T) {
 		s, recovery := openShop(t), time.Now().Add(2*time.Second)

@@ -24,21 +24,30 @@ func (c *Calls) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limits.LedgerGrace)
 	defer cancel()
 	var errs []error
-	end := func(call Intent, answer []byte, result string) {
-		for n := 1; ; n++ {
-			if _, err := c.Ledger.EndCall(ctx, call, answer); err == nil {
-				return
-			} else if !wait.Backoff(ctx, limits.FirstHandlerPause, n) {
-				errs = append(errs, fault.OfCall(call.ID, fmt.Errorf("%s: %w", result, err)))
-				return
-			}
+	save := func(call Intent, result string, write func() error) {
+		err := write()
+		for n := 1; err != nil && wait.Backoff(ctx, limits.FirstHandlerPause, n); n++ {
+			err = write()
+		}
+		if err != nil {
+			errs = append(errs, fault.OfCall(call.ID, fmt.Errorf("%s: %w", result, err)))
 		}
 	}
 	if hasAnswer {
-		end(c.next.Intent, c.next.answer, "it was executed")
+		save(c.next.Intent, "it was executed", func() error {
+			_, err := c.Ledger.EndCall(ctx, c.next.Intent, c.next.answer)
+			return err
+		})
 	}
 	for _, call := range c.unmade {
-		end(call, nil, "this delivery has not made it")
+		save(call, "this delivery has not made it", func() error {
+			// An insert waits for a record whose COMMIT is still under way. A delete would miss that record.
+			_, err := c.Ledger.BeginCall(ctx, call)
+			if err == nil {
+				_, err = c.Ledger.EndCall(ctx, call, nil)
+			}
+			return err
+		})
 	}
 	return errors.Join(errs...)
 }
@@ -54,11 +63,15 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 	for n := 1; ; n++ {
 		// The deadline is set first, so that it passes before others may call.
 		call.deadline = time.Now().Add(call.Timeout)
-		record, err = c.Ledger.BeginCall(saving, call.Intent)
-		if _, isUnmade := c.unmade[call.ID]; err != nil {
-			// The ledger may have saved the record before it failed.
+		intent, isUnmade := c.unmade[call.ID]
+		if !isUnmade {
+			intent = call.Intent
+		}
+		record, err = c.Ledger.BeginCall(saving, intent)
+		// The ledger may have saved a record before it failed. But after an earlier attempt, the record may be of that one.
+		if err != nil && !errors.Is(err, fault.ErrSetup) && c.answers[call.ID] == nil {
 			c.markUnmade(call)
-		} else if isUnmade && record != nil {
+		} else if err == nil && isUnmade && record != nil {
 			if err = c.withdraw(ctx, call.ID); err == nil {
 				continue
 			}
@@ -80,11 +93,12 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 	}
 }
 
-// markUnmade notes that this attempt has not made the call. That means nothing if an earlier attempt may have made it.
+// markUnmade notes that this attempt has not made the call. The intent allows no repetition, because the ledger would count that as
+// a second attempt and then keep the record.
 func (c *Calls) markUnmade(call *Pending) {
-	if c.answers[call.ID] == nil {
-		c.unmade[call.ID] = call.Intent
-	}
+	intent := call.Intent
+	intent.Repeat = -intent.Timeout
+	c.unmade[call.ID] = intent
 }
 
 // withdraw deletes this delivery's record of a call if it has surely not made that call.

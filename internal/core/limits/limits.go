@@ -128,8 +128,8 @@ const (
 	LongestCallPause = 5 * time.Minute
 )
 
-// LedgerGrace is how long a shutdown waits for each write to the record of a call. A call needs at most three more, and routers have
-// 30 seconds to close.
+// LedgerGrace is how long a shutdown waits for each write to the record of a call. It waits at most three times for one call, and routers
+// have 30 seconds to close.
 const LedgerGrace = 5 * time.Second
 
 // MaxSuspectRuns is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
