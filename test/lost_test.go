@@ -50,6 +50,18 @@ func TestLostMessages(t *testing.T) {
 		require.Empty(t, b.called())
 	})
 
+	inBubble(t, "StartIfTheyAreAlreadyAcked", func(t *testing.T) {
+		b, isLost := setup(t, subscriber), new(atomic.Bool)
+		isLost.Store(true)
+		msg := losing(isLost, order("1"))[0]
+		msg.Ack()
+
+		_, err := b.Middleware.Middleware(createLabel)(msg)
+
+		require.NoError(t, err)
+		require.Len(t, b.store.Effects(), 1)
+	})
+
 	inBubble(t, "DoNotStopAHandlerThatTheirHandlerCalls", func(t *testing.T) {
 		b, isLost := setup(t, subscriber), new(atomic.Bool)
 		inner := b.Middleware.Middleware(returning())

@@ -20,7 +20,8 @@ var ErrLost = errors.New("the subscriber can no longer ack the message; the brok
 func (a *Arrival) IsLost() bool {
 	isLost, ok := a.Ctx.Value(contract.LostKey{}).(contract.LostFunc)
 	// An in-memory broker may pass on the context of another arrival, and would redeliver its message forever.
-	return ok && isLost() && a.Ctx.Value(arrivalKey{}) == nil
+	// A message that middleware has already acked would not be redelivered at all.
+	return ok && isLost() && !a.IsAcked() && a.Ctx.Value(arrivalKey{}) == nil
 }
 
 // positionOf returns the metadata that lets a dead letter keep the key and the position of its record.
