@@ -17,7 +17,7 @@ const (
 	maxLeased = 16
 	// maxInARow is how many events of one key a worker delivers before other keys get their turn.
 	maxInARow = 100
-	// keepFor is how long a connection stays free for a worker between two events. That worker usually needs only a few statements.
+	// keepFor is how long at least a connection stays free for a worker between two events. That worker usually needs only a few statements.
 	keepFor = 500 * time.Millisecond
 	// usageMemory is how long the retries of a handler count against it. An old backlog must not put it behind the others for hours.
 	usageMemory = time.Minute

@@ -100,7 +100,8 @@ func (c *connections) change(do func()) {
 	}
 }
 
-// fits reports whether a further retry may run, if there is room for so many. Unless only is nil, it counts the users of that capacity.
+// fits reports whether a further retry may run if at most room retries may run at once. Unless only is nil, it counts only the users
+// of that capacity.
 func (u *user) fits(room int, only *capacity) bool {
 	var kept, last int
 	for _, other := range u.users {

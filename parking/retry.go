@@ -138,8 +138,8 @@ func (s *subscription) parkAgain(ctx context.Context, t *ticket, isAcked bool) e
 		Logger: s.log.logger.With(watermill.LogFields{"event_id": t.event.EventID}),
 	}
 	// The event must not use up a retry because the database was away when the middleware tried to park it.
-	if t.unsaved != nil && !t.isProcessed {
-		v = *t.unsaved
+	if unsaved := t.unsaved.Load(); unsaved != nil && !t.isProcessed {
+		v = *unsaved
 	}
 	if t.notPublished != nil {
 		v.Err, v.IsUnclear = fmt.Errorf("%w: %w", fault.ErrUnpublishable, t.notPublished), true

@@ -31,6 +31,8 @@ type ticket struct {
 	hasYielded atomic.Bool
 	// wasPoolFull and hasMissedPermit describe the last attempt of a retry.
 	wasPoolFull, hasMissedPermit atomic.Bool
+	// unsaved is the last verdict for which the table has reported an error.
+	unsaved atomic.Pointer[parked.Verdict]
 	// begun and ended are closed when the middleware first gets the message, and when it first returns.
 	begun, ended chan struct{}
 
@@ -41,8 +43,6 @@ type ticket struct {
 	state parked.State
 	// notPublished is the error of a retry's publisher.
 	notPublished error
-	// unsaved is the last verdict of the middleware if the table has not taken it.
-	unsaved *parked.Verdict
 }
 
 func newTicket(s *subscription) *ticket {
@@ -78,14 +78,18 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	done, wasFull, err := t.sub.connections.take(ctx)
 	t.wasPoolFull.Store(wasFull)
 	t.hasMissedPermit.Store(err != nil)
-	if err == nil && time.Since(t.takenAt) > lease/2 {
+	if err == nil {
 		err = t.checkCorrection(ctx)
 	}
 	return done, err
 }
 
-// checkCorrection fails if a person has corrected the event since it was taken. That is possible if the lease could not be renewed.
+// checkCorrection fails if a person has corrected the event since it was taken. That is possible only if the lease has ended, because
+// it could not be renewed, or because a verdict was saved although the table reported an error.
 func (t *ticket) checkCorrection(ctx context.Context) error {
+	if t.unsaved.Load() == nil && time.Since(t.takenAt) < lease/2 {
+		return nil
+	}
 	stored, err := t.sub.table.Content(ctx, t.retry.ID, len(t.notes.Correction)+1)
 	if stored != nil && !bytes.Equal(stored.Correction, t.notes.Correction) {
 		return fault.ErrCorrected
@@ -105,16 +109,13 @@ func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, erro
 		return "", parked.ErrAskAgain
 	}
 	f := t.schedule(v)
-	err := t.save(ctx, v, f)
-	if err == nil {
-		t.report(v, f)
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if err != nil {
-		t.unsaved = &v
+	if err := t.save(ctx, v, f); err != nil {
+		t.unsaved.Store(&v)
 		return "", err
 	}
+	t.report(v, f)
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.state = f.State
 	return f.State, nil
 }

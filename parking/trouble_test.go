@@ -15,10 +15,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
-	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // abandon takes the due event n times, as instances do that die with it. It returns the last lease, which has ended.
@@ -261,35 +259,64 @@ func TestEventThatMayCrashRunsAlone(t *testing.T) {
 	})
 }
 
-func TestRetryThatWasCutOffGetsTheCorrection(t *testing.T) {
+func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 	t.Parallel()
-	pgtest.Simulate(t, func(t *testing.T) {
-		var network nettest.Network
-		config := pgtest.Config(t, 3)
-		config.ConnConfig.DialFunc = network.DialContext
-		s := newShopOn(t, config)
+	// setup returns a shop with a due event, and a function that ends that event's lease and corrects it.
+	setup := func(t *testing.T) (s *shop, correct func()) {
+		s = newShop(t)
 		s.leaveDue("a1")
-		other, err := postgres.New(t.Context(), pgtest.Open(t, pgtest.ShareClock(pgtest.Config(t, 2), s.schema)), postgres.WithSchema(s.schema))
-		require.NoError(t, err)
-		event, payloads := s.awaitParked(parking.Retrying)[0], make(chan string, 10)
-		cutOff := sync.OnceFunc(func() { network.Down() })
-		s.start(func(msg *message.Message) error {
-			cutOff()
-			payloads <- string(msg.Payload)
-			return nil
+		table, id := s.store.ParkingTable(), s.awaitParked(parking.Retrying)[0].ID
+		return s, sync.OnceFunc(func() {
+			require.NoError(t, table.Hold(t.Context(), parked.Leased{ID: id}, 0))
+			require.NoError(t, table.(parked.Operator).Correct(t.Context(), parked.Correction{Name: "ship", ID: id, Payload: []byte("corrected")}))
+			// Another instance takes the event, so that only the old retry goes on.
+			_, err := table.Lease(t.Context(), "ship", 1, time.Hour)
+			require.NoError(t, err)
 		})
-		require.Empty(t, await.Receive(t, payloads))
+	}
 
-		<-time.After(time.Minute)
-		correction := parked.Correction{Name: "ship", ID: event.ID, Payload: []byte("corrected")}
-		require.NoError(t, other.ParkingTable().(parked.Operator).Correct(t.Context(), correction))
-		// Another instance takes the event, so that only the old retry goes on.
-		_, err = other.ParkingTable().Lease(t.Context(), "ship", 1, time.Hour)
-		require.NoError(t, err)
-		network.Up()
+	t.Run("the lease expires during a call", func(t *testing.T) {
+		t.Parallel()
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, correct := setup(t)
+			slow := idempotency.Call[string, string]{Name: "pay", Do: func(context.Context, string, string) (string, error) {
+				<-time.After(11 * time.Second)
+				correct()
+				return "paid", nil
+			}}
+			payloads := make(chan string, 1)
 
-		s.awaitEffects("ship", "a1")
-		require.Equal(t, "corrected", await.Receive(t, payloads))
+			s.start(func(msg *message.Message) error {
+				_, err := slow.Once(msg.Context(), "P-1", "")
+				if err == nil {
+					payloads <- string(msg.Payload)
+				}
+				return err
+			})
+
+			require.Equal(t, "corrected", await.Receive(t, payloads))
+		})
+	})
+
+	t.Run("parking ends the lease but reports an error", func(t *testing.T) {
+		t.Parallel()
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, correct := setup(t)
+			s.exec("alter table %s.idempotency_parked add constraint refusal check (state <> 'unavailable')")
+			repair := sync.OnceFunc(func() { s.exec("alter table %s.idempotency_parked drop constraint refusal") })
+			s.middleware = append(s.middleware, idempotency.WithObserver(func(context.Context, idempotency.Result) { repair(); correct() }))
+			payloads := make(chan string, 2)
+
+			s.start(func(msg *message.Message) error {
+				if payloads <- string(msg.Payload); len(payloads) == 1 {
+					return idempotency.Unavailable(errBroken)
+				}
+				return nil
+			})
+
+			s.awaitEffects("ship", "a1")
+			require.Equal(t, []string{"", "corrected"}, []string{<-payloads, <-payloads})
+		})
 	})
 }
 
