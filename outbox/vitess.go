@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -132,12 +131,9 @@ func (v vitess) load(ctx context.Context, on querier, ids []int64) ([]stored, er
 
 // delete names the index, because a scan would wait for handlers that have not committed yet.
 func (v vitess) delete(ctx context.Context, on querier, published []rowID) error {
-	offsets, pairs := make([]int64, len(published)), make([]string, len(published))
-	for i, id := range published {
-		offsets[i], pairs[i] = id.offset, fmt.Sprintf("(%d, %d)", id.offset, id.stamp)
-	}
-	err := execute(ctx, on, v.text("delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and (id, %s) in (%s)",
-		v.table[len(v.schema):], commas(offsets), outboxes.MySQLStamp, strings.Join(pairs, ", ")))
+	offsets, stamps := split(published)
+	err := execute(ctx, on, v.text("delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and %s in (%s)",
+		v.table[len(v.schema):], commas(offsets), outboxes.MySQLStamp, commas(stamps)))
 	if err != nil {
 		return err
 	}

@@ -102,7 +102,7 @@ select message_id = 9 from `shop`.idempotency_outbox_lease where id = 1;
 update `shop`.idempotency_outbox_lease set held_until = utc_timestamp(6) + interval 0 second where id = 1 and message_id = 9;
 
 -- delete
-delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and (id, coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)) in ((1, 10), (2, 20));
+delete /*+ index(idempotency_outbox primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from `shop`.idempotency_outbox where id in (1,2) and coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0) in (10,20);
 
 -- backlog
 select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from `shop`.idempotency_outbox;
