@@ -85,8 +85,9 @@ func AddBatchHandler(router *message.Router, name, topic string, subscriber mess
 // batch. So your other middleware gets these events in order, but has several of them at once. If it rejects a message by itself, a
 // PoisonQueue may get that before the earlier events have committed. To avoid that, validate events in handle.
 //
-// Remove Watermill's Deduplicator, because it loses healthy events that come twice. Remove its Retry, which gives up if a Timeout has
-// ended while the event waited for its turn. Filter events in handle, because each message that middleware acks by itself ends a batch.
+// Remove Watermill's Deduplicator, because it drops events that are redelivered before they were processed. Remove its Retry, which
+// gives up if a Timeout has ended while the event waited for its turn. Filter events in handle, because each message that middleware
+// acks by itself ends a batch.
 //
 // If middleware replaces a message with a copy, the next event waits for the ack, as with AddBatchHandler. Middleware that splits a
 // message into several events must therefore pass on new messages.

@@ -36,7 +36,7 @@ func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
 	queue, drops := config.Queue, !hasDeadLetterExchange(config)
 	overflows := drops && !strings.HasPrefix(text(queue.Arguments["x-overflow"]), "reject-publish")
 	for setting, deletes := range map[string]bool{
-		"Queue.Durable": !queue.Durable, "Queue.AutoDelete": queue.AutoDelete, "Queue.Exclusive": queue.Exclusive,
+		"Queue.Durable=false": !queue.Durable, "Queue.AutoDelete": queue.AutoDelete, "Queue.Exclusive": queue.Exclusive,
 		"x-expires": queue.Arguments["x-expires"] != nil, "x-message-ttl": drops && queue.Arguments["x-message-ttl"] != nil,
 		"x-max-length": overflows && queue.Arguments["x-max-length"] != nil, "x-max-length-bytes": overflows && queue.Arguments["x-max-length-bytes"] != nil,
 	} {

@@ -48,7 +48,7 @@ func TestSettingsThatLoseMessagesAreLogged(t *testing.T) {
 		"StreamFromAnAge":    {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": "1h"}, "x-stream-offset"},
 		"StreamFromFirst":    {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": "first"}, ""},
 		"StreamFromANumber":  {amqp3.QueueConfig{Durable: true, Arguments: stream}, table{"x-stream-offset": 7}, ""},
-		"Transient":          {amqp3.QueueConfig{}, nil, "Queue.Durable"},
+		"Transient":          {amqp3.QueueConfig{}, nil, "Queue.Durable=false"},
 		"AutoDelete":         {amqp3.QueueConfig{Durable: true, AutoDelete: true}, nil, "Queue.AutoDelete"},
 		"Exclusive":          {amqp3.QueueConfig{Durable: true, Exclusive: true}, nil, "Queue.Exclusive"},
 		"Expires":            {amqp3.QueueConfig{Durable: true, Arguments: table{"x-expires": 1}}, nil, "x-expires"},
