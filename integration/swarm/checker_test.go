@@ -37,7 +37,7 @@ func (r *run) judge(help func()) {
 }
 
 func (r *run) breakRule(rule, problem string, subjects ...string) {
-	r.t.Errorf("broken rule: %s\n%s\n%s", rule, problem, r.history.of(subjects...))
+	r.t.Errorf("broken rule: %s\n%s\n%s", rule, problem, r.story(subjects...))
 }
 
 // snapshot is what the database has committed.

@@ -106,8 +106,8 @@ func ofKind(k kind, entries []entry) (found []entry) {
 	return found
 }
 
-// of returns the entries of the subjects, each after the last few that concern all. It leaves out the middle of a long history.
-func (h *history) of(subjects ...string) string {
+// story returns the entries of the subjects, each after the last few that concern all. It leaves out the middle of a long history.
+func (h *history) story(subjects ...string) string {
 	const before, half = 3, 60
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -134,7 +134,8 @@ const subjectColumn = "concat(subscriber_id, '/', event_id)"
 
 // query returns the committed rows as texts.
 func (p *person) query(query string) (all [][]string) {
-	rows := must(p.db.QueryContext(p.alive, query))
+	rows, err := p.db.QueryContext(p.alive, query)
+	check(err)
 	defer func() { check(rows.Close()) }()
 	for columns := len(must(rows.Columns())); rows.Next(); {
 		row, into := make([]string, columns), make([]any, columns)
