@@ -84,8 +84,8 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	return done, err
 }
 
-// checkCorrection fails if a person has corrected the event since it was taken. That is possible only if the lease has ended, because
-// it could not be renewed, or because a verdict was saved although the table reported an error.
+// checkCorrection fails if a person has corrected the event since it was taken. That is possible only after the lease has ended. It may
+// have expired, or the table may have saved a verdict although it reported an error.
 func (t *ticket) checkCorrection(ctx context.Context) error {
 	if t.unsaved.Load() == nil && time.Since(t.takenAt) < lease/2 {
 		return nil
