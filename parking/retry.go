@@ -44,7 +44,7 @@ func (s *subscription) probe(ctx context.Context, e *parked.Leased) parked.State
 
 func (s *subscription) retryTicket(e *parked.Leased) *ticket {
 	t := newTicket(s)
-	t.event, t.retry, t.takenAt = e.Event, e, time.Now()
+	t.event, t.retry = e.Event, e
 	if err := json.Unmarshal(e.Context, &t.notes); err != nil && len(e.Context) > 0 {
 		s.log.error("parking: cannot read the stored context of an event; retrying without it", err)
 	}

@@ -24,7 +24,6 @@ type ticket struct {
 	notes parked.Notes
 	// retry is nil if the message comes from the broker.
 	retry   *parked.Leased
-	takenAt time.Time
 	isProbe bool
 	// sameKeys counts the broker's messages in a row with this ordering key.
 	sameKeys   int
@@ -87,7 +86,7 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 // checkCorrection fails if a person has corrected the event since it was taken. That is possible only after the lease has ended. It may
 // have expired, or the table may have saved a verdict although it reported an error.
 func (t *ticket) checkCorrection(ctx context.Context) error {
-	if t.unsaved.Load() == nil && time.Since(t.takenAt) < lease/2 {
+	if t.unsaved.Load() == nil && time.Since(t.retry.TakenAt) < lease/2 {
 		return nil
 	}
 	stored, err := t.sub.table.Content(ctx, t.retry.ID, len(t.notes.Correction)+1)

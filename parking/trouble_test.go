@@ -17,6 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // abandon takes the due event n times, as instances do that die with it. It returns the last lease, which has ended.
@@ -259,6 +260,34 @@ func TestEventThatMayCrashRunsAlone(t *testing.T) {
 	})
 }
 
+// lateLeases is a store that returns each lease only after it has expired.
+type lateLeases struct {
+	*postgres.Store
+	table *lateTable
+}
+
+func (s lateLeases) ParkingTable() parked.Table { return s.table }
+
+// Claim unwraps the table, because a store answers only the gates of its own.
+func (s lateLeases) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	parked.GateFrom(ctx).Table = s.table.Table
+	return s.Store.Claim(ctx, c)
+}
+
+type lateTable struct {
+	parked.Table
+	meanwhile func()
+}
+
+func (l *lateTable) Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]parked.Leased, error) {
+	events, err := l.Table.Lease(ctx, name, limit, lease)
+	if len(events) > 0 {
+		<-time.After(lease)
+		l.meanwhile()
+	}
+	return events, err
+}
+
 func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 	t.Parallel()
 	// setup returns a shop with a due event, and a function that ends that event's lease and corrects it.
@@ -292,6 +321,22 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 					payloads <- string(msg.Payload)
 				}
 				return err
+			})
+
+			require.Equal(t, "corrected", await.Receive(t, payloads))
+		})
+	})
+
+	t.Run("the lease expires before its answer arrives", func(t *testing.T) {
+		t.Parallel()
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, correct := setup(t)
+			s.claims = lateLeases{s.store, &lateTable{s.store.ParkingTable(), correct}}
+			payloads := make(chan string, 1)
+
+			s.start(func(msg *message.Message) error {
+				payloads <- string(msg.Payload)
+				return nil
 			})
 
 			require.Equal(t, "corrected", await.Receive(t, payloads))

@@ -166,6 +166,8 @@ type Leased struct {
 	Abandoned int
 	// Waited is the time since the event was parked. DueIn is positive if the event was taken before it was due.
 	Waited, DueIn time.Duration
+	// TakenAt is a time of this process at which the lease had not begun yet.
+	TakenAt time.Time
 }
 
 // MayCrash reports whether the event was under way in two crashes in a row. If others ran beside it again, they would share its blame.
