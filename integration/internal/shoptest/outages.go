@@ -121,6 +121,11 @@ func Restart(t *testing.T, name string, users ...Adapter) {
 		})
 		shops[n].Order(t, events...) // before a handler runs, because watermill-sql delivers nothing newer than an open transaction
 	}
+	// If RabbitMQ is killed right after it has created a quorum queue, that queue starts empty. An orderly stop saves it.
+	if server.name == "rabbitmq" {
+		server.script(t, "stop.sh")
+		server.script(t, "start.sh")
+	}
 
 	caught, stopped, ctx := make(chan struct{}), make(chan struct{}), t.Context()
 	instances := make([]*Instance, len(users))
