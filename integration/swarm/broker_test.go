@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
@@ -24,9 +25,13 @@ type broker interface {
 	loseAcks()
 }
 
+// connectToServer is nil without the build tag "brokers", so that "make test" compiles no client of a broker.
+var connectToServer func(r *run) broker
+
 func (r *run) newBroker() broker {
 	if r.has(server) {
-		return r.newServer()
+		require.NotNil(r.t, connectToServer, "this seed needs a real broker; pass -tags brokers to go test")
+		return connectToServer(r)
 	}
 	b := &simulatedBroker{run: r, partitions: map[string][2]*partition{}}
 	for _, handler := range r.handlers {

@@ -1,3 +1,5 @@
+//go:build brokers
+
 package swarm
 
 import (
@@ -29,6 +31,8 @@ type realBroker struct {
 	// networks has the *nettest.Network of each *process.
 	networks sync.Map
 }
+
+func init() { connectToServer = (*run).newServer }
 
 func (r *run) newServer() broker {
 	b := &realBroker{run: r}

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"regexp"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,7 +22,7 @@ import (
 )
 
 var (
-	simulatedSeeds = flag.Uint64("simulated", 150, "the number of seeds on SQLite")
+	simulatedSeeds = flag.Uint64("simulated", fixedSeeds(), "the number of seeds on SQLite")
 	serverSeeds    = flag.Uint64("servers", 0, "the number of seeds on real servers")
 	firstSeed      = flag.Uint64("seed", 1, "the first seed, or 0 for a new one")
 	wanted         = flag.String("with", "", "values that replace those of features, as in 'parking= call=plain|find'")
@@ -32,6 +33,14 @@ var (
 	// Runs on real servers mostly wait, but share the connections of the servers.
 	serverRuns = flag.Int("at-once", 12, "how many seeds run on real servers at once")
 )
+
+// fixedSeeds returns as many seeds as take about 20 seconds on two cores.
+func fixedSeeds() uint64 {
+	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		return 10
+	}
+	return 150
+}
 
 // verdict matches the last line of a run that has passed all rules.
 var verdict = regexp.MustCompile(`(?m)^all rules hold; used: (.*)$`)
@@ -90,7 +99,7 @@ func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *
 				met.add(strings.Fields(string(found[1])))
 				return
 			}
-			t.Errorf("seed %d did not pass (%v)\nset-up: %s\nreplay: go test ./integration/swarm -replay %[1]d -with '%[4]s'\n%[5]s",
+			t.Errorf("seed %d did not pass (%v)\nset-up: %s\nreplay: go test -tags brokers ./integration/swarm -replay %[1]d -with '%[4]s'\n%[5]s",
 				seed, err, strings.Join(s.words(), " "), wanted, output)
 		})
 	}
