@@ -143,10 +143,18 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 // rehearse stores a message and rolls back.
 func (o *Outbox) rehearse(ctx context.Context) error {
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
-	_, isVitess := o.dialect.(*vitess)
-	if isVitess {
+	var highest int64
+	switch o.dialect.(type) {
+	case *vitess:
 		// The level would stay in the session. All vindexes accept this key.
 		options, ctx = nil, OnShard(ctx, "0")
+	case postgreSQL, unleased:
+		// The new message must get a higher number than all others, which MySQL ensures by itself. A transaction that read the
+		// table before its insert could deadlock with the migration of another instance.
+		var err error
+		if highest, err = o.dialect.last(ctx, o.db); err != nil {
+			return err
+		}
 	}
 	tx, err := o.db.BeginTx(ctx, options)
 	if err != nil {
@@ -156,20 +164,13 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 	if err := o.locate(ctx, tx); err != nil {
 		return err
 	}
-	// The new message must get a higher number than all others. On Vitess, the query would spread the transaction over all shards.
-	var before int64
-	if !isVitess {
-		if before, err = o.dialect.last(ctx, tx); err != nil {
-			return err
-		}
-	}
 	if err := o.Publish("rehearsal", message.NewMessageWithContext(InTx(ctx, tx), "", nil)); err != nil {
 		return err
 	}
-	if before > 0 {
-		if after, err := o.dialect.last(ctx, tx); err == nil && after == before {
+	if highest > 0 {
+		if after, err := o.dialect.last(ctx, tx); err == nil && after == highest {
 			logs.To(o.logger).ErrorContext(ctx, "idempotency: outbox has a sequence that is behind, so new messages overtake those that wait; "+
-				"raise it above the highest number with setval", "table", o.table, "highest_number", before)
+				"raise it above the highest number with setval", "table", o.table, "highest_number", highest)
 		}
 	}
 	return o.dialect.rehearse(ctx, tx)

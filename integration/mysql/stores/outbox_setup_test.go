@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
@@ -116,6 +117,32 @@ func TestMySQLOutboxMigratesWhileInUse(t *testing.T) {
 	require.NoError(t, <-migrated)
 	require.Equal(t, want, broker.UUIDs(t, len(want)))
 	requireMigrates(t, db)
+}
+
+// Instances start together, so one may call New while Migrate of another one waits to copy the table.
+func TestMySQLOutboxStartsWhileAnotherInstanceMigrates(t *testing.T) {
+	t.Parallel()
+	_, db, _ := olderOutbox(t)
+	handler, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	_, err = handler.ExecContext(t.Context(), "insert into idempotency_outbox (created_at, envelope) values (utc_timestamp(), '')")
+	require.NoError(t, err)
+	awaitWaiting := func(sessions int) {
+		const waiting = "select count(*) from information_schema.processlist where db = database() and state like '%metadata lock'"
+		await.Value(t, sessions, func() int { return dbtest.SelectInt(t, db, waiting) })
+	}
+	results := make(chan error, 2)
+
+	// The statement stands in for Migrate, which could give up on a slow machine.
+	go func() {
+		results <- dbtest.ErrorOf(db.ExecContext(t.Context(), "alter table idempotency_outbox modify size integer default 0, algorithm = copy"))
+	}()
+	awaitWaiting(1)
+	go func() { results <- dbtest.ErrorOf(outbox.New(t.Context(), db)) }()
+	awaitWaiting(2)
+	require.NoError(t, handler.Rollback())
+
+	require.NoError(t, errors.Join(<-results, <-results))
 }
 
 // Older releases insert no size but read it. A slow instance would delete a new message that had the ID of a published one.

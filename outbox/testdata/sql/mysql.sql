@@ -50,9 +50,6 @@ alter table `shop`.idempotency_outbox modify size integer default (length(envelo
 select @@hostname, @@port, @@server_id limit 1;
 
 -- New
-select max(id) from `shop`.idempotency_outbox;
-
--- New
 insert into `shop`.idempotency_outbox (created_at, envelope) values (utc_timestamp(6), from_base64('...'));
 
 -- New
@@ -85,6 +82,9 @@ start transaction;
 
 -- first
 select min(id) from `shop`.idempotency_outbox;
+
+-- last
+select max(id) from `shop`.idempotency_outbox;
 
 -- list
 select id, size from `shop`.idempotency_outbox where id > 1 and id <= 2 order by id limit 3;

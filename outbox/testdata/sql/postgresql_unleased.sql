@@ -105,10 +105,10 @@ select current_database(), coalesce(max(atttypid::regtype::text) filter (where a
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name;
 
 -- New
-select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
+select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
 
 -- New
-select coalesce((select "offset" from shop.idempotency_outbox order by "offset" desc limit 1), 0);
+select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text;
 
 -- New
 insert into shop.idempotency_outbox (uuid, payload, metadata, transaction_id)
