@@ -1,7 +1,6 @@
 package parking
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -77,28 +76,17 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	done, wasFull, err := t.sub.connections.take(ctx)
 	t.wasPoolFull.Store(wasFull)
 	t.hasMissedPermit.Store(err != nil)
-	if err == nil {
-		err = t.checkCorrection(ctx)
-	}
 	return done, err
-}
-
-// checkCorrection fails if a person has corrected the event since it was taken. That is possible only after the lease has ended. It may
-// have expired, or the table may have saved a verdict although it reported an error.
-func (t *ticket) checkCorrection(ctx context.Context) error {
-	if t.unsaved.Load() == nil && time.Since(t.retry.TakenAt) < lease/2 {
-		return nil
-	}
-	stored, err := t.sub.table.Content(ctx, t.retry.ID, len(t.notes.Correction)+1)
-	if stored != nil && !bytes.Equal(stored.Correction, t.notes.Correction) {
-		return fault.ErrCorrected
-	}
-	return err
 }
 
 // Gate implements [parked.Ticket].
 func (t *ticket) Gate() *parked.Gate {
-	return &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key}
+	gate := &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key, Retry: t.retry}
+	// A lease can end early. The table may have saved a verdict although it reported an error, or the previous holder may save one.
+	if t.retry != nil && t.unsaved.Load() == nil && t.retry.Abandoned == 0 {
+		gate.LeasedUntil = t.retry.TakenAt.Add(lease / 2)
+	}
+	return gate
 }
 
 // Park implements [parked.Ticket].

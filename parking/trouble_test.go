@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -288,6 +289,17 @@ func (l *lateTable) Lease(ctx context.Context, name string, limit int, lease tim
 	return events, err
 }
 
+// lateClaims is a store that calls meanwhile before each claim.
+type lateClaims struct {
+	*postgres.Store
+	meanwhile func()
+}
+
+func (s lateClaims) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	s.meanwhile()
+	return s.Store.Claim(ctx, c)
+}
+
 func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 	t.Parallel()
 	// setup returns a shop with a due event, and a function that ends that event's lease and corrects it.
@@ -296,6 +308,8 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 		s.leaveDue("a1")
 		table, id := s.store.ParkingTable(), s.awaitParked(parking.Retrying)[0].ID
 		return s, sync.OnceFunc(func() {
+			// A poll at the same instant could take the event before it is corrected.
+			<-time.After(time.Microsecond)
 			require.NoError(t, table.Hold(t.Context(), parked.Leased{ID: id}, 0))
 			require.NoError(t, table.(parked.Operator).Correct(t.Context(), parked.Correction{Name: "ship", ID: id, Payload: []byte("corrected")}))
 			// Another instance takes the event, so that only the old retry goes on.
@@ -342,6 +356,31 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 			require.Equal(t, "corrected", await.Receive(t, payloads))
 		})
 	})
+
+	for name, test := range map[string]struct {
+		wait      time.Duration
+		abandoned int
+	}{
+		"the lease expires while the claim waits": {wait: 11 * time.Second},
+		"the previous holder ends the lease":      {abandoned: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s, correct := setup(t)
+				s.exec("update %s.idempotency_parked set leases = " + strconv.Itoa(test.abandoned))
+				s.claims = lateClaims{s.store, sync.OnceFunc(func() { <-time.After(test.wait); correct() })}
+				payloads := make(chan string, 1)
+
+				s.start(func(msg *message.Message) error {
+					payloads <- string(msg.Payload)
+					return nil
+				})
+
+				require.Equal(t, "corrected", await.Receive(t, payloads))
+			})
+		})
+	}
 
 	t.Run("parking ends the lease but reports an error", func(t *testing.T) {
 		t.Parallel()

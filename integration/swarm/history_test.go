@@ -19,7 +19,6 @@ const (
 	startedLate    kind = "handler started for a lost message"
 	spoilt         kind = "handler failed"
 	processed      kind = "processed"
-	tookLong       kind = "the attempt took half a lease or longer"
 	failed         kind = "failed"
 	ranAfterCommit kind = "AfterCommit ran"
 	returned       kind = "returned message published"

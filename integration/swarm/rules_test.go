@@ -73,9 +73,8 @@ var eventRules = map[string]func(c *course) bool{
 			return e.detail == "0" || !c.has(returns)
 		})
 	},
-	// The page docs/limits.md admits that a correction does not stop an attempt that has outlasted its lease.
 	"A corrected event takes effect as corrected": func(c *course) bool {
-		return !c.isDone() || !c.saw(corrected, c.subject) || c.effects[0].payload == correction || c.hasTwin() || c.saw(tookLong, c.subject)
+		return !c.isDone() || !c.saw(corrected, c.subject) || c.effects[0].payload == correction || c.hasTwin()
 	},
 }
 

@@ -132,9 +132,6 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 	switch result.Outcome {
 	case idempotency.Processed:
 		e.kind = processed
-		if result.ClaimDuration+result.HandlerDuration >= 5*time.Second {
-			in.note(in.name, tookLong, e.subject, "")
-		}
 		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows)
 		if result.BatchSize != 1 || in.setup[delivery] == "serial" {
 			in.use(handlerKind)

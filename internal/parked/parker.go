@@ -118,6 +118,8 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	switch {
 	case !p.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
+	case p.gate.IsOutdated:
+		return fault.ErrCorrected
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
 		return fmt.Errorf("%w: the first event's claim is gone; look up this one on the operator page for the next steps", fault.ErrConflict)

@@ -183,8 +183,13 @@ type Gate struct {
 	// Table is where the event would be parked. A store on other tables does not answer.
 	Table     Table
 	Name, Key string
+	// Retry is nil if the message comes from the broker. If its claim comes after LeasedUntil, a person may have corrected it meanwhile.
+	Retry       *Leased
+	LeasedUntil time.Time
 
 	IsAnswered, IsClosed bool
+	// IsOutdated reports whether the table has another payload than Retry.
+	IsOutdated bool
 }
 
 type gateKey struct{}

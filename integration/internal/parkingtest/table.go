@@ -70,6 +70,7 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"LeasesOnce":           yard.leasesOnce,
 		"SetsAside":            yard.setsAside,
 		"KeepsCorrections":     yard.keepsCorrections,
+		"FindsOutdatedRetries": yard.findsOutdatedRetries,
 		"GroupsByState":        yard.groupsByState,
 		"ShowsTooLarge":        yard.showsTooLarge,
 		"KeepsLimits":          yard.keepsLimits,
@@ -98,6 +99,7 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		exec(t, "pragma journal_mode = wal")
 	}
 	t.Run("YieldsToHandler", func(t *testing.T) { newYard(t, store, "YieldsToHandler").yieldsToHandler() })
+	t.Run("CorrectsOnlyIfRetryFails", func(t *testing.T) { newYard(t, store, "CorrectsOnlyIfRetryFails").correctsOnlyIfRetryFails() })
 }
 
 // yard is the parked events of one name, which is also their subscriber ID.

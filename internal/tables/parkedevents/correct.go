@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -17,24 +19,27 @@ import (
 func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	// A correction that is declined is not an error of the transaction, which would cost its connection.
 	var declined error
-	_, err := p.change(ctx, p.tables.Writers, func(conn tables.Conn) ([]audit.Subject, error) {
+	_, err := p.change(ctx, p.events, func(conn tables.Conn) ([]audit.Subject, error) {
+		// A retry that has its lease is noticed at once. If it has lost that, only its claim shows that it runs.
+		m, err := p.readMessage(ctx, conn, c.ID)
+		if declined = m.check(c); err != nil || declined != nil {
+			return nil, err
+		}
+		if _, err := p.awaitClaim(ctx, conn, m.claim.Key); err != nil {
+			return nil, err
+		}
 		t, err := p.lockName(ctx, conn, c.Name)
 		if err != nil {
 			return nil, err
 		}
-		r, err := t.findRow(ctx, p.readRow, c.ID)
-		if declined = parked.ErrChanged; r == nil || r.name != c.Name {
+		m, err = p.readMessage(ctx, conn, c.ID)
+		if declined = m.check(c); err != nil || declined != nil {
 			return nil, err
 		}
-		var m storedMessage
-		err = conn.Scan(ctx, p.expand(selectMessage), []any{c.ID}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
-		if declined = m.check(*r, c); err != nil || declined != nil {
+		if err := t.correct(ctx, m.row, m.notes, c.Payload); err != nil {
 			return nil, err
 		}
-		if err := t.correct(ctx, *r, m.notes, c.Payload); err != nil {
-			return nil, err
-		}
-		return t.subjects(ctx, []row{*r})
+		return t.subjects(ctx, []row{m.row})
 	})
 	if errors.Is(err, tables.ErrTooLong) {
 		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; shorten it, or raise that", parked.ErrDeclined)
@@ -46,21 +51,38 @@ const selectMessage = `select held_until > {now}, despite_claim or (
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, {bytes context}, {bytes payload} from {schema}idempotency_parked p where id = ? limit 1`
 
-// storedMessage has what a correction needs besides a [row].
+// storedMessage has what a correction needs.
 type storedMessage struct {
+	row
 	isRunning, hasClaim bool
 	notes, payload      []byte
 }
 
+// readMessage returns the zero value if the event is gone.
+func (p *Table) readMessage(ctx context.Context, conn tables.Conn, id int64) (m storedMessage, err error) {
+	rows, err := queryAll(ctx, conn, scanRow, p.readRow, id)
+	if err != nil || len(rows) == 0 {
+		return m, err
+	}
+	m.row = rows[0]
+	err = conn.Scan(ctx, p.expand(selectMessage), []any{id}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
+	if errors.Is(err, sql.ErrNoRows) {
+		return storedMessage{}, nil
+	}
+	return m, err
+}
+
 // check returns why the event cannot be corrected now, or nil.
-func (m storedMessage) check(r row, c parked.Correction) error {
+func (m storedMessage) check(c parked.Correction) error {
 	switch {
+	case m.id == 0 || m.name != c.Name:
+		return parked.ErrChanged
 	case m.isRunning:
 		return fmt.Errorf("%w: a retry of the event is running; try again when it has ended", parked.ErrDeclined)
 	case m.hasClaim:
 		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; look it up, and follow the advice there", parked.ErrDeclined)
 	// A new time in the payload could take an old event past the replay horizon.
-	case r.line == "" && r.claim.EventID != "":
+	case m.line == "" && m.claim.EventID != "":
 		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; check its effects by hand", parked.ErrDeclined)
 	case !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces):
 		return parked.ErrChanged
@@ -88,6 +110,33 @@ func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error
 		return err
 	}
 	return t.exec(ctx, t.addUsage, 0, growth.bytes, t.name)
+}
+
+// FindCorrections sets IsOutdated in the answered gates of ctx. It reads only for retries that may have lost their lease, because
+// [Table.Correct] declines during a lease and waits for a claim. scan must run [Statements.Notes] for an ID, after the claims.
+func FindCorrections(ctx context.Context, scan func(id int64, notes sql.Scanner) error) error {
+	find := func(gate *parked.Gate) error {
+		if gate == nil || gate.Retry == nil || !gate.IsAnswered || time.Now().Before(gate.LeasedUntil) {
+			return nil
+		}
+		var notes []byte
+		err := scan(gate.Retry.ID, tables.Bytes{To: &notes})
+		gate.IsOutdated = notes != nil && !bytes.Equal(notes, gate.Retry.Context)
+		return err
+	}
+	for _, gate := range parked.GatesFrom(ctx) {
+		if err := find(gate); err != nil {
+			return err
+		}
+	}
+	return find(parked.GateFrom(ctx))
+}
+
+// FindCorrectionsOn calls [FindCorrections] for the claims that conn holds.
+func (p *Table) FindCorrectionsOn(ctx context.Context, conn tables.Conn) error {
+	return FindCorrections(ctx, func(id int64, notes sql.Scanner) error {
+		return p.askAfterClaim(ctx, conn, p.Notes, selectNotes+" lock in share mode)", []any{id}, notes)
+	})
 }
 
 // withCorrection sets [parked.Notes.Correction], and keeps the fields that only a later release knows.

@@ -38,17 +38,21 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 		return nil
 	}
 	gate.IsAnswered = true
-	text, args := p.Gate, GateArgs(gate, eventID)
+	return p.askAfterClaim(ctx, conn, p.Gate, "select {gate lock in share mode}", GateArgs(gate, eventID), &gate.IsClosed)
+}
+
+// askAfterClaim reads one value for the transaction of a claim. locking is the form of the query for MySQL's last resort, and has marks.
+func (p *Table) askAfterClaim(ctx context.Context, conn tables.Conn, query, locking string, args []any, answer any) error {
 	if p.hasSnapshots(conn) {
 		ask := func(beside tables.Conn, session ...any) error {
-			return beside.Scan(ctx, p.Gate+", "+sessionColumns+" limit 1", args, append([]any{&gate.IsClosed}, session...)...)
+			return beside.Scan(ctx, query+", "+sessionColumns+" limit 1", args, append([]any{answer}, session...)...)
 		}
 		if p.askBeside(ctx, ask) {
 			return nil
 		}
-		text = p.expand("select {gate lock in share mode} limit 1")
+		query = p.expand(locking + " limit 1")
 	}
-	return conn.Scan(ctx, text, args, &gate.IsClosed)
+	return conn.Scan(ctx, query, args, answer)
 }
 
 // AnswerGateAfter executes a statement on PostgreSQL and answers the gate, in one round trip. A text with two statements can have no

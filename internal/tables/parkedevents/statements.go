@@ -7,6 +7,8 @@ type Statements struct {
 	Gate string
 	// Gates takes what [Gates.Args] returns, and returns rows for [Gates.Read].
 	Gates string
+	// Notes takes the ID of a row, for [FindCorrections].
+	Notes string
 
 	holdClaim, dropClaim, takeLock, addUsage, noteFull, noteServed string
 
@@ -24,7 +26,9 @@ type Statements struct {
 const (
 	gatesOfPairs = "asked_event, {gateOfPair} from {pairs} {bounded}"
 	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
-	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
+	// selectNotes lacks its closing parenthesis, so that a locking clause can follow. A missing row gives NULL.
+	selectNotes = "select (select {bytes context} from {schema}idempotency_parked where id = ?"
+	selectRows  = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
 		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
 	selectLeased = `select id, name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
 		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
@@ -69,6 +73,7 @@ func statements(expand func(text string) string) Statements {
 	return Statements{
 		Gate:  expand("select {gate}"),
 		Gates: expand("select " + gatesOfPairs),
+		Notes: expand(selectNotes + ")"),
 
 		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
 		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),

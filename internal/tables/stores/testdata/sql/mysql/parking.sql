@@ -8,6 +8,9 @@ select coalesce((select 1 from `shop`.idempotency_parked force index (idempotenc
 select asked_event, coalesce((select 1 from `shop`.idempotency_parked force index (idempotency_parked_line) where line = asked_line limit 1 ),
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = asked_event and line is not null limit 1 ), 0) from (select null as asked_line, null as asked_event union all $1) pairs where asked_event is not null limit 1000000000;
 
+-- parkedevents.Statements.Notes
+select (select context from `shop`.idempotency_parked where id = $1);
+
 -- parkedevents.Statements.holdClaim
 insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, utc_timestamp(6));
 
@@ -207,6 +210,9 @@ select subscriber_id, event_id, uuid, topic, context
 select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)), despite_claim or (
 	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, context, payload from `shop`.idempotency_parked p where id = 1 limit 1;
+
+-- Correct
+/*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_claim where subscriber_id = _binary'shipping' and event_id = _binary'1';
 
 -- Correct
 update `shop`.idempotency_parked set context = _binary'{"correction":"MQ=="}', bytes = bytes + 21 where id = 1;

@@ -10,6 +10,9 @@ select asked_event,
 	), array[asked_line, asked_event]) else shop.idempotency_parked_gate(asked_line, asked_event) end
 	from (select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements($1::text::json) k) pairs;
 
+-- parkedevents.Statements.Notes
+select (select encode(context, 'base64') from shop.idempotency_parked where id = $1);
+
 -- parkedevents.Statements.holdClaim
 insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, now()) on conflict do nothing;
 

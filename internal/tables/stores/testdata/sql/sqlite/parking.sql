@@ -8,6 +8,9 @@ select exists (select 1 from main.idempotency_parked indexed by idempotency_park
 select asked_event, exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = asked_line)
 	or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = asked_event and line is not null) from (select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each($1));
 
+-- parkedevents.Statements.Notes
+select (select cast(context as blob) from main.idempotency_parked where id = $1);
+
 -- parkedevents.Statements.holdClaim
 insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, strftime('%Y-%m-%dT%H:%M:%fZ', 'now')) on conflict do nothing;
 
