@@ -149,8 +149,8 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 		// The level would stay in the session. All vindexes accept this key.
 		options, ctx = nil, OnShard(ctx, "0")
 	case postgreSQL, unleased:
-		// The new message must get a higher number than all others, which MySQL ensures by itself. A transaction that read the
-		// table before its insert could deadlock with the migration of another instance.
+		// Only a sequence of PostgreSQL can be behind its table. The read stays outside of the transaction, because a transaction
+		// that reads and then writes can deadlock with the migration of another instance.
 		var err error
 		if highest, err = o.dialect.last(ctx, o.db); err != nil {
 			return err

@@ -382,6 +382,24 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 		})
 	}
 
+	t.Run("the replay horizon would refuse the old payload", func(t *testing.T) {
+		t.Parallel()
+		pgtest.Simulate(t, func(t *testing.T) {
+			s, correct := setup(t)
+			s.claims = lateLeases{s.store, &lateTable{s.store.ParkingTable(), correct}}
+			s.middleware = append(s.middleware, idempotency.WithReplayHorizon(time.Hour, func(msg *message.Message, _ string) (time.Time, error) {
+				if string(msg.Payload) != "corrected" {
+					return time.Time{}, errBroken
+				}
+				return time.Now(), nil
+			}))
+
+			s.start(func(*message.Message) error { return nil })
+
+			s.awaitEffects("ship", "a1")
+		})
+	})
+
 	t.Run("parking ends the lease but reports an error", func(t *testing.T) {
 		t.Parallel()
 		pgtest.Simulate(t, func(t *testing.T) {

@@ -109,6 +109,9 @@ func (p *Parker) NewGate() *Gate {
 	return p.gate
 }
 
+// IsOutdated reports whether the last claim has found that a person has corrected the event since this retry began.
+func (p *Parker) IsOutdated() bool { return p.gate != nil && p.gate.IsOutdated }
+
 // Admit returns an error if the handler must not get the event, although its claim was free.
 func (p *Parker) Admit(retention *time.Duration) error {
 	if p.ticket == nil {
@@ -118,8 +121,6 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	switch {
 	case !p.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
-	case p.gate.IsOutdated:
-		return fault.ErrCorrected
 	// A conflict must not run as a new event after the retention.
 	case retry != nil && retry.IsAside && retry.DespiteClaim:
 		return fmt.Errorf("%w: the first event's claim is gone; look up this one on the operator page for the next steps", fault.ErrConflict)

@@ -38,6 +38,20 @@ func (y yard) correctsOnlyIfRetryFails() {
 	y.Nil(record, "the correction must leave no claim")
 }
 
+// A second correction could give the message a second event ID, although the retry may have committed under the first.
+func (y yard) awaitsRetryWithoutID() {
+	nameless := y.event("a1")
+	nameless.EventID = ""
+	y.NoError(y.Park(y.ctx, nameless, retrying, parked.Limits{}))
+	expired, err := y.Lease(y.ctx, y.name, 1, -time.Hour)
+	y.NoError(err)
+
+	y.ErrorIs(y.correct(&expired[0]), parked.ErrDeclined)
+
+	y.NoError(y.Reschedule(y.ctx, expired[0], stuck))
+	y.NoError(y.correct(&expired[0]))
+}
+
 func (y yard) findsOutdatedRetries() {
 	unchanged, corrected, gone := y.lapse("a1"), y.lapse("b1"), y.lapse("c1")
 	y.NoError(y.correct(corrected))

@@ -71,6 +71,7 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"SetsAside":            yard.setsAside,
 		"KeepsCorrections":     yard.keepsCorrections,
 		"FindsOutdatedRetries": yard.findsOutdatedRetries,
+		"AwaitsRetryWithoutID": yard.awaitsRetryWithoutID,
 		"GroupsByState":        yard.groupsByState,
 		"ShowsTooLarge":        yard.showsTooLarge,
 		"KeepsLimits":          yard.keepsLimits,

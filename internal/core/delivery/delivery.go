@@ -323,6 +323,10 @@ func (d *delivery) Admit() error {
 	if d.arrival.IsLost() && handlerctx.From(d.Ctx) == nil {
 		return inbound.ErrLost
 	}
+	// The horizon must not refuse the event for a payload that has been replaced.
+	if d.parker.IsOutdated() {
+		return fault.ErrCorrected
+	}
 	if err := d.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
 		return err
 	}

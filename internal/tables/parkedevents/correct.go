@@ -20,7 +20,8 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	// A correction that is declined is not an error of the transaction, which would cost its connection.
 	var declined error
 	_, err := p.change(ctx, p.events, func(conn tables.Conn) ([]audit.Subject, error) {
-		// A retry that has its lease is noticed at once. If it has lost that, only its claim shows that it runs.
+		// The first check spares the person the wait for a retry that has its lease. If a retry has lost that, only its claim shows that
+		// it runs. The second check sees what has happened during the wait.
 		m, err := p.readMessage(ctx, conn, c.ID)
 		if declined = m.check(c); err != nil || declined != nil {
 			return nil, err
@@ -47,7 +48,9 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	return cmp.Or(tables.Describe("correct a parked event", err), declined)
 }
 
-const selectMessage = `select held_until > {now}, despite_claim or (
+// selectMessage cannot find the claim of a message that gets its event ID from a correction. So the retry of such a message counts as
+// running until its end is saved.
+const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, {bytes context}, {bytes payload} from {schema}idempotency_parked p where id = ? limit 1`
 

@@ -41,7 +41,8 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 	return p.askAfterClaim(ctx, conn, p.Gate, "select {gate lock in share mode}", GateArgs(gate, eventID), &gate.IsClosed)
 }
 
-// askAfterClaim reads one value for the transaction of a claim. locking is the form of the query for MySQL's last resort, and has marks.
+// askAfterClaim reads one value for the transaction of a claim. If MySQL has no second connection, it expands and sends locking in
+// place of query.
 func (p *Table) askAfterClaim(ctx context.Context, conn tables.Conn, query, locking string, args []any, answer any) error {
 	if p.hasSnapshots(conn) {
 		ask := func(beside tables.Conn, session ...any) error {

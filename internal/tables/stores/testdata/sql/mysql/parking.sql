@@ -207,7 +207,7 @@ select subscriber_id, event_id, uuid, topic, context
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_parked where id in (1) limit 1000000000;
 
 -- Correct
-select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)), despite_claim or (
+select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)) or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, context, payload from `shop`.idempotency_parked p where id = 1 limit 1;
 

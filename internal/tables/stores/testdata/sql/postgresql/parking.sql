@@ -222,7 +222,7 @@ select subscriber_id, event_id, encode(uuid, 'base64'), encode(topic, 'base64'),
 delete from shop.idempotency_parked where id in ($1);
 
 -- Correct
-select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint, despite_claim or (
+select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, encode(context, 'base64'), encode(payload, 'base64') from shop.idempotency_parked p where id = $1 limit 1;
 

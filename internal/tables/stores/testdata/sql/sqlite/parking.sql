@@ -183,7 +183,7 @@ select subscriber_id, event_id, cast(uuid as blob), cast(topic as blob), cast(co
 delete from main.idempotency_parked where id in ($1);
 
 -- Correct
-select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000, despite_claim or (
+select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, cast(context as blob), cast(payload as blob) from main.idempotency_parked p where id = $1 limit 1;
 
