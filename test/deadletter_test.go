@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"context"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -44,6 +45,68 @@ func TestDeadLetterInAnyOrderOfMiddleware(t *testing.T) {
 			}
 
 			require.Equal(t, []string{"uuid of fails", "uuid of hangs"}, dead.uuids())
+		})
+	}
+}
+
+// impatient is a subscriber that takes a message back after 30 seconds and ignores a later ack, as those for SQL and NATS do.
+type impatient chan *message.Message
+
+func (impatient) Close() error { return nil }
+
+func (s impatient) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	context.AfterFunc(ctx, func() { close(s) })
+	return s, nil
+}
+
+// deliver reports whether the message was acked in time.
+func (s impatient) deliver(msg *message.Message) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	msg.SetContext(ctx)
+	s <- msg
+	<-ctx.Done()
+	isAcked := false
+	select {
+	case <-msg.Acked():
+		isAcked = true
+	default:
+	}
+	wait(time.Minute)
+	return isAcked
+}
+
+// Without the middleware, each of these services has its dead letter long before the deadline.
+func TestDeadLetterAlthoughRetriesOutlastTheAckDeadline(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		takes        time.Duration
+		outerRetries int
+	}{"SlowHandler": {20 * time.Second, 0}, "OuterRetry": {4 * time.Second, 2}} {
+		inBubble(t, name, func(t *testing.T) {
+			b, r, broker, dead := setup(t), newRouter(t), make(impatient), &topic{}
+			poison, err := middleware.PoisonQueue(dead, "dead")
+			require.NoError(t, err)
+			r.AddMiddleware(poison)
+			if test.outerRetries > 0 {
+				r.AddMiddleware(middleware.Retry{MaxRetries: test.outerRetries}.Middleware)
+			}
+			b.Install(r.Router)
+			var runs atomic.Int64
+			r.AddConsumerHandler("shipping", "orders", broker, func(*message.Message) error {
+				runs.Add(1)
+				<-time.After(test.takes)
+				return errPaper
+			})
+			r.start(t)
+
+			for deliveries := 1; !broker.deliver(order("1")); deliveries++ {
+				require.Less(t, deliveries, 4, "each delivery must use up one of the three retries")
+			}
+
+			require.Equal(t, []string{"uuid of 1"}, dead.uuids())
+			require.GreaterOrEqual(t, runs.Load(), int64(4), "the event must get its retries")
+			require.False(t, broker.deliver(order("1")), "a dead letter that is sent again must get new retries")
 		})
 	}
 }

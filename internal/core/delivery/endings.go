@@ -85,7 +85,7 @@ func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
 		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
 		IsNested: d.caller.IsRunning(), CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(),
-		HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(),
+		HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(), SpentRetries: d.Redeliveries.SpentRetries(d.claim.Key),
 	}
 }
 
@@ -105,6 +105,7 @@ func (d *delivery) pause(step retry.Step, err error) bool {
 		d.report(event.Retried, err)
 		return wait.Sleep(d.Ctx, w.Asked) && !w.EndsHold && wait.Backoff(d.Ctx, w.First, w.N)
 	case w.UsesRetry:
+		d.arrival.HasRetried.Store(true)
 		d.watch.Retrying(err)
 		d.Logger.Info("idempotency: handler failed; retrying", d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
 	}
@@ -157,7 +158,7 @@ func (d *delivery) reportParked(state parked.State, kind fault.Kind, err error) 
 
 // fail returns the error for outer middleware, so that a dead-letter queue takes the message.
 func (d *delivery) fail(kind fault.Kind, err error) error {
-	times, _ := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg.Nacked())
+	times, _ := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
 	switch fields := d.Info().Fields(); {
 	case d.arrival.IsAcked():
 		d.logLost(err)
@@ -201,8 +202,11 @@ func outcomeOf(kind fault.Kind, err error) event.Outcome {
 func (d *delivery) nack(err error) {
 	d.watch.Returning(err)
 	d.report(event.Returned, err)
-	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg.Nacked()); gotStuck && !d.watch.IsWaiting() {
+	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() {
 		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
+	}
+	if d.IsRecalled() && d.arrival.HasRetried.Swap(false) {
+		d.Redeliveries.SpendRetry(d.claim.Key)
 	}
 	// Without a pause, the event would spin on brokers that redeliver at once.
 	wait.Backoff(context.Background(), limits.FirstHandlerPause, 1)

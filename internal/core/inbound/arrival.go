@@ -25,6 +25,8 @@ type Arrival struct {
 	Closing      <-chan struct{}
 	// HasTriedBatch lasts over the calls of an outer Retry, so that a bad event breaks only one batch.
 	HasTriedBatch atomic.Bool
+	// HasRetried reports whether an error of the handler has used a retry, in any call of an outer Retry.
+	HasRetried atomic.Bool
 
 	// outer is the context that outer middleware gets. It is nil without Install.
 	outer context.Context //nolint:containedctx // It lasts as long as the message.

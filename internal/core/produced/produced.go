@@ -128,7 +128,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 	if reason, ok := t.unpublishable.LoadAndDelete(from.Key); ok {
 		return nil, fmt.Errorf("%w: %v; they stay stored, and the handler tries again each minute", fault.ErrUnpublishable, reason)
 	}
-	times, _ := t.Redeliveries.Count(from.Key, from.Arrival.Msg.Nacked())
+	times, _ := t.Redeliveries.Count(from.Key, from.Arrival.Msg)
 	if times > 0 && times%limits.ManyRedeliveries == 0 {
 		return nil, fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
 	}

@@ -47,6 +47,8 @@ type Situation struct {
 	CanPark, IsParkedRetry bool
 	// HasUnsavedResult reports whether only this delivery knows the result of a call, or can learn that of its COMMIT.
 	HasUnsavedResult bool
+	// SpentRetries counts the retries that earlier deliveries of the event have used up.
+	SpentRetries int
 }
 
 // Action is what happens to a message after a failure.
@@ -141,15 +143,16 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 
 // hasRetry reports whether an error of the handler gets another attempt in place.
 func (p Policy) hasRetry(h *History, err error, s Situation) bool {
+	isLeft := s.SpentRetries+h.retries < p.Retries
 	switch {
 	case errors.Is(err, fault.ErrPermanent):
 		return false
 	// No later retry follows, so a lost race needs at least one now.
 	case fault.IsHiddenRefusal(err):
-		return h.retries < p.Retries || !h.hasHiddenRefusal
+		return isLeft || !h.hasHiddenRefusal
 	}
 	// The table has the schedule of a parked event.
-	return h.retries < p.Retries && !s.IsParkedRetry
+	return isLeft && !s.IsParkedRetry
 }
 
 // GiveUp decides where a message goes when no attempt follows in place.
