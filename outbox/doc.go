@@ -4,22 +4,21 @@
 // You need it only if your code cannot return its messages to the router, as in a CQRS handler or an HTTP endpoint. The
 // middleware already gives the same guarantee for messages that a handler returns.
 //
-//	db := stdlib.OpenDBFromPool(pool)
-//	err := outbox.Migrate(ctx, db)
-//	box, err := outbox.New(ctx, db)
-//	bus, err := cqrs.NewEventBusWithConfig(box, config)
-//	go box.Forward(ctx, brokerPublisher, logger) // runs until ctx is done
+//	publisher, err := outbox.OpenPublisher(ctx, stdlib.OpenDBFromPool(pool), brokerPublisher)
+//	bus, err := cqrs.NewEventBusWithConfig(publisher, config)
+//	publisher.Start(ctx, router)
+//	defer publisher.Shutdown()
 //
-// The outbox is a [message.Publisher]. It finds the transaction in the context of the message, so publish with the handler's
-// context:
+// The [Publisher] replaces the broker's in the whole service. It finds the transaction in the context of the message, so publish with
+// the handler's context:
 //
 //	func createLabel(ctx context.Context, event *OrderPaid) error {
 //		// Insert the label.
 //		return bus.Publish(ctx, &LabelCreated{OrderID: event.OrderID})
 //	}
 //
-// Without a bus, call msg.SetContext(ctx) before [Outbox.Publish]. Code outside of handlers passes its own transaction with
-// [InTx].
+// Without a bus, call msg.SetContext(ctx) before [Publisher.Publish]. Code outside of handlers passes its own transaction with
+// [InTx], or else its messages go straight to the broker. To refuse those, use the [Outbox] itself.
 //
 // By default, one instance at a time forwards the messages, one by one and in order. Each committed message reaches the broker
 // at least once. A repeated message keeps its UUID, so a consumer with the middleware skips it. A message that the broker

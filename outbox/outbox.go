@@ -70,6 +70,9 @@ type dialect interface {
 func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
 	var version string
 	err := db.QueryRowContext(ctx, "select version()").Scan(&version)
+	if err != nil && db.QueryRowContext(ctx, "select sqlite_version()").Scan(&version) == nil {
+		return false, fmt.Errorf("%w: SQLite has no outbox; return the messages from your handler, or leave the handler out of Install", idempotency.ErrSetup)
+	}
 	return version != "" && version[0] <= '9', err
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -24,7 +25,9 @@ type txKey struct{}
 // InTx returns a context for messages that you publish outside of handlers, for example in an HTTP endpoint. Pass it to your
 // bus, or to the message's SetContext. [Outbox.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
 // commit tx yourself.
-func InTx(ctx context.Context, tx any) context.Context { return context.WithValue(ctx, txKey{}, tx) }
+func InTx(ctx context.Context, tx any) context.Context {
+	return context.WithValue(handlerctx.WithScope(ctx, handlerctx.UserTx), txKey{}, tx)
+}
 
 func txFrom(ctx context.Context) (any, error) {
 	if tx := ctx.Value(txKey{}); tx != nil {
@@ -70,17 +73,19 @@ func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
-	if err := o.publish(topic, messages); err != nil {
-		return fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
-	}
-	return nil
+	return o.publish(messages[0].Context(), topic, messages)
 }
 
 // Close does nothing. A router closes its publishers while handlers still run.
 func (o *Outbox) Close() error { return nil }
 
-func (o *Outbox) publish(topic string, messages []*message.Message) error {
-	ctx := messages[0].Context()
+// publish needs a context that leads to the transaction of the messages.
+func (o *Outbox) publish(ctx context.Context, topic string, messages []*message.Message) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
+		}
+	}()
 	tx, err := txFrom(ctx)
 	if err != nil {
 		return err

@@ -3,15 +3,21 @@ package parking
 import (
 	"context"
 	"fmt"
+	"slices"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // Wrap turns parking on for all handlers that get the returned subscriber. It is [Subscriber] with the subscriber ID that each
-// handler has from the middleware, so you need not repeat that ID. Install must cover all these handlers.
+// handler has from the middleware, so you need not repeat that ID. Call Install on their router.
+//
+// A handler that Install leaves out gets the messages of sub, without parking. If it has parked events from before, Wrap logs an
+// error, because nobody retries them.
 //
 // By default, the ID follows the handler's name. If you rename a handler, keep its ID with [idempotency.WithSubscriberIDs], or its
 // parked events are no longer retried.
@@ -35,9 +41,31 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 	if err != nil {
 		return nil, fmt.Errorf("parking: Wrap: %w", err)
 	}
+	if host.IsLeftOut && w.inner != nil {
+		logLeftBehind(ctx, host)
+		return w.inner.Subscribe(ctx, topic)
+	}
 	id := host.DefaultID
 	own := &subscriber{name: id, inner: w.inner, tag: parked.NewTag(id), lot: func(ctx context.Context, topic string) (*Lot, error) {
 		return hostedLot(ctx, host, id, topic, w.opts)
 	}}
 	return own.Subscribe(ctx, topic)
+}
+
+// logLeftBehind reports a handler that was left out while it had parked events.
+func logLeftBehind(ctx context.Context, host *parked.Host) {
+	var names []parked.Name
+	table, err := findTable(host.Store)
+	if err == nil {
+		names, err = table.Names(ctx)
+	}
+	fields := watermill.LogFields{"subscriber": host.DefaultID}
+	if err != nil {
+		// The handler needs no table, so it starts without one.
+		host.Logger.Debug("parking: cannot look for parked events of a handler that is left out", fields.Add(watermill.LogFields{"err": err.Error()}))
+	}
+	if slices.ContainsFunc(names, func(n parked.Name) bool { return n.SubscriberID == host.DefaultID }) {
+		host.Logger.Error(logs.Mistake("parking: a handler that is left out has parked events, and later events overtake them; "+
+			"cover it again until they are processed, or discard them"), nil, fields)
+	}
 }

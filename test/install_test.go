@@ -385,7 +385,7 @@ func TestInstall(t *testing.T) {
 
 		r.start(t)
 
-		require.Equal(t, []string{"info: handlers that Install was not given may process an event twice: send-mail"}, b.logs.All())
+		require.Equal(t, []string{"info: these handlers are left out, so they may process an event twice: send-mail"}, b.logs.All())
 	})
 }
 

@@ -23,7 +23,7 @@ func TestWiringMistakes(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		require.Contains(t, idempotency.WiringMistakes(), "no handler has used the event's transaction, so a crash can repeat their writes")
+		require.Contains(t, idempotency.WiringMistakes(), "no handler has used the event's transaction yet")
 	})
 
 	inBubble(t, "SubscriberReportsOneTwice", func(t *testing.T) {

@@ -20,7 +20,7 @@ var lastSerial atomic.Uint64
 // NewTag returns a tag that equals no other.
 func NewTag(subscriberID string) Tag { return Tag{subscriberID, lastSerial.Add(1)} }
 
-// Host is what the middleware lends to the subscriber of a handler that it covers.
+// Host is what the middleware lends to the subscriber of a handler.
 type Host struct {
 	Store  Identified
 	Logger watermill.LoggerAdapter
@@ -30,6 +30,8 @@ type Host struct {
 	IsRunning func(subscriberID string) bool
 	// Subscribed holds the names that are in use on the router.
 	Subscribed *sync.Map
+	// IsLeftOut reports whether the middleware does not cover the handler. Only the zero tag finds such a host.
+	IsLeftOut bool
 }
 
 // Identified stands for the root package's Store, which this package cannot import.
@@ -48,14 +50,20 @@ func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop fun
 		if isStopped.Load() {
 			return nil, nil
 		}
-		if host, err := find(tag); host != nil || err != nil {
+		host, err := find(tag)
+		if err != nil || host != nil && !host.IsLeftOut || ctx.Value(hostKey{}) == nil {
 			return host, err
 		}
-		return FindHost(ctx, tag)
+		// A handler is left out only if each middleware says so.
+		next, err := FindHost(ctx, tag)
+		if host == nil && next != nil && next.IsLeftOut {
+			return nil, err
+		}
+		return next, err
 	}), func() { isStopped.Store(true) }
 }
 
-// FindHost returns nil if no middleware covers the handler of the subscriber with the tag. The zero tag stands for the handler that
+// FindHost returns nil if no middleware knows the handler of the subscriber with the tag. The zero tag stands for the handler that
 // is subscribing.
 func FindHost(ctx context.Context, tag Tag) (*Host, error) {
 	if find, ok := ctx.Value(hostKey{}).(hostFinder); ok {

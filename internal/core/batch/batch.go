@@ -37,6 +37,8 @@ type Tracer interface {
 	BatchStarting(first event.Info, eventIDs []string)
 	// Handle must call run, which runs the handler in tx.
 	Handle(info event.Info, tx any, run func())
+	// Ended is called for each event after the transaction has ended.
+	Ended(info event.Info, writes event.Writes, isCommitted bool)
 }
 
 // Member is the delivery of an event, as a batch sees it. The delivery waits in [Runner.Try] while the batch uses its parts.

@@ -61,6 +61,9 @@ func (h *Handler) logWrongWiring(ctx context.Context) {
 			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
 		return
 	}
+	if handlerctx.IsLeftOut(ctx) {
+		return
+	}
 	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake("idempotency: the batch handler has no middleware, so it may process an event twice; call Install"),
 		"handler", h.name)
 }

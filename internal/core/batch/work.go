@@ -52,7 +52,7 @@ func (*work) Admit() error { return nil }
 // Handle implements [transaction.Work].
 func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err error) {
 	// After a panic, the contexts must end before the rollback. Otherwise, a goroutine of the handler could write on the pool.
-	defer func() { _ = w.end() }()
+	defer func() { _ = w.end(false) }()
 	msgs := make([]*message.Message, len(w.events))
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
@@ -61,7 +61,7 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
 		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
 	})
-	return nil, cmp.Or(err, w.end())
+	return nil, cmp.Or(err, w.end(err == nil))
 }
 
 // Prepare implements [transaction.Work]. A batch returns no messages.
@@ -78,10 +78,10 @@ func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 }
 
 // end cuts all contexts off from the transaction. It returns an error if the handler has asked through any of them for a rollback.
-func (w *work) end() (err error) {
+func (w *work) end(hasSucceeded bool) (err error) {
 	for i := range w.events {
 		e := &w.events[i]
-		if err = cmp.Or(err, e.ctx.End()); err == nil && wait.IsClosed(e.msg.Nacked()) {
+		if err = cmp.Or(err, e.ctx.End(hasSucceeded)); err == nil && wait.IsClosed(e.msg.Nacked()) {
 			err = errors.New("the handler nacked a message")
 		}
 	}

@@ -30,6 +30,12 @@ const (
 // IsRelay reports whether the messages of a handler must pass untouched.
 func IsRelay(handler string) bool { return slices.Contains(relays, handler) }
 
+// IsDeadLetter reports whether middleware.PoisonQueue has marked the message as failed, in the handler that its context names.
+func IsDeadLetter(msg *message.Message) bool {
+	handler := msg.Metadata.Get("handler_poisoned")
+	return handler != "" && handler == message.HandlerNameFromCtx(msg.Context())
+}
+
 // IsDisabled reports whether pub is the publisher of a consumer handler.
 func IsDisabled(pub message.Publisher) bool { return fmt.Sprintf("%T", pub) == disabledPublisher }
 

@@ -62,6 +62,8 @@ type Tracer interface {
 	Identified(info event.Info, msg *message.Message, plainID string)
 	// Handle must call run, which runs the handler in tx.
 	Handle(info event.Info, tx any, run func())
+	// Ended is called after the transaction of an attempt has ended.
+	Ended(info event.Info, writes event.Writes, isCommitted bool)
 	// EarlyAck is called if the message is acked before its commit.
 	EarlyAck(info event.Info)
 }
@@ -294,6 +296,7 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 	d.calls.BeginRun()
 	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer, Logger: d.Logger}
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
+	d.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	if d.doubt = end.Doubt; end.IsHalfDone {
 		d.calls.Abandon()
 	}

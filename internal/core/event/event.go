@@ -94,3 +94,15 @@ type Result struct {
 
 // Listener gets the result of each attempt. It returns nothing, so it cannot change what happens to the message.
 type Listener func(ctx context.Context, r Result)
+
+// Writes says how far a handler has used its transaction.
+type Writes uint8
+
+const (
+	// NoKnownWrite means that the handler has only read, or that the store does not know.
+	NoKnownWrite Writes = iota
+	// NoStatement means that the handler has sent no statement.
+	NoStatement
+	// HasWritten means that the handler has sent a statement that writes.
+	HasWritten
+)

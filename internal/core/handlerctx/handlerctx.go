@@ -3,10 +3,12 @@ package handlerctx
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -34,6 +36,10 @@ type Context struct {
 
 	mu    sync.Mutex
 	ended bool
+	// hasSucceeded reports whether the handler has returned without an error.
+	hasSucceeded bool
+	// isAfterCommit is true while the functions of [AfterCommit] run.
+	isAfterCommit atomic.Bool
 	// cause is why the transaction must roll back.
 	cause       error
 	afterCommit []func(ctx context.Context) error
@@ -50,7 +56,7 @@ type Tracer interface {
 	TxMissed(c *Context, miss Miss)
 }
 
-// Miss is the reason why a statement on a store's DB ran outside of the handler's transaction.
+// Miss is the reason why a statement or a message has missed the handler's transaction.
 type Miss uint8
 
 const (
@@ -60,6 +66,10 @@ const (
 	KeptConn
 	// OtherStore means that it wrote through the DB of a store on another pool.
 	OtherStore
+	// NoMessageContext means that a message for the outbox did not get the handler's context.
+	NoMessageContext
+	// TooLate means that it was refused, because the handler had returned.
+	TooLate
 )
 
 type contextKey struct{}
@@ -72,7 +82,7 @@ func From(ctx context.Context) *Context {
 
 // Value implements context.Context.
 func (c *Context) Value(key any) any {
-	if key == (contextKey{}) {
+	if key == (contextKey{}) || key == (scopeKey{}) {
 		return c
 	}
 	value := c.Context.Value(key)
@@ -111,19 +121,36 @@ func (c *Context) Run(handler func() error) (cause, err error) {
 	outer := c.Msg.Context()
 	c.Msg.SetContext(c)
 	// A deferred function runs even if the handler calls runtime.Goexit.
+	hasSucceeded := false
 	defer func() {
-		cause = c.End()
+		cause = c.End(hasSucceeded)
 		c.Msg.SetContext(outer)
 	}()
-	return nil, fault.Guard(handler)
+	err = fault.Guard(handler)
+	hasSucceeded = err == nil
+	return nil, err
 }
 
 // End cuts the context off from its transaction. It returns the cause of [MarkRollback], or nil.
-func (c *Context) End() (cause error) {
+func (c *Context) End(hasSucceeded bool) (cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ended = true
+	c.ended, c.hasSucceeded = true, c.hasSucceeded || hasSucceeded
 	return c.cause
+}
+
+// NoteRefusal reports a use of the transaction that has come too late. After a failed handler, it does nothing, because the retry
+// repeats the work. c may be nil.
+func (c *Context) NoteRefusal() {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	isLost := c.hasSucceeded
+	c.mu.Unlock()
+	if isLost {
+		c.Tracer.TxMissed(c, TooLate)
+	}
 }
 
 // HasInnerRetry reports whether middleware.Retry is between the middleware and the caller. Behind a context that can end, such as that
@@ -151,6 +178,9 @@ func whileRunning(ctx context.Context, fn func(c *Context)) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.ended && IsLeftOut(ctx) {
+		return errNoHandler
+	}
 	if c.ended {
 		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
 	}
@@ -186,6 +216,10 @@ func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err e
 			c.Tracer.TxTaken(c)
 		}
 	})
+	// A publisher of the user may ask whether a returned message has a transaction.
+	if errors.Is(err, fault.ErrTxEnded) && ctx.Value(scopeKey{}) != Returned {
+		From(ctx).NoteRefusal()
+	}
 	return tx, ok, err
 }
 
@@ -226,6 +260,8 @@ func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, inf
 	if c.afterCommit = nil; len(functions) == 0 {
 		return false
 	}
+	c.isAfterCommit.Store(true)
+	defer c.isAfterCommit.Store(false)
 	deadline := time.Now().Add(timeout)
 	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
 	defer cancel()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -71,6 +72,8 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		for msg := range received {
 			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
 				inbound.Receive(ctx, s, msg)
+			} else {
+				s.installation.leftOut.add(msg)
 			}
 			noted <- msg
 		}
@@ -109,6 +112,10 @@ type publisher struct {
 
 // Publish implements message.Publisher.
 func (p *publisher) Publish(topic string, messages ...*message.Message) error {
+	for _, msg := range messages {
+		// A handler that is left out may have returned the message with the context of its own, ended transaction.
+		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Returned))
+	}
 	return p.m.Produced.Publish(p.Publisher, topic, messages)
 }
 

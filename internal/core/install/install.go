@@ -41,6 +41,9 @@ type Config struct {
 	Produced *produced.Tracker
 	Jobs     []Job
 
+	// Chooses is the function of WithHandlers, or nil.
+	Chooses func(handler string) bool
+
 	Store parked.Identified
 	// SubscriberIDOf returns the ID that the options give to a handler. HasOneID reports whether all get the same.
 	SubscriberIDOf func(handler string) (string, error)
@@ -75,8 +78,16 @@ func New(c Config) *Installer {
 //
 //nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
-	return m.middleware(&m.withoutBatches, next)
+	idempotent := m.middleware(&m.withoutBatches, next)
+	return func(msg *message.Message) ([]*message.Message, error) {
+		if handler := message.HandlerNameFromCtx(msg.Context()); handler != "" && !m.isChosen(handler) {
+			return next(msg)
+		}
+		return idempotent(msg)
+	}
 }
+
+func (m *Installer) isChosen(handler string) bool { return m.Chooses == nil || m.Chooses(handler) }
 
 func (m *Installer) middleware(runner *delivery.Runner, next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
@@ -117,14 +128,17 @@ func (m *Installer) Install(router *message.Router, handlers ...string) {
 // install runs when the router has all its handlers and middleware.
 func (m *Installer) install(router *message.Router, names []string) error {
 	isCovered := func(handler string) bool {
-		return !compat.IsRelay(handler) && (len(names) == 0 || slices.Contains(names, handler))
+		return !compat.IsRelay(handler) && m.isChosen(handler) && (len(names) == 0 || slices.Contains(names, handler))
 	}
 	known := slices.Sorted(maps.Keys(router.Handlers()))
 	own, all := m.installationOn(router)
 	var errs []error
 	for _, name := range names {
 		if !slices.Contains(known, name) {
-			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q", fault.ErrSetup, name, known))
+			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q; if you add that handler later or only with some settings, "+
+				"choose it with WithHandlers instead", fault.ErrSetup, name, known))
+		} else if !m.isChosen(name) {
+			errs = append(errs, fmt.Errorf("%w: WithHandlers leaves out handler %q, which Install names; choose the handlers in only one place", fault.ErrSetup, name))
 		}
 	}
 	tags := tagsOf(router)
@@ -154,9 +168,9 @@ func (m *Installer) install(router *message.Router, names []string) error {
 		idempotent := m.middleware(m.Runner, next)
 		return func(msg *message.Message) ([]*message.Message, error) {
 			switch handler := message.HandlerNameFromCtx(msg.Context()); {
-			case handler == "":
+			case handler == "" && !own.leftOut.has(msg):
 				return nil, m.holdStray()
-			case isCovered(handler):
+			case handler != "" && isCovered(handler):
 				return idempotent(msg)
 			}
 			return next(msg)
@@ -172,6 +186,7 @@ type installation struct {
 	// selections has a function for each call of Install, which reports whether that call covers a handler.
 	selections []func(handler string) bool
 	idle       produced.Idle
+	leftOut    leftOut
 	// parking holds the IDs of the running subscribers of parking.Subscriber.
 	parking sync.Map
 
@@ -221,12 +236,16 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 		return compat.IsRelay(handler) || slices.ContainsFunc(all, func(other *installation) bool { return other.covers(handler) })
 	})
 	if len(uncovered) > 0 {
-		m.Logger.Info("idempotency: handlers that Install was not given may process an event twice: "+strings.Join(uncovered, ", "), nil)
+		m.Logger.Info("idempotency: these handlers are left out, so they may process an event twice: "+strings.Join(uncovered, ", "), nil)
 	}
 	for _, id := range m.IsolatedIDs {
 		if !m.IsRunning(id) {
-			m.Logger.Error(logs.Mistake("idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless another router has that handler"),
-				fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), watermill.LogFields{"subscriber": id})
+			text := "idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless that handler comes later or has another router"
+			// A service with WithHandlers may add the handler after router.Run, which must not raise an alert.
+			if m.Chooses == nil {
+				logs.Mistake(text)
+			}
+			m.Logger.Error(text, fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), watermill.LogFields{"subscriber": id})
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"reflect"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -19,7 +20,7 @@ func tagsOf(router *message.Router) map[string]parked.Tag {
 	return tags
 }
 
-// host returns what the middleware lends to the subscriber with the tag, or nil if it does not cover that handler.
+// host returns what the middleware lends to the subscriber with the tag, or nil if it knows no such handler.
 func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
 	if tag == (parked.Tag{}) {
 		return s.hostOfOwnHandler()
@@ -49,6 +50,11 @@ func (s *subscription) hostOfOwnHandler() (*parked.Host, error) {
 			id, err := s.SubscriberID(handler)
 			return s.installation.hostFor(id), err
 		}
+		// The options need not give the handler any ID.
+		id, _ := s.installation.m.SubscriberIDOf(handler)
+		host := s.installation.hostFor(cmp.Or(id, handler))
+		host.IsLeftOut = true
+		return host, nil
 	}
 	return nil, nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
@@ -149,7 +150,8 @@ func (t *Tracker) HandOver(from Source, produced []*message.Message) {
 	by := &returned{from, t}
 	for _, msg := range produced {
 		// The handler may have used its own context, which has ended.
-		msg.SetContext(context.WithValue(context.WithoutCancel(msg.Context()), returnedBy{}, by))
+		ctx := handlerctx.WithScope(context.WithoutCancel(msg.Context()), handlerctx.Returned)
+		msg.SetContext(context.WithValue(ctx, returnedBy{}, by))
 	}
 	// An early ack does not show that the messages are published, so it must not delete them.
 	if !from.Arrival.IsAcked() {

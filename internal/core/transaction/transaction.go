@@ -39,6 +39,7 @@ type Tx interface {
 	IsReadCommitted() bool
 	Session() Session
 	SelfWaiter() progress.SelfWaiter
+	Writes() event.Writes
 }
 
 // Session knows what happened to the connection of a [Tx].
@@ -61,6 +62,7 @@ type Work interface {
 // End says what became of a transaction.
 type End struct {
 	Produced []*message.Message
+	Writes   event.Writes
 	Err      error
 	// IsHalfDone reports whether the handler had committed the claim before it failed.
 	IsHalfDone bool
@@ -94,6 +96,10 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	isCommitted := false
 	// A deferred function runs even if the handler calls runtime.Goexit.
 	defer func() {
+		// Returned messages are stored in the transaction, so they count as a write.
+		if end.Writes = tx.Writes(); len(end.Produced) > 0 {
+			end.Writes = event.HasWritten
+		}
 		if isCommitted {
 			return
 		}

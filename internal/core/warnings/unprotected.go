@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -21,18 +22,22 @@ var errUnprotected = errors.New("writes are not protected; if that is intended, 
 const (
 	outerTx = "idempotency: other middleware has a transaction open that commits after the claim, so a crash can lose the event; " +
 		"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
-	neverUsed = "idempotency: no handler has used the event's transaction, so a crash can repeat their writes; " +
-		"write through store.DB() in place of the pool"
-	notUsedYet = "idempotency: handler has not used the event's transaction yet; if it writes, let it use store.DB() in place of the pool"
+	neverUsed  = "idempotency: no handler has used the event's transaction yet; " + useTheTx
+	notUsedYet = "idempotency: handler has not used the event's transaction yet; " + useTheTx
+	useTheTx   = "if it has written or published, give it store.DB() and outbox.Publisher; if it never does, leave it out of Install"
 )
 
 var missTexts = [...]string{
 	handlerctx.NoContext: "idempotency: statement ran without the message's context, outside the event's transaction; " +
 		"pass msg.Context(), in GORM with db.WithContext",
 	handlerctx.KeptConn: "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
-		"get a new one in each handler, with msg.Context()",
+		"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin",
 	handlerctx.OtherStore: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
 		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
+	handlerctx.NoMessageContext: "idempotency: message was published without the handler's context, so it leaves before the commit; " +
+		"pass msg.Context() to its SetContext, or to your bus",
+	handlerctx.TooLate: "idempotency: statement or message was refused, because its handler had returned, and the event counts as processed; " +
+		"wait for the goroutine in the handler, or leave the handler out of Install",
 }
 
 // writes is what a [Listener] knows about the writes of one handler.
@@ -61,9 +66,11 @@ func (l *Listener) Handle(info event.Info, tx any, run func()) {
 	})
 }
 
-// TxMissed logs a statement that ran on a pool, although it had the handler's context.
+// TxMissed logs a statement that has missed the transaction, although it had the handler's context.
 func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
-	if !l.IsUnprotected(c.Handler) && l.handler(c.Key.SubscriberID, c.Handler).writes.isFirstMiss(miss) {
+	// Nobody wants a statement to be refused, so no option turns that line off.
+	isIntended := miss != handlerctx.TooLate && l.IsUnprotected(c.Handler)
+	if !isIntended && l.handler(c.Key.SubscriberID, c.Handler).writes.isFirstMiss(miss) {
 		l.logMiss(miss, unjoined.Place(), c.Fields())
 	}
 }
@@ -87,7 +94,11 @@ func (w *writes) isFirstMiss(miss handlerctx.Miss) bool {
 }
 
 func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.LogFields) {
-	l.Logger.Error(logs.Mistake(missTexts[miss]), errUnprotected, fields.Add(watermill.LogFields{"statement_at": place}))
+	cause := errUnprotected
+	if miss == handlerctx.TooLate {
+		cause = fault.ErrTxEnded
+	}
+	l.Logger.Error(logs.Mistake(missTexts[miss]), cause, fields.Add(watermill.LogFields{"statement_at": place}))
 }
 
 // checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.

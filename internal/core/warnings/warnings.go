@@ -33,6 +33,7 @@ type Listener struct {
 	busy, earlyAck, slow, twice sync.Once
 	// subscribers maps subscriber IDs to *subscriber.
 	subscribers sync.Map
+	rolledBack  rolledBack
 }
 
 // subscriber keeps each warning to one log line.

@@ -15,6 +15,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -65,6 +67,8 @@ type Event struct {
 	isBypassed atomic.Bool
 	// hasRun says that the handler has used the transaction, and hasBegunEarly that its first call was Begin.
 	hasRun, hasBegunEarly bool
+	// hasSent and hasWritten describe the statements of the handler, whether they have succeeded or not.
+	hasSent, hasWritten atomic.Bool
 
 	begun int
 	open  []*Savepoint
@@ -84,12 +88,19 @@ type Source struct {
 	IsDirect bool
 }
 
+type besideKey struct{}
+
+// Beside returns a context whose direct statements count as those of a pool. A savepoint then never undoes them in silence.
+func Beside(ctx context.Context) context.Context { return context.WithValue(ctx, besideKey{}, true) }
+
 var errGone = errors.New("a failed statement has rolled back the transaction; return its error")
 
 // Run runs a statement of the handler. execute reports whether it found or changed no row, which only matters on MySQL.
 func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute func() (isEmpty bool, err error)) error {
-	return e.do(ctx, func() error {
+	err := e.do(ctx, func() error {
 		effects := e.levels.Syntax.Effects(text)
+		e.hasSent.Store(true)
+		e.hasWritten.CompareAndSwap(false, effects.Writes)
 		effects.MayRead = effects.MayRead || e.hasSnapshot() && e.levels.hidesRead(text)
 		if err := e.ReleaseSpare(ctx); err != nil {
 			return err
@@ -110,6 +121,7 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		// A single statement that fails leaves nothing behind.
 		if len(e.open) > 0 && (err == nil || effects.Verb == "" || effects.MayEnd) {
 			if effects.MayWrite {
+				from.IsDirect = from.IsDirect && ctx.Value(besideKey{}) == nil
 				e.writes = append(e.writes, from)
 			}
 			if from.Savepoint != nil {
@@ -130,6 +142,21 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		}
 		return err
 	})
+	if errors.Is(err, errOver) {
+		handlerctx.From(ctx).NoteRefusal()
+	}
+	return err
+}
+
+// Writes says how far the handler has used the transaction. The middleware calls it.
+func (e *Event) Writes() event.Writes {
+	switch {
+	case e.hasWritten.Load():
+		return event.HasWritten
+	case e.hasSent.Load() || e.isBypassed.Load():
+		return event.NoKnownWrite
+	}
+	return event.NoStatement
 }
 
 // wouldRecur reports whether a try in a new savepoint of PostgreSQL would meet err again, because the transaction keeps its snapshot

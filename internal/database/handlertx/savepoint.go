@@ -41,7 +41,7 @@ type mark struct {
 
 var (
 	errOverlap   = errors.New("two transactions of one event got in each other's way; run them one after the other")
-	errDropped   = errors.New("a rollback undid writes that were made beside its transaction; end the transaction before them")
+	errDropped   = errors.New("a rollback undid writes or messages that were made beside its transaction; end the transaction before them")
 	errForgotten = errors.New("the handler left a transaction open; call Commit or Rollback")
 )
 

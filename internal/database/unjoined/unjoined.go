@@ -35,6 +35,7 @@ type Pool interface {
 // places has the file and line of the first read and the first write on each pool.
 type places map[use]string
 
+// use has no pool if it stands for a published message.
 type use struct {
 	pool    Pool
 	isWrite bool
@@ -77,9 +78,12 @@ func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss
 		own := take()
 		put(outer)
 		for use, place := range own {
-			if use.pool.Owns(tx) {
+			switch {
+			case use.pool == nil:
+				report(handlerctx.NoMessageContext, place)
+			case use.pool.Owns(tx):
 				report(handlerctx.NoContext, place)
-			} else if use.isWrite {
+			case use.isWrite:
 				report(handlerctx.OtherStore, place)
 			}
 		}
@@ -101,6 +105,9 @@ func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool
 	return true
 }
 
+// NoteMessage checks a message that is about to go past the outbox, because its context leads to no transaction.
+func NoteMessage() { noteByStack(nil, "") }
+
 func noteByStack(pool Pool, text string) (isInHandler bool) {
 	if watched.Load() == 0 || thorough.Load() == 0 && toSkip.Add(-1) >= 0 {
 		return false
@@ -116,7 +123,7 @@ func noteByStack(pool Pool, text string) (isInHandler bool) {
 	if own == nil {
 		own = places{}
 	}
-	if use := (use{pool, pool.Syntax().Effects(text).Writes}); own[use] == "" {
+	if use := (use{pool, pool != nil && pool.Syntax().Effects(text).Writes}); own[use] == "" {
 		// The copy keeps the buffer off the heap for all other statements.
 		own[use] = placeOf(slices.Clone(callers))
 	}
@@ -154,6 +161,7 @@ func goroutine() string {
 var libraries = []string{
 	"/idempotency/postgres.", "/idempotency/sqlstore.", "database/sql.", "/jackc/pgx/", "gorm.io/", "/jmoiron/sqlx.", "/uptrace/bun", "entgo.io/",
 	"/idempotency/outbox.", "/idempotency/internal/database/unjoined.", "/idempotency/internal/core/warnings.",
+	"/idempotency/internal/core/handlerctx.", "/idempotency/internal/database/handlertx.", "/idempotency.TxFromContext", "/watermill/components/cqrs.",
 }
 
 // Place returns the file and line of the user's code that has led to this call.

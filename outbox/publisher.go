@@ -1,0 +1,148 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+)
+
+// Publisher replaces the broker's publisher in a whole service, as the DB of a store replaces its pool. A message with the context of
+// a transaction goes through the outbox, so it leaves only after the commit. All other messages go straight to the broker.
+//
+// It works as the publisher of a router, a CQRS bus and a PoisonQueue, and is safe for concurrent use.
+type Publisher struct {
+	box    *Outbox
+	broker message.Publisher
+
+	// stopped ends at Shutdown.
+	stopped      context.Context //nolint:containedctx // It links Shutdown to the contexts of Start.
+	stop         context.CancelFunc
+	forwarding   sync.WaitGroup
+	isForwarding atomic.Bool
+	checkStart   sync.Once
+}
+
+var _ message.Publisher = (*Publisher)(nil)
+
+// OpenPublisher calls [Migrate] and [NewPublisher].
+func OpenPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...Option) (*Publisher, error) {
+	if err := Migrate(ctx, db, opts...); err != nil {
+		return nil, err
+	}
+	return NewPublisher(ctx, db, broker, opts...)
+}
+
+// NewPublisher returns a replacement for the broker's publisher, on the outbox that [New] finds in db. Call [Publisher.Start] in
+// each instance of the service, and [Publisher.Shutdown] at its end.
+func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...Option) (*Publisher, error) {
+	switch broker.(type) {
+	case nil, *Outbox, *Publisher:
+		return nil, fmt.Errorf("outbox: NewPublisher: %w: a %T reaches no broker; pass the broker's publisher", idempotency.ErrSetup, broker)
+	}
+	box, err := New(ctx, db, opts...)
+	if err != nil {
+		return nil, err
+	}
+	p := &Publisher{box: box, broker: broker}
+	p.stopped, p.stop = context.WithCancel(context.Background())
+	return p, nil
+}
+
+// Start runs [Outbox.Forward] in the background, until ctx ends or you call [Publisher.Shutdown]. Pass the context of router.Run.
+//
+// Forwarding begins when the router is running, because GoChannel drops messages for which no handler has subscribed. If you add
+// handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil.
+func (p *Publisher) Start(ctx context.Context, router *message.Router) {
+	p.forwarding.Go(func() {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(p.stopped, cancel)()
+		if router != nil {
+			select {
+			case <-router.Running():
+			case <-ctx.Done():
+				return
+			}
+		}
+		p.isForwarding.Store(true)
+		defer p.isForwarding.Store(false)
+		// Forward logs its trouble, and always returns nil.
+		_ = p.box.Forward(ctx, p.broker, nil)
+	})
+}
+
+// Publish sends each message on one of two ways, which its context decides:
+//
+//   - With the context of a handler that has the middleware, or with that of [InTx], [Outbox.Publish] stores it in the transaction.
+//     If that fails, or the transaction has ended, Publish returns an error. So work that rolls back is never published.
+//   - Other messages go straight to the broker. That includes returned messages, dead letters, and those that a function of
+//     [idempotency.AfterCommit] publishes.
+//
+// The two ways have no common order, so a message of an HTTP handler can overtake a stored one.
+//
+// If a handler with the middleware publishes a message without its context, that message leaves before the commit. The middleware
+// logs that once. To do it on purpose, use the broker's publisher.
+func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
+	var stored, direct []*message.Message
+	for _, msg := range messages {
+		if handlerctx.AwaitsCommit(msg.Context()) {
+			stored = append(stored, msg)
+		} else {
+			direct = append(direct, msg)
+		}
+	}
+	if len(stored) > 0 {
+		// The service's code does not expect that the rollback of a repository's transaction undoes a message.
+		err := p.box.publish(handlertx.Beside(stored[0].Context()), topic, stored)
+		switch {
+		// The user's transaction middleware may have left its ended transaction in the message that has failed.
+		case hasEnded(err) && compat.IsDeadLetter(stored[0]):
+			return p.broker.Publish(topic, messages...)
+		case err != nil:
+			return err
+		}
+		p.checkStart.Do(func() { time.AfterFunc(logAfter, p.logIfNotForwarding) })
+	}
+	if len(direct) == 0 {
+		return nil
+	}
+	unjoined.NoteMessage()
+	return p.broker.Publish(topic, direct...)
+}
+
+// Close does nothing, because a router closes its publishers while handlers still run. Use [Publisher.Shutdown].
+func (p *Publisher) Close() error { return nil }
+
+// Shutdown ends the forwarding, waits up to 5 seconds for the message on its way, and closes the broker's publisher. Call it after
+// router.Run has returned, and before you close the pool. Another instance, or the next one, forwards the messages that are left.
+func (p *Publisher) Shutdown() error {
+	p.stop()
+	p.forwarding.Wait()
+	return p.broker.Close()
+}
+
+func hasEnded(err error) bool {
+	return errors.Is(err, idempotency.ErrTxEnded) || errors.Is(err, sql.ErrTxDone) || errors.Is(err, pgx.ErrTxClosed)
+}
+
+// logIfNotForwarding raises no alert, because another process may forward the table.
+func (p *Publisher) logIfNotForwarding() {
+	if !p.isForwarding.Load() && p.stopped.Err() == nil {
+		logs.To(p.box.logger).Error("idempotency: publisher stores messages, but does not forward them; call its Start with the context of router.Run",
+			"table", p.box.table)
+	}
+}
