@@ -71,21 +71,23 @@ var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, 
 
 // Variables that the documentation does not declare.
 var (
-	ctx        context.Context
-	pool       *pgxpool.Pool
-	store      *postgres.Store
-	pools      map[string]*pgxpool.Pool
-	idem       *idempotency.Middleware
-	router     *message.Router
-	logger     watermill.LoggerAdapter
-	publisher  message.Publisher
-	subscriber message.Subscriber
-	handle     message.NoPublishHandlerFunc
-	payload    []byte
-	url        string
-	brokers    []string
-	order      Order
-	labels     interface {
+	ctx             context.Context
+	pool            *pgxpool.Pool
+	store           *postgres.Store
+	pools           map[string]*pgxpool.Pool
+	idem            *idempotency.Middleware
+	router          *message.Router
+	logger          watermill.LoggerAdapter
+	publisher       message.Publisher
+	subscriber      message.Subscriber
+	brokerPublisher message.Publisher
+	check           func(error)
+	handle          message.NoPublishHandlerFunc
+	payload         []byte
+	url             string
+	brokers         []string
+	order           Order
+	labels          interface {
 		Create(ctx context.Context, orderID string) error
 	}
 	processorConfig cqrs.EventProcessorConfig
