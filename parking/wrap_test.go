@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -63,13 +64,62 @@ func TestWrapRefusesMistakesAtTheStart(t *testing.T) {
 		refuses("wrapped twice", s.handler("create", parking.Wrap(s.subscriber("label", newFeed(t))), succeed))
 		refuses("wrapped twice", s.handler("create", s.subscriber("label", parking.Wrap(newFeed(t))), succeed))
 		s.claims = nil
-		refuses("does not cover", func(router *message.Router) {
-			idem, err := idempotency.New(s.store)
-			require.NoError(t, err)
-			idem.Install(router, "create")
-			s.handler("create", newFeed(t), succeed)(router)
+		refuses("call Install", s.handler("create", parking.Wrap(newFeed(t)), succeed))
+	})
+}
+
+func TestWrapPassesOverAHandlerThatIsLeftOut(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, covered, leftOut := newShop(t), newFeed(t), newFeed(t)
+		s.middleware = []idempotency.Option{idempotency.WithHandlers(func(name string) bool { return name == "ship" })}
+		s.run(func(router *message.Router) {
+			s.handler("ship", parking.Wrap(covered, s.options...), s.failing("a1", errBroken))(router)
+			s.handler("query", parking.Wrap(leftOut, s.options...), s.failing("b1", errBroken))(router)
+		})
+
+		covered.send("a1")
+		await.Receive(t, leftOut.offer("b1").Nacked())
+		leftOut.send("b2", "b2")
+
+		s.awaitEffects("ship", "b1 b2 b2")
+		s.awaitParked(parking.Retrying)
+		require.Equal(t, s.log.With("level=ERROR", "event_id=a1"), s.log.With("level=ERROR"))
+	})
+}
+
+func TestWrapReportsTheParkedEventsOfAHandlerThatIsLeftOut(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, orders := newShop(t), newFeed(t)
+		s.middleware = []idempotency.Option{idempotency.WithSubscriberPrefix("shop.")}
+		stop := s.run(s.handler("ship", parking.Wrap(orders, s.options...), s.failing("a1", errBroken)))
+		orders.send("a1")
+		stop()
+		s.middleware = append(s.middleware, idempotency.WithHandlers(func(string) bool { return false }))
+
+		s.run(func(router *message.Router) {
+			s.handler("ship", parking.Wrap(newFeed(t)), succeed)(router)
 			s.handler("query", parking.Wrap(newFeed(t)), succeed)(router)
 		})
+
+		require.Len(t, s.log.With("left out has parked events"), 1)
+		require.Len(t, s.log.With("left out has parked events", "level=ERROR", "subscriber=shop.ship"), 1)
+		require.Contains(t, idempotency.WiringMistakes(), "parking: a handler that is left out has parked events, and later events overtake them")
+	})
+}
+
+func TestWrapNeedsNoTableForAHandlerThatIsLeftOut(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, orders := newShop(t), newFeed(t)
+		s.exec("drop table %s.idempotency_parked")
+		s.middleware = []idempotency.Option{idempotency.WithHandlers(func(string) bool { return false })}
+		s.run(s.handler("query", parking.Wrap(orders), succeed))
+
+		orders.send("a1")
+
+		require.Empty(t, s.log.With("level=ERROR"))
 	})
 }
 

@@ -1,4 +1,4 @@
-// Package unprotectedtest checks that both stores report writes outside of the event's transaction, and nothing else.
+// Package unprotectedtest checks that both stores report writes and messages that miss the event's transaction, and nothing else.
 package unprotectedtest
 
 import (
@@ -25,6 +25,11 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ReadsOfASecondDatabase":   testReadsOfASecondDatabase,
 		"Shards":                   testShards,
 		"HarmlessTransactions":     testHarmlessTransactions,
+
+		"StatementAfterTheHandler":          testStatementAfterTheHandler,
+		"TransactionThatOutlivesTheHandler": testTransactionThatOutlivesTheHandler,
+		"StatementAfterAFailedHandler":      testStatementAfterAFailedHandler,
+		"EmptyRetry":                        testEmptyRetry,
 	})
 	// SQLite has one writer, so a write beside the event's transaction waits for it. The outbox needs a server.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
@@ -34,7 +39,17 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"TxOfAnotherMessage":    testTxOfAnotherMessage,
 		"TxWithoutContext":      testTxWithoutContext,
 		"OnPurpose":             testOnPurpose,
+
+		"PublisherStoresWhatCommits":             testPublisherStoresWhatCommits,
+		"PublisherSendsOtherMessagesStraight":    testPublisherSendsOtherMessagesStraight,
+		"PublisherBesideTransactionMiddleware":   testPublisherBesideTransactionMiddleware,
+		"PublisherRefusesEndedHandlers":          testPublisherRefusesEndedHandlers,
+		"PublisherReturnsAFailedInsert":          testPublisherReturnsAFailedInsert,
+		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
+		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
+		"LeftOutHandlerWithAPreservedContext":    testLeftOutHandlerWithAPreservedContext,
 	})
+	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NoOutbox": testNoOutbox})
 }
 
 const read = "select count(*) from effect"

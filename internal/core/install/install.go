@@ -239,13 +239,14 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 		m.Logger.Info("idempotency: these handlers are left out, so they may process an event twice: "+strings.Join(uncovered, ", "), nil)
 	}
 	for _, id := range m.IsolatedIDs {
-		if !m.IsRunning(id) {
-			text := "idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless that handler comes later or has another router"
-			// A service with WithHandlers may add the handler after router.Run, which must not raise an alert.
-			if m.Chooses == nil {
-				logs.Mistake(text)
-			}
-			m.Logger.Error(text, fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), watermill.LogFields{"subscriber": id})
+		const text = "idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless that handler comes later or has another router"
+		switch fields := (watermill.LogFields{"subscriber": id}); {
+		case m.IsRunning(id):
+		// A service with WithHandlers may add the handler after router.Run, which must not raise an alert.
+		case m.Chooses != nil:
+			m.Logger.Info(text, fields)
+		default:
+			m.Logger.Error(logs.Mistake(text), fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), fields)
 		}
 	}
 }

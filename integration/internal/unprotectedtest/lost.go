@@ -1,0 +1,116 @@
+package unprotectedtest
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+// This file has the scenarios in which an event counts as processed, although its work is lost.
+
+var errPaper = errors.New("out of paper")
+
+func testStatementAfterTheHandler(t *testing.T, d dbtest.Driver) {
+	db, kept := open(t, d), make(chan context.Context, 10)
+	s := newService(t, db.store, idempotency.WithUnprotectedWrites())
+	keep := func(ctx context.Context) error { kept <- context.WithoutCancel(ctx); return nil }
+	s.add("alone", keep)
+	s.addParkedBatches("batches", keep)
+	s.start()
+
+	for _, handler := range []string{"alone", "batches"} {
+		s.send(handler, 2)
+		for range 2 {
+			require.ErrorIs(t, db.write(await.Receive(t, kept)), idempotency.ErrTxEnded)
+		}
+
+		require.Len(t, s.log.With("handler="+handler), 1)
+		require.Len(t, s.log.With("handler="+handler, "level=ERROR", "its handler had returned", "event_id=", "unprotectedtest/service.go:"), 1)
+	}
+	require.Contains(t, idempotency.WiringMistakes(), "statement or message was refused, because its handler had returned, and the event counts as processed")
+}
+
+func testTransactionThatOutlivesTheHandler(t *testing.T, d dbtest.Driver) {
+	db, refused := open(t, d), make(chan error)
+	s := newService(t, db.store)
+	begun, acked := make(chan struct{}), make(chan struct{})
+	s.add("report", func(ctx context.Context) error {
+		ctx = context.WithoutCancel(ctx)
+		go func() {
+			refused <- db.inTx(ctx, func(exec execFunc) error { close(begun); <-acked; return exec(ctx, dbtest.WriteLabel) })
+		}()
+		<-begun
+		return nil
+	})
+	s.start()
+
+	s.send("report", 1)
+	close(acked)
+
+	require.ErrorIs(t, await.Receive(t, refused), idempotency.ErrTxEnded)
+	require.Len(t, s.log.With("level=ERROR", "handler=report", "its handler had returned"), 1)
+}
+
+// A correct handler may give up on its goroutine, for example at a shutdown.
+func testStatementAfterAFailedHandler(t *testing.T, d dbtest.Driver) {
+	db, failed := open(t, d), make(chan context.Context, 1)
+	s := newService(t, db.store)
+	s.add("label", func(ctx context.Context) error {
+		if len(failed) == 0 {
+			failed <- context.WithoutCancel(ctx)
+			return errPaper
+		}
+		return db.write(ctx)
+	})
+	s.start()
+
+	s.send("label", 1)
+
+	require.ErrorIs(t, db.write(<-failed), idempotency.ErrTxEnded)
+	require.Empty(t, s.log.With("level=ERROR"))
+}
+
+func testEmptyRetry(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+	s := newService(t, db.store)
+	nothing := func(context.Context) error { return nil }
+	reads := func(ctx context.Context) error { return db.exec(ctx, read) }
+	// twice returns a handler whose first attempt for each event fails.
+	twice := func(first, retry handlerFunc) handlerFunc {
+		attempts := 0
+		return func(ctx context.Context) error {
+			if attempts++; attempts%2 == 1 {
+				return errors.Join(first(ctx), errPaper)
+			}
+			return retry(ctx)
+		}
+	}
+	s.add("throttled", twice(db.write, nothing))
+	s.addParkedBatches("throttled-batches", twice(db.write, nothing))
+	s.add("correct", twice(db.write, db.write))
+	s.add("looks-first", twice(db.write, reads))
+	s.add("only-reads", twice(reads, nothing))
+	returns := twice(db.write, nothing)
+	s.AddHandler("returns", "returns", s.broker, "labels", s.broker, func(msg *message.Message) ([]*message.Message, error) {
+		return []*message.Message{message.NewMessage("label/"+msg.UUID, nil)}, returns(msg.Context())
+	})
+	s.start()
+
+	for _, handler := range []string{"throttled", "throttled", "throttled-batches", "correct", "looks-first", "only-reads", "returns"} {
+		s.send(handler, 1)
+	}
+
+	const text = "retry committed without a statement"
+	require.Len(t, s.log.With(text), 3)
+	for _, eventID := range []string{"1", "2", "3"} {
+		require.Len(t, s.log.With(text, "level=INFO", "handler=throttled", "event_id="+eventID), 1)
+	}
+	require.Empty(t, s.log.With("level=ERROR"))
+}
