@@ -73,27 +73,27 @@ func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
-	return o.publish(messages[0].Context(), topic, messages)
+	return o.publish(messages[0].Context(), txFrom, topic, messages)
 }
 
 // Close does nothing. A router closes its publishers while handlers still run.
 func (o *Outbox) Close() error { return nil }
 
-// publish needs a context that leads to the transaction of the messages.
-func (o *Outbox) publish(ctx context.Context, topic string, messages []*message.Message) (err error) {
+// publish needs a context in which txOf finds the transaction of the messages.
+func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
 		}
 	}()
-	tx, err := txFrom(ctx)
+	tx, err := txOf(ctx)
 	if err != nil {
 		return err
 	}
 	var envelopes [][]byte
 	size := 0
 	for _, msg := range messages {
-		if other, err := txFrom(msg.Context()); err != nil || other != tx {
+		if other, err := txOf(msg.Context()); err != nil || other != tx {
 			return errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)
 		}
 		envelope, err := wrap(topic, msg)

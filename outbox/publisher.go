@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/jackc/pgx/v5"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
@@ -29,11 +28,11 @@ type Publisher struct {
 	broker message.Publisher
 
 	// stopped ends at Shutdown.
-	stopped      context.Context //nolint:containedctx // It links Shutdown to the contexts of Start.
-	stop         context.CancelFunc
-	forwarding   sync.WaitGroup
-	isForwarding atomic.Bool
-	checkStart   sync.Once
+	stopped    context.Context //nolint:containedctx // It links Shutdown to the contexts of Start.
+	stop       context.CancelFunc
+	forwarding sync.WaitGroup
+	// idleSince is nil while the publisher forwards, and after it has logged that it does not.
+	idleSince atomic.Pointer[time.Time]
 }
 
 var _ message.Publisher = (*Publisher)(nil)
@@ -59,6 +58,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 	}
 	p := &Publisher{box: box, broker: broker}
 	p.stopped, p.stop = context.WithCancel(context.Background())
+	p.noteIdle()
 	return p, nil
 }
 
@@ -67,7 +67,9 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 // Forwarding begins when the router is running, because GoChannel drops messages for which no handler has subscribed. If you add
 // handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil.
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
+	p.idleSince.Store(nil)
 	p.forwarding.Go(func() {
+		defer p.noteIdle()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(p.stopped, cancel)()
@@ -78,8 +80,6 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 				return
 			}
 		}
-		p.isForwarding.Store(true)
-		defer p.isForwarding.Store(false)
 		// Forward logs its trouble, and always returns nil.
 		_ = p.box.Forward(ctx, p.broker, nil)
 	})
@@ -106,16 +106,20 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 		}
 	}
 	if len(stored) > 0 {
+		ctx := stored[0].Context()
 		// The service's code does not expect that the rollback of a repository's transaction undoes a message.
-		err := p.box.publish(handlertx.Beside(stored[0].Context()), topic, stored)
-		switch {
-		// The user's transaction middleware may have left its ended transaction in the message that has failed.
-		case hasEnded(err) && compat.IsDeadLetter(stored[0]):
+		err := p.box.publish(handlertx.Beside(ctx), innermostTx, topic, stored)
+		// The user's transaction middleware may have left its transaction in the message that has failed.
+		if err != nil && compat.IsDeadLetter(stored[0]) && !handlerctx.From(ctx).IsRunning() {
 			return p.broker.Publish(topic, messages...)
-		case err != nil:
+		}
+		if errors.Is(err, idempotency.ErrTxEnded) {
+			handlerctx.From(ctx).NoteRefusal()
+		}
+		if err != nil {
 			return err
 		}
-		p.checkStart.Do(func() { time.AfterFunc(logAfter, p.logIfNotForwarding) })
+		p.checkForwarding()
 	}
 	if len(direct) == 0 {
 		return nil
@@ -135,14 +139,23 @@ func (p *Publisher) Shutdown() error {
 	return p.broker.Close()
 }
 
-func hasEnded(err error) bool {
-	return errors.Is(err, idempotency.ErrTxEnded) || errors.Is(err, sql.ErrTxDone) || errors.Is(err, pgx.ErrTxClosed)
+// innermostTx passes over a transaction of [InTx] that an in-memory broker has left in the context of a handler.
+func innermostTx(ctx context.Context) (any, error) {
+	if handlerctx.HasScope(ctx, handlerctx.UserTx) {
+		return txFrom(ctx)
+	}
+	return idempotency.TxFromContext[any](ctx)
 }
 
-// logIfNotForwarding raises no alert, because another process may forward the table.
-func (p *Publisher) logIfNotForwarding() {
-	if !p.isForwarding.Load() && p.stopped.Err() == nil {
-		logs.To(p.box.logger).Error("idempotency: publisher stores messages, but does not forward them; call its Start with the context of router.Run",
-			"table", p.box.table)
+// checkForwarding allows for the start and the end of a service. It raises no alert, because another process may forward the table.
+func (p *Publisher) checkForwarding() {
+	if since := p.idleSince.Load(); since != nil && time.Since(*since) > logAfter && p.idleSince.CompareAndSwap(since, nil) {
+		logs.To(p.box.logger).Error("idempotency: publisher stores messages, but does not forward them; "+
+			"call Start with the context of router.Run, and Shutdown only after Run has returned", "table", p.box.table)
 	}
+}
+
+func (p *Publisher) noteIdle() {
+	now := time.Now()
+	p.idleSince.Store(&now)
 }

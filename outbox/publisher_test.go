@@ -2,7 +2,6 @@ package outbox_test
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -87,23 +86,22 @@ func TestOnlyShutdownClosesThePublisher(t *testing.T) {
 	})
 }
 
-func TestPublisherLogsThatNobodyHasStartedIt(t *testing.T) {
+func TestPublisherLogsThatItDoesNotForward(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
-		for isStarted, lines := range map[bool]int{false: 1, true: 0} {
-			s, log := setup(t), &logtest.Log{}
-			publisher := s.openPublisher(t, newBroker(), outbox.WithLogger(log.Logger()))
-			if isStarted {
-				publisher.Start(t.Context(), nil)
-			}
-
-			require.NoError(t, s.handle(t, func(ctx context.Context) error {
-				return errors.Join(publisher.Publish("labels", label(ctx, "1")), publisher.Publish("labels", label(ctx, "2")))
-			}))
-			<-time.After(11 * time.Second)
-
-			require.Len(t, log.With("level=ERROR", "call its Start"), lines)
+		s, log := setup(t), &logtest.Log{}
+		publisher := s.openPublisher(t, newBroker(), outbox.WithLogger(log.Logger()))
+		linesAfter := func(d time.Duration) int {
+			<-time.After(d)
+			require.NoError(t, s.handle(t, func(ctx context.Context) error { return publisher.Publish("labels", label(ctx, "1")) }))
+			return len(log.With("level=ERROR", "does not forward"))
 		}
+
+		require.Equal(t, []int{0, 1, 1}, []int{linesAfter(0), linesAfter(time.Minute), linesAfter(time.Minute)})
+		publisher.Start(t.Context(), nil)
+		require.Equal(t, 1, linesAfter(11*time.Second))
+		require.NoError(t, publisher.Shutdown())
+		require.Equal(t, []int{1, 2}, []int{linesAfter(0), linesAfter(time.Minute)})
 	})
 }
 

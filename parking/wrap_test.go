@@ -96,7 +96,13 @@ func TestWrapReportsTheParkedEventsOfAHandlerThatIsLeftOut(t *testing.T) {
 		stop := s.run(s.handler("ship", parking.Wrap(orders, s.options...), s.failing("a1", errBroken)))
 		orders.send("a1")
 		stop()
-		s.middleware = append(s.middleware, idempotency.WithHandlers(func(string) bool { return false }))
+		s.middleware = []idempotency.Option{idempotency.WithSubscriberID("shop.ship"), idempotency.WithHandlers(func(name string) bool { return name == "ship" })}
+		s.run(func(router *message.Router) {
+			s.handler("ship", parking.Wrap(newFeed(t), s.options...), s.failing("a1", errBroken))(router)
+			s.handler("query", parking.Wrap(newFeed(t)), succeed)(router)
+		})()
+		require.Empty(t, s.log.With("left out has parked events"), "those of the covered handler do not count")
+		s.middleware = []idempotency.Option{idempotency.WithSubscriberPrefix("shop."), idempotency.WithHandlers(func(string) bool { return false })}
 
 		s.run(func(router *message.Router) {
 			s.handler("ship", parking.Wrap(newFeed(t)), succeed)(router)

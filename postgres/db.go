@@ -66,6 +66,7 @@ func (db *DB) querierFor(ctx context.Context) querier {
 	owner := txOwner{db.pool}
 	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
 	if errors.Is(err, idempotency.ErrTxEnded) {
+		handlerctx.From(ctx).NoteRefusal()
 		return joined{eventTx: &tx{Event: &handlertx.Event{Session: handlertx.Refusing(err)}}}
 	}
 	if !isOwn {

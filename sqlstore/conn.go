@@ -56,6 +56,7 @@ func (s *Store) txOf(ctx context.Context) (eventTx *tx, err error) {
 	})
 	// The goroutine of a handler that has returned must not write on the pool.
 	if errors.Is(err, idempotency.ErrTxEnded) {
+		handlerctx.From(ctx).NoteRefusal()
 		return nil, err
 	}
 	return eventTx, nil

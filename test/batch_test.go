@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/debeziumtest"
@@ -131,6 +132,7 @@ func TestBatch(t *testing.T) {
 				seen, kept = append(seen, fmt.Sprint(key, ": ", msg.Context().Value(tenantKey{}))), msg
 				err = errors.Join(err, idempotency.AfterCommit(msg.Context(), func(context.Context) error {
 					<-time.After(step)
+					require.False(t, handlerctx.AwaitsCommit(batch[0].Context()), "a function may publish with the context of any event")
 					afterCommit = append(afterCommit, fmt.Sprint(key.EventID, " saw ", b.mem.Effects(), " ", replies(msgs)))
 					return nil
 				}))

@@ -44,6 +44,18 @@ func TestWithHandlers(t *testing.T) {
 		require.Equal(t, []string{"info: these handlers are left out, so they may process an event twice: early-cache"}, b.logs.All())
 	})
 
+	inBubble(t, "LogsThatItHasChosenNoHandler", func(t *testing.T) {
+		b, r := setup(t, labelsOnly), newRouter(t)
+		b.Install(r.Router)
+		r.start(t)
+		r.addConsumer("create-parcel", "orders", counting(new(int)))
+		require.NoError(t, r.RunHandlers(t.Context()))
+
+		r.publish(t, "orders", order("1"), order("2"))
+
+		require.Len(t, b.logs.With("no handler is covered"), 1)
+	})
+
 	inBubble(t, "AppliesWithoutInstall", func(t *testing.T) {
 		b, r := setup(t, labelsOnly), newRouter(t)
 		r.AddMiddleware(b.Middleware.Middleware)

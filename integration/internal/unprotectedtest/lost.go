@@ -26,7 +26,11 @@ func testStatementAfterTheHandler(t *testing.T, d dbtest.Driver) {
 	s.start()
 
 	for _, handler := range []string{"alone", "batches"} {
-		s.send(handler, 2)
+		s.send(handler, 3)
+		// Code that asks for the transaction may go on without it.
+		_, err := idempotency.TxFromContext[any](await.Receive(t, kept))
+		require.ErrorIs(t, err, idempotency.ErrTxEnded)
+		require.Empty(t, s.log.With("handler="+handler))
 		for range 2 {
 			require.ErrorIs(t, db.write(await.Receive(t, kept)), idempotency.ErrTxEnded)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -123,6 +124,7 @@ func testPublisherSendsOtherMessagesStraight(t *testing.T, d dbtest.Driver) {
 // The user's middleware leaves its ended transaction in the message, which becomes a dead letter or lends its context to a returned one.
 func testPublisherBesideTransactionMiddleware(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d, idempotency.WithHandlers(func(string) bool { return false }))
+	p.AddMiddleware(middleware.Timeout(time.Hour))
 	p.AddHandler("label", "label", p.broker, "labels", p.publisher, func(msg *message.Message) ([]*message.Message, error) {
 		tx, err := p.db.Pool.BeginTx(msg.Context(), nil)
 		require.NoError(t, err)
@@ -205,23 +207,29 @@ func testPublisherLosesNothingInASavepoint(t *testing.T, d dbtest.Driver) {
 	require.Contains(t, (<-p.out.Messages).Metadata.Get(middleware.ReasonForPoisonedKey), "a rollback undid writes or messages")
 }
 
-// The broker gives the second handler the context of the first one, whose transaction has ended.
-func testLeftOutHandlerWithAPreservedContext(t *testing.T, d dbtest.Driver) {
-	p := newPublishing(t, d, idempotency.WithHandlers(func(name string) bool { return name == "first" }))
+// The broker gives each handler the context of the message's publisher, with its transaction.
+func testPreservedContexts(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0), idempotency.WithHandlers(func(name string) bool { return name != "left-out" }))
 	between := gochannel.NewGoChannel(gochannel.Config{PreserveContext: true, BlockPublishUntilSubscriberAck: true}, nil)
-	p.AddHandler("first", "first", p.broker, "second", between, func(msg *message.Message) ([]*message.Message, error) {
-		return []*message.Message{message.NewMessageWithContext(msg.Context(), "next", nil)}, nil
+	p.add("rolls-back", func(ctx context.Context) error {
+		return errors.Join(between.Publish("left-out", message.NewMessageWithContext(ctx, "1", nil)), errPaper)
 	})
-	p.AddConsumerHandler("second", "second", between, func(msg *message.Message) error {
+	p.AddConsumerHandler("left-out", "left-out", between, func(msg *message.Message) error {
 		return errors.Join(p.db.write(msg.Context()), p.publish(msg.Context()))
+	})
+	p.AddConsumerHandler("covered", "covered", between, func(msg *message.Message) error {
+		return errors.Join(p.publish(msg.Context()), idempotency.AfterCommit(msg.Context(), p.publish))
 	})
 	p.start()
 
-	p.send("first", 1)
-
-	require.Equal(t, []string{"label"}, p.out.UUIDs(t, 1))
+	p.send("rolls-back", 1)
+	require.Equal(t, []string{"label", "1"}, p.out.UUIDs(t, 2), "the second one is the dead letter")
 	require.Equal(t, 1, dbtest.SelectInt(t, p.db.Pool, read))
-	require.Empty(t, p.log.With("level=ERROR"))
+
+	tx, err := p.db.Pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(between.Publish("covered", message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "2", nil)), tx.Rollback()))
+	p.requireWays(1, 1)
 }
 
 func testNoOutbox(t *testing.T, d dbtest.Driver) {

@@ -47,7 +47,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublisherReturnsAFailedInsert":          testPublisherReturnsAFailedInsert,
 		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
 		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
-		"LeftOutHandlerWithAPreservedContext":    testLeftOutHandlerWithAPreservedContext,
+		"PreservedContexts":                      testPreservedContexts,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NoOutbox": testNoOutbox})
 }

@@ -61,7 +61,7 @@ func (h *Handler) logWrongWiring(ctx context.Context) {
 			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
 		return
 	}
-	if handlerctx.IsLeftOut(ctx) {
+	if handlerctx.HasScope(ctx, handlerctx.LeftOut) {
 		return
 	}
 	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake("idempotency: the batch handler has no middleware, so it may process an event twice; call Install"),

@@ -40,6 +40,7 @@ func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, mem
 		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
 		e.ctx = handlerctx.Context{
 			Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer, Logger: r.Logger,
+			First: &w.events[0].ctx,
 		}
 		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It has the values of its own message, and ends with ctx.
 	}

@@ -2,8 +2,8 @@
 package handlerctx
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"runtime"
 	"slices"
@@ -33,6 +33,8 @@ type Context struct {
 	Tracer Tracer
 	// Logger is the middleware's.
 	Logger watermill.LoggerAdapter
+	// First is the context of a batch's first event, or nil.
+	First *Context
 
 	mu    sync.Mutex
 	ended bool
@@ -146,7 +148,7 @@ func (c *Context) NoteRefusal() {
 		return
 	}
 	c.mu.Lock()
-	isLost := c.hasSucceeded
+	isLost := c.hasSucceeded && c.cause == nil
 	c.mu.Unlock()
 	if isLost {
 		c.Tracer.TxMissed(c, TooLate)
@@ -178,9 +180,6 @@ func whileRunning(ctx context.Context, fn func(c *Context)) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ended && IsLeftOut(ctx) {
-		return errNoHandler
-	}
 	if c.ended {
 		return fmt.Errorf("idempotency: event %q: %w; the handler has returned", c.Key.EventID, fault.ErrTxEnded)
 	}
@@ -216,10 +215,6 @@ func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err e
 			c.Tracer.TxTaken(c)
 		}
 	})
-	// A publisher of the user may ask whether a returned message has a transaction.
-	if errors.Is(err, fault.ErrTxEnded) && ctx.Value(scopeKey{}) != Returned {
-		From(ctx).NoteRefusal()
-	}
 	return tx, ok, err
 }
 
@@ -260,10 +255,11 @@ func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, inf
 	if c.afterCommit = nil; len(functions) == 0 {
 		return false
 	}
-	c.isAfterCommit.Store(true)
-	defer c.isAfterCommit.Store(false)
+	// A function may publish with the context of its handler, or with that of another event in the batch.
+	cmp.Or(c.First, c).isAfterCommit.Store(true)
+	defer cmp.Or(c.First, c).isAfterCommit.Store(false)
 	deadline := time.Now().Add(timeout)
-	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
+	ctx, cancel := context.WithDeadline(WithScope(context.WithoutCancel(ctx), Committed), deadline)
 	defer cancel()
 	for _, fn := range functions {
 		if err := fault.Guard(func() error { return fn(ctx) }); err != nil {

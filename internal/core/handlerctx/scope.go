@@ -1,6 +1,9 @@
 package handlerctx
 
-import "context"
+import (
+	"cmp"
+	"context"
+)
 
 // Scope says what a context stands for, if that is not the run of a handler. An in-memory broker can pass the context of one handler
 // on to the next, so only the innermost scope or handler counts.
@@ -9,8 +12,8 @@ type Scope uint8
 const (
 	// UserTx is a transaction that the user has begun.
 	UserTx Scope = iota + 1
-	// Returned is a message that a handler has returned, and that the router publishes.
-	Returned
+	// Committed is work that follows a handler's commit: its returned messages and its functions of [AfterCommit].
+	Committed
 	// LeftOut is a message for a handler that Install does not cover.
 	LeftOut
 )
@@ -18,19 +21,21 @@ const (
 // scopeKey finds a [Scope] or a *[Context].
 type scopeKey struct{}
 
-// WithScope returns a context with that scope.
+// WithScope returns a context with that scope. With [LeftOut], it no longer leads to the handler that has published the message.
 func WithScope(ctx context.Context, s Scope) context.Context {
+	if s == LeftOut {
+		ctx = context.WithValue(ctx, contextKey{}, nil)
+	}
 	return context.WithValue(ctx, scopeKey{}, s)
 }
 
-// IsLeftOut reports whether the scope of ctx is [LeftOut].
-func IsLeftOut(ctx context.Context) bool { return ctx.Value(scopeKey{}) == LeftOut }
+// HasScope reports whether s is the innermost scope of ctx.
+func HasScope(ctx context.Context, s Scope) bool { return ctx.Value(scopeKey{}) == s }
 
 // AwaitsCommit reports whether a message with ctx may be published only if a transaction commits. That transaction may have ended.
 func AwaitsCommit(ctx context.Context) bool {
-	scope := ctx.Value(scopeKey{})
-	if c, ok := scope.(*Context); ok {
-		return !c.isAfterCommit.Load()
+	if c, ok := ctx.Value(scopeKey{}).(*Context); ok {
+		return !cmp.Or(c.First, c).isAfterCommit.Load()
 	}
-	return scope == UserTx
+	return HasScope(ctx, UserTx)
 }

@@ -36,6 +36,7 @@ func (in *installation) decorate(router *message.Router) {
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
 		in.logUnmatched(router, handlers)
+		in.leftOut.isEveryHandler.Store(!slices.ContainsFunc(slices.Collect(maps.Keys(router.Handlers())), in.covers))
 		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}
 		last = nil
 		return s, nil
@@ -73,7 +74,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
 				inbound.Receive(ctx, s, msg)
 			} else {
-				s.installation.leftOut.add(msg)
+				s.installation.leftOut.add(msg, s.installation.m.Logger)
 			}
 			noted <- msg
 		}
@@ -114,7 +115,7 @@ type publisher struct {
 func (p *publisher) Publish(topic string, messages ...*message.Message) error {
 	for _, msg := range messages {
 		// A handler that is left out may have returned the message with the context of its own, ended transaction.
-		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Returned))
+		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Committed))
 	}
 	return p.m.Produced.Publish(p.Publisher, topic, messages)
 }

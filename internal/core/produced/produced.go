@@ -150,7 +150,7 @@ func (t *Tracker) HandOver(from Source, produced []*message.Message) {
 	by := &returned{from, t}
 	for _, msg := range produced {
 		// The handler may have used its own context, which has ended.
-		ctx := handlerctx.WithScope(context.WithoutCancel(msg.Context()), handlerctx.Returned)
+		ctx := handlerctx.WithScope(context.WithoutCancel(msg.Context()), handlerctx.Committed)
 		msg.SetContext(context.WithValue(ctx, returnedBy{}, by))
 	}
 	// An early ack does not show that the messages are published, so it must not delete them.
