@@ -25,6 +25,7 @@ func TestRetryThatNeverEndedIsNamed(t *testing.T) {
 		lines := s.log.Suspects()[before:]
 		require.Len(t, lines, 2)
 		require.Contains(t, lines[0], "event_id=c1")
+		require.Contains(t, lines[0], "whose last retry never ended")
 		require.Contains(t, lines[1], "event_id=d1")
 	})
 }

@@ -2,20 +2,18 @@ package idempotency_test
 
 import (
 	"cmp"
-	"context"
 	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/contract"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 )
 
@@ -37,52 +35,59 @@ func TestSuspects(t *testing.T) {
 		})
 	}
 
-	inBubble(t, "IncludeEventsThatWaitForAConnectionUpToALimit", func(t *testing.T) {
+	inBubble(t, "EventsAtOnceLogOneLine", func(t *testing.T) {
 		b := setup(t, subscriber)
-		b.store.claim = func(_ context.Context, c idempotency.Claim) error {
-			i, err := strconv.Atoi(c.EventID)
-			<-time.After(time.Duration(i+1) * step)
-			return err
-		}
+		handle := b.Middleware.Middleware(func(*message.Message) ([]*message.Message, error) {
+			<-time.After(step)
+			return nil, nil
+		})
 
 		var deliveries sync.WaitGroup
 		for i := range 100 {
-			deliveries.Go(func() { _, _ = b.Middleware.Middleware(createLabel)(order(strconv.Itoa(i))) })
+			deliveries.Go(func() { _, _ = handle(order(strconv.Itoa(i))) })
 		}
 		deliveries.Wait()
 
-		require.Len(t, b.logs.Suspects(), limits.MaxSuspects)
+		require.Len(t, b.logs.Suspects(), 1)
 	})
 
-	inBubble(t, "IncludeAnEventBehindDuplicatesOfItsOrderingKey", func(t *testing.T) {
+	inBubble(t, "FirstEventBehindDuplicatesIsNamed", func(t *testing.T) {
 		before, logs := setup(t, subscriber), &logtest.Log{}
 		restarted, err := idempotency.New(before.store, subscriber, idempotency.WithLogger(logs.Logger()))
 		require.NoError(t, err)
 		deliver := func(to *idempotency.Middleware, ids ...string) {
 			for _, id := range ids {
-				msg := order(id)
-				msg.SetContext(context.WithValue(context.WithValue(t.Context(), contract.OrderKey{}, id[:1]), contract.LineKey{}, longLine{}))
-				_, err := to.Middleware(createLabel)(msg)
+				_, err := to.Middleware(createLabel)(order(id))
 				require.NoError(t, err)
 			}
 		}
-		deliver(before.Middleware, "a1", "a2")
+		deliver(before.Middleware, "1", "2")
 
-		deliver(restarted, "a1", "b1", "a2", "b2", "a3", "a4")
+		deliver(restarted, "1", "2", "3", "4")
 
-		require.Len(t, logs.Suspects(), 2)
-		require.Contains(t, logs.Suspects()[1], "event_id=a3")
+		require.Len(t, logs.Suspects(), 1)
+		require.Contains(t, logs.Suspects()[0], "event_id=3")
 	})
 
 	inBubble(t, "BatchIsNamedAsAWhole", func(t *testing.T) {
 		b := setupWithFields(t)
+		// The lone event waits for another instance and is a duplicate, so that the batch forms and runs first.
+		other, err := idempotency.New(b.store, idempotency.WithSubscriberID("count"), idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+		go func() {
+			_, _ = other.Middleware(func(*message.Message) ([]*message.Message, error) {
+				<-time.After(step)
+				return nil, nil
+			})(order("lone"))
+		}()
+		synctest.Wait()
 
 		b.together(orders("1", "2", "3")...)
 		b.together(orders("4", "5", "6")...)
 
-		require.Len(t, b.logs.Suspects(), 2)
-		require.Contains(t, b.logs.Suspects()[1], `event_ids="[1 2 3]"`)
-		require.NotContains(t, b.logs.Suspects()[1], "event_id=")
+		require.Len(t, b.logs.Suspects(), 1)
+		require.Contains(t, b.logs.Suspects()[0], `event_ids="[1 2 3]"`)
+		require.NotContains(t, b.logs.Suspects()[0], "event_id=")
 	})
 }
 
@@ -142,7 +147,3 @@ func hangOn(firstID string) func(msgs []*message.Message) error {
 		return nil
 	}
 }
-
-type longLine struct{ contract.OrderedLine }
-
-func (longLine) Length() int { return 2 }

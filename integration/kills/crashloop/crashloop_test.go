@@ -13,6 +13,7 @@ import (
 	"os"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -40,6 +41,7 @@ const (
 	// The schema is also the name of the topic.
 	schemaVariable = "CRASHLOOP_SCHEMA"
 	parkVariable   = "CRASHLOOP_PARK"
+	busyVariable   = "CRASHLOOP_BUSY"
 
 	culprit, lastWords = "culprit", "the culprit strikes"
 	duplicates         = 200
@@ -49,17 +51,15 @@ type scenario struct {
 	broker                    string
 	isPlain, isBatch, canPark bool
 	crash                     func()
-	// starts is how many may pass until the culprit is named. Without partitions, it depends on which events commit before each crash.
-	starts int
 }
 
 var scenarios = map[string]scenario{
-	"Kafka":          {broker: "kafka", isPlain: true, canPark: true, crash: exit, starts: 1},
-	"KafkaParallel":  {broker: "kafka", crash: panicking, starts: 1},
-	"KafkaBatch":     {broker: "kafka", isBatch: true, canPark: true, crash: kill, starts: 1},
-	"RabbitMQ":       {broker: "rabbitmq", canPark: true, crash: overflow, starts: 20},
-	"GoChannel":      {crash: panicking, starts: 20},
-	"GoChannelBatch": {isBatch: true, crash: exit, starts: 20},
+	"Kafka":          {broker: "kafka", isPlain: true, canPark: true, crash: exit},
+	"KafkaParallel":  {broker: "kafka", crash: panicking},
+	"KafkaBatch":     {broker: "kafka", isBatch: true, canPark: true, crash: kill},
+	"RabbitMQ":       {broker: "rabbitmq", canPark: true, crash: overflow},
+	"GoChannel":      {crash: panicking},
+	"GoChannelBatch": {isBatch: true, crash: exit},
 }
 
 func exit()      { os.Exit(3) }
@@ -79,16 +79,28 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestLogNamesTheCulprit(t *testing.T) {
+func TestLogNamesTheCulpritBehindDuplicates(t *testing.T) {
 	t.Parallel()
 	for name, s := range scenarios {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			variables := []string{scenarioVariable + "=" + name, schemaVariable + "=" + s.prepare(t)}
 
-			for start := 1; !slices.Contains(slices.Concat(crash(t, variables...)...), culprit); start++ {
-				require.Less(t, start, s.starts, "no line has named the culprit")
-			}
+			lines := crash(t, scenarioVariable+"="+name, schemaVariable+"="+s.prepare(t, false))
+
+			require.Equal(t, [][]string{{culprit}}, lines)
+		})
+	}
+}
+
+// Healthy events run beside the culprit, so the only line of a normal start may name one of them.
+func TestOneByOneNamesTheCulpritAmongHealthyEvents(t *testing.T) {
+	t.Parallel()
+	for name, s := range scenarios {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			variables := []string{scenarioVariable + "=" + name, schemaVariable + "=" + s.prepare(t, true), busyVariable + "=1"}
+			require.Len(t, crash(t, variables...), 1)
+
 			lines := crash(t, append(variables, wait.OneByOneVariable+"=1")...)
 
 			require.Equal(t, []string{culprit}, lines[len(lines)-1])
@@ -99,7 +111,7 @@ func TestLogNamesTheCulprit(t *testing.T) {
 // The first process parks the event and dies in its retry. The second gets nothing from its broker.
 func TestLogNamesTheParkedCulprit(t *testing.T) {
 	t.Parallel()
-	schema := scenarios["RabbitMQ"].prepare(t)
+	schema := scenarios["RabbitMQ"].prepare(t, true)
 	crash(t, scenarioVariable+"=RabbitMQ", schemaVariable+"="+schema, parkVariable+"=fail")
 	_, err := pgtest.Pool(t, 1).Exec(t.Context(), "update "+schema+".idempotency_parked set held_until = 0")
 	require.NoError(t, err)
@@ -124,7 +136,7 @@ func crash(t *testing.T, variables ...string) (lines [][]string) {
 			ID         string   `json:"event_id"`
 			IDs        []string `json:"event_ids"`
 		}
-		if json.Unmarshal(text, &line) != nil || line.Msg != suspects.Text {
+		if json.Unmarshal(text, &line) != nil || !strings.HasPrefix(line.Msg, suspects.Prefix) {
 			continue
 		}
 		require.Equal(t, "shipping", line.Subscriber)
@@ -139,7 +151,7 @@ func crash(t *testing.T, variables ...string) (lines [][]string) {
 }
 
 // backlog has the culprit behind duplicates. The healthy events have other ordering keys, which Kafka puts into other partitions.
-func backlog() (msgs []*message.Message) {
+func backlog(isBusy bool) (msgs []*message.Message) {
 	add := func(id, key string) {
 		msg := message.NewMessage(id, nil)
 		msg.Metadata.Set(brokers.KeyMetadata, key)
@@ -147,13 +159,15 @@ func backlog() (msgs []*message.Message) {
 	}
 	for i := range duplicates {
 		add(fmt.Sprint("old-", i), "a")
-		add(fmt.Sprint("new-", i), []string{"b", "c"}[i%2])
+		if isBusy {
+			add(fmt.Sprint("new-", i), []string{"b", "c"}[i%2])
+		}
 	}
 	add(culprit, "a")
 	return msgs
 }
 
-func (s scenario) prepare(t *testing.T) (schema string) {
+func (s scenario) prepare(t *testing.T, isBusy bool) (schema string) {
 	t.Helper()
 	schema, pool := pgtest.Schema(t), pgtest.Pool(t, 2)
 	_, err := postgres.Open(t.Context(), pool, postgres.WithSchema(schema))
@@ -168,7 +182,7 @@ func (s scenario) prepare(t *testing.T) (schema string) {
 		require.NoError(t, subscriber.Close())
 		publisher, err := broker.Publisher()
 		require.NoError(t, err)
-		require.NoError(t, publisher.Publish(schema, backlog()...))
+		require.NoError(t, publisher.Publish(schema, backlog(isBusy)...))
 		require.NoError(t, publisher.Close())
 	}
 	return schema
@@ -215,7 +229,7 @@ func (s scenario) subscriber(topic string) (message.Subscriber, error) {
 		group.Name = "idle"
 	case s.broker == "":
 		channel := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
-		return channel, channel.Publish(topic, backlog()...)
+		return channel, channel.Publish(topic, backlog(os.Getenv(busyVariable) != "")...)
 	case s.isPlain:
 		return brokers.Kafka(brokers.AtOnce, 0).Subscriber(topic, 1)
 	case s.broker == "kafka":

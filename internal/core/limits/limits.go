@@ -116,9 +116,6 @@ const ManyUnused = 100
 // ManyDuplicates is how many duplicates in a row look like a replay of a whole topic. Brokers redeliver fewer after most crashes.
 const ManyDuplicates = 1000
 
-// MaxSuspects is how many named events of a partition finish before no further one is named. GoChannel delivers a whole backlog at once.
-const MaxSuspects = 32
-
 // New calls pause when several in a row are uncertain.
 const (
 	// UncertainBeforePause is more than a healthy service loses in a row.

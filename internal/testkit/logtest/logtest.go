@@ -37,7 +37,7 @@ func (l *Log) Logger() watermill.LoggerAdapter { return watermill.NewSlogLogger(
 func (l *Log) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if text := string(line); strings.Contains(text, "handler starts; in a crash loop") {
+	if text := string(line); strings.Contains(text, "handler starts ") {
 		l.suspects = append(l.suspects, text)
 	} else {
 		l.lines = append(l.lines, text)
