@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -29,6 +30,7 @@ func main() {
 }
 
 func compare(out io.Writer) error {
+	slog.SetLogLoggerLevel(slog.LevelWarn) // Lines of the level Info would interrupt the story.
 	without, with := &shop{out: out}, &shop{out: out, isIdempotent: true}
 	fmt.Fprintln(out, "Without the middleware:")
 	if err := without.run(); err != nil {

@@ -1,15 +1,18 @@
 package main
 
 import (
+	"log"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestQuickstart(t *testing.T) {
-	t.Parallel()
+// A terminal shows the log between the lines of the story, so the test records both.
+func TestQuickstart(t *testing.T) { //nolint:paralleltest // The log belongs to the process.
 	var out strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&out)
 
 	err := compare(&out)
 
