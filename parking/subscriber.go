@@ -120,6 +120,9 @@ import (
 //
 // The subscriber logs an error when an event is first parked, and when it becomes stuck. After ten lines of one kind in a
 // minute, further ones have the level Info.
+//
+// Each handler of a topic needs a subscriber with its own consumer group or queue, or it gets only a part of the events. If two
+// handlers of one topic share a subscriber of Kafka or RabbitMQ, that is logged as a mistake in the wiring.
 func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
 	tag := parked.NewTag(subscriberID)
 	return &subscriber{name: subscriberID, inner: sub, tag: tag, lot: func(ctx context.Context, topic string) (*Lot, error) {
@@ -173,6 +176,7 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		lot.subscribed.Delete(s.name)
 		return nil, err
 	}
+	logRival(ctx, reader{inner: s.inner, topic: topic, name: s.name, logger: lot.logger})
 	go func() {
 		run(ctx, received)
 		lot.subscribed.Delete(s.name)
