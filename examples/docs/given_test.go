@@ -91,6 +91,7 @@ var (
 		Create(ctx context.Context, orderID string) error
 	}
 	processorConfig cqrs.EventProcessorConfig
+	subscribe       func(group string, logger watermill.LoggerAdapter) message.Subscriber
 	sqlDB           *sql.DB
 	onCall          []string
 )

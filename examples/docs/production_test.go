@@ -80,6 +80,28 @@ func TestProduction(t *testing.T) {
 	stop()
 }
 
+// TestProductionWithASecondHandler adds the line of the page to the program. Both handlers write a label for each order.
+func TestProductionWithASecondHandler(t *testing.T) {
+	t.Parallel()
+	name := pgtest.Schema(t)
+	database := pgtest.URL(t) + "&search_path=" + name
+	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka)}
+	db, send := commandtest.OpenDB(t, "pgx", database), newProducer(t, name)
+	migrateAsOnPage(t, env)
+	own := []string{`"orders"`, `"` + name + `"`, `subscribe("shipping`, `subscribe("` + name, ", handle)", ", createLabel(store.DB()))"}
+	second := strings.NewReplacer(own...).Replace(fence.FindAllStringSubmatch(pages(t)[productionPage], -1)[1][1])
+	run := build(t, productionPage, strings.NewReplacer(append(own, "\t// 6.", second+"\t// 6.")...))
+	_, stop := run(append(env, "INTERNAL_ADDR="+freeAddress(t)))
+
+	send("O-1", "O-2", "O-3", "O-4")
+
+	await.Value(t, "O-1 O-1 O-2 O-2 O-3 O-3 O-4 O-4", func() (orders string) {
+		require.NoError(t, db.QueryRowContext(t.Context(), "select concat(string_agg(order_id, ' ' order by order_id)) from label").Scan(&orders))
+		return orders
+	})
+	stop()
+}
+
 func migrateAsOnPage(t *testing.T, env []string) {
 	t.Helper()
 	path := []string{filepath.Dir(commandtest.Build(t).Program), filepath.Dir(tooltest.GolangMigrate(t, "postgres")), os.Getenv("PATH")}
