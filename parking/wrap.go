@@ -43,6 +43,7 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 	}
 	if host.IsLeftOut && w.inner != nil {
 		logLeftBehind(ctx, host)
+		logRival(ctx, reader{inner: w.inner, topic: topic})
 		return w.inner.Subscribe(ctx, topic)
 	}
 	id := host.DefaultID

@@ -137,6 +137,18 @@ func TestSharedSubscriberIsLoggedOnce(t *testing.T) {
 	}
 }
 
+func TestSubscriberThatIsSharedWithALeftOutHandlerIsLogged(t *testing.T) {
+	s := newService(t)
+	_, subscriber := subscribers["RabbitMQ"](t, s.topic)
+	for _, name := range []string{"create-label", "left-out"} {
+		s.router.AddConsumerHandler(name, s.topic, wrap(subscriber), s.write)
+	}
+
+	s.start(t)
+
+	require.Len(t, s.log.With("level=ERROR", "so each gets only a part", "subscriber=create-label"), 1)
+}
+
 func TestCorrectWiringIsNotLogged(t *testing.T) {
 	for _, name := range []string{"Kafka", "RabbitMQ"} {
 		t.Run(name, func(t *testing.T) {
@@ -179,7 +191,7 @@ func newService(t *testing.T) *service {
 	require.NoError(t, err)
 	_, err = s.pool.Exec(t.Context(), "create table "+s.topic+".effect ()")
 	require.NoError(t, err)
-	idem, err := idempotency.New(s.store)
+	idem, err := idempotency.New(s.store, idempotency.WithHandlers(func(name string) bool { return name != "left-out" }))
 	require.NoError(t, err)
 	idem.Install(s.router)
 	return s
