@@ -26,7 +26,12 @@ func (f *finding) String() string {
 	return b.String()
 }
 
-const memory = "the handler did something else the second time; let it decide by the database, not by variables or by what it did outside"
+const (
+	memory = "the handler did something else the second time, because only the database rolls back; if it has a throttle or a " +
+		`"seen" mark in memory, set it in idempotency.AfterCommit, or keep it in a table; do not let it decide by what it did outside`
+	publishCure = "publish through outbox.OpenPublisher and give the message the handler's context, " +
+		"or return the message from the handler, which is the only way on SQLite"
+)
 
 // judgeBaseline judges the first run. A test proves nothing if the service does not process the event by itself.
 func (p *proof) judgeBaseline() *finding {
@@ -69,7 +74,7 @@ func (p *proof) judgeBaseline() *finding {
 		if msg.isEarly && !slices.ContainsFunc(stored, func(other published) bool { return other.uuid == msg.uuid }) {
 			return &finding{
 				promise: fmt.Sprintf("a message was published to %q before the commit", msg.topic),
-				cause:   "the handler publishes it itself; return the message, or use package outbox",
+				cause:   "it can overtake the handler's writes, and a rollback does not undo it; " + publishCure,
 			}
 		}
 	}
@@ -88,10 +93,17 @@ func (p *proof) judgeRepetition(again *run) *finding {
 			}
 		}
 	}
+	const differs = "the same event left something else after a new start"
+	// A column that the second run did not write at all must not pass for a random one.
+	for _, d := range p.ignored.differ(p.baseline.content, again.content) {
+		if again.content[d.table].rows == p.before[d.table].rows && len(again.crashPoints()) < len(p.baseline.crashPoints()) {
+			return &finding{promise: differs, rows: []difference{d}, cause: p.cause(again, []difference{d}) + "; reset all state outside the database in start"}
+		}
+	}
 	p.ignored.learn(p.baseline.content, again.content)
 	p.ignored.learnPayloads(p.baseline, again)
 	if rows := p.ignored.differ(p.baseline.content, again.content); len(rows) > 0 {
-		return &finding{promise: "the same event left something else after a new start", rows: rows, cause: p.cause(again, rows)}
+		return &finding{promise: differs, rows: rows, cause: p.cause(again, rows)}
 	}
 	return nil
 }
@@ -141,13 +153,18 @@ func (p *proof) compare(r *run) *finding {
 	if r.isAborted {
 		return &finding{promise: "the handler returned nil although its transaction had failed", cause: ignoredError(r.ignored)}
 	}
+	lost := memory
+	if r.fault.trouble == crashAfter && r.fault.at.inEvent && r.fault.at.isCommit {
+		lost = "it happens after the commit, as in AfterCommit, so a crash loses it; make a call with Call.Once; for a message, " + publishCure
+	}
 	if want, got := topics(p.baseline.published), topics(r.published); !slices.Equal(want, got) {
-		return &finding{promise: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want), cause: memory}
+		return &finding{promise: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want), cause: lost}
 	}
 	if !slices.Equal(p.baseline.effects, r.effects) {
-		cause := "a crash before the commit repeats it; make the call with Call.Once, or give the service an idempotency key that is the same for each delivery"
+		cause := "a crash before the commit repeats it, and a mark in a row rolls back; make the call with Call.Once, or give the service an idempotency key " +
+			"that is the same for each delivery; to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite"
 		if len(r.effects) < len(p.baseline.effects) {
-			cause = memory
+			cause = lost
 		}
 		return &finding{promise: fmt.Sprintf("after one failure, the effects were %q instead of %q", r.effects, p.baseline.effects), cause: cause}
 	}
@@ -220,10 +237,13 @@ func (p *proof) cause(r *run, rows []difference) string {
 		if !st.writesOutside() || !slices.ContainsFunc(rows, func(d difference) bool { return st.mentions(d.table) }) {
 			continue
 		}
+		if st.inHandler && len(p.baseline.effects) > 0 {
+			return fmt.Sprintf("%q %s; if it is a mark before a call, the call happens at most once, so a crash can lose it", st.short(), outside)
+		}
 		if st.inHandler {
 			return fmt.Sprintf("%q %s", st.short(), outside)
 		}
-		return fmt.Sprintf("%q ran after the commit, and a crash before it loses it; use the transaction that the handler is given", st.short())
+		return fmt.Sprintf("%q ran after the commit, and a crash before it loses it; use the handler's transaction, and wait for goroutines in the handler", st.short())
 	}
 	return memory
 }
