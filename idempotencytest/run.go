@@ -1,6 +1,7 @@
 package idempotencytest
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,7 +55,7 @@ import (
 // events at once or in a batch must have the same result as one by one, in either order.
 //
 // At the first difference, the test fails with the rows that differ, the cause and the fix. It also fails if no event changed anything
-// or left a claim, because it would prove nothing.
+// or left a claim, because it would prove nothing. It fails for a publish before the commit, or a statement after the handler's return.
 //
 // Times, random values and generated IDs differ from run to run. Run ignores each column, JSON field or other payload that contains
 // one, and logs it as "not compared". [Service.MayDiffer] names further ones.
@@ -99,7 +101,7 @@ import (
 //   - A wrong order within a batch that shows only in generated IDs, or in the order of published messages or effects.
 //   - A write or an effect that only a failed batch leaves outside of its transaction.
 //   - Watermill's Retry inside the middleware, on PostgreSQL or after an error that is not an SQL error.
-//   - A goroutine that writes long after the handler has returned.
+//   - A goroutine that first uses the handler's context more than 250 ms after the ack, or that works later without that context.
 //   - A call to another service that no fake records.
 //   - On MySQL, a race while the server stalls. Run assumes that a statement waits for a lock if it is much slower than usual.
 //   - On MySQL, a lock or a setting that the handler leaves in its session.
@@ -123,7 +125,9 @@ func Run(tb testing.TB, server string, start func(s *Service) *message.Router, e
 	}
 	p.check(err)
 	defer func() { p.check(p.db.close()) }()
-	if f := p.find(); f != nil {
+	f := p.find()
+	// Work that came too late explains other findings, such as an event that changed nothing.
+	if f = cmp.Or(p.findLate(), f); f != nil {
 		tb.Error(f)
 	}
 	if len(p.ignored) > 0 {
@@ -153,6 +157,8 @@ type proof struct {
 	hasLearnedSeconds bool
 	// hasTriedOrder is true once an ordered batch had two events of the user whose order matters.
 	hasTriedOrder bool
+	// hasLate is true once the context of a handler was used after the handler had returned.
+	hasLate atomic.Bool
 }
 
 func (p *proof) check(err error) {
@@ -270,6 +276,21 @@ func (p *proof) findShutdown() *finding {
 	return nil
 }
 
+// findLate waits for goroutines in a run of its own, because a background job could change the result of another run meanwhile.
+func (p *proof) findLate() *finding {
+	if !p.hasLate.Load() && p.baseline.reply == acked {
+		p.play(disturbance{lateWait: 250 * time.Millisecond})
+	}
+	if !p.hasLate.Load() {
+		return nil
+	}
+	return &finding{
+		promise: "a statement or a message was refused after its handler had returned, so it is lost",
+		cause: "the handler's context has outlived it; wait for the goroutine in the handler, or leave the handler out of Install; " +
+			"use AfterCommit only for work that may be lost, and with the context that its function gets",
+	}
+}
+
 const notRepeated = "the service sent fewer statements than in its first run"
 
 // untried logs a scenario that did not happen. The test does not fail, because the service may be correct.
@@ -283,6 +304,7 @@ type disturbance struct {
 	// closesAt is the number of the handled key, from 1, at which the service shuts down.
 	closesAt    int
 	advancesIDs bool
+	lateWait    time.Duration
 }
 
 // run is what the outside world sees of all starts of the service, from the first delivery to the last.
@@ -431,6 +453,7 @@ func (p *proof) play(d disturbance) *run {
 	r.leftovers, err = p.db.leftovers()
 	p.check(err)
 	r.leftovers = append(r.leftovers, s.statements.leftovers()...)
+	poll(d.lateWait, p.hasLate.Load)
 	return r
 }
 

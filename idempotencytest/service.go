@@ -14,6 +14,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -214,6 +215,9 @@ func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 			cancel()
 			msg.SetContext(ctx)
 		}
+		if c := handlerctx.From(msg.Context()); c != nil {
+			c.Tracer = lateTracer{c.Tracer, s.proof}
+		}
 		var produced []*message.Message
 		err := s.observe(func() (err error) {
 			produced, err = next(msg)
@@ -221,6 +225,18 @@ func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 		})
 		return produced, err
 	}
+}
+
+// lateTracer notes statements that the library refuses, because those never reach the database.
+type lateTracer struct {
+	handlerctx.Tracer
+	proof *proof
+}
+
+// TxMissed implements [handlerctx.Tracer].
+func (t lateTracer) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
+	t.proof.hasLate.CompareAndSwap(false, miss == handlerctx.TooLate)
+	t.Tracer.TxMissed(c, miss)
 }
 
 // observe runs a handler, and notes which statements are its own and how it ends.
