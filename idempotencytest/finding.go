@@ -47,6 +47,8 @@ func (p *proof) judgeBaseline() *finding {
 		return &finding{promise: "the event is never processed", cause: why}
 	case r.content.claims() == p.before.claims() && len(r.content.parked()) > 0:
 		return &finding{promise: "the event was parked instead of processed", cause: why}
+	case len(r.leftOut) > 0 && !r.hasReturned():
+		return &finding{promise: "the event was acked without a claim", cause: "Install leaves out each handler that got it; add one, or check Service.Topic"}
 	case r.ackedEarly:
 		return &finding{promise: "the event was acked before the commit, so a crash loses it", cause: "a middleware acks it, such as InstantAck; let only the router ack"}
 	case r.isUnprotected:

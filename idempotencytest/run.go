@@ -76,6 +76,7 @@ import (
 // shows:
 //
 //   - "it was skipped as a duplicate, parked or dead-lettered": check the event's ID and payload.
+//   - "Install leaves it out": that is correct if you chose so. Run acks the events of that handler without calling it.
 //   - "Run cannot give a copy another event ID": with WithKey, Run looks for the parts of the ID in the metadata and the payload. If
 //     the ID is a hash, run the test again without WithKey.
 //   - "a second event with the same content fails": that is correct if a unique key refuses the copy.
@@ -191,6 +192,9 @@ func (p *proof) find() *finding {
 	}
 	if len(first.partners) > 0 && len(p.baseline.sentTo) > 1 {
 		return &finding{promise: "RaceWith proves nothing if every handler gets the first event", cause: p.baseline.askForTopic()}
+	}
+	for _, handler := range slices.Compact(slices.Sorted(slices.Values(p.baseline.leftOut))) {
+		p.untried(fmt.Sprintf("handler %q", handler), "Install leaves it out")
 	}
 	p.logUnprocessed()
 	if !slices.ContainsFunc(p.baseline.statements, statement.writesOutside) {
@@ -330,6 +334,7 @@ type run struct {
 	effectKeys    map[string]bool
 	handled       []idempotency.Key
 	isUnprotected bool
+	leftOut       []string
 	// alone has the handled keys that each kind of handler got outside of a batch, and batched has those that were in one.
 	alone   map[batchKind][]idempotency.Key
 	batched []idempotency.Key

@@ -203,6 +203,13 @@ func (s *Service) watchRefusals(next message.HandlerFunc) message.HandlerFunc {
 // watch is the innermost middleware. An event passes it only if it is not in a batch.
 func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
+		// A handler that is left out on purpose promises nothing, and each redelivery would repeat its work.
+		if handlerctx.HasScope(msg.Context(), handlerctx.LeftOut) {
+			s.run.mu.Lock()
+			defer s.run.mu.Unlock()
+			s.run.leftOut = append(s.run.leftOut, message.HandlerNameFromCtx(msg.Context()))
+			return nil, nil
+		}
 		key, isProtected := idempotency.KeyFromContext(msg.Context())
 		if s.run.enter(key, isProtected, kindOf(msg)) {
 			s.mu.Lock()
