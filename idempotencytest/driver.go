@@ -7,6 +7,7 @@ import (
 	"errors"
 	"regexp"
 	"sync"
+	"sync/atomic"
 )
 
 // proxy is the driver that a service opens for SQLite and MySQL. It stands between database/sql and the real one, which must have
@@ -69,13 +70,13 @@ type driverStart struct {
 	mu       sync.Mutex
 	n        int
 	conns    map[*driverConn]bool
-	isClosed bool
+	isClosed atomic.Bool
 }
 
 func (s *driverStart) connect(open func() (driver.Conn, error)) (driver.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isClosed {
+	if s.isClosed.Load() {
 		return nil, s.gone
 	}
 	lower, err := open()
@@ -94,10 +95,12 @@ func (s *driverStart) connect(open func() (driver.Conn, error)) (driver.Conn, er
 func (s *driverStart) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.isClosed = true
+	s.isClosed.Store(true)
 	var closing sync.WaitGroup
 	for c := range s.conns {
-		closing.Go(func() { _ = c.Close() })
+		if !c.isForwarding.Load() {
+			closing.Go(func() { _ = c.Close() })
+		}
 	}
 	closing.Wait()
 	clear(s.conns)
@@ -107,6 +110,8 @@ type driverConn struct {
 	driver.Conn
 	start *driverStart
 	n     int
+	// isForwarding is true while a forwarder may read rows. Close would race with that, so it is left to the forwarder.
+	isForwarding atomic.Bool
 
 	// mu is held while a statement runs.
 	mu     sync.Mutex
@@ -132,9 +137,10 @@ func (c *driverConn) Close() error {
 func (c *driverConn) do(text string, execute func() error) error {
 	st := c.start.statements.begin(c.n, text)
 	c.mu.Lock()
+	c.isForwarding.Store(c.status == 'T' && (st == nil || !st.inEvent) && outboxSQL.MatchString(text))
 	var err error
 	switch {
-	case c.isGone:
+	case c.isGone || c.start.isClosed.Load():
 		err = c.start.gone
 	case st != nil && st.fault == sqlError:
 		err = c.start.busy

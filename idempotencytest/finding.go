@@ -67,13 +67,8 @@ func (p *proof) judgeBaseline() *finding {
 	case len(r.leftovers) > 0:
 		return &finding{promise: "after the commit, " + r.leftovers[0], cause: "it belongs to the connection, and the next event there meets it; let it end with the transaction"}
 	}
-	// A forwarder may publish the message of one event while the transaction of the next is open.
-	var stored []published
-	for _, stage := range r.stages {
-		stored = append(stored, stage.unforwarded()...)
-	}
 	for _, msg := range r.published {
-		if msg.isEarly && !slices.ContainsFunc(stored, func(other published) bool { return other.uuid == msg.uuid }) {
+		if msg.isEarly && !slices.ContainsFunc(r.stored, func(other published) bool { return other.uuid == msg.uuid }) {
 			return &finding{
 				promise: fmt.Sprintf("a message was published to %q before the commit", msg.topic),
 				cause:   "it can overtake the handler's writes, and a rollback does not undo it; " + publishCure,

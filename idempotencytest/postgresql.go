@@ -230,9 +230,12 @@ func (p *postgresql) checksums() (sums []string, err error) {
 	return sums, err
 }
 
+// leftovers ignores the lock of an outbox, because its forwarder may hold that at any moment.
 func (p *postgresql) leftovers() ([]string, error) {
 	rows, _ := p.conn.Query(p.ctx, `select 'the advisory lock ' || objid || ' is still held' from pg_locks
 			where locktype = 'advisory' and pid <> pg_backend_pid() and database = (select oid from pg_database where datname = current_database())
+				and (classid::bigint << 32 | objid::bigint) not in (
+					select hashtextextended(relnamespace::regnamespace || '.' || relname, 0) from pg_class where relname like 'idempotency%outbox')
 		union all select 'the temporary table ' || relname || ' still exists' from pg_class where relpersistence = 't' and relkind = 'r'`)
 	found, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	slices.Sort(found)

@@ -327,6 +327,8 @@ type run struct {
 	ackedEarly bool
 	// sentTo has the topics on which the events arrive.
 	sentTo []string
+	// stored has the messages that were in an outbox before a delivery. Only the baseline has them.
+	stored []published
 
 	mu            sync.Mutex
 	published     []published

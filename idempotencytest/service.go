@@ -362,6 +362,10 @@ func (s *Service) deliverUntilAcked(event *message.Message) reply {
 func (s *Service) deliver(event *message.Message) reply {
 	result := unsent
 	for _, sub := range s.subscriptionsOf(event) {
+		// A forwarder may publish the message of one handler or event while the transaction of the next is open.
+		if s.proof.baseline == nil {
+			s.run.stored = append(s.run.stored, s.proof.read().unforwarded()...)
+		}
 		// Otherwise, the rival of an event that a batch handler holds would wait for a second.
 		if result = s.send(sub, event, &batch.Probe{IsImpatient: true}); result != acked {
 			break
