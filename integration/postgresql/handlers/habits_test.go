@@ -1,0 +1,111 @@
+package handlers
+
+import (
+	"context"
+	"database/sql"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+func TestHabitsOnPGX(t *testing.T) {
+	t.Parallel()
+	execOn := func(db postgres.Pool) handlertest.Exec {
+		return func(ctx context.Context, statement string) (int64, error) {
+			tag, err := db.Exec(ctx, statement)
+			return tag.RowsAffected(), err
+		}
+	}
+	handlertest.Habits(t, server(t), func(s *idempotencytest.Service) handlertest.App {
+		pool := newPool(s)
+		store, err := postgres.Open(s.Context(), pool)
+		require.NoError(s, err)
+		db := stdlib.OpenDBFromPool(pool)
+		s.Cleanup(func() { _ = db.Close() })
+		return handlertest.App{Service: s, Store: store, DB: execOn(store.DB()), Pool: execOn(pool), SQL: db}
+	})
+}
+
+func TestHabitsOnSQLite(t *testing.T) {
+	t.Parallel()
+	handlertest.Habits(t, "sqlite", handlertest.OnSQL("", "?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)", sqlstore.SQLite()))
+}
+
+// The goroutine is the handler's only work. The service closes store.DB(), so a statement after its end would show nowhere.
+func TestSlowGoroutineIsFound(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"handler", "batch handler"} {
+		synctest.Test(t, func(t *testing.T) {
+			var left sync.WaitGroup
+			defer left.Wait()
+
+			finding := handlertest.Find(t, "sqlite", func(s *idempotencytest.Service) *message.Router {
+				pool, err := sql.Open(s.Driver, s.DSN+"?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)")
+				require.NoError(s, err)
+				s.Cleanup(func() { _ = pool.Close() })
+				store, err := sqlstore.Open(s.Context(), pool, sqlstore.SQLite())
+				require.NoError(s, err)
+				s.Cleanup(func() { _ = store.DB().Close() })
+				handle := message.NoPublishHandlerFunc(func(msg *message.Message) error {
+					ctx := context.WithoutCancel(msg.Context())
+					left.Go(func() {
+						<-time.After(200 * time.Millisecond)
+						_, _ = store.DB().ExecContext(ctx, handlertest.TakeStock)
+					})
+					return nil
+				})
+				if kind == "handler" {
+					return s.Handle(store, handle)
+				}
+				return s.Handle(store, func(msgs []*message.Message) error { return handle(msgs[0]) })
+			}, handlertest.OrderPlaced("O-104"))
+
+			handlertest.RequireParts(t, finding, "after its handler had returned")
+		})
+	}
+}
+
+// A handler may give up on its goroutine if it fails, because the retry repeats the work.
+func TestGoroutineOfAFailedHandlerIsNoFinding(t *testing.T) {
+	t.Parallel()
+	idempotencytest.Run(t, server(t), func(s *idempotencytest.Service) *message.Router {
+		_, store := open(s)
+		return s.Handle(store, func(msg *message.Message) error {
+			ctx := context.WithoutCancel(msg.Context())
+			_, err := store.DB().Exec(msg.Context(), handlertest.TakeStock)
+			if err != nil {
+				s.Cleanup(func() {
+					_, err := store.DB().Exec(ctx, handlertest.TakeStock)
+					require.ErrorIs(s, err, idempotency.ErrTxEnded)
+				})
+			}
+			return err
+		})
+	}, handlertest.OrderPlaced("O-104"))
+}
+
+// A forwarder holds the lock only for a moment, so a connection of the test stands for it.
+func TestLockOfAForwarderIsNoFinding(t *testing.T) {
+	t.Parallel()
+	idempotencytest.Run(t, server(t), func(s *idempotencytest.Service) *message.Router {
+		pool, store := open(s)
+		db := stdlib.OpenDBFromPool(newPool(s))
+		s.Cleanup(func() { _ = db.Close() })
+		require.NoError(s, outbox.Migrate(s.Context(), db))
+		_, err := pool.Exec(s.Context(), "select pg_try_advisory_lock(hashtextextended('public.idempotency_outbox', 0))")
+		require.NoError(s, err)
+		return s.Handle(store, idempotency.ConsumerHandler(createLabel))
+	}, handlertest.OrderPlaced("O-104"))
+}
