@@ -81,7 +81,6 @@ var (
 	publisher       message.Publisher
 	subscriber      message.Subscriber
 	brokerPublisher message.Publisher
-	check           func(error)
 	handle          message.NoPublishHandlerFunc
 	payload         []byte
 	url             string

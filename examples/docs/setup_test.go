@@ -14,6 +14,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/fx"
 	"go.uber.org/fx/fxtest"
@@ -40,6 +41,36 @@ func TestChecklistMakesAServiceIdempotent(t *testing.T) {
 
 	require.Equal(t, "1", query(t, pool, countLabels))
 	require.Equal(t, "shipping.create-label", query(t, pool, "select subscriber_id from idempotency_claim"))
+}
+
+func TestServeForwardsTheMessagesOfAHandler(t *testing.T) {
+	t.Parallel()
+	pool, broker := newPool(t, labelTable), gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
+	db := stdlib.OpenDBFromPool(pool)
+	defer func() { require.NoError(t, db.Close()) }()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	require.NoError(t, broker.Publish("orders", message.NewMessage("1", []byte("O-104"))))
+	var labels string
+
+	err := serve(ctx, db, broker, func(publisher message.Publisher) *message.Router {
+		router := newPlainRouter(t)
+		repositories, err := makeIdempotent(ctx, pool, router)
+		require.NoError(t, err)
+		save := failOnce(repositories)
+		router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
+			return errors.Join(announce(publisher, msg), save(msg))
+		})
+		router.AddConsumerHandler("print-label", "labels", broker, func(*message.Message) error {
+			labels = query(t, pool, countLabels)
+			stop()
+			return nil
+		})
+		return router
+	})
+
+	require.NoError(t, err)
+	require.Equal(t, "1", labels)
 }
 
 func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
