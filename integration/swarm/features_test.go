@@ -40,6 +40,9 @@ var (
 	usesOutbox  = choice("outbox", off, "plain", "keyed").onlyIf(setup.hasRealClock)
 	afterCommit = toggle("after-commit")
 	call        = choice("call", off, off, "plain", "plain", "repeat", "find")
+
+	// An outbox.Publisher takes the place of both the outbox and the broker's publisher.
+	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
 )
 
 // These features make up the traffic.

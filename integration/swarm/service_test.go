@@ -21,8 +21,9 @@ import (
 // instance is one process of the service.
 type instance struct {
 	*process
-	idem   *idempotency.Middleware
-	outbox *outbox.Outbox
+	idem *idempotency.Middleware
+	// Handlers publish their own messages to outbox. All other messages go to publisher.
+	outbox, publisher message.Publisher
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -37,15 +38,16 @@ func (r *run) start() *instance {
 	in.cancel, in.idem = cancel, must(idempotency.New(in.store, in.options()...))
 	router := must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
 	in.idem.Install(router, r.handlers...)
+	shutDown := in.openPublishers(ctx, router)
 	router.AddMiddleware(in.middleware()...)
 	for _, handler := range r.handlers {
 		in.addHandler(router, handler)
 	}
 	router.AddConsumerHandler("idle", "idle", lastToStop{in}, func(*message.Message) error { return nil })
-	if r.has(usesOutbox) {
-		in.startOutbox(ctx)
-	}
-	in.running.Go(func() { check(router.Run(ctx)) })
+	in.running.Go(func() {
+		check(router.Run(ctx))
+		check(shutDown())
+	})
 	<-router.Running()
 	in.isExposed.Store(true)
 	return in
@@ -69,7 +71,7 @@ func (in *instance) middleware() []message.HandlerMiddleware {
 		all = append(all, middleware.Timeout(timeLimit))
 	}
 	if in.has(poisonQueue) {
-		all = append(all, must(middleware.PoisonQueue(publisher{in.process}, string(deadLetter))))
+		all = append(all, must(middleware.PoisonQueue(in.publisher, string(deadLetter))))
 	}
 	if in.has(outerRetry) {
 		all = append(all, middleware.Retry{
@@ -110,20 +112,33 @@ func (in *instance) addHandler(router *message.Router, name string) {
 	case "ordered":
 		idempotency.AddOrderedBatchHandler(router, name, topic, subscriber, handleBatch)
 	default:
-		router.AddHandler(name, topic, subscriber, string(returned), publisher{in.process}, func(msg *message.Message) ([]*message.Message, error) {
+		router.AddHandler(name, topic, subscriber, string(returned), in.publisher, func(msg *message.Message) ([]*message.Message, error) {
 			return in.handleAll(name, msg)
 		})
 	}
 }
 
-func (in *instance) startOutbox(ctx context.Context) {
+// openPublishers starts the forwarding, and returns what the service calls after router.Run.
+func (in *instance) openPublishers(ctx context.Context, router *message.Router) (shutDown func() error) {
+	toBroker := publisher{in.process}
+	in.publisher = toBroker
 	options := []outbox.Option{outbox.WithLogger(in.logger)}
 	if in.setup[usesOutbox] == "keyed" {
 		options = append(options, outbox.WithKey(func(_ string, msg *message.Message) string { return keyOf(msg) }))
 	}
-	check(outbox.Migrate(ctx, in.db, options...))
-	in.outbox = must(outbox.New(ctx, in.db, options...))
-	in.running.Go(func() { check(in.outbox.Forward(ctx, publisher{in.process}, in.logger)) })
+	switch {
+	case in.has(onePublisher):
+		one := must(outbox.OpenPublisher(ctx, in.db, toBroker, options...))
+		one.Start(ctx, router)
+		in.outbox, in.publisher = one, one
+		return one.Shutdown
+	case in.has(usesOutbox):
+		check(outbox.Migrate(ctx, in.db, options...))
+		box := must(outbox.New(ctx, in.db, options...))
+		in.running.Go(func() { check(box.Forward(ctx, toBroker, in.logger)) })
+		in.outbox = box
+	}
+	return toBroker.Close
 }
 
 // observe adds each attempt to the history, and notes the features that it has used.
