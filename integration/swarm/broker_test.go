@@ -34,7 +34,7 @@ func (r *run) newBroker() broker {
 		return connectToServer(r)
 	}
 	b := &simulatedBroker{run: r, partitions: map[string][2]*partition{}}
-	for _, handler := range r.handlers {
+	for _, handler := range r.allHandlers {
 		b.partitions[handler] = [2]*partition{newPartition(), newPartition()}
 	}
 	return b
@@ -140,7 +140,7 @@ func (b *simulatedBroker) loseAcks() {
 }
 
 func (b *simulatedBroker) anyTenure() *tenure {
-	return b.partitions[b.handlers[b.below(len(b.handlers))]][b.below(2)].tenure.Load()
+	return b.partitions[b.allHandlers[b.below(len(b.allHandlers))]][b.below(2)].tenure.Load()
 }
 
 func (t *tenure) revoke() {

@@ -165,7 +165,7 @@ func (p publisher) Publish(topic string, msgs ...*message.Message) error {
 		} else {
 			p.note(p.name, k, string(msg.Payload), msg.UUID)
 		}
-		p.use(map[kind]*feature{deadLetter: poisonQueue, returned: returns, forwarded: usesOutbox}[kind(topic)], onePublisher)
+		p.use(map[kind]*feature{deadLetter: poisonQueue, returned: returns, forwarded: usesOutbox, audited: leftOut}[kind(topic)], onePublisher)
 		if p.strikes(badPublisher, 12) {
 			return errors.New("the broker did not answer")
 		}

@@ -43,6 +43,8 @@ var (
 
 	// An outbox.Publisher takes the place of both the outbox and the broker's publisher.
 	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
+	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.
+	leftOut = choice("left-out", off, off, "on")
 )
 
 // These features make up the traffic.

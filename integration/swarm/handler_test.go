@@ -136,6 +136,21 @@ func (in *instance) isOvertaken(subject string) bool {
 	return slices.ContainsFunc(in.events, func(e *event) bool { return e.key == own.key && e.id > own.id && in.saw(processed, handler+"/"+e.id) })
 }
 
+const leftOutHandler = "audit"
+
+// audit is the handler that is left out. It fails once for an event with a flaw, so that parking has something to take by mistake.
+func (in *instance) audit(msg *message.Message) error {
+	subject := leftOutHandler + "/" + msg.UUID
+	if e := in.eventOf(subject); e != nil && e.flaw != nil && !in.saw(spoilt, subject) {
+		in.note(in.name, spoilt, subject, "")
+		return errors.New("the event has a flaw")
+	}
+	if err := in.write(msg.Context(), "insert into audit values ('"+subject+"')"); err != nil {
+		return err
+	}
+	return in.publisher.Publish(string(audited), message.NewMessageWithContext(msg.Context(), msg.UUID, []byte(subject)))
+}
+
 // payment returns the call to the provider, whose receipt is the ID of the payment.
 func (in *instance) payment() idempotency.Call[string, string] {
 	pay := idempotency.Call[string, string]{Name: "pay", Do: in.charge}

@@ -23,6 +23,7 @@ const (
 	ranAfterCommit kind = "AfterCommit ran"
 	returned       kind = "returned message published"
 	forwarded      kind = "outbox message published"
+	audited        kind = "left-out handler published"
 	deadLetter     kind = "dead letter published"
 	ackLost        kind = "ack lost"
 	// disconnected has the name of an instance as its subject.

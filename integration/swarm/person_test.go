@@ -26,6 +26,7 @@ func (r *run) newPerson() *person {
 	}
 	for _, statement := range []string{
 		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text)",
+		"create table audit (subject text)",
 		"create table total (id int primary key, n int)",
 		"insert into total values (0, 0), (1, 0), (2, 0)",
 	} {

@@ -98,6 +98,22 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		counted := s.person.query("select coalesce(sum(events), 0) from idempotency_parked_name")[0][0]
 		return unless(counted == strconv.Itoa(len(s.parked)), "it counts ", counted, " of ", len(s.parked)), nil
 	},
+	"A handler that is left out gets each event at least once": func(s *snapshot) (string, []string) {
+		written := slices.Concat(s.person.query("select subject from audit")...)
+		for _, e := range s.events {
+			subject := leftOutHandler + "/" + e.id
+			isDone, waitsForAPerson := slices.Contains(written, subject) && s.saw(audited, subject), s.saw(deadLetter, subject) && !s.isRepaired.Load()
+			if s.has(leftOut) && e.age == 0 && !isDone && !waitsForAPerson {
+				return subject + " lacks its row or its message", []string{subject}
+			}
+		}
+		return "", nil
+	},
+	"A handler that is left out has no claims and nothing parked": func(s *snapshot) (string, []string) {
+		claims := s.person.query("select event_id from idempotency_claim where subscriber_id = '" + leftOutHandler + "'")
+		hasParked := slices.ContainsFunc(s.parked, func(e parking.Event) bool { return e.SubscriberID == leftOutHandler })
+		return unless(len(claims) == 0 && !hasParked, "claims: ", claims, ", has parked events: ", hasParked), nil
+	},
 	"An instance at rest is healthy": func(s *snapshot) (string, []string) {
 		var err error
 		for _, in := range s.instances {

@@ -28,7 +28,8 @@ type run struct {
 	seed uint64
 	// unit is the scale of all times. patience is how long the service may take to come to rest.
 	unit, patience time.Duration
-	handlers       []string
+	// The middleware covers handlers. The list allHandlers adds the one that is left out.
+	handlers, allHandlers []string
 	// atOnce is how many messages a subscriber delivers at once.
 	atOnce int
 
@@ -94,6 +95,9 @@ func newRun(t *testing.T, seed uint64, s setup) *run {
 	}
 	if s.has(twoHandlers) {
 		r.handlers = append(r.handlers, "bill")
+	}
+	if r.allHandlers = r.handlers; s.has(leftOut) {
+		r.allHandlers = append(slices.Clone(r.handlers), leftOutHandler)
 	}
 	running := goleak.IgnoreCurrent()
 	// This function runs last, when all else is closed.

@@ -51,7 +51,7 @@ func (b *realBroker) connectToKafka() {
 	config.Producer.Retry.Max, config.Metadata.Retry.Max = 300, 300
 	admin, producer := must(sarama.NewClusterAdmin(addresses, config)), must(sarama.NewSyncProducer(addresses, config))
 	b.t.Cleanup(func() { _, _ = producer.Close(), admin.Close() })
-	for _, handler := range b.handlers {
+	for _, handler := range b.allHandlers {
 		check(admin.CreateTopic(b.topic(handler), &sarama.TopicDetail{NumPartitions: 2, ReplicationFactor: 1}, false))
 		b.t.Cleanup(func() { check(admin.DeleteTopic(b.topic(handler))) })
 	}
@@ -75,7 +75,7 @@ func (b *realBroker) connectToRabbitMQ() {
 	connection := must(amqp091.Dial(config.Connection.AmqpURI))
 	b.t.Cleanup(func() { check(connection.Close()) })
 	channel := must(connection.Channel())
-	for _, handler := range b.handlers {
+	for _, handler := range b.allHandlers {
 		must(channel.QueueDeclare(b.topic(handler), true, false, false, false, config.Queue.Arguments))
 		b.t.Cleanup(func() { must(channel.QueueDelete(b.topic(handler), false, false, false)) })
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -37,10 +38,14 @@ func (r *run) start() *instance {
 	ctx, cancel := context.WithCancel(in.alive)
 	in.cancel, in.idem = cancel, must(idempotency.New(in.store, in.options()...))
 	router := must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
-	in.idem.Install(router, r.handlers...)
+	if r.has(leftOut) {
+		in.idem.Install(router)
+	} else {
+		in.idem.Install(router, r.handlers...)
+	}
 	shutDown := in.openPublishers(ctx, router)
 	router.AddMiddleware(in.middleware()...)
-	for _, handler := range r.handlers {
+	for _, handler := range r.allHandlers {
 		in.addHandler(router, handler)
 	}
 	router.AddConsumerHandler("idle", "idle", lastToStop{in}, func(*message.Message) error { return nil })
@@ -55,6 +60,9 @@ func (r *run) start() *instance {
 
 func (in *instance) options() []idempotency.Option {
 	options := []idempotency.Option{idempotency.WithLogger(in.logger), idempotency.WithObserver(in.observe), idempotency.WithRetries(in.number(retries, 3))}
+	if in.has(leftOut) {
+		options = append(options, idempotency.WithHandlers(func(name string) bool { return slices.Contains(in.handlers, name) }))
+	}
 	if in.has(shortHold) {
 		options = append(options, idempotency.WithMaxHold(2*in.unit))
 	}
@@ -106,10 +114,12 @@ func (in *instance) addHandler(router *message.Router, name string) {
 		_, err := in.handleAll(name, msgs...)
 		return err
 	}
-	switch topic := in.topic(name); in.setup[handlerKind] {
-	case "batch":
+	switch topic := in.topic(name); {
+	case name == leftOutHandler:
+		router.AddConsumerHandler(name, topic, subscriber, in.audit)
+	case in.setup[handlerKind] == "batch":
 		idempotency.AddBatchHandler(router, name, topic, subscriber, handleBatch)
-	case "ordered":
+	case in.setup[handlerKind] == "ordered":
 		idempotency.AddOrderedBatchHandler(router, name, topic, subscriber, handleBatch)
 	default:
 		router.AddHandler(name, topic, subscriber, string(returned), in.publisher, func(msg *message.Message) ([]*message.Message, error) {

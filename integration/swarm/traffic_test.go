@@ -133,7 +133,7 @@ func (r *run) sendTraffic() {
 // send gives each handler the messages.
 func (r *run) send(messages ...*message.Message) {
 	for _, msg := range messages {
-		for _, handler := range r.handlers {
+		for _, handler := range r.allHandlers {
 			r.broker.send(handler, msg.Copy())
 		}
 	}
