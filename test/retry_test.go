@@ -64,6 +64,26 @@ func TestHandlerCommitsAndThenFails(t *testing.T) {
 	}
 }
 
+func TestOuterRetryKeepsItsAttemptsAndLogsOneError(t *testing.T) {
+	t.Parallel()
+	inBubble(t, "WithoutOwnRetries", func(t *testing.T) {
+		b, r, attempts := setup(t, idempotency.WithRetries(0)), newRouter(t), 0
+		dead, poison := poisonQueue(t)
+		r.AddMiddleware(poison, middleware.Retry{MaxRetries: 9}.Middleware)
+		r.addConsumer("shipping", "orders", func(*message.Message) ([]*message.Message, error) { attempts++; return nil, errPaper })
+		b.Install(r.Router)
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+		wait(time.Minute)
+
+		require.Len(t, dead.uuids(), 1)
+		require.Equal(t, 10, attempts)
+		require.Len(t, b.logs.With("error: "), 1)
+		require.Len(t, b.logs.With("info: ", "other middleware retries it"), 9)
+	})
+}
+
 func TestOutageBetweenUnclearErrors(t *testing.T) {
 	t.Parallel()
 	for _, outage := range []string{"ClaimsFail", "ClaimsHang", "StatementsFail"} {

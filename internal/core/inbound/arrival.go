@@ -27,6 +27,8 @@ type Arrival struct {
 	HasTriedBatch atomic.Bool
 	// HasRetried reports whether an error of the handler has used a retry, in any call of an outer Retry.
 	HasRetried atomic.Bool
+	// HasFailed reports whether an outer Retry has got an error for the message before.
+	HasFailed atomic.Bool
 
 	// outer is the context that outer middleware gets. It is nil without Install.
 	outer context.Context //nolint:containedctx // It lasts as long as the message.

@@ -236,7 +236,8 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 		return compat.IsRelay(handler) || slices.ContainsFunc(all, func(other *installation) bool { return other.covers(handler) })
 	})
 	if len(uncovered) > 0 {
-		m.Logger.Info("idempotency: these handlers are left out, so they may process an event twice: "+strings.Join(uncovered, ", "), nil)
+		m.Logger.Info("idempotency: these handlers are left out, so they may process an event twice: "+strings.Join(uncovered, ", "),
+			watermill.LogFields{"note": "handlers that you add after router.Run are not listed"})
 	}
 	for _, id := range m.IsolatedIDs {
 		const text = "idempotency: WithIsolation names a subscriber ID that no handler has; correct it, unless that handler comes later or has another router"
