@@ -28,11 +28,11 @@ import (
 
 const labelTable, countLabels = "create table label (order_id text)", "select count(*)::text from label"
 
-func TestChecklistMakesAServiceIdempotent(t *testing.T) {
+func TestProtectMakesAHandlerIdempotent(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, labelTable)
 	router, broker := newPlainRouter(t), newBlockingBroker()
-	db, err := makeIdempotent(t.Context(), pool, router)
+	db, err := protect(t.Context(), router, pool, "create-label")
 	require.NoError(t, err)
 	router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
 	run(t, router)
@@ -55,7 +55,7 @@ func TestServeForwardsTheMessagesOfAHandler(t *testing.T) {
 
 	err := serve(ctx, db, broker, func(publisher message.Publisher) *message.Router {
 		router := newPlainRouter(t)
-		repositories, err := makeIdempotent(ctx, pool, router)
+		repositories, err := protect(ctx, router, pool, "create-label")
 		require.NoError(t, err)
 		save := failOnce(repositories)
 		router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
