@@ -80,6 +80,8 @@ func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 func (o *Outbox) Close() error { return nil }
 
 // publish needs a context in which txOf finds the transaction of the messages.
+//
+//nolint:contextcheck // Each message has its own context.
 func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) (err error) {
 	defer func() {
 		if err != nil {

@@ -72,7 +72,7 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 		defer p.noteIdle()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(p.stopped, cancel)()
+		defer context.AfterFunc(p.stopped, cancel)() //nolint:contextcheck // Either context ends the forwarding.
 		if router != nil {
 			select {
 			case <-router.Running():

@@ -132,7 +132,8 @@ func TestBatch(t *testing.T) {
 				seen, kept = append(seen, fmt.Sprint(key, ": ", msg.Context().Value(tenantKey{}))), msg
 				err = errors.Join(err, idempotency.AfterCommit(msg.Context(), func(context.Context) error {
 					<-time.After(step)
-					require.False(t, handlerctx.AwaitsCommit(batch[0].Context()), "a function may publish with the context of any event")
+					//nolint:contextcheck // A function may publish with the context of any event.
+					require.False(t, handlerctx.AwaitsCommit(batch[0].Context()))
 					afterCommit = append(afterCommit, fmt.Sprint(key.EventID, " saw ", b.mem.Effects(), " ", replies(msgs)))
 					return nil
 				}))
