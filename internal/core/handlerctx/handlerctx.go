@@ -122,8 +122,8 @@ func (c *Context) Fields() watermill.LogFields {
 func (c *Context) Run(handler func() error) (cause, err error) {
 	outer := c.Msg.Context()
 	c.Msg.SetContext(c)
-	// A deferred function runs even if the handler calls runtime.Goexit.
 	hasSucceeded := false
+	// A deferred function runs even if the handler calls runtime.Goexit.
 	defer func() {
 		cause = c.End(hasSucceeded)
 		c.Msg.SetContext(outer)

@@ -20,7 +20,7 @@ type leftOut struct {
 	log            sync.Once
 }
 
-// add keeps the message until it is garbage collected.
+// add marks the message, and remembers it until it is garbage collected.
 func (l *leftOut) add(msg *message.Message, logger watermill.LoggerAdapter) {
 	if l.isEveryHandler.Load() {
 		l.log.Do(func() {
