@@ -20,6 +20,11 @@ var differences = map[string]struct {
 	example func(s dbtest.Subject) step
 }{
 	"an ignored error": {"pgx", func(dbtest.Subject) step { return call{Text: "select 1/0"} }},
+	"a goroutine that outlives the handler": {"pgx", func(dbtest.Subject) step {
+		return code(func(ctx context.Context, r *recording) {
+			r.late = func() { insertNote.run(context.WithoutCancel(ctx), r, r.db) }
+		})
+	}},
 	"a statement that is cancelled": {"pgx", func(s dbtest.Subject) step {
 		runs := 0
 		return code(func(ctx context.Context, r *recording) {
