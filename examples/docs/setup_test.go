@@ -81,7 +81,8 @@ func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
 	isCached := func() bool { _, ok := cache.Load("A"); return ok }
 	deliver := newHandler(t, store, func(msg *message.Message) error {
 		err := setPrice(msg.Context(), store.DB(), &cache, "A", 2)
-		require.True(t, isCached(), "the write is not committed yet")
+		require.False(t, isCached(), "the handler may read the price again")
+		cache.Store("A", 1) // Another reader still sees the old price.
 		return err
 	})
 
