@@ -55,6 +55,10 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 
 // logLeftBehind reports a handler that was left out while it had parked events.
 func logLeftBehind(ctx context.Context, host *parked.Host) {
+	// WithSubscriberID gives all names the ID of the covered handler.
+	if host.IsRunning(host.DefaultID) {
+		return
+	}
 	var names []parked.Name
 	table, err := findTable(host.Store)
 	if err == nil {
@@ -65,8 +69,7 @@ func logLeftBehind(ctx context.Context, host *parked.Host) {
 		// The handler needs no table, so it starts without one.
 		host.Logger.Debug("parking: cannot look for parked events of a handler that is left out", fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
-	// WithSubscriberID gives all names the ID of the covered handler.
-	if !host.IsRunning(host.DefaultID) && slices.ContainsFunc(names, func(n parked.Name) bool { return n.SubscriberID == host.DefaultID }) {
+	if slices.ContainsFunc(names, func(n parked.Name) bool { return n.SubscriberID == host.DefaultID }) {
 		host.Logger.Error(logs.Mistake("parking: a handler that is left out has parked events, and later events overtake them; "+
 			"cover it again until they are processed, or discard them"), nil, fields)
 	}
