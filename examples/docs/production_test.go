@@ -3,6 +3,7 @@
 package docs
 
 import (
+	"database/sql"
 	"io"
 	"net"
 	"net/http"
@@ -29,19 +30,13 @@ const productionPage = "docs/guides/production.md"
 // TestProduction follows the page, with a schema, a topic and a consumer group of its own.
 func TestProduction(t *testing.T) {
 	t.Parallel()
-	name := pgtest.Schema(t)
-	database := pgtest.URL(t) + "&search_path=" + name
-	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka)}
-	db, send := commandtest.OpenDB(t, "pgx", database), newProducer(t, name)
+	name, env, db := prepareProduction(t)
+	send := newProducer(t, name)
 	change := func(statement string) {
 		_, err := db.ExecContext(t.Context(), statement)
 		require.NoError(t, err)
 	}
-	labels := func() (orders string) {
-		require.NoError(t, db.QueryRowContext(t.Context(), "select concat(string_agg(order_id, ' ' order by order_id)) from label").Scan(&orders))
-		return orders
-	}
-	migrateAsOnPage(t, env)
+	labels := labelsIn(t, db)
 	run := build(t, productionPage, strings.NewReplacer(`"orders"`, `"`+name+`"`, `"shipping"`, `"`+name+`"`, "MaxConns = 13", "MaxConns = 2"))
 	address := freeAddress(t)
 	_, stop := run(append(env, "INTERNAL_ADDR="+address))
@@ -83,11 +78,8 @@ func TestProduction(t *testing.T) {
 // TestProductionWithASecondHandler adds the line of the page to the program. Both handlers write a label for each order.
 func TestProductionWithASecondHandler(t *testing.T) {
 	t.Parallel()
-	name := pgtest.Schema(t)
-	database := pgtest.URL(t) + "&search_path=" + name
-	env := []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka)}
-	db, send := commandtest.OpenDB(t, "pgx", database), newProducer(t, name)
-	migrateAsOnPage(t, env)
+	name, env, db := prepareProduction(t)
+	send := newProducer(t, name)
 	own := []string{`"orders"`, `"` + name + `"`, `subscribe("shipping`, `subscribe("` + name, ", handle)", ", createLabel(store.DB()))"}
 	second := strings.NewReplacer(own...).Replace(fence.FindAllStringSubmatch(pages(t)[productionPage], -1)[1][1])
 	run := build(t, productionPage, strings.NewReplacer(append(own, "\t// 6.", second+"\t// 6.")...))
@@ -95,11 +87,27 @@ func TestProductionWithASecondHandler(t *testing.T) {
 
 	send("O-1", "O-2", "O-3", "O-4")
 
-	await.Value(t, "O-1 O-1 O-2 O-2 O-3 O-3 O-4 O-4", func() (orders string) {
+	await.Value(t, "O-1 O-1 O-2 O-2 O-3 O-3 O-4 O-4", labelsIn(t, db))
+	stop()
+}
+
+// prepareProduction migrates a new schema, whose name also serves for the topic and the consumer group.
+func prepareProduction(t *testing.T) (name string, env []string, db *sql.DB) {
+	t.Helper()
+	name = pgtest.Schema(t)
+	database := pgtest.URL(t) + "&search_path=" + name
+	env = []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + servers.Address(t, servers.Kafka)}
+	migrateAsOnPage(t, env)
+	return name, env, commandtest.OpenDB(t, "pgx", database)
+}
+
+// labelsIn returns a function that lists the order of each label.
+func labelsIn(t *testing.T, db *sql.DB) func() string {
+	t.Helper()
+	return func() (orders string) {
 		require.NoError(t, db.QueryRowContext(t.Context(), "select concat(string_agg(order_id, ' ' order by order_id)) from label").Scan(&orders))
 		return orders
-	})
-	stop()
+	}
 }
 
 func migrateAsOnPage(t *testing.T, env []string) {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -65,7 +66,7 @@ const insertEffect = "insert into effect values ($1, $2)"
 
 // order commits, and then publishes the ID. It serves both events and HTTP requests.
 func (s *shop) order(ctx context.Context, id string) error {
-	if err := pgx.BeginFunc(ctx, s.db, func(tx pgx.Tx) error { return errorOf(tx.Exec(ctx, insertEffect, "order", id)) }); err != nil {
+	if err := pgx.BeginFunc(ctx, s.db, func(tx pgx.Tx) error { return dbtest.ErrorOf(tx.Exec(ctx, insertEffect, "order", id)) }); err != nil {
 		return err
 	}
 	s.reach("before its publish", id)
@@ -80,7 +81,7 @@ func (s *shop) order(ctx context.Context, id string) error {
 
 // ship loads the order, and ignores an ID that it does not find.
 func (s *shop) ship(ctx context.Context, id string) error {
-	return errorOf(s.db.Exec(ctx, "insert into effect select 'shipment', id from effect where kind = 'order' and id = $1 limit 1", id))
+	return dbtest.ErrorOf(s.db.Exec(ctx, "insert into effect select 'shipment', id from effect where kind = 'order' and id = $1 limit 1", id))
 }
 
 // review goes on in a goroutine. After the guide, it waits for that.
@@ -92,7 +93,7 @@ func (s *shop) review(ctx context.Context, id string) error {
 			s.drain("review")
 		}
 		s.reach("in its goroutine", id)
-		result <- errorOf(s.db.Exec(context.WithoutCancel(ctx), insertEffect, "review", id))
+		result <- dbtest.ErrorOf(s.db.Exec(context.WithoutCancel(ctx), insertEffect, "review", id))
 	})
 	if s.Form == guided {
 		return <-result
@@ -126,9 +127,7 @@ func (s *shop) email(ctx context.Context, id string) error {
 	}
 	s.reach("after its mark", id)
 	// The real pool stands for the mail server, because no rollback reaches it.
-	err := errorOf(s.pool.Exec(ctx, insertEffect, "email", id))
+	err := dbtest.ErrorOf(s.pool.Exec(ctx, insertEffect, "email", id))
 	s.reach("after its sending", id)
 	return err
 }
-
-func errorOf[T any](_ T, err error) error { return err }
