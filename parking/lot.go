@@ -67,5 +67,5 @@ func newLot(ctx context.Context, host *parked.Host, opts []Option) (*Lot, error)
 //
 // If the name is invalid or in use in this Lot, Subscribe returns an error that wraps [idempotency.ErrSetup].
 func (l *Lot) Subscriber(name string, sub message.Subscriber) message.Subscriber {
-	return &subscriber{name: name, inner: sub, lot: func(context.Context, string) (*Lot, error) { return l, nil }}
+	return &subscriber{name: name, inner: sub, lot: func(context.Context) (*Lot, error) { return l, nil }}
 }

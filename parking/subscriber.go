@@ -23,8 +23,7 @@ import (
 //
 // After a mistake in the setup, router.Run returns an error that wraps [idempotency.ErrSetup]. That includes a subscriber ID
 // that contradicts the middleware's options. It also includes a new ID for a handler that has claims under its default ID, or
-// parked events under a name of a [Lot]. If the ID is new and other IDs have claims of the topic, the log names them, because
-// they may be this handler's.
+// parked events under a name of a [Lot].
 //
 // # When a parked event is retried
 //
@@ -125,7 +124,7 @@ import (
 // handlers of one topic share a subscriber of Kafka or RabbitMQ, that is logged as a mistake in the wiring.
 func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
 	tag := parked.NewTag(subscriberID)
-	return &subscriber{name: subscriberID, inner: sub, tag: tag, lot: func(ctx context.Context, topic string) (*Lot, error) {
+	return &subscriber{name: subscriberID, inner: sub, tag: tag, lot: func(ctx context.Context) (*Lot, error) {
 		host, err := parked.FindHost(ctx, tag)
 		if err != nil {
 			return nil, err
@@ -133,17 +132,17 @@ func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) mes
 		if host == nil {
 			return nil, errNoHost
 		}
-		return hostedLot(ctx, host, subscriberID, topic, opts)
+		return hostedLot(ctx, host, subscriberID, opts)
 	}}
 }
 
 // hostedLot returns the lot of a handler in the store of its middleware.
-func hostedLot(ctx context.Context, host *parked.Host, subscriberID, topic string, opts []Option) (*Lot, error) {
+func hostedLot(ctx context.Context, host *parked.Host, subscriberID string, opts []Option) (*Lot, error) {
 	lot, err := newLot(ctx, host, opts)
 	if err != nil || lot.table == nil {
 		return lot, err
 	}
-	return lot, lot.checkMove(ctx, host, subscriberID, topic)
+	return lot, lot.checkMove(ctx, host, subscriberID)
 }
 
 var errNoHost = errors.New("the idempotency middleware does not cover its handler; call Install on the router before Run, " +
@@ -154,12 +153,12 @@ type subscriber struct {
 	inner message.Subscriber
 	// tag is zero unless the name is the subscriber ID.
 	tag parked.Tag
-	lot func(ctx context.Context, topic string) (*Lot, error)
+	lot func(ctx context.Context) (*Lot, error)
 }
 
 // Subscribe implements [message.Subscriber].
 func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	lot, err := s.reserveName(ctx, topic)
+	lot, err := s.reserveName(ctx)
 	if err != nil {
 		if !errors.Is(err, idempotency.ErrSetup) {
 			err = fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
@@ -210,7 +209,7 @@ func (s *subscriber) String() string {
 }
 
 // reserveName returns the lot in which the name is now in use.
-func (s *subscriber) reserveName(ctx context.Context, topic string) (*Lot, error) {
+func (s *subscriber) reserveName(ctx context.Context) (*Lot, error) {
 	switch s.inner.(type) {
 	case nil:
 		return nil, errors.New("it wraps nil; pass the broker's subscriber")
@@ -220,7 +219,7 @@ func (s *subscriber) reserveName(ctx context.Context, topic string) (*Lot, error
 	if err := event.CheckID(s.name, idempotency.MaxSubscriberIDLength); err != nil {
 		return nil, fmt.Errorf("the %s is invalid: %w", s.term(), err)
 	}
-	lot, err := s.lot(ctx, topic)
+	lot, err := s.lot(ctx)
 	if err != nil {
 		return nil, err
 	}

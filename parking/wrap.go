@@ -47,8 +47,8 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 		return w.inner.Subscribe(ctx, topic)
 	}
 	id := host.DefaultID
-	own := &subscriber{name: id, inner: w.inner, tag: parked.NewTag(id), lot: func(ctx context.Context, topic string) (*Lot, error) {
-		return hostedLot(ctx, host, id, topic, w.opts)
+	own := &subscriber{name: id, inner: w.inner, tag: parked.NewTag(id), lot: func(ctx context.Context) (*Lot, error) {
+		return hostedLot(ctx, host, id, w.opts)
 	}}
 	return own.Subscribe(ctx, topic)
 }

@@ -87,6 +87,11 @@ func (s *Store) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, er
 	})
 }
 
+// FindPredecessors lets the middleware log a handler that starts without its claims. Programs have no use for it.
+func (s *Store) FindPredecessors(ctx context.Context, subscriberID, topic string) (ids, schemas []string, err error) {
+	return stores.FindPredecessors(ctx, s, subscriberID, topic)
+}
+
 // VisitTables connects the store with package operator. Programs have no use for it.
 func (s *Store) VisitTables(ctx context.Context, id string, visit stores.Visitor) error {
 	var only string

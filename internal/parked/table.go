@@ -41,8 +41,8 @@ type Table interface {
 	Check(ctx context.Context) error
 	// Names describes all names under which a subscriber has ever run.
 	Names(ctx context.Context) ([]Name, error)
-	// LastTopic returns the topic of a subscriber's newest claim, and reports whether it has one.
-	LastTopic(ctx context.Context, subscriberID string) (topic string, hasClaims bool, err error)
+	// HasClaims reports whether a subscriber has a claim.
+	HasClaims(ctx context.Context, subscriberID string) (bool, error)
 
 	// Serve leaves a sign of life, and mends what would keep a key closed for no reason.
 	Serve(ctx context.Context, name string) error

@@ -130,6 +130,8 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"search of all claims, which reads each twice", 5 * manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Claims(ctx, "104", 10)) }},
 		{"search of all calls", manyClaims / 2, func() error { return dbtest.ErrorOf(m.parts.Search.Calls(ctx, "104", 10)) }},
 		{"Subscribers of a topic", 2000, func() error { return dbtest.ErrorOf(m.parts.Search.Subscribers(ctx, "orders")) }},
+		{"HasAny", few, func() error { return dbtest.ErrorOf(m.parts.Claims.HasAny(ctx, m.parts.Tables.Schema, "shipping")) }},
+		{"HasAny of a new ID", few, func() error { return dbtest.ErrorOf(m.parts.Claims.HasAny(ctx, m.parts.Tables.Schema, "new")) }},
 		{"Unpublished", 20 * backlog, func() error { return dbtest.ErrorOf(m.Unpublished(ctx, "", 0, 10)) }},
 		{"Stats", 25_000, func() error { return dbtest.ErrorOf(m.Stats(ctx)) }},
 		{"Activity", 6000, func() error { return dbtest.ErrorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},

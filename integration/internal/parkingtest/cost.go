@@ -89,7 +89,7 @@ func (y yard) measure(m *costtest.Meter, round string) {
 		{Name: "Poll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Poll(y.ctx)) }},
 		{Name: "ServeAll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ServeAll(y.ctx, []string{y.name, "billing"})) }},
 		{Name: "Names", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Names(y.ctx)) }},
-		{Name: "LastTopic", Limit: few, Run: func() error { _, _, err := y.LastTopic(y.ctx, y.name); return err }},
+		{Name: "HasClaims", Limit: few, Run: func() error { _, err := y.HasClaims(y.ctx, y.name); return err }},
 		{Name: "Finish", Limit: few, Run: func() (err error) { next, err = y.Finish(y.ctx, y.take(a2)[0], time.Hour); return err }},
 		{Name: "Content", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.Content(y.ctx, e.ID, 10)) }},
 		{Name: "Retry", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.Retry(y.ctx, e.ID, next.ID)) }},

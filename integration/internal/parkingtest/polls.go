@@ -68,16 +68,16 @@ func (y yard) knowsItsNames() {
 	}
 	y.park(stuck, "a1")
 	y.Equal(parked.Name{Name: y.name, SubscriberID: y.name}, name())
-	_, hasClaims, err := y.LastTopic(y.ctx, y.name)
+	hasClaims, err := y.HasClaims(y.ctx, y.name)
 	y.NoError(err)
 	y.False(hasClaims)
 
 	y.Equal(1, y.count(y.operator.Discard(y.ctx, y.find("a1").ID)))
 
 	y.Equal(parked.Name{Name: y.name, HasClaims: true}, name())
-	topic, hasClaims, err := y.LastTopic(y.ctx, y.name)
+	hasClaims, err = y.HasClaims(y.ctx, y.name)
 	y.NoError(err)
-	y.Equal([]any{"orders", true}, []any{topic, hasClaims})
+	y.True(hasClaims)
 }
 
 // A frozen instance keeps the turn of a name.

@@ -111,7 +111,7 @@ func testUnversionedTables(t *testing.T, d dbtest.Driver) {
 		insert into idempotency_claim (subscriber_id, event_id, topic) values ('shipping', '1', 'orders')`)
 	require.NoError(t, err)
 	_, err = sqlstore.New(t.Context(), db, sqlstore.SQLite())
-	require.ErrorContains(t, err, "version 0, and 6 is needed; run Migrate")
+	require.ErrorContains(t, err, "has no recorded version")
 	errs := make(chan error, 4)
 	for range cap(errs) {
 		go func() { errs <- sqlstore.Migrate(t.Context(), db, sqlstore.SQLite()) }()

@@ -20,6 +20,9 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{
 		"HandlerCommitsAndFails":    testHandlerCommitsAndFails,
 		"HandlerRollsBackAndWrites": testHandlerRollsBackAndWrites,
+		"DroppedTables":             testDroppedTables,
+		"DumpWithoutTheVersion":     testDumpWithoutTheVersion,
+		"RenamedHandler":            testRenamedHandler,
 	})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{
 		"SavepointsAsSQL": testSavepointsAsSQL,
@@ -41,6 +44,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Invariants":                testInvariants,
 		"NamedLevelNeverChanges":    testNamedLevelNeverChanges,
 		"LevelsOfSingleSubscribers": testLevelsOfSingleSubscribers,
+		"ClaimsInAnotherSchema":     testClaimsInAnotherSchema,
 	})
 	drivers.Only("PostgreSQL MySQL-multi").Run(t, dbtest.Scenarios{
 		"LimitOnDB":                   testLimitOnDB,

@@ -45,6 +45,8 @@ type Config struct {
 	Chooses func(handler string) bool
 
 	Store parked.Identified
+	// History is nil if the store has none.
+	History History
 	// SubscriberIDOf returns the ID that the options give to a handler. HasOneID reports whether all get the same.
 	SubscriberIDOf func(handler string) (string, error)
 	HasOneID       bool
@@ -189,6 +191,8 @@ type installation struct {
 	leftOut    leftOut
 	// parking holds the IDs of the running subscribers of parking.Subscriber.
 	parking sync.Map
+	// searched is the time that [subscription.logPredecessors] has taken. The router starts one handler at a time.
+	searched time.Duration
 
 	mu            sync.Mutex
 	subscriptions int

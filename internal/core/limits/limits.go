@@ -193,6 +193,10 @@ const (
 	LatestRedelivery = 5 * time.Minute
 )
 
+// PredecessorSearch is how long the start of a router may look for claims that its handlers have left behind. A handler with claims
+// takes one query of that. The limit is for a locked table, and stays below the usual patience of a readiness probe.
+const PredecessorSearch = 3 * time.Second
+
 // MaxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
 const MaxWrappers = 100
 

@@ -12,6 +12,7 @@ const (
 	InFailedTransaction   = "25P02"
 	SerializationFailure  = "40001"
 	InsufficientPrivilege = "42501"
+	UndefinedFunction     = "42883"
 	UndefinedTable        = "42P01"
 	LockNotAvailable      = "55P03"
 

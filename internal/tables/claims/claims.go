@@ -67,6 +67,14 @@ func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) 
 	return nil
 }
 
+// HasAny reports whether a subscriber has a claim in a quoted schema.
+func (t *Table) HasAny(ctx context.Context, quoted, subscriberID string) (bool, error) {
+	// Without the order, PostgreSQL may scan the table for the first match.
+	query := tables.In(quoted)("select topic from {schema}idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1")
+	topics, err := t.tables.ReadTexts(ctx, query, subscriberID)
+	return len(topics) > 0, tables.Describe("look for a subscriber's claims", err)
+}
+
 // Levels returns what chooses the isolation level of handlers' transactions.
 func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel) (levels *handlertx.Levels, err error) {
 	err = t.tables.Access(func(db *sql.DB) error {

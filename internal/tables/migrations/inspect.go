@@ -25,6 +25,9 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	if err == nil {
 		version, err = d.version(ctx, db, Store, t.Schema)
 	}
+	if err == nil && version == 0 {
+		err = noVersion(ctx, kind, db, t.Schema)
+	}
 	if err == nil {
 		err = checkVersion(ctx, config.Log(), kind, t.Schema, version)
 	}
@@ -37,12 +40,13 @@ func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 
 // checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
 func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, quoted string, version int) error {
-	if version < Store.oldest {
-		return tooOld(kind, quoted, version)
-	}
 	steps, err := Store.read(kind)
 	if err != nil {
 		return err
+	}
+	if version < Store.oldest {
+		return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate or idempotency migrate, or apply the file of idempotency write-migrations",
+			idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 	}
 	var off []string
 	for _, s := range steps {
@@ -55,14 +59,6 @@ func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, qu
 			"off", strings.Join(off, ", "), "schema", withoutDot(quoted), "version", version)
 	}
 	return nil
-}
-
-func tooOld(kind tables.Dialect, quoted string, version int) error {
-	steps, err := Store.read(kind)
-	if err != nil {
-		return err
-	}
-	return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate, or apply the file of idempotency write-migrations", idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 }
 
 // MissingOutbox returns the error for an outbox whose table does not exist.

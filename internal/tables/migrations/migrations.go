@@ -79,13 +79,29 @@ func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	}
 	set := Store
 	set.IsSharded = sharding != nil
-	return set.Migrate(ctx, kind, db, config)
+	d := dialectOf(kind, config.Log())
+	quoted, err := d.locate(ctx, db, set, config.Schema)
+	if err != nil {
+		return err
+	}
+	version, err := d.version(ctx, db, set, quoted)
+	isNew := err == nil && version == 0 && findClaim(ctx, db, quoted) != nil
+	if err = set.Migrate(ctx, kind, db, config); err == nil && isNew {
+		logCreation(ctx, kind, db, config, quoted)
+	}
+	return err
 }
 
 // MigrateParking migrates the tables of parking beside those of a store.
 func MigrateParking(ctx context.Context, t *tables.Tables) error {
 	config := tables.Config{Schema: tables.Unquote(t.Schema), RequireLatest: t.RequireLatest, Logger: t.Logger}
-	return t.Access(func(db *sql.DB) error { return Parking.Migrate(ctx, t.Dialect, db, config) })
+	return t.Access(func(db *sql.DB) error {
+		err := Parking.Migrate(ctx, t.Dialect, db, config)
+		if err == nil && t.Dialect == (tables.PostgreSQL{}) {
+			restoreGate(ctx, t, db)
+		}
+		return err
+	})
 }
 
 // Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change

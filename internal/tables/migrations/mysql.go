@@ -107,7 +107,7 @@ func (d mySQL) inspect(ctx context.Context, db *sql.DB, schema string) (opened t
 	s, err := d.lookUp(ctx, db, quoted)
 	switch {
 	case isMissing(err):
-		err = tooOld(tables.MySQL{}, quoted, 0)
+		err = noVersion(ctx, tables.MySQL{}, db, quoted)
 	case err != nil:
 	case tables.IsOn(s.readOnly):
 		err = errReadOnly

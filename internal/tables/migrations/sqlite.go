@@ -44,7 +44,7 @@ func (sqlite) version(ctx context.Context, db queryer, set Set, _ string) (versi
 		return err == nil, err
 	}
 	if set.isStore() {
-		_, err = scan("select max(version) from main.idempotency_schema", &version)
+		_, err = scan("select coalesce(max(version), 0) from main.idempotency_schema", &version)
 		return version, err
 	}
 	if exists, err := scan(set.probe, new(int)); !exists {

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
 var (
-	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, run parking.Migrate, or apply the file of idempotency write-migrations", errors.ErrUnsupported)
+	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, run parking.Migrate or idempotency migrate, or apply the file of idempotency write-migrations", errors.ErrUnsupported)
 	errShardedParking = fmt.Errorf("%w: parking does not work with WithShardKey; use PoisonQueue", errors.ErrUnsupported)
 )
 
@@ -70,6 +71,9 @@ func (p *Table) Check(ctx context.Context) error {
 			return conn.Scan(ctx, p.Gate, []any{"", ""}, new(bool))
 		})
 	}
+	if sqlstate.Of(err) == sqlstate.UndefinedFunction {
+		err = fmt.Errorf("the function of parking is missing; run parking.Migrate or idempotency migrate as the owner of the tables: %w", err)
+	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
 	}
@@ -90,13 +94,10 @@ func (p *Table) Names(ctx context.Context) (names []parked.Name, err error) {
 	return names, tables.Describe("read the names of parked events", err)
 }
 
-// LastTopic implements [parked.Table].
-func (p *Table) LastTopic(ctx context.Context, subscriberID string) (topic string, hasClaims bool, err error) {
-	topics, err := readAll(ctx, p, scanValue[string], p.lastTopic, subscriberID)
-	if len(topics) == 0 {
-		return "", false, tables.Describe("read a subscriber's last claim", err)
-	}
-	return strings.TrimPrefix(topics[0], parked.DiscardedPrefix), true, nil
+// HasClaims implements [parked.Table].
+func (p *Table) HasClaims(ctx context.Context, subscriberID string) (bool, error) {
+	rows, err := readAll(ctx, p, scanValue[int], p.anyClaim, subscriberID)
+	return len(rows) > 0, tables.Describe("look for a subscriber's claims", err)
 }
 
 // ServeAll implements [parked.Table]. If it waited for one name while it has locked others, a frozen instance would stop them all.

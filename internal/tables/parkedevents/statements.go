@@ -19,7 +19,7 @@ type Statements struct {
 	// These are empty unless the database can change several tables in one statement.
 	insertAndCount, finish string
 
-	names, lastTopic, miscount, processed string
+	names, anyClaim, miscount, processed string
 }
 
 // These parts are shared with statements that are assembled for each call.
@@ -110,7 +110,7 @@ func statements(expand func(text string) string) Statements {
 				(select 1 from {schema}idempotency_claim c where c.subscriber_id = n.name limit 1) is not null,
 				case served_at when 0 then 0 else {now} - served_at end
 			from {schema}idempotency_parked_name n order by name {bounded}`),
-		lastTopic: expand("select topic from {schema}idempotency_claim where subscriber_id = ? order by claimed_at desc limit 1"),
+		anyClaim: expand("select 1 from {schema}idempotency_claim where subscriber_id = ? limit 1"),
 		miscount: expand(`select events <> (select count(*) from {schema}idempotency_parked {by due} where name = ?)
 			from {schema}idempotency_parked_name where name = ? limit 1`),
 		processed: expand(`select id from (

@@ -67,6 +67,7 @@ func recordStart(t *testing.T, server *goldentest.Server, d tables.Dialect, conf
 		"show variables":                                     {"", "REPEATABLE-READ"},
 		"schema.routines where routine_schema = database()":  {false},
 		"pragma_database_list":                               {"shop.db"},
+		"select to_regprocedure":                             {false},
 		"select version()":                                   {"8.4.2"},
 		"select current_setting":                             {"read committed"},
 	})
@@ -119,6 +120,7 @@ func recordEvents(t *testing.T, server *goldentest.Server, p stores.Parts) *gold
 	f.Add("Failed")(p.Failures.Failed(ctx, "", 10))
 	f.Add("Find")(p.Operator().Find(ctx, "1"))
 	f.Add("Stats")(p.Operator().Stats(ctx))
+	f.Add("HasAny")(p.Claims.HasAny(ctx, p.Tables.Schema, "shipping"))
 	return f
 }
 

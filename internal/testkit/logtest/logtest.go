@@ -15,8 +15,8 @@ import (
 
 // Log holds lines. The zero value is ready to use, and safe for concurrent use.
 type Log struct {
-	mu              sync.Mutex
-	lines, suspects []string
+	mu                             sync.Mutex
+	lines, suspects, withoutClaims []string
 }
 
 // Default returns the log of the process. The first call replaces the default logger of log/slog. Parallel tests find their own
@@ -37,9 +37,12 @@ func (l *Log) Logger() watermill.LoggerAdapter { return watermill.NewSlogLogger(
 func (l *Log) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if text := string(line); strings.Contains(text, "handler starts ") {
+	switch text := string(line); {
+	case strings.Contains(text, "handler starts "):
 		l.suspects = append(l.suspects, text)
-	} else {
+	case strings.Contains(text, "created an empty table of claims"), strings.Contains(text, "has claims only in another schema"):
+		l.withoutClaims = append(l.withoutClaims, text)
+	default:
 		l.lines = append(l.lines, text)
 	}
 	return len(line), nil
@@ -50,6 +53,14 @@ func (l *Log) Suspects() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.suspects)
+}
+
+// WithoutClaims returns the lines about a start in new tables. Most tests have such tables, beside those of other tests with the same
+// subscriber IDs. So the other methods leave these lines out.
+func (l *Log) WithoutClaims() *Log {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return &Log{lines: slices.Clone(l.withoutClaims)}
 }
 
 // With returns the lines that contain all of the texts.

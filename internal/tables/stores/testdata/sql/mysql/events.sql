@@ -227,3 +227,6 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 
 -- Failed
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_failure where subscriber_id = _binary'shipping' and event_id = _binary'1@7' and outcome <> 'conflict';
+
+-- HasAny
+select topic from `shop`.idempotency_claim where subscriber_id = _binary'shipping' order by claimed_at desc limit 1;

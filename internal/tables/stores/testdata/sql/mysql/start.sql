@@ -13,6 +13,9 @@ select * from `shop`.idempotency_schema limit 1;
 select coalesce(max(version), 0) from `shop`.idempotency_schema limit 1;
 
 -- Migrate
+select 1 from `shop`.idempotency_claim limit 1;
+
+-- Migrate
 set session lock_wait_timeout = 1;
 
 -- Migrate
@@ -108,6 +111,9 @@ create table if not exists `shop`.idempotency_change (
 
 -- Migrate
 update `shop`.idempotency_schema set version = 6 where version = 5;
+
+-- Migrate
+select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim' order by table_schema <> database(), table_schema limit 100;
 
 -- Open
 select identity, @@read_only, @@innodb_read_only, @@autocommit, @@log_bin and @@sync_binlog <> 1,

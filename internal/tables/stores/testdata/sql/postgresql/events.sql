@@ -253,3 +253,6 @@ delete from shop.idempotency_failure where subscriber_id = $1 and event_id = $2 
 
 -- Stats
 set local jit = off;
+
+-- HasAny
+select topic from shop.idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1;

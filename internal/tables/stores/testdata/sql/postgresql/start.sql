@@ -31,6 +31,9 @@ select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not n
 	left join pg_class c on c.relnamespace = to_regnamespace(quote_ident(n.name)) and c.relname = $2;
 
 -- Migrate
+select 1 from shop.idempotency_claim limit 1;
+
+-- Migrate
 set transaction isolation level read committed;
 
 -- Migrate
@@ -141,6 +144,11 @@ do $$ declare who text; what text; begin
 	loop execute format('grant %s on %s to %s', what, 'shop.idempotency_change', who); end loop; end $$;
 
 comment on table shop.idempotency_claim is 'watermill-idempotency, schema version 6';
+
+-- Migrate
+select quote_ident(n.nspname) from pg_class c join pg_namespace n on n.oid = c.relnamespace
+	where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
+	order by n.nspname <> all (current_schemas(false) || 'public'::name), c.oid desc limit 100;
 
 -- Migrate older tables
 select string_agg(format('set %s = %L', name, current_setting(name)), '; ') from pg_settings where name in
@@ -305,3 +313,6 @@ do $$ declare who text; what text; begin
 	from pg_class c, aclexplode(coalesce(c.relacl, acldefault('r', c.relowner))) a
 	where c.oid = 'shop.idempotency_produced_message'::regclass and a.privilege_type in ('SELECT', 'INSERT')
 	loop execute format('grant %s on %s, %s to %s', what, 'shop.idempotency_parked', 'shop.idempotency_parked_name', who); end loop; end $$;
+
+-- Migrate parking
+select to_regprocedure($1) is null;

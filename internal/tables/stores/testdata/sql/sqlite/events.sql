@@ -199,3 +199,6 @@ select f.subscriber_id, f.event_id, (f.outcome <> 'conflict' and (
 
 -- Failed
 delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2 and outcome <> 'conflict';
+
+-- HasAny
+select topic from main.idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1;

@@ -1,7 +1,10 @@
 -- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
 
 -- Migrate
-select max(version) from main.idempotency_schema;
+select coalesce(max(version), 0) from main.idempotency_schema;
+
+-- Migrate
+select 1 from main.idempotency_claim limit 1;
 
 -- Migrate
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;

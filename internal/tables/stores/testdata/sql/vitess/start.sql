@@ -19,6 +19,9 @@ select * from `shop`.idempotency_schema limit 1;
 select coalesce(max(version), 0) from `shop`.idempotency_schema limit 1;
 
 -- Migrate
+select 1 from `shop`.idempotency_claim limit 1;
+
+-- Migrate
 set ddl_strategy = 'direct';
 
 -- Migrate

@@ -278,3 +278,6 @@ select distinct subscriber_id from `shop`.idempotency_claim order by subscriber_
 select event_id from `shop`.idempotency_claim
 	where subscriber_id = _binary'shipping' and (event_id = _binary'1' or event_id > concat(_binary'1', '@') and event_id < concat(_binary'1', 'A') and left(event_id, length(event_id) - length(substring_index(event_id, '@', -1)) - 1) = _binary'1')
 	order by event_id limit 100;
+
+-- HasAny
+select topic from `shop`.idempotency_claim where subscriber_id = _binary'shipping' order by claimed_at desc limit 1;

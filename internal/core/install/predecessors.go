@@ -1,0 +1,62 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// History is a store that can say where the claims of a subscriber ID may be if it has none.
+type History interface {
+	// FindPredecessors returns other subscriber IDs with claims of the topic, and other schemas with claims of the same ID.
+	FindPredecessors(ctx context.Context, subscriberID, topic string) (ids, schemas []string, err error)
+}
+
+// logPredecessors names the claims that a deployment may have left behind. It runs before the handler gets a message, because the first
+// claim would hide that there were none. A new handler or tenant looks the same, so the lines do not count as mistakes in the wiring.
+func (s *subscription) logPredecessors(ctx context.Context, topic string) {
+	in, m := s.installation, s.installation.m
+	id := s.ownID()
+	if id == "" || m.History == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, limits.PredecessorSearch-in.searched)
+	defer cancel()
+	began := time.Now()
+	ids, schemas, err := m.History.FindPredecessors(ctx, id, topic)
+	in.searched += time.Since(began)
+
+	fields := watermill.LogFields{"subscriber": id, "topic": topic}
+	if err != nil {
+		// The handler works without the answer, and its events report trouble of the database.
+		m.Logger.Debug("idempotency: cannot look for earlier claims of a handler", fields.Add(watermill.LogFields{"err": err.Error()}))
+	}
+	if ids = slices.DeleteFunc(ids, m.IsRunning); len(ids) > 0 {
+		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs or in parking.Subscriber",
+			fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
+	}
+	if len(schemas) > 0 {
+		m.Logger.Error("idempotency: the subscriber ID has claims only in another schema, so old events count as new; unless this is a new tenant, name that schema with WithSchema",
+			fmt.Errorf("schemas with claims of the subscriber ID: %s", schemas), fields)
+	}
+}
+
+// ownID returns the subscriber ID of the subscription's handler, or "" if it is left out or has none. Call it only from Subscribe.
+func (s *subscription) ownID() (id string) {
+	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		if entry := s.installation.roster.find(handler); entry != nil {
+			id = entry.id
+		} else if s.installation.covers(handler) {
+			// A handler that was added after router.Run is registered with its first message, which also reports this error.
+			id, _ = s.installation.m.SubscriberIDOf(handler)
+		}
+	}
+	return id
+}

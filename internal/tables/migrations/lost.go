@@ -1,0 +1,128 @@
+package migrations
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// This file deals with tables that a tool has dropped or copied in part, or that a deployment has left in another schema.
+
+// findClaim returns nil if the table of claims has a row, and [sql.ErrNoRows] if it is empty.
+func findClaim(ctx context.Context, db *sql.DB, quoted string) error {
+	return db.QueryRowContext(ctx, "select 1 from "+quoted+claimTable+" limit 1").Scan(new(int)) //nolint:gosec // The schema is quoted.
+}
+
+// noVersion returns the error for a store of version 0. The folder of a migration tool may already have all steps, so both errors also
+// name a fix that does not depend on it.
+func noVersion(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) error {
+	if err := findClaim(ctx, db, quoted); err == nil || errors.Is(err, sql.ErrNoRows) {
+		return fmt.Errorf("%w: table %s%s has no recorded version, as after a dump without comments or rows; run Migrate or idempotency migrate, which keep its claims",
+			idempotency.ErrSetup, quoted, claimTable)
+	}
+	var elsewhere string
+	if others := nameOtherSchemas(ctx, kind, db, quoted); others != "" {
+		elsewhere = ", but there is one in " + others
+	}
+	return fmt.Errorf("%w: there is no table %s%s%s; for a new service, run Migrate or idempotency migrate, or apply the file of idempotency write-migrations; "+
+		"if the service has run before, restore its tables or name their schema, because old events count as new in empty tables",
+		idempotency.ErrSetup, quoted, claimTable, elsewhere)
+}
+
+// logCreation says that a store begins without claims. Each new service does that once, so the line is not a warning.
+func logCreation(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config, quoted string) {
+	log := config.Log().With("table", quoted+claimTable)
+	if others := nameOtherSchemas(ctx, kind, db, quoted); others != "" {
+		log = log.With("other_schemas", others)
+	}
+	log.InfoContext(ctx, "idempotency: created an empty table of claims; if this service has run before, its old events count as new and its parked events are missing, "+
+		"so stop it and see docs/troubleshooting.md")
+}
+
+// nameOtherSchemas returns the first few of [OtherSchemas] as a text.
+func nameOtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) string {
+	// The names only add to a message, which is right without them.
+	others, _ := OtherSchemas(ctx, kind, db, quoted)
+	return strings.Join(others[:min(len(others), 5)], ", ")
+}
+
+// OtherSchemas returns the quoted schemas, without a dot, in which the role can see a further table of claims. There may be one for
+// each tenant, so it returns 100 at most. The default schema comes first, because a service that adds WithSchema has come from there.
+func OtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) (others []string, err error) {
+	if kind.IsEmbedded() {
+		return nil, nil
+	}
+	if kind != (tables.PostgreSQL{}) {
+		// The catalogue of Vitess has the databases of one tablet, whose names are not those of the keyspaces.
+		if _, isVitess, err := tables.FindVitess(ctx, db); isVitess || err != nil {
+			return nil, err
+		}
+	}
+	rows, err := db.QueryContext(ctx, tables.Choose(kind,
+		`select quote_ident(n.nspname) from pg_class c join pg_namespace n on n.oid = c.relnamespace
+			where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
+			order by n.nspname <> all (current_schemas(false) || 'public'::name), c.oid desc limit 100`,
+		"select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim'"+
+			" order by table_schema <> database(), table_schema limit 100", ""))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+	err = tables.EachRow(func(row *sql.Rows) error {
+		var name string
+		err := row.Scan(&name)
+		if err == nil && name != withoutDot(quoted) {
+			others = append(others, name)
+		}
+		return err
+	})(rows)
+	return others, err
+}
+
+// gateFunction is the part of parking that is not a table. Tools that only know tables leave it out when they copy a schema.
+const gateFunction = "idempotency_parked_gate"
+
+// restoreGate creates the function of parking on PostgreSQL if it is missing. A service that does not park works without it, so a
+// failure is only logged.
+func restoreGate(ctx context.Context, t *tables.Tables, db *sql.DB) {
+	var isMissing bool
+	err := db.QueryRowContext(ctx, "select to_regprocedure($1) is null", t.Schema+gateFunction+"(text, text)").Scan(&isMissing)
+	if err == nil && !isMissing {
+		return
+	}
+	if err == nil {
+		err = createGate(ctx, t, db)
+	}
+	if log := t.Log(ctx).With("function", t.Schema+gateFunction); err != nil {
+		log.WarnContext(ctx, "idempotency: the function of parking was not restored; if you use parking, run idempotency migrate as the owner of the tables", "err", err)
+	} else {
+		log.WarnContext(ctx, "idempotency: restored the missing function of parking; keep your migration tool away from it, as docs/tables.md shows")
+	}
+}
+
+// createGate executes only the paragraphs of the steps that name the function. The others would lock the tables and repeat grants.
+func createGate(ctx context.Context, t *tables.Tables, db *sql.DB) error {
+	steps, err := Parking.Steps(t.Dialect, t.Schema)
+	if err != nil {
+		return err
+	}
+	lock, err := lockMigration(ctx, db, t.Schema)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = lock.Rollback() }()
+	for paragraph := range strings.SplitSeq(strings.Join(steps, "\n\n"), "\n\n") {
+		if !strings.Contains(paragraph, gateFunction) {
+			continue
+		}
+		if _, err := lock.ExecContext(ctx, paragraph); err != nil {
+			return err
+		}
+	}
+	return lock.Commit()
+}
