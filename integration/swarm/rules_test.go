@@ -114,6 +114,10 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		hasParked := slices.ContainsFunc(s.parked, func(e parking.Event) bool { return e.SubscriberID == leftOutHandler })
 		return unless(len(claims) == 0 && !hasParked, "claims: ", claims, ", has parked events: ", hasParked), nil
 	},
+	"A restart is not taken for a rename": func(s *snapshot) (string, []string) {
+		isWarned := slices.ContainsFunc(s.all("logs"), func(e entry) bool { return strings.Contains(e.detail, "the subscriber ID is new") })
+		return unless(!isWarned, "the log says that a subscriber ID is new"), nil
+	},
 	"An instance at rest is healthy": func(s *snapshot) (string, []string) {
 		var err error
 		for _, in := range s.instances {

@@ -23,7 +23,12 @@ type History interface {
 // claim would hide that there were none. A new handler or tenant looks the same, so the lines do not count as mistakes in the wiring.
 func (s *subscription) logPredecessors(ctx context.Context, topic string) {
 	in, m := s.installation, s.installation.m
-	id := s.ownID()
+	var id string
+	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		if in.covers(handler) {
+			id = in.idOf(handler)
+		}
+	}
 	if id == "" || m.History == nil {
 		return
 	}
@@ -38,7 +43,11 @@ func (s *subscription) logPredecessors(ctx context.Context, topic string) {
 		// The handler works without the answer, and its events report trouble of the database.
 		m.Logger.Debug("idempotency: cannot look for earlier claims of a handler", fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
-	if ids = slices.DeleteFunc(ids, m.IsRunning); len(ids) > 0 {
+	// An ID was not left behind if a handler of this router or of another one still has it.
+	for handler := range s.router.Handlers() {
+		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) || m.IsRunning(other) })
+	}
+	if len(ids) > 0 {
 		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs or in parking.Subscriber",
 			fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
 	}
@@ -48,15 +57,12 @@ func (s *subscription) logPredecessors(ctx context.Context, topic string) {
 	}
 }
 
-// ownID returns the subscriber ID of the subscription's handler, or "" if it is left out or has none. Call it only from Subscribe.
-func (s *subscription) ownID() (id string) {
-	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
-		if entry := s.installation.roster.find(handler); entry != nil {
-			id = entry.id
-		} else if s.installation.covers(handler) {
-			// A handler that was added after router.Run is registered with its first message, which also reports this error.
-			id, _ = s.installation.m.SubscriberIDOf(handler)
-		}
+// idOf returns the subscriber ID that a handler has or would get, or "" if the options give it none.
+func (in *installation) idOf(handler string) string {
+	if entry := in.roster.find(handler); entry != nil {
+		return entry.id
 	}
+	// A handler that was added after router.Run is registered with its first message, which also reports this error.
+	id, _ := in.m.SubscriberIDOf(handler)
 	return id
 }
