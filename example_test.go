@@ -63,21 +63,23 @@ func deliver(store idempotency.Store, handler message.HandlerFunc, opts ...idemp
 // unpublished, and the duplicate returns them again.
 func ExampleHandler() {
 	store := idempotencytest.NewMemStore()
-	createLabel := idempotency.Handler(func(_ context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
+	createLabel := idempotency.Handler(func(ctx context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
 		if err := tx.Write("label for " + string(msg.Payload)); err != nil {
 			return nil, err
 		}
-		return []*message.Message{message.NewMessage("label-1", []byte("label created"))}, nil
+		created := message.NewMessage(watermill.NewUUID(), []byte("label created"))
+		created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, "label-created"))
+		return []*message.Message{created}, nil
 	})
 
 	for range 2 {
 		produced, err := deliver(store, createLabel)
-		fmt.Println(produced[0].UUID, err)
+		fmt.Println(produced[0].Metadata.Get(idempotency.EventIDMetadata), err)
 	}
 	fmt.Println(store.Effects())
 	// Output:
-	// label-1 <nil>
-	// label-1 <nil>
+	// eb3397a2-70a4-8f1d-8aa8-6a130ff7977d <nil>
+	// eb3397a2-70a4-8f1d-8aa8-6a130ff7977d <nil>
 	// [label for order 7]
 }
 

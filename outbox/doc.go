@@ -14,8 +14,11 @@
 //
 //	func createLabel(ctx context.Context, event *OrderPaid) error {
 //		// Insert the label.
-//		return bus.Publish(ctx, &LabelCreated{OrderID: event.OrderID})
+//		return bus.Publish(ctx, &LabelCreated{ID: idempotency.OutgoingID(ctx, "label-created"), OrderID: event.OrderID})
 //	}
+//
+// Let the bus copy that ID into the metadata event_id, as docs/guides/cqrs.md shows. The next service then skips the copy that
+// follows a restored backup.
 //
 // Without a bus, call msg.SetContext(ctx) before [Publisher.Publish]. Code outside of handlers passes its own transaction with
 // [InTx], or else its messages go straight to the broker. To refuse those, use the [Outbox] itself.

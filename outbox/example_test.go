@@ -44,6 +44,7 @@ func Example() {
 
 	createLabel := idem.Middleware(func(event *message.Message) ([]*message.Message, error) {
 		created := message.NewMessage(watermill.NewUUID(), []byte("label for "+string(event.Payload)))
+		created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(event.Context(), "label-created"))
 		// The outbox finds the handler's transaction in this context.
 		created.SetContext(event.Context())
 		return nil, box.Publish("labels", created)
