@@ -4,7 +4,8 @@
 #	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis] [PROGRAM...]
 #
 # It installs only what the named servers need, and leaves running servers alone; stop.sh stops them. Without a name it starts all of
-# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, postgres-tools or mysql-tools.
+# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, postgres-tools, mysql-tools
+# or kafka-tools.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -71,6 +72,7 @@ install_packages() {
 		esac
 	done
 	[ ${#packages[@]} = 0 ] || "$here/install.sh" "${packages[@]}" 9>&-
+	[[ " ${programs[*]} " != *' kafka-tools '* ]] || fetch_jars
 
 	# A test makes PostgreSQL report errors in German.
 	if [[ " ${programs[*]} " == *' postgres-tools '* && $(locale -a) != *de_DE.utf8* ]]; then
