@@ -148,6 +148,32 @@ func TestBusSetsTheEventID(t *testing.T) {
 		msg.Ack()
 	}
 	require.ErrorContains(t, bus.Publish(t.Context(), Order{}), "EventID")
+	require.ErrorContains(t, bus.Publish(t.Context(), orderShipped{}), "EventID")
+}
+
+func TestRecipesGiveAMessageTheSameEventIDAfterARestore(t *testing.T) {
+	t.Parallel()
+	broker := gochannel.NewGoChannel(gochannel.Config{}, watermill.NopLogger{})
+	bus, err := cqrs.NewEventBusWithConfig(broker, cqrs.EventBusConfig{
+		GeneratePublishTopic: func(cqrs.GenerateEventPublishTopicParams) (string, error) { return "labels", nil },
+		Marshaler:            cqrs.JSONMarshaler{},
+		OnPublish:            setEventID,
+	})
+	require.NoError(t, err)
+	messages, err := broker.Subscribe(t.Context(), "labels")
+	require.NoError(t, err)
+
+	// Each recipe gets a store without the event's claim.
+	for _, recipe := range []message.NoPublishHandlerFunc{
+		func(msg *message.Message) error { return announce(broker, msg) },
+		func(msg *message.Message) error { return publishCreated(msg.Context(), broker, msg.Payload) },
+		func(msg *message.Message) error { return announceLabel(msg.Context(), bus, &OrderPlaced{}) },
+	} {
+		require.NoError(t, newHandler(t, idempotencytest.NewMemStore(), recipe)("1", "O-104"))
+		msg := <-messages
+		require.Equal(t, idempotency.ShortKey(t.Name()+"\x001\x00label-created"), msg.Metadata.Get(idempotency.EventIDMetadata))
+		msg.Ack()
+	}
 }
 
 func TestEventGroupHasOneTransaction(t *testing.T) {

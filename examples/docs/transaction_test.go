@@ -135,6 +135,8 @@ func TestEachCommandGetsOneTrueReply(t *testing.T) {
 	require.Equal(t, "ann", query(t, pool, "select string_agg(name, ' ') from account"))
 	require.Equal(t, "3", query(t, pool, "select count(*)::text from idempotency_claim"), "no command is left for a retry")
 	replies := forwarded(t, box, 3)
+	eventID := query(t, pool, "select event_id from idempotency_claim order by claimed_at limit 1")
+	require.Equal(t, idempotency.ShortKey("register\x00"+eventID+"\x00reply"), replies[0].Metadata.Get(idempotency.EventIDMetadata))
 	require.Empty(t, replies[0].Metadata.Get(requestreply.ErrorMetadataKey))
 	require.Contains(t, replies[1].Metadata.Get(requestreply.ErrorMetadataKey), "23505")
 	require.Contains(t, replies[2].Metadata.Get(requestreply.ErrorMetadataKey), "second step")
