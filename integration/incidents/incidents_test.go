@@ -48,6 +48,7 @@ func TestIncidents(t *testing.T) {
 		"MalformedEventsAreCorrected": malformedEventsAreCorrected,
 		"MalformedEventsAreDiscarded": malformedEventsAreDiscarded,
 		"EventKillsTheProcess":        eventKillsTheProcess,
+		"BackupIsRestored":            backupIsRestored,
 		"HealthyDay":                  healthyDay,
 	} {
 		// The incidents mostly wait, so they run at once, whatever -parallel says.

@@ -139,8 +139,9 @@ func (s service) createLabel(msg *message.Message) error {
 		}
 		select {}
 	}
-	label := e.ID + strings.Repeat(" ", e.LabelBytes)
-	return s.box.Publish(s.name+"-labels", message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(label)))
+	created := message.NewMessageWithContext(msg.Context(), watermill.NewUUID(), []byte(e.ID+strings.Repeat(" ", e.LabelBytes)))
+	created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(msg.Context(), "label-created"))
+	return s.box.Publish(s.name+"-labels", created)
 }
 
 func (s service) writeHistory(msgs []*message.Message) error {

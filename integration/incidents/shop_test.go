@@ -43,6 +43,8 @@ type shop struct {
 	pool    *pgxpool.Pool
 	kafka   sarama.Client
 	command commandtest.Command
+	// dir is the folder in which the person runs the blocks of the guides.
+	dir string
 	// providerStatus is the answer to payments.
 	providerStatus atomic.Int32
 	// sent has each event once, in the order of the producer.
@@ -62,7 +64,7 @@ type shop struct {
 func newShop(t *testing.T, command commandtest.Command, r release) *shop {
 	t.Helper()
 	// In a shared database, the page would list the outboxes of other tests.
-	s := &shop{t: t, name: pgtest.Database(t, ""), positions: make(map[string]string)}
+	s := &shop{t: t, name: pgtest.Database(t, ""), dir: t.TempDir(), positions: make(map[string]string)}
 	database := must(url.Parse(pgtest.URL(t)))
 	database.Path, database.ForceQuery = s.name, true
 	s.pool = pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))
@@ -180,22 +182,30 @@ func (s *shop) awaitRows(table string, want []event) {
 
 func (s *shop) requirePublished(want []event) {
 	s.t.Helper()
-	await.Value(s.t, 0, func() int { return s.count("idempotency_outbox") })
-	end, err := s.kafka.GetOffset(s.name+"-labels", 0, sarama.OffsetNewest)
-	require.NoError(s.t, err)
-	partition, err := must(sarama.NewConsumerFromClient(s.kafka)).ConsumePartition(s.name+"-labels", 0, 0)
-	require.NoError(s.t, err)
-	defer func() { require.NoError(s.t, partition.Close()) }()
 	var got []string
 	seen := make(map[string]bool)
-	for range end {
-		msg := must(kafka.DefaultMarshaler{}.Unmarshal(await.Receive(s.t, partition.Messages())))
+	for _, msg := range s.published() {
 		if !seen[msg.UUID] || !s.hasCrashed {
 			got = append(got, string(msg.Payload))
 		}
 		seen[msg.UUID] = true
 	}
 	require.Equal(s.t, byOrder(ids(want)), byOrder(got), "published messages")
+}
+
+// published waits until the outbox is empty, and returns all that the broker has got from it.
+func (s *shop) published() (msgs []*message.Message) {
+	s.t.Helper()
+	await.Value(s.t, 0, func() int { return s.count("idempotency_outbox") })
+	end, err := s.kafka.GetOffset(s.name+"-labels", 0, sarama.OffsetNewest)
+	require.NoError(s.t, err)
+	partition, err := must(sarama.NewConsumerFromClient(s.kafka)).ConsumePartition(s.name+"-labels", 0, 0)
+	require.NoError(s.t, err)
+	defer func() { require.NoError(s.t, partition.Close()) }()
+	for range end {
+		msgs = append(msgs, must(kafka.DefaultMarshaler{}.Unmarshal(await.Receive(s.t, partition.Messages()))))
+	}
+	return msgs
 }
 
 func (s *shop) count(table string) (n int) {
@@ -252,9 +262,9 @@ func (s *shop) runBlock(guide, text string, variables ...string) (dir string) {
 	s.t.Helper()
 	block := find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", string(must(os.ReadFile("../../docs/guides/"+guide))))
 	shell := s.command.With(variables...).With("PATH=" + filepath.Dir(s.command.Program) + ":" + os.Getenv("PATH"))
-	shell.Program, dir = "sh", s.t.TempDir()
-	s.t.Log(shell.Succeeds(s.t, "yes\n", "-ec", `cd "$0"; `+block, dir))
-	return dir
+	shell.Program = "sh"
+	s.t.Log(shell.Succeeds(s.t, "yes\n", "-ec", `cd "$0"; `+block, s.dir))
+	return s.dir
 }
 
 // find returns the first group of a pattern that must match.
