@@ -14,6 +14,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -82,7 +83,16 @@ func TestMySQLOutboxIsClosedToAUser(t *testing.T) {
 	require.NoError(t, err)
 
 	require.ErrorContains(t, dbtest.ErrorOf(outboxtest.Of(t, store).List(t.Context())), "grant SELECT")
-	require.NoError(t, dbtest.ErrorOf(store.ListOutboxes(t.Context())))
+	all, err := store.ListOutboxes(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []idempotency.OutboxStats{{Name: "idempotency_outbox", IsUnreadable: true}}, all)
+
+	// Any privilege shows the table in the catalogue, but this one does not make the outbox the user's own.
+	b.Exec(t, "grant references on {schema}.idempotency_outbox to {schema}")
+	b.Exec(t, "revoke insert on {schema}.idempotency_outbox from {schema}")
+	all, err = store.ListOutboxes(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, all)
 }
 
 func TestMySQLOutboxIsRestoredFromADump(t *testing.T) {

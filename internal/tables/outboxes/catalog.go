@@ -22,7 +22,7 @@ type outbox struct {
 	schema, table string
 	isInOwnSchema bool
 	// Only PostgreSQL sets these fields. hasLocalTime says that created_at is in the time zone of the sessions, as in watermill-sql's table.
-	isClosed, mayLease, hasLocalTime bool
+	isClosed, mayInsert, mayLease, hasLocalTime bool
 }
 
 // FullName returns the name that leads to an outbox whichever schema the store is in. quoted is the table with its quoted schema.
@@ -74,7 +74,7 @@ func (t *Tables) find(ctx context.Context) ([]outbox, error) {
 func (t *Tables) findOnPostgreSQL(ctx context.Context) (found []outbox, err error) {
 	err = t.tables.Read(ctx, t.findOutboxes, []any{t.tables.Schema}, tables.EachRow(func(row *sql.Rows) error {
 		var o outbox
-		err := row.Scan(&o.schema, &o.table, &o.isClosed, &o.mayLease, &o.hasLocalTime)
+		err := row.Scan(&o.schema, &o.table, &o.isClosed, &o.mayInsert, &o.mayLease, &o.hasLocalTime)
 		o.isInOwnSchema = o.schema == t.tables.Schema
 		found = append(found, o)
 		return err

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -36,7 +37,12 @@ func New(t *tables.Tables) *Tables {
 // role may not read it.
 //
 // If some outboxes cannot be read, the others come with an error that names them. It wraps [ErrClosed] if privileges are the only cause.
-func (t *Tables) List(ctx context.Context) (all []idempotency.OutboxStats, _ error) {
+func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
+	all, err := t.list(ctx)
+	return slices.DeleteFunc(all, func(s idempotency.OutboxStats) bool { return s.IsUnreadable }), err
+}
+
+func (t *Tables) list(ctx context.Context) (all []idempotency.OutboxStats, _ error) {
 	found, err := t.find(ctx)
 	if err != nil {
 		return nil, err
@@ -47,6 +53,10 @@ func (t *Tables) List(ctx context.Context) (all []idempotency.OutboxStats, _ err
 		// A lock in another schema may be the migration of another service. If the outbox is ours, its forwarder logs the lock.
 		if !o.isInOwnSchema && sqlstate.IsLockTimeout(err) {
 			continue
+		}
+		// Services that share a schema may not use each other's outboxes at all. One that the role may fill is its own.
+		if isDenied(err) && t.mayInsert(ctx, o) {
+			all = append(all, idempotency.OutboxStats{Name: o.name(), IsUnreadable: true})
 		}
 		if err == nil {
 			all = append(all, stats)
@@ -65,11 +75,19 @@ func (t *Tables) List(ctx context.Context) (all []idempotency.OutboxStats, _ err
 
 // ListOutboxes implements [idempotency.OutboxLister].
 func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, error) {
-	all, err := t.List(ctx)
+	all, err := t.list(ctx)
 	if errors.Is(err, ErrClosed) {
 		return all, nil
 	}
 	return all, err
+}
+
+// mayInsert reports whether the role is known to have that privilege. MySQL refuses the question if the role has none.
+func (t *Tables) mayInsert(ctx context.Context, o outbox) bool {
+	if t.insertColumns != "" {
+		_ = t.read(ctx, o, t.insertColumns, nil, func(*sql.Rows) error { o.mayInsert = true; return nil })
+	}
+	return o.mayInsert
 }
 
 func (t *Tables) count(ctx context.Context, o outbox) (idempotency.OutboxStats, error) {

@@ -12,6 +12,8 @@ type Statements struct {
 	findOutboxes, firstMessages, lastNumber, readMessage, discardMessage string
 	// Only PostgreSQL has these statements.
 	beforeRead, lockOutbox, discardAndKeepLease string
+	// Only MySQL has this statement.
+	insertColumns string
 }
 
 var postgreSQLStatements = Statements{
@@ -19,7 +21,7 @@ var postgreSQLStatements = Statements{
 	// the raw default, because pg_get_expr would wait for a locked table.
 	findOutboxes: `select quote_ident(n.nspname) || '.', c.relname::text,
 			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
-			has_column_privilege(c.oid, m.attnum, 'update') is true,
+			has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
 			exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')
 		from pg_class c join pg_namespace n on n.oid = c.relnamespace
 		join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
@@ -51,11 +53,12 @@ var postgreSQLStatements = Statements{
 // selectBriefly waits one second for a locked table. MariaDB heeds the first comment, and MySQL the second.
 const selectBriefly = `/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ `
 
-// Each query has a limit, which overrides sql_select_limit of the session. The condition of lastNumber fails on a table that has only the
+// Each select has a limit, which overrides sql_select_limit of the session. The condition of lastNumber fails on a table that has only the
 // name of an outbox.
 var mySQLStatements = Statements{
 	findOutboxes: `select table_schema, table_name from information_schema.tables
 		where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000`,
+	insertColumns:  `show full columns from {table} where privileges like '%insert%'`,
 	firstMessages:  selectBriefly + `id, concat(created_at) from {table} order by id limit $1`,
 	lastNumber:     selectBriefly + `id from {table} where envelope is not null order by id desc limit 1`,
 	readMessage:    selectBriefly + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,

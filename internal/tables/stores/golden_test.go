@@ -184,7 +184,7 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 	t.Helper()
 	const name, find = "idempotency_outbox", "select quote_ident(n.nspname) || '.', c.relname::text"
 	server.Answer(goldentest.Answers{
-		find:                         {p.Tables.Schema, name, false, true, false},
+		find:                         {p.Tables.Schema, name, false, true, true, false},
 		"show tables from":           {name},
 		`order by "offset" desc`:     {1},
 		"where envelope is not null": {1},
@@ -194,7 +194,7 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 	f.Add("List")(p.Outboxes.List(ctx))
 	f.Add("Message")(p.Outboxes.Message(ctx, name, 0, 0))
 	f.Add("Discard")(p.Outboxes.Discard(ctx, name, 7, 70))
-	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, false, true}})
+	server.Answer(goldentest.Answers{find: {p.Tables.Schema, name, false, true, false, true}})
 	f.Add("Discard with local times and without UPDATE")(p.Outboxes.Discard(ctx, name, 7, 70))
 	return f
 }

@@ -3,7 +3,7 @@
 -- List
 select quote_ident(n.nspname) || '.', c.relname::text,
 	(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
-	has_column_privilege(c.oid, m.attnum, 'update') is true,
+	has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
 	exists (select from pg_attrdef d where d.adrelid = c.oid and d.adnum = t.attnum and d.adbin::text not like '%CONST %')
 	from pg_class c join pg_namespace n on n.oid = c.relnamespace
 	join pg_attribute o on o.attrelid = c.oid and o.attname = 'offset'
