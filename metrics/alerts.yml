@@ -21,6 +21,49 @@ groups:
         idempotency_attempts_total{outcome=~"processed|parked"} - idempotency_attempts_total{outcome=~"processed|parked"} offset 4m
           unless resets(idempotency_attempts_total{outcome=~"processed|parked"}[5m]) > 0
         or idempotency_attempts_total{outcome=~"processed|parked"}, "name", "$1", "subscriber", "(.*)"))
+  - record: name:idempotency_parked_events:newly_failed
+    expr: |-
+      name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
+      - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m]))
+  - record: name:idempotency_parked_events:increase4m
+    expr: |-
+      name:idempotency_parked_events:failed_or_behind
+      - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
+            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s]))
+  - record: subscriber:idempotency_finished:increase5m
+    expr: |-
+      sum by (cluster, namespace, job, subscriber) (
+        last_over_time(idempotency_attempts_total{outcome=~"processed|duplicate"}[5m])
+          - last_over_time(idempotency_attempts_total{outcome=~"processed|duplicate"}[1h] offset 5m) >= 0
+        or last_over_time(idempotency_attempts_total{outcome=~"processed|duplicate"}[5m])
+      )
+  - record: subscriber:idempotency_finished:was_busy
+    expr: |-
+      # The value is 1 if the handler had at least 10 events per 5 minutes in 55 of the last 70 minutes.
+      sum_over_time((subscriber:idempotency_finished:increase5m >= bool 10)[70m:1m]) >= bool 55
+      # Nothing is recorded while the handler is quiet, so the last value is that of its last event.
+      and subscriber:idempotency_finished:increase5m > 0
+  - alert: IdempotencyQuiet
+    expr: |-
+      last_over_time(subscriber:idempotency_finished:was_busy[1d]) == 1
+      unless max_over_time(subscriber:idempotency_finished:increase5m[5m]) > 0
+      unless on (job, subscriber) subscriber:idempotency_quiet:expected
+    for: 2m
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $labels.job }}: {{ $labels.subscriber }} was busy, and has stopped finishing events"
+      description: |-
+        The handler has neither processed an event nor skipped a duplicate for 12 minutes. Before that, it finished at least 10 events per 5 minutes for about an hour, on all instances together.
+
+        Affected: Unless the producer is only idle, events wait at the broker or are held or parked. The alert ends with the next finished event, or after a day.
+
+        1. If another alert fires for this service, resolve that first. Check that the service runs, and that Prometheus can scrape it.
+        2. Look at the lag of the consumer group, or the length of the queue. If events wait there, search the log of the service for errors of the broker and for `messages wait for`.
+        3. If no events wait, check the producer, and that the handler reads the right topic.
+        4. If the handler was renamed, give it its old subscriber ID, or old events count as new. If it was removed, silence the alert for a day.
+        5. If the handler stops regularly, see "Exempt a handler that stops at night" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyquiet
   - alert: IdempotencyDeadLetter
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -45,42 +88,19 @@ groups:
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydeadletter
   - alert: IdempotencyParkedMany
     expr: |-
-      name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before >= 1
-      and (
-        name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
-          - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 2
-        and name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 900)
-            or min_over_time(name:idempotency_parked_events:failed_or_behind[900s])) >= 3
-        and (
-          # Most events of the last 4 minutes are parked.
-          name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
-            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) > 0
-            >= ignoring (outcome) name:idempotency_attempts:increase4m{outcome="processed"}
-          # The name in a Lot may differ from the subscriber ID, so all subscribers that park under another name count.
-          or (name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
-            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) > 0
-            unless on (cluster, namespace, name) name:idempotency_attempts:increase4m)
-            >= on (cluster, namespace, job) group_left () sum by (cluster, namespace, job) (
-              name:idempotency_attempts:increase4m{outcome="processed"} and ignoring (outcome) name:idempotency_attempts:increase4m{outcome="parked"} > 0
-              unless ignoring (outcome) name:idempotency_parked_events:failed
-            )
-        )
-        # Many events are parked and nothing succeeds. If all have one ordering key, only the first has failed.
-        or name:idempotency_parked_events:failed - name:idempotency_parked_events:failed_before
-          - max by (cluster, namespace, job, name) (max_over_time(idempotency_parked_events{waits_for="service"}[5m])) >= 1
-          and name:idempotency_parked_events:failed_or_behind - (0 * (time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) <= 240)
-            or min_over_time(name:idempotency_parked_events:failed_or_behind[240s])) >= 100
-          and sum by (cluster, namespace, job, name) (label_replace(idempotency_attempts_total{outcome="processed"} - idempotency_attempts_total{outcome="processed"} offset 1m or idempotency_attempts_total{outcome="processed"}, "name", "$1", "subscriber", "(.*)")) == 0
-        # The alert lasts until the events are gone.
-        or name:idempotency_parked_events:failed and on (cluster, namespace, job, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}
-      )
+      # Five events have failed within 15 minutes, and more than a tenth of the events of the last 4 minutes are parked.
+      name:idempotency_parked_events:newly_failed >= 5
+      and name:idempotency_parked_events:increase4m > ignoring (outcome) name:idempotency_attempts:increase4m{outcome="processed"} / 9
+      # The alert lasts until these events are gone.
+      or name:idempotency_parked_events:failed > name:idempotency_parked_events:failed_before
+      and on (cluster, namespace, job, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}
     for: 1m
     labels:
       severity: critical
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them"
       description: |-
-        Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. Errors that are marked as `Unavailable` do not count.
+        Five events have failed within 15 minutes, and the handler has parked more than a tenth of its events in the last 4 minutes. The usual cause is a bad deploy. Errors that are marked as `Unavailable` do not count.
 
         Affected: These events have had no effect, and more may wait at the broker. None of them is lost. The alert lasts until they are processed or discarded.
 
@@ -252,6 +272,21 @@ groups:
         3. If the broker refuses the message, for example because it is too large, raise its limit. If nobody needs the message, run `idempotency discard-outbox NAME NUMBER`. You cannot undo that.
         4. If the log has no such line, check that an instance runs `Forward` on this outbox. If that is too slow, set `outbox.WithKey`. See "Outbox" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyoutboxstuck
+  - alert: IdempotencyOutboxUnreadable
+    expr: |-
+      min by (cluster, namespace, job, outbox) (idempotency_outbox_readable) < 1
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: "{{ $labels.job }}: the service may not read its outbox {{ $labels.outbox }}"
+      description: |-
+        For 5 minutes, the database role of the service has been allowed to insert into an outbox, but not to read it.
+
+        Affected: `Forward` cannot publish with this role, and the metrics cannot show how many messages wait. None of them is lost.
+
+        1. Grant `select` on the table to the role. The outbox then continues by itself. See "Privileges" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyoutboxunreadable
   - alert: IdempotencyUncertainCall
     expr: |-
       max by (cluster, namespace, job) (idempotency_uncertain_calls) > 0

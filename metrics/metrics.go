@@ -204,7 +204,7 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.deadlocks.Describe(ch)
 	for _, d := range []*prometheus.Desc{
 		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
-		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, oldestInOutbox, wiringMistake,
+		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, outboxReadable, oldestInOutbox, wiringMistake,
 	} {
 		ch <- d
 	}

@@ -2,15 +2,23 @@ package metrics_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/common/expfmt"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/metrics"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 type outboxStore struct {
@@ -41,4 +49,53 @@ func TestOutboxes(t *testing.T) {
 		require.Equal(t, 1000, values["idempotency_oldest_outbox_timestamp_seconds"])
 		require.Equal(t, 2, testutil.CollectAndCount(m, "idempotency_outbox_messages"))
 	}
+}
+
+// Two services share a schema, and the role has no privilege on the other's outbox. Its second outbox is in another schema.
+func TestUnreadableOutboxDoesNotLookEmpty(t *testing.T) {
+	t.Parallel()
+	ctx, role, config := t.Context(), "reader_"+strings.ToLower(rand.Text()), pgtest.Config(t, 2)
+	server := pgtest.Pool(t, 1)
+	t.Cleanup(func() {
+		_, err := server.Exec(context.WithoutCancel(ctx), "drop role "+role)
+		require.NoError(t, err)
+	})
+	config.ConnConfig.Database = pgtest.Database(t, "")
+	admin := pgtest.Open(t, config.Copy())
+	exec := func(statements string) {
+		_, err := admin.Exec(ctx, strings.ReplaceAll(statements, "{role}", role))
+		require.NoError(t, err)
+	}
+	db := stdlib.OpenDBFromPool(admin)
+	defer func() { require.NoError(t, db.Close()) }()
+	exec("create role {role}; create schema mail; grant usage on schema mail to {role}")
+	require.NoError(t, postgres.Migrate(ctx, admin))
+	require.NoError(t, outbox.Migrate(ctx, db))
+	require.NoError(t, outbox.Migrate(ctx, db, outbox.WithSchema("mail")))
+	exec("grant select, insert, update, delete on all tables in schema public, mail to {role}")
+	require.NoError(t, outbox.Migrate(ctx, db, outbox.WithName("billing")))
+	config.ConnConfig.RuntimeParams["role"] = role
+	store, err := postgres.New(ctx, pgtest.Open(t, config))
+	require.NoError(t, err)
+	collect := func() string {
+		text, err := testutil.CollectAndFormat(metrics.New(store, 0), expfmt.TypeTextPlain,
+			"idempotency_outbox_messages", "idempotency_outbox_readable", "idempotency_store_up")
+		require.NoError(t, err)
+		return regexp.MustCompile(`(?m)^#.*\n`).ReplaceAllString(string(text), "")
+	}
+
+	before := collect()
+	exec("revoke select on idempotency_outbox, mail.idempotency_outbox from {role}")
+	after := collect()
+
+	require.Equal(t, `idempotency_outbox_messages{outbox="idempotency_outbox"} 0
+idempotency_outbox_messages{outbox="mail.idempotency_outbox"} 0
+idempotency_outbox_readable{outbox="idempotency_outbox"} 1
+idempotency_outbox_readable{outbox="mail.idempotency_outbox"} 1
+idempotency_store_up 1
+`, before)
+	require.Equal(t, `idempotency_outbox_readable{outbox="idempotency_outbox"} 0
+idempotency_outbox_readable{outbox="mail.idempotency_outbox"} 0
+idempotency_store_up 1
+`, after)
 }

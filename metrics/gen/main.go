@@ -4,6 +4,8 @@
 package main
 
 import (
+	"cmp"
+	_ "embed"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -76,7 +78,7 @@ func alerts() string {
       description: |-
 %s
       runbook_url: %s
-`, p.alert, indent(6, p.query+" "+p.when), p.period, p.severity, p.summary, indent(8, p.description()), p.url())
+`, p.alert, indent(6, cmp.Or(p.rule, p.query+" "+p.when)), p.period, p.severity, p.summary, indent(8, p.description()), p.url())
 		}
 	}
 	return b.String()
@@ -105,35 +107,18 @@ func (p panel) list() string {
 	return b.String()
 }
 
-// introduction links each term of the manual once, so that the alerts can use the terms without links.
-const introduction = `# Alerts
-
-<!-- Written by metrics/gen. To change this page, edit that program and run: cd metrics && go generate -->
-
-This page says what each alert means and what to do when it fires. [Monitor and repair](guides/operate.md) shows how to set up the
-alerts and the operator page, which most of the steps use.
-
-Each alert names the service. If they are known, it also names the topic and the [subscriber ID](how-it-works.md#subscriber-id), which is
-the lasting name of a handler. An alert is **critical** if events or messages wait for somebody, so act now. A **warning** can wait until
-the morning.
-
-The alerts use five more terms:
-
-- The [event ID](how-it-works.md#event-id) is the string that is the same in every delivery of an event.
-- A [claim](how-it-works.md#claim) is the row that records that a handler has processed an event.
-- The [ordering key](how-it-works.md#ordering-key) says which events must stay in order.
-- A [held](how-it-works.md#held) event stays in the consumer's memory, unacked, while the middleware tries again.
-- A [parked](how-it-works.md#parked) event is stored in the database and acked, and is retried from there.
-`
+// frame is the manual's page around the alerts. It links each term once, so that the alerts can use the terms without links.
+//
+//go:embed alerts.md.tmpl
+var frame string
 
 // runbook returns the manual's page of alerts.
 func runbook() string {
 	var b strings.Builder
-	b.WriteString(introduction)
 	for _, p := range panels {
 		if p.alert != "" {
 			fmt.Fprintf(&b, "\n## %s\n\n**Severity:** %s\n\n%s\n\n**Affected:** %s\n%s\n", p.alert, p.severity, p.happened, p.affected, p.list())
 		}
 	}
-	return b.String()
+	return strings.Replace(frame, "{alerts}\n", b.String(), 1)
 }

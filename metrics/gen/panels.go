@@ -10,10 +10,10 @@ type panel struct {
 	about string
 
 	alert string
-	// when is the alert's condition, which is appended to the query.
-	when     string
-	period   string
-	severity string
+	// when is the alert's condition, which is appended to the query. An alert that does not begin with the query has a rule instead.
+	when, rule string
+	period     string
+	severity   string
 	// summary names the service and the other known labels.
 	summary  string
 	happened string
@@ -75,6 +75,22 @@ var panels = []panel{
 		query: `sum by (` + serviceLabels + `, subscriber, topic) (rate(idempotency_attempts_total{outcome="duplicate"}[5m]))`,
 		about: "A few are normal. Many come from a replay, a rebalance or lost acks.",
 	}, {
+		title: "Finished events", unit: "short",
+		query: finishedEvents,
+		about: "Events that were processed or skipped as duplicates in the last 5 minutes. This graph needs the recording rules of alerts.yml.",
+		alert: "IdempotencyQuiet", rule: isQuiet, period: "2m", severity: "warning",
+		summary: "{{ $labels.job }}: {{ $labels.subscriber }} was busy, and has stopped finishing events",
+		happened: "The handler has neither processed an event nor skipped a duplicate for 12 minutes. " +
+			"Before that, it finished at least 10 events per 5 minutes for about an hour, on all instances together.",
+		affected: "Unless the producer is only idle, events wait at the broker or are held or parked. The alert ends with the next finished event, or after a day.",
+		steps: []string{
+			"If another alert fires for this service, resolve that first. Check that the service runs, and that Prometheus can scrape it.",
+			"Look at the lag of the consumer group, or the length of the queue. If events wait there, search the log of the service for errors of the broker and for `messages wait for`.",
+			"If no events wait, check the producer, and that the handler reads the right topic.",
+			"If the handler was renamed, give it its old subscriber ID, or old events count as new. If it was removed, silence the alert for a day.",
+			"If the handler stops regularly, see [Exempt a handler that stops at night](#exempt-a-handler-that-stops-at-night).",
+		},
+	}, {
 		title: "Size of batches", unit: "short",
 		query: `sum by (` + serviceLabels + `, subscriber) (rate(idempotency_batch_size_sum[5m]))
   / sum by (` + serviceLabels + `, subscriber) (rate(idempotency_batch_size_count[5m]))`,
@@ -116,11 +132,10 @@ var panels = []panel{
 		title: "Parked events that failed", unit: "short",
 		query: failedEvents,
 		about: "Parked events that wait for a retry or a person. This graph needs the recording rules of alerts.yml.",
-		alert: "IdempotencyParkedMany", when: parksMost, period: "1m", severity: "critical",
+		alert: "IdempotencyParkedMany", rule: parksMany, period: "1m", severity: "critical",
 		summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them",
-		happened: "Within 4 minutes, the handler parked at least half of its events, or it parked 100 and then processed none. The usual cause is a bad deploy. " +
-			"In the first case, at least three events are parked, of which two have failed themselves. So with less than one event a minute, the alert comes later or not at all. " +
-			"Errors that are marked as `Unavailable` do not count.",
+		happened: "Five events have failed within 15 minutes, and the handler has parked more than a tenth of its events in the last 4 minutes. " +
+			"The usual cause is a bad deploy. Errors that are marked as `Unavailable` do not count.",
 		affected: "These events have had no effect, and more may wait at the broker. None of them is lost. The alert lasts until they are processed or discarded.",
 		steps: []string{
 			"Open the operator page, which groups parked events by their error.",
@@ -257,6 +272,15 @@ var panels = []panel{
 			"If the broker refuses the message, for example because it is too large, raise its limit. If nobody needs the message, run `idempotency discard-outbox NAME NUMBER`. You cannot undo that.",
 			"If the log has no such line, check that an instance runs `Forward` on this outbox. If that is too slow, set `outbox.WithKey`. See [Outbox](guides/outbox.md).",
 		},
+	}, {
+		title: "Outbox is readable", unit: "short",
+		query: `min by (` + serviceLabels + `, outbox) (idempotency_outbox_readable)`,
+		about: "0 if the database role may insert into an outbox, but not read it.",
+		alert: "IdempotencyOutboxUnreadable", when: "< 1", period: "5m", severity: "critical",
+		summary:  "{{ $labels.job }}: the service may not read its outbox {{ $labels.outbox }}",
+		happened: "For 5 minutes, the database role of the service has been allowed to insert into an outbox, but not to read it.",
+		affected: "`Forward` cannot publish with this role, and the metrics cannot show how many messages wait. None of them is lost.",
+		steps:    []string{"Grant `select` on the table to the role. The outbox then continues by itself. See [Privileges](tables.md#privileges)."},
 	}, {
 		title: "Uncertain calls", unit: "short",
 		query: `max by (` + serviceLabels + `) (idempotency_uncertain_calls)`,

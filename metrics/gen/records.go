@@ -2,22 +2,24 @@ package main
 
 import "strings"
 
-// This file finds a handler that parks most of its events. It counts parked events in the database, because the counter of attempts
-// also grows with each retry of one event.
-
 // record is a recording rule. Prometheus evaluates them in their order, before the alerts.
 type record struct{ name, query string }
 
 const (
 	handlerLabels = serviceLabels + ", name"
 
-	failedEvents    = "name:idempotency_parked_events:failed"
-	blockedEvents   = "name:idempotency_parked_events:failed_or_behind"
-	oldFailedEvents = "name:idempotency_parked_events:failed_before"
-	recentAttempts  = "name:idempotency_attempts:increase4m"
+	// These count parked events in the database, because the counter of attempts also grows with each retry of one event.
+	failedEvents      = "name:idempotency_parked_events:failed"
+	blockedEvents     = "name:idempotency_parked_events:failed_or_behind"
+	oldFailedEvents   = "name:idempotency_parked_events:failed_before"
+	newlyFailedEvents = "name:idempotency_parked_events:newly_failed"
+	newlyParkedEvents = "name:idempotency_parked_events:increase4m"
+	recentAttempts    = "name:idempotency_attempts:increase4m"
 
-	processed = `idempotency_attempts_total{outcome="processed"}`
-	isFiring  = `on (` + handlerLabels + `) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`
+	finishedEvents = "subscriber:idempotency_finished:increase5m"
+	wasBusy        = "subscriber:idempotency_finished:was_busy"
+
+	isFiring = `on (` + handlerLabels + `) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`
 )
 
 var records = []record{
@@ -30,45 +32,39 @@ var records = []record{
   COUNTER - COUNTER offset 4m
     unless resets(COUNTER[5m]) > 0
   or COUNTER`)+`)`, "COUNTER", `idempotency_attempts_total{outcome=~"processed|parked"}`)},
+	// After an outage, the next event of each ordering key waits for a retry, although it has not failed.
+	{newlyFailedEvents, failedEvents + " - " + oldFailedEvents + `
+- max by (` + handlerLabels + `) (max_over_time(idempotency_parked_events{waits_for="service"}[5m]))`},
+	{newlyParkedEvents, blockedEvents + "\n- " + lowest(blockedEvents, "240")},
+	// A new or restarted counter counts in full, because function increase would miss the first event after a restart.
+	{finishedEvents, strings.ReplaceAll(`sum by (`+serviceLabels+`, subscriber) (
+  last_over_time(COUNTER[5m])
+    - last_over_time(COUNTER[1h] offset 5m) >= 0
+  or last_over_time(COUNTER[5m])
+)`, "COUNTER", `idempotency_attempts_total{outcome=~"processed|duplicate"}`)},
+	// The 15 spare minutes allow for a pause, and for a few last events as a stall begins.
+	{wasBusy, `# The value is 1 if the handler had at least 10 events per 5 minutes in 55 of the last 70 minutes.
+sum_over_time((` + finishedEvents + ` >= bool 10)[70m:1m]) >= bool 55
+# Nothing is recorded while the handler is quiet, so the last value is that of its last event.
+and ` + finishedEvents + ` > 0`},
 }
 
-// newlyFailed leaves out a recent outage. After one, the next event of each ordering key waits for a retry, although it has not failed.
-const newlyFailed = failedEvents + ` - ` + oldFailedEvents + `
-    - max by (` + handlerLabels + `) (max_over_time(idempotency_parked_events{waits_for="service"}[5m]))`
+const parksMany = `# Five events have failed within 15 minutes, and more than a tenth of the events of the last 4 minutes are parked.
+` + newlyFailedEvents + ` >= 5
+and ` + newlyParkedEvents + ` > ignoring (outcome) ` + recentAttempts + `{outcome="processed"} / 9
+# The alert lasts until these events are gone.
+or ` + failedEvents + ` > ` + oldFailedEvents + `
+and ` + isFiring
 
-// parksMost is the condition of the alert IdempotencyParkedMany on the number of failed events. Prometheus accepts the comments.
-var parksMost = `- ` + oldFailedEvents + ` >= 1
-and (
-  ` + newlyFailed + ` >= 2
-  and ` + newlyParked("900") + ` >= 3
-  and (
-    # Most events of the last 4 minutes are parked.
-    ` + newlyParked("240") + ` > 0
-      >= ignoring (outcome) ` + recentAttempts + `{outcome="processed"}
-    # The name in a Lot may differ from the subscriber ID, so all subscribers that park under another name count.
-    or (` + newlyParked("240") + ` > 0
-      unless on (cluster, namespace, name) ` + recentAttempts + `)
-      >= on (` + serviceLabels + `) group_left () sum by (` + serviceLabels + `) (
-        ` + recentAttempts + `{outcome="processed"} and ignoring (outcome) ` + recentAttempts + `{outcome="parked"} > 0
-        unless ignoring (outcome) ` + failedEvents + `
-      )
-  )
-  # Many events are parked and nothing succeeds. If all have one ordering key, only the first has failed.
-  or ` + newlyFailed + ` >= 1
-    and ` + newlyParked("240") + ` >= 100
-    and sum by (` + handlerLabels + `) (` + withName(processed+` - `+processed+` offset 1m or `+processed) + `) == 0
-  # The alert lasts until the events are gone.
-  or ` + failedEvents + ` and ` + isFiring + `
-)`
+// isQuiet keeps its state in the recorded series, which outlasts the handler's own series and a restart of Prometheus.
+const isQuiet = `last_over_time(` + wasBusy + `[1d]) == 1
+unless max_over_time(` + finishedEvents + `[5m]) > 0
+unless on (job, subscriber) subscriber:idempotency_quiet:expected`
 
 // parkedRecord counts the events that wait for one of the reasons. It keeps its value while the service restarts.
 func parkedRecord(name, waitsFor string) record {
 	return record{name, `max by (` + handlerLabels + `) (sum without (waits_for) (idempotency_parked_events{waits_for=~"` + waitsFor + `"}))
 or ` + name + ` and on (` + handlerLabels + `) last_over_time(idempotency_parked_events[15m])`}
-}
-
-func newlyParked(seconds string) string {
-	return blockedEvents + " - " + lowest(blockedEvents, seconds)
 }
 
 // lowest returns the lowest recent number of parked events. If all of them are younger, that is 0, even if no scrape has seen it.

@@ -41,7 +41,8 @@ type incident struct {
 	isNew, isDeploy, isRestart bool
 	// No instance answers between these times.
 	downFrom, downTo int
-	lotName          string
+	// firesAfter is for traffic that takes more than 4 minutes to bring five failures.
+	firesAfter int
 }
 
 func always(c counts) func(int) counts { return func(int) counts { return c } }
@@ -58,22 +59,24 @@ func TestParkedMany(t *testing.T) {
 		left := max(1800-2*(s-180), 0)
 		return counts{retry: min(left, 50), key: left, processed: 3 * (s - 180)}
 	}
+	aThird := func(perMinute int) func(int) counts {
+		return func(s int) counts { return counts{retry: perMinute * s / 180, processed: 2 * perMinute * s / 180} }
+	}
 	fires := map[string]incident{
+		"AThirdFailsOnABusyService":    {after: aThird(60_000), healthy: 1000, instances: 5, old: 50},
+		"AThirdFailsAfterADeploy":      {after: aThird(60), healthy: 1, instances: 2, isDeploy: true},
+		"AThirdFailsOnASlowService":    {after: aThird(12)},
+		"AThirdOfTwoEventsAMinute":     {after: aThird(2), firesAfter: 540},
+		"AFifthFails":                  {after: func(s int) counts { return counts{retry: 2 * s, processed: 8 * s} }, healthy: 10},
 		"BurstBeforeTheFirstScrape":    {after: burst, isNew: true},
 		"PermanentErrors":              {after: always(counts{person: 2000}), isNew: true},
-		"BurstAfterHeavyTraffic":       {after: burst, healthy: 1000},
-		"SmallBurstAfterADeploy":       {after: always(counts{retry: 20}), healthy: 1000, isDeploy: true},
-		"SmallBurstAfterARestart":      {after: always(counts{retry: 20}), healthy: 1000, isRestart: true},
+		"SmallBurstAfterADeploy":       {after: always(counts{retry: 5}), healthy: 1000, isDeploy: true},
+		"SmallBurstAfterARestart":      {after: always(counts{retry: 5}), healthy: 1000, isRestart: true},
 		"BurstAfterADowntime":          {after: burst, old: 5000, isDeploy: true, downFrom: -330, downTo: 1},
 		"SteadyTrafficOnManyInstances": {after: steady, healthy: 10, instances: 5},
-		"MostEventsFail":               {after: func(s int) counts { return counts{retry: 8 * s, processed: 2 * s} }, healthy: 10},
-		"OneEventAMinute":              {after: func(s int) counts { return counts{retry: (s + 59) / 60} }, instances: 3},
-		"OneOrderingKey":               {after: func(s int) counts { return counts{retry: 1, key: 10 * s} }, healthy: 10, old: 50},
-		"BurstWithOneOrderingKey":      {after: always(counts{retry: 1, key: 1999}), isNew: true},
-		"TwoOrderingKeys":              {after: func(s int) counts { return counts{retry: 2, key: 10 * s} }, healthy: 10},
-		"BurstWithFewOrderingKeys":     {after: always(counts{retry: 3, key: 1997}), healthy: 1000},
+		"OneEventAMinute":              {after: func(s int) counts { return counts{retry: (s + 59) / 60} }, instances: 3, firesAfter: 360},
+		"FiveOrderingKeys":             {after: func(s int) counts { return counts{retry: 5, key: 10 * s} }, healthy: 10},
 		"RestartRepairsNothing":        {after: burst, downFrom: 360, downTo: 800},
-		"LotHasAnotherName":            {after: steady, healthy: 10, lotName: "ship"},
 	}
 	isQuiet := map[string]incident{
 		"HealthyDay":                 {after: func(s int) counts { return counts{retry: s % 7, key: s % 11, processed: 10 * s} }, healthy: 10},
@@ -84,14 +87,15 @@ func TestParkedMany(t *testing.T) {
 		"OldEventsAtTheFirstScrape":  {after: always(counts{}), old: 500, isNew: true},
 		"FewEventsOfABurstFail":      {after: always(counts{retry: 50, processed: 1950})},
 		"FewEventsOfAFirstBurstFail": {after: always(counts{retry: 50, processed: 1950}), isNew: true},
-		"FewEventsOfALotFail":        {after: func(s int) counts { return counts{retry: s, processed: 9 * s} }, healthy: 10, lotName: "ship"},
+		"OneEventInAHundredFails":    {after: func(s int) counts { return counts{retry: s, key: s, processed: 98 * s} }, healthy: 100, isDeploy: true},
+		"FourEventsFailAtNight":      {after: always(counts{retry: 4})},
 	}
 
 	for name, in := range fires {
 		t.Run("Fires/"+name, func(t *testing.T) {
 			t.Parallel()
 			// Promtool evaluates rules right after a scrape, but Prometheus may do so one interval later.
-			in.check(t, append(expectAlerts(1, 300-interval, repair), expectAlerts(0, lastScrape, lastScrape)...))
+			in.check(t, append(expectAlerts(1, cmp.Or(in.firesAfter, 300-interval), repair), expectAlerts(0, lastScrape, lastScrape)...))
 		})
 	}
 	for name, in := range isQuiet {
@@ -163,7 +167,7 @@ func (in incident) scrape(s int) map[string]int {
 		if s > 0 {
 			set("attempts_total", `subscriber="shipping", outcome="parked"`, 100*s)
 		}
-		name := fmt.Sprintf("name=%q", cmp.Or(in.lotName, "shipping"))
+		const name = `name="shipping"`
 		for reason, n := range map[string]int{"retry": c.retry + in.old, "person": c.person, "service": c.service, "key": c.key} {
 			set("parked_events", fmt.Sprintf("%s, waits_for=%q", name, reason), n)
 		}
@@ -199,10 +203,10 @@ func TestParkedManyOnAService(t *testing.T) {
 	errBug := errors.New("no such column")
 	add("bad.retry", events, errBug)
 	add("bad.permanent", events, idempotency.Permanent(errBug))
-	add("bad.two-keys", 2, errBug)
+	add("bad.five-keys", 5, errBug)
 	idempotency.AddBatchHandler(router, "bad.batch", "invoices", subscriber("bad.batch", events), func([]*message.Message) error { return errBug })
 	add("one-key", 1, errBug)
-	add("outage", 4, idempotency.Unavailable(errBug))
+	add("outage", 6, idempotency.Unavailable(errBug))
 	add("healthy", events, nil)
 	run(t, router)
 

@@ -25,6 +25,24 @@ var rules = map[string]struct {
 	summary        string
 	fires, isQuiet []scenario
 }{
+	// TestQuiet has more scenarios.
+	"IdempotencyQuiet": {
+		labels:  map[string]string{"subscriber": "shipping"},
+		summary: "shop: shipping was busy, and has stopped finishing events",
+		fires: []scenario{
+			{"BrokerIsLost", "72m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`:    "0+12x60 720x20",
+				`idempotency_attempts_total{job="shop", subscriber="views", topic="orders", outcome="processed"}`:       "0+12x80",
+				`idempotency_attempts_total{job="billing", subscriber="shipping", topic="orders", outcome="processed"}`: "0+12x80",
+			}},
+		},
+		isQuiet: []scenario{
+			{"OneOfTwoTopicsIsIdle", "80m", map[string]string{
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`:  "0+12x60 720x20",
+				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="refunds", outcome="processed"}`: "0+1x80",
+			}},
+		},
+	},
 	"IdempotencyDeadLetter": {
 		labels:  map[string]string{"subscriber": "shipping", "topic": "orders"},
 		summary: "shop: shipping failed to process an event from topic orders",
@@ -198,6 +216,19 @@ var rules = map[string]struct {
 			{"BrokerRestarts", "6m", map[string]string{`idempotency_oldest_outbox_timestamp_seconds{job="shop", outbox="events"}`: "0x4 stale"}},
 		},
 	},
+	"IdempotencyOutboxUnreadable": {
+		labels:  map[string]string{"outbox": "events"},
+		summary: "shop: the service may not read its outbox events",
+		fires: []scenario{
+			{"GrantIsRevoked", "6m", map[string]string{
+				`idempotency_outbox_readable{job="shop", outbox="events"}`:   "1 0x10",
+				`idempotency_outbox_readable{job="shop", outbox="commands"}`: "1x10",
+			}},
+		},
+		isQuiet: []scenario{
+			{"MigrationRenewsTheGrants", "6m", map[string]string{`idempotency_outbox_readable{job="shop", outbox="events"}`: "1x3 0x1 1x10"}},
+		},
+	},
 	"IdempotencyWiringMistake": {
 		labels:  map[string]string{"mistake": "handler waits for itself"},
 		summary: "shop: handler waits for itself",
@@ -337,8 +368,9 @@ func (s scenario) check(t *testing.T, name string, alerts ...any) {
 	testRules(t, "1m", s.series, "alert_rule_test", []map[string]any{{"alertname": name, "eval_time": s.at, "exp_alerts": alerts}})
 }
 
-// testRules runs one kind of promtool's checks. The interval is that of both scrapes and rules.
-func testRules(t *testing.T, interval string, input map[string]string, kind string, checks []map[string]any) {
+// testRules runs one kind of promtool's checks. The input has a value for each minute, and the interval is that of the rules.
+// ownFiles has the rules of a user.
+func testRules(t *testing.T, interval string, input map[string]string, kind string, checks []map[string]any, ownFiles ...string) {
 	t.Helper()
 	file, err := filepath.Abs("../alerts.yml")
 	require.NoError(t, err)
@@ -346,8 +378,8 @@ func testRules(t *testing.T, interval string, input map[string]string, kind stri
 	for name, values := range input {
 		series = append(series, map[string]string{"series": name, "values": values})
 	}
-	test, err := json.Marshal(map[string]any{"rule_files": []string{file}, "evaluation_interval": interval, "tests": []any{map[string]any{
-		"interval": interval, "input_series": series, kind: checks,
+	test, err := json.Marshal(map[string]any{"rule_files": append(ownFiles, file), "evaluation_interval": interval, "tests": []any{map[string]any{
+		"interval": "1m", "input_series": series, kind: checks,
 	}}})
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "test.json")
