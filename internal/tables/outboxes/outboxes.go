@@ -54,7 +54,7 @@ func (t *Tables) list(ctx context.Context) (all []idempotency.OutboxStats, _ err
 		if !o.isInOwnSchema && sqlstate.IsLockTimeout(err) {
 			continue
 		}
-		// Services that share a schema may not use each other's outboxes at all. One that the role may fill is its own.
+		// A role needs no privilege on the outbox of another service in its schema. But if it may insert, the outbox is its own.
 		if isDenied(err) && t.mayInsert(ctx, o) {
 			all = append(all, idempotency.OutboxStats{Name: o.name(), IsUnreadable: true})
 		}
@@ -84,10 +84,11 @@ func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, e
 
 // mayInsert reports whether the role is known to have that privilege. MySQL refuses the question if the role has none.
 func (t *Tables) mayInsert(ctx context.Context, o outbox) bool {
+	may := o.mayInsert
 	if t.insertColumns != "" {
-		_ = t.read(ctx, o, t.insertColumns, nil, func(*sql.Rows) error { o.mayInsert = true; return nil })
+		_ = t.read(ctx, o, t.insertColumns, nil, func(*sql.Rows) error { may = true; return nil })
 	}
-	return o.mayInsert
+	return may
 }
 
 func (t *Tables) count(ctx context.Context, o outbox) (idempotency.OutboxStats, error) {
