@@ -7,7 +7,7 @@
 //
 // Counters and histograms describe the attempts of this process. Most gauges are read from the database during a scrape, so all
 // instances report the same values for them. If the database has the tables of package parking, the gauges include parked events.
-// They include each outbox of the database that the role may read.
+// They include each outbox of the database that the role may read. If the role may only insert into one, idempotency_outbox_readable is 0.
 //
 // The transactions of events leave one connection of the pool free. If your other code can exhaust the pool, give [New] a store on a
 // pool of its own, with two connections. Otherwise, a scrape may have to wait.
