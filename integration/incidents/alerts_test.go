@@ -21,6 +21,8 @@ type scrape struct {
 	takenAt       time.Time
 	from, minutes int
 	values        map[string]float64
+	// isGradual lets the counters rise evenly from the scrape before.
+	isGradual bool
 }
 
 // sums has the expected sum of all series that contain each text.
@@ -52,7 +54,7 @@ func (s *shop) pass(minutes int, want sums) {
 		}
 		return got
 	})
-	s.scrapes = append(s.scrapes, scrape{time.Now(), s.minutes(), minutes, values})
+	s.scrapes = append(s.scrapes, scrape{takenAt: time.Now(), from: s.minutes(), minutes: minutes, values: values})
 }
 
 func (s *shop) minutes() (sum int) {
@@ -65,18 +67,38 @@ func (s *shop) minutes() (sum int) {
 // requireAlerts checks which of the shipped alerts have fired in the last simulated minutes. These must be critical, to call somebody.
 func (s *shop) requireAlerts(minutes int, names ...string) {
 	s.t.Helper()
+	var alerts []string
+	for _, name := range names {
+		alerts = append(alerts, fmt.Sprintf(`{alertname=%q, severity="critical"}`, name))
+	}
+	s.requireSeries(fmt.Sprintf(`max by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[%ds]))`, minutes*60-1), 1, alerts)
+}
+
+// requireQuiet checks that IdempotencyQuiet has fired in each of the last simulated minutes for the subscribers, and in none for others.
+func (s *shop) requireQuiet(minutes int, subscriberIDs ...string) {
+	s.t.Helper()
+	var alerts []string
+	for _, id := range subscriberIDs {
+		alerts = append(alerts, fmt.Sprintf(`{severity="warning", subscriber=%q}`, id))
+	}
+	const query = `max by (severity, subscriber) (count_over_time(ALERTS{alertname="IdempotencyQuiet", alertstate="firing"}[%ds]))`
+	s.requireSeries(fmt.Sprintf(query, minutes*60-1), minutes, alerts)
+}
+
+// requireSeries lets promtool run the shipped rules, and checks the result of a query in the last simulated minute.
+func (s *shop) requireSeries(query string, value int, labelSets []string) {
+	s.t.Helper()
 	type object = map[string]any
-	var series, alerts []object
+	var series, samples []object
 	for name, values := range s.series() {
 		series = append(series, object{"series": name, "values": values})
 	}
-	for _, name := range names {
-		alerts = append(alerts, object{"labels": fmt.Sprintf(`{alertname=%q, severity="critical"}`, name), "value": 1})
+	for _, set := range labelSets {
+		samples = append(samples, object{"labels": set, "value": value})
 	}
 	test := object{"rule_files": []string{must(filepath.Abs("../../metrics/alerts.yml"))}, "tests": []object{{
 		"interval": "1m", "input_series": series, "promql_expr_test": []object{{
-			"expr":      fmt.Sprintf(`max by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[%ds]))`, minutes*60-1),
-			"eval_time": fmt.Sprint(s.minutes()-1, "m"), "exp_samples": alerts,
+			"expr": query, "eval_time": fmt.Sprint(s.minutes()-1, "m"), "exp_samples": samples,
 		}},
 	}}}
 	file := filepath.Join(s.t.TempDir(), "test.json")
@@ -93,15 +115,19 @@ func (s *shop) series() map[string]string {
 		}
 	}
 	for name := range series {
-		for _, scrape := range s.scrapes {
+		for i, scrape := range s.scrapes {
 			value, exists := scrape.values[name]
 			if strings.Contains(name, "_timestamp_seconds") {
 				value = s.simulated(value)
 			}
-			if exists {
-				series[name] += fmt.Sprintf(" %fx%d", value, scrape.minutes-1)
-			} else {
+			switch {
+			case !exists:
 				series[name] += " stale" + strings.Repeat(" _", scrape.minutes-1)
+			case scrape.isGradual && strings.Contains(name, "_total"):
+				step := (value - s.scrapes[i-1].values[name]) / float64(scrape.minutes)
+				series[name] += fmt.Sprintf(" %f+%fx%d %f", s.scrapes[i-1].values[name]+step, step, scrape.minutes-2, value)
+			default:
+				series[name] += fmt.Sprintf(" %fx%d", value, scrape.minutes-1)
 			}
 		}
 	}
@@ -123,5 +149,12 @@ func (s *shop) requireCalm() {
 	s.t.Helper()
 	s.pass(20, idle)
 	s.requireAlerts(20)
-	s.requireStatus("Nothing here needs you")
+	s.requireNothingOpen()
+}
+
+// requireNothingOpen checks the headlines. Only the command has kept the one that scripts may match.
+func (s *shop) requireNothingOpen() {
+	s.t.Helper()
+	require.Regexp(s.t, "^Nothing here needs you\n", s.run("status"))
+	require.Contains(s.t, s.get("/idempotency/"), "<h1>No event is parked or has failed</h1>")
 }

@@ -41,15 +41,23 @@ func TestIncidents(t *testing.T) {
 	})
 	var running sync.WaitGroup
 	for name, incident := range map[string]func(*shop){
-		"BrokerIsDown":                brokerIsDown,
-		"MessageIsTooLarge":           messageIsTooLarge,
-		"BadDeploy":                   badDeploy,
-		"MalformedEventsAreTolerated": malformedEventsAreTolerated,
-		"MalformedEventsAreCorrected": malformedEventsAreCorrected,
-		"MalformedEventsAreDiscarded": malformedEventsAreDiscarded,
-		"EventKillsTheProcess":        eventKillsTheProcess,
-		"BackupIsRestored":            backupIsRestored,
-		"HealthyDay":                  healthyDay,
+		"BrokerIsDown":                 brokerIsDown,
+		"MessageIsTooLarge":            messageIsTooLarge,
+		"BadDeploy":                    badDeploy,
+		"MalformedEventsAreTolerated":  malformedEventsAreTolerated,
+		"MalformedEventsAreCorrected":  malformedEventsAreCorrected,
+		"MalformedEventsAreDiscarded":  malformedEventsAreDiscarded,
+		"EventKillsTheProcess":         eventKillsTheProcess,
+		"BackupIsRestored":             backupIsRestored,
+		"ConsumerCannotReachItsBroker": consumerCannotReachItsBroker,
+		"LockHoldsEveryMessage":        lockHoldsEveryMessage,
+		"GrantIsRevoked":               grantIsRevoked,
+		"DeploymentReadsTheWrongTopic": deploymentReadsTheWrongTopic,
+		"ProcessIsFrozen":              processIsFrozen,
+		"HandlerIsRenamed":             handlerIsRenamed,
+		"SchemaIsAdded":                schemaIsAdded,
+		"TablesAreDropped":             tablesAreDropped,
+		"HealthyDay":                   healthyDay,
 	} {
 		// The incidents mostly wait, so they run at once, whatever -parallel says.
 		running.Go(func() { t.Run(name, func(t *testing.T) { incident(newShop(t, command, good)) }) })
@@ -269,5 +277,5 @@ func healthyDay(s *shop) {
 	s.pass(8*60, idle)
 
 	s.requireAlerts(s.minutes())
-	s.requireStatus("Nothing here needs you")
+	s.requireNothingOpen()
 }

@@ -42,8 +42,7 @@ func backupIsRestored(s *shop) {
 	s.requireEffects([]event{discarded, skipped, parkedLater}, nil)
 	s.awaitCount("idempotency_parked", 1)
 
-	require.NoError(s.t, s.process.Process.Signal(syscall.SIGTERM))
-	await.Receive(s.t, s.ended)
+	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
 	repairs := string(must(os.ReadFile(filepath.Join(s.runBlock("restore.md", "to calls.csv"), "repairs.csv"))))

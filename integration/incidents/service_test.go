@@ -40,6 +40,7 @@ const (
 	providerVariable = "INCIDENTS_PROVIDER"
 
 	labels, history = "shipping.create-label", "shipping.write-history"
+	printLabels     = "shipping.print-label"
 	retention       = 30 * 24 * time.Hour
 	culprit         = "O-104/placed"
 	listening       = "listening at "
@@ -49,11 +50,14 @@ const (
 type release string
 
 const (
-	good     release = "good"
-	tolerant release = "tolerant" // It accepts a number as a zip code.
-	broken   release = "broken"   // Both handlers fail on all events.
-	crashing release = "crashing" // The culprit kills the process.
-	hanging  release = "hanging"  // The culprit hangs.
+	good      release = "good"
+	tolerant  release = "tolerant"  // It accepts a number as a zip code.
+	broken    release = "broken"    // Both handlers fail on all events.
+	crashing  release = "crashing"  // The culprit kills the process.
+	hanging   release = "hanging"   // The culprit hangs.
+	misrouted release = "misrouted" // Both handlers read an empty topic.
+	renamed   release = "renamed"   // The handler of labels has another name.
+	moved     release = "moved"     // The store has WithSchema.
 )
 
 type event struct {
@@ -75,8 +79,18 @@ func serve(name string) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	pool := must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=10"))
-	store := must(postgres.Open(ctx, pool))
-	view := must(postgres.New(ctx, must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=2"))))
+	r, schema, labelsID, topic := release(os.Getenv(releaseVariable)), "", labels, name+"-orders"
+	switch r {
+	case moved:
+		schema = "shipping"
+	case renamed:
+		labelsID = printLabels
+	case misrouted:
+		topic = name + "-order"
+	default:
+	}
+	store := must(postgres.Open(ctx, pool, postgres.WithSchema(schema)))
+	view := must(postgres.New(ctx, must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=2")), postgres.WithSchema(schema)))
 	m := metrics.New(view, retention)
 	registry := prometheus.NewRegistry()
 	// Prometheus would add this label.
@@ -84,22 +98,27 @@ func serve(name string) {
 
 	db := stdlib.OpenDBFromPool(pool)
 	check(outbox.Migrate(ctx, db))
-	s := service{release(os.Getenv(releaseVariable)), name, store.DB(), must(outbox.New(ctx, db))}
-	var toBroker nettest.Network
+	s := service{r, name, store.DB(), must(outbox.New(ctx, db))}
+	var toBroker, ofConsumers nettest.Network
 	publisher := newPublisher(&toBroker)
 	go func() { _ = s.box.Forward(ctx, publisher, nil) }()
 
 	router := message.NewDefaultRouter(watermill.NewSlogLogger(nil))
 	must(idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."), idempotency.WithRetention(retention),
 		idempotency.WithObserver(m.Observe))).Install(router)
-	router.AddConsumerHandler("create-label", name+"-orders", s.subscriber(labels, 6), s.createLabel)
-	idempotency.AddOrderedBatchHandler(router, "write-history", name+"-orders", s.subscriber(history, 256), s.writeHistory)
+	subscriber := func(group, id string, atOnce int) message.Subscriber {
+		return parking.Subscriber(id, must(brokers.Keyed["kafka"].Subscriber(brokers.Group{Name: name + group, AtOnce: atOnce, Network: &ofConsumers})))
+	}
+	router.AddConsumerHandler(strings.TrimPrefix(labelsID, "shipping."), topic, subscriber(labels, labelsID, 6), s.createLabel)
+	idempotency.AddOrderedBatchHandler(router, "write-history", topic, subscriber(history, history, 256), s.writeHistory)
 
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{DisableCompression: true}))
 	mux.Handle("/idempotency/", operator.Handler(view, func(*http.Request) (string, bool) { return "ada", true }))
 	mux.HandleFunc("/broker/down", func(http.ResponseWriter, *http.Request) { toBroker.Down() })
 	mux.HandleFunc("/broker/up", func(http.ResponseWriter, *http.Request) { toBroker.Up() })
+	mux.HandleFunc("/consumers/down", func(http.ResponseWriter, *http.Request) { ofConsumers.Down() })
+	mux.HandleFunc("/consumers/up", func(http.ResponseWriter, *http.Request) { ofConsumers.Up() })
 	log.Print(listening, httptest.NewServer(mux).URL)
 	check(router.Run(ctx))
 }
@@ -111,10 +130,6 @@ func newPublisher(network *nettest.Network) message.Publisher {
 	return must(kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers: strings.Split(os.Getenv(string(servers.Kafka)), ","), Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config,
 	}, nil))
-}
-
-func (s service) subscriber(id string, atOnce int) message.Subscriber {
-	return parking.Subscriber(id, must(brokers.Keyed["kafka"].Subscriber(brokers.Group{Name: s.name + id, AtOnce: atOnce})))
 }
 
 func (s service) createLabel(msg *message.Message) error {

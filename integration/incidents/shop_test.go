@@ -58,6 +58,8 @@ type shop struct {
 	process *exec.Cmd
 	log     *logtest.Log
 	ended   <-chan struct{}
+	// processedBefore counts the effects of earlier processes.
+	processedBefore int
 }
 
 // newShop returns a shop whose service has had a healthy hour.
@@ -93,7 +95,7 @@ func (s *shop) createTopics() {
 	s.t.Cleanup(func() { require.NoError(s.t, s.kafka.Close()) })
 	admin, err := sarama.NewClusterAdminFromClient(s.kafka)
 	require.NoError(s.t, err)
-	for topic, partitions := range map[string]int32{s.name + "-orders": 3, s.name + "-labels": 1} {
+	for topic, partitions := range map[string]int32{s.name + "-orders": 3, s.name + "-order": 1, s.name + "-labels": 1} {
 		require.NoError(s.t, admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: partitions, ReplicationFactor: 1}, false))
 		require.NoError(s.t, brokers.AwaitLeaders(topic))
 	}
@@ -110,6 +112,7 @@ func (s *shop) charge(w http.ResponseWriter, r *http.Request) {
 
 func (s *shop) start(r release, variables ...string) {
 	s.process = proctest.Command(slices.Concat(s.command.Env, variables, []string{releaseVariable + "=" + string(r)})...)
+	s.processedBefore = s.count("label") + s.count("history")
 	s.log, s.ended = s.follow(s.process)
 }
 
@@ -135,10 +138,14 @@ func (s *shop) follow(process *exec.Cmd) (*logtest.Log, <-chan struct{}) {
 	return log, ended
 }
 
-func (s *shop) restart(signal syscall.Signal, r release) {
+func (s *shop) restart(signal syscall.Signal, r release, variables ...string) {
+	s.stop(signal)
+	s.start(r, variables...)
+}
+
+func (s *shop) stop(signal syscall.Signal) {
 	require.NoError(s.t, s.process.Process.Signal(signal))
 	await.Receive(s.t, s.ended)
-	s.start(r)
 }
 
 func (s *shop) send(events ...event) {

@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 )
 
@@ -21,6 +22,8 @@ type Group struct {
 
 	// IsOrdered keeps the order of each key over all instances. Kafka always does that.
 	IsOrdered bool
+	// Network makes the connections to Kafka if it is not nil.
+	Network *nettest.Network
 }
 
 // Subscriber can create its topics.
@@ -40,8 +43,12 @@ var Keyed = map[string]KeyedBroker{
 	"kafka": {
 		Publisher: func() (message.Publisher, error) { return newKafkaPublisher(key) },
 		Subscriber: func(group Group) (Subscriber, error) {
+			config := kafkaConfig()
+			if group.Network != nil {
+				config.Net.Proxy.Enable, config.Net.Proxy.Dialer = true, group.Network
+			}
 			subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
-				Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: group.Name, OverwriteSaramaConfig: kafkaConfig(),
+				Brokers: kafkaAddresses(), Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: group.Name, OverwriteSaramaConfig: config,
 				InitializeTopicDetails: &sarama.TopicDetail{NumPartitions: AtOnce, ReplicationFactor: 1},
 			}, group.AtOnce, watermill.NewSlogLogger(nil))
 			return AwaitingLeaders(subscriber), err
