@@ -11,7 +11,8 @@
 //   - Purge reads the expired claims and changes, and the subscriber's failures.
 //   - SaveFailure and Failed read the failures, of which a subscriber keeps 1,000.
 //   - Unpublished reads all unpublished messages.
-//   - Activity reads up to 120 claims for each part of the period.
+//   - Activity and CountBetween read up to 120 claims for each part of the period.
+//   - LastProcessed reads one claim, and those of the events that people have discarded since.
 //   - Stats reads all unpublished messages, and up to 20,000 claims for each subscriber.
 //
 // If the statistics say that a table is empty, PostgreSQL and MariaDB may scan it until they renew them. So ANALYZE should follow an
@@ -59,6 +60,8 @@ type Statements struct {
 	subscribersOf string
 	// parts takes a [tables.BoundList]. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
 	parts string
+	// lastProcessed takes the pattern of the topics that it leaves out.
+	introduce, lastProcessed string
 }
 
 // New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].

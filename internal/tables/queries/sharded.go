@@ -86,8 +86,11 @@ func (s Sharded) Purge(ctx context.Context, subscriberID string, olderThan time.
 	return deleted, err
 }
 
-func (s Sharded) each(ctx context.Context, do func(shard *Queries) error) error {
-	return s.tables.EachShard(ctx, func(shard *tables.Tables) error {
-		return do(&Queries{s.Statements, shard, s.claims, s.failures.On(shard), s.audit.On(shard)})
+func (q *Queries) each(ctx context.Context, do func(shard *Queries) error) error {
+	if q.tables.Sharding == nil {
+		return do(q)
+	}
+	return q.tables.EachShard(ctx, func(shard *tables.Tables) error {
+		return do(&Queries{q.Statements, shard, q.claims, q.failures.On(shard), q.audit.On(shard)})
 	})
 }
