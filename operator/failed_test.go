@@ -97,7 +97,7 @@ func TestEventThatWaitsForCall(t *testing.T) {
 	require.NoError(t, s.deliver(t, "order/7", "", pay))
 	require.Equal(t, "ch_1", charge)
 	_, body = request(t, http.MethodGet, s.URL, nil)
-	require.Contains(t, body, "Nothing here needs you")
+	require.Contains(t, body, "No event is parked or has failed")
 }
 
 func TestFailedConflictSaysWhatHelps(t *testing.T) {

@@ -118,7 +118,7 @@ func TestDroppedFailuresAreReported(t *testing.T) {
 	require.Contains(t, serve(t, page, http.MethodGet, "?event=3"), "may also have failed")
 
 	serve(t, page, http.MethodPost, link(t, body, "?do=dismiss"))
-	require.Contains(t, serve(t, page, http.MethodGet, ""), "Nothing here needs you")
+	require.Contains(t, serve(t, page, http.MethodGet, ""), "No event is parked or has failed")
 }
 
 func TestPageIsBounded(t *testing.T) {

@@ -16,6 +16,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -25,6 +28,8 @@ var (
 	pageHTML string
 	//go:embed page.css
 	pageCSS string
+	//go:embed page.js
+	pageJS string
 
 	//go:embed parts.html
 	partsHTML string
@@ -32,11 +37,14 @@ var (
 	page                = parsePage(indented)
 	pageWithoutPayloads = parsePage(func(int, []byte) string { return hidden })
 
-	contentPolicy = func() string {
-		sum := sha256.Sum256([]byte(pageCSS))
-		return "default-src 'none'; style-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
-	}()
+	contentPolicy = "default-src 'none'; style-src " + hashSource(pageCSS) + "; script-src " + hashSource(pageJS) +
+		"; connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
 )
+
+func hashSource(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
+}
 
 // Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name goes into the
 // record of each change. A user for whom ok is false can still read the page.
@@ -59,6 +67,11 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // the new answer.
 //
 // # The overview
+//
+// The top names the database, and says when the last event was processed. A handler is marked as quiet from 10 minutes until a day after
+// its last event, if it had at least 10 events in 11 of the 15 periods of 5 minutes before that event.
+//
+// With JavaScript, the overview refreshes itself every 15 seconds, unless its tab is hidden or somebody types or selects text.
 //
 // The page lists these problems, 20 of each kind at a time:
 //
@@ -130,7 +143,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //
 // If authorise trusts a header that the proxy sets, make sure that only the proxy can reach the port.
 func Handler(store Store, authorise Authorise) http.Handler {
-	return &handler{store, authorise, http.NewCrossOriginProtection()}
+	return &handler{store: store, authorise: authorise, origins: http.NewCrossOriginProtection()}
 }
 
 // WithoutPayloads wraps a [Handler] and hides the payloads and metadata of messages from all users. It also hides the requests and
@@ -147,15 +160,19 @@ type handler struct {
 	store     Store
 	authorise Authorise
 	origins   *http.CrossOriginProtection
+	// database keeps the name, so that the page still has it during an outage.
+	database atomic.Pointer[string]
 }
 
 // view is what the template gets.
 type view struct {
 	MayChange, MayCorrect, HidesPayloads bool
-	Title                                string
+	Title, Database                      string
 	Search                               string
 	// Notice says what the last request did.
 	Notice string
+	// Refreshes is set for the overview, unless a refresh would repeat a change or its notice.
+	Refreshes bool
 
 	Found   *found
 	Status  *status
@@ -187,6 +204,10 @@ func (v view) AwaitsRetry() bool {
 // ServeHTTP implements [http.Handler].
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
+	// A silent database must not delay the page once more.
+	database := sync.OnceValue(func() string { return h.databaseName(ctx) })
+	go database()
+	defer database()
 	v := view{Title: "Idempotency", code: http.StatusOK, query: r.URL.Query()}
 	user := ""
 	if h.authorise != nil {
@@ -202,6 +223,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		v.code, v.Message, v.Detail = http.StatusForbidden, "Nothing was changed.", otherOrigin
 	case name == "":
 		h.look(ctx, &v)
+		v.Refreshes = v.Found == nil && v.Notice == "" && r.Method == http.MethodGet
 	case !isAction:
 		v.code, v.Message = http.StatusNotFound, "This page does not exist."
 	case !v.MayChange:
@@ -222,7 +244,22 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			v = errorView(err)
 		}
 	}
+	v.Database = database()
 	write(w, v)
+}
+
+func (h *handler) databaseName(ctx context.Context) string {
+	if name := h.database.Load(); name != nil {
+		return *name
+	}
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	defer cancel()
+	name, _, err := introduce(ctx, h.store)
+	if err != nil {
+		return cmp.Or(name, "unknown database")
+	}
+	h.database.Store(&name)
+	return name
 }
 
 // act fills in the question before a change, or makes the change.
@@ -331,6 +368,8 @@ func parsePage(show func(limit int, text []byte) string) *template.Template {
 		"conflict": parkedConflict, "whoDidWhat": whoDidWhat, "outcome": outcome, "topic": topicOf,
 		"unfinished":  func() string { return unfinished },
 		"stuckOutbox": func() string { return stuckOutbox },
+		"quietCauses": func() []string { return strings.Split(quietCauses, "\n") },
+		"now":         func() string { return exactTime(time.Now()) },
 		"payload":     func(text []byte) string { return show(maxPayload, text) },
 		"excerpt":     func(text []byte) string { return show(maxLine, text) },
 		"lines":       func(text string) string { return lines(maxPayload, text) },
@@ -338,5 +377,6 @@ func parsePage(show func(limit int, text []byte) string) *template.Template {
 		"first":       func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
 		"beyond":      func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
 		"css":         func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
+		"script":      func() template.JS { return template.JS(pageJS) },    //nolint:gosec // it is embedded
 	}).Parse(strings.TrimSpace(partsHTML) + pageHTML))
 }

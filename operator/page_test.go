@@ -74,7 +74,7 @@ func TestPageDoesNotWaitForCharts(t *testing.T) {
 		page.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 
 		require.Equal(t, http.StatusOK, w.Code)
-		require.Contains(t, w.Body.String(), "Nothing here needs you")
+		require.Contains(t, w.Body.String(), "No event is parked or has failed")
 		require.Equal(t, 1, strings.Count(w.Body.String(), "<svg"))
 		require.Equal(t, 1, strings.Count(w.Body.String(), "Took too long; reload"))
 	})

@@ -95,7 +95,7 @@ func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 
 	for _, query := range []string{"", "?event=unknown"} {
 		body := serve(t, operator.Handler(store, nil), http.MethodGet, query)
-		require.NotRegexp(t, "Nothing here needs you|Nothing matches", body)
+		require.NotRegexp(t, "No event is parked or has failed|Nothing matches", body)
 		require.Contains(t, body, "may not read the tables idempotency_parked")
 	}
 	require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, []string{"event", "--json", "order/1"}, nil, new(strings.Builder)))

@@ -18,6 +18,21 @@ import (
 
 // This file has the output of the command.
 
+// describeFlow prints the lines of status that follow the headline.
+func (c *command) describeFlow(s *status) {
+	if s.Database != "" {
+		fmt.Fprintln(c.out, "Database:", visible(s.Database))
+	}
+	fmt.Fprintln(c.out, s.LastEvent())
+	quiet := s.Quiet()
+	for _, sub := range onPage(quiet, 1) {
+		fmt.Fprintf(c.out, "%s was busy and went quiet %s.\n", visible(sub.SubscriberID), s.Ago(sub.LastProcessed))
+	}
+	if len(quiet) > 0 {
+		c.field("causes", quietCauses)
+	}
+}
+
 // list prints the first page of the items that need a person. ifCut says how to get the others.
 func (c *command) list(s *status, ifCut string) error {
 	for _, warning := range s.Warnings() {

@@ -48,6 +48,10 @@ type status struct {
 	HasClosedOutbox bool `json:",omitempty"`
 	// Missing says what could not be read, and why.
 	Missing []string
+	// Database is empty if the store has no name.
+	Database string `json:",omitempty"`
+	// FlowError says why quiet subscribers may not be marked.
+	FlowError string `json:",omitempty"`
 
 	// page counts from 1.
 	page int
@@ -61,6 +65,7 @@ type status struct {
 	parkedEvents []parkedEvent
 	// parkingErr is the result of the last read of parked events.
 	parkingErr error
+	clockAhead time.Duration
 }
 
 type call struct {
@@ -77,6 +82,9 @@ type subscriber struct {
 	idempotency.SubscriberStats
 	// Activity is nil if reading it took too long.
 	Activity []int64
+	// LastProcessed is older than Newest if a person has discarded or skipped an event since.
+	LastProcessed time.Time `json:",omitzero"`
+	IsQuiet       bool
 }
 
 // readStatus returns all that needs a person, up to the page and maxItems further ones.
@@ -85,13 +93,17 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	st.failedRows = groupFailures(st.Failed)
 	st.readParking(ctx, s)
 	st.missClosedParking()
-	st.read(ctx, "subscribers", func(ctx context.Context) error {
+	statsErr := within(ctx, partTimeout, func(ctx context.Context) error {
 		stats, err := s.Stats(ctx)
 		for _, stat := range stats {
-			st.Subscribers = append(st.Subscribers, subscriber{SubscriberStats: stat})
+			st.Subscribers = append(st.Subscribers, subscriber{SubscriberStats: stat, LastProcessed: stat.Newest})
 		}
 		return err
 	})
+	if statsErr != nil {
+		st.miss("subscribers", statsErr)
+	}
+	st.readFlow(ctx, s, statsErr)
 	charts, cancel := context.WithTimeout(ctx, chartsTimeout)
 	defer cancel()
 	for i := range st.Subscribers {
@@ -203,22 +215,37 @@ func attach(calls []call, failed []failure) map[string]bool {
 	return ids
 }
 
-// Headline says how much needs a person.
+// Headline says how much needs a person. Scripts match it in the first line of the command.
 func (s *status) Headline() string {
 	parked, n := s.countParked()
 	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
 	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.HasClosedOutbox
 	switch {
 	case n == 0 && isPart:
-		return "This page is incomplete"
+		return incomplete
 	case n == 0 && parked > 0:
 		return plural(parked, "parked event") + " will be retried"
 	case n == 0:
-		return "Nothing here needs you"
+		return nothingNeeded
 	case isPart:
 		return "At least " + needYou(n)
 	}
 	return needYou(n)
+}
+
+// PageHeadline is [status.Headline] without the claim that all is well, which the database cannot know.
+func (s *status) PageHeadline() string {
+	switch headline, quiet := s.Headline(), len(s.Quiet()); {
+	case headline != nothingNeeded:
+		return headline
+	case quiet > 0:
+		return plural(quiet, "handler") + " went quiet"
+	case s.FlowError != "":
+		return incomplete
+	case !s.keepsFailures || s.parkingDoubt() != "":
+		return "This page has no problem to list"
+	}
+	return "No event is parked or has failed"
 }
 
 // Elsewhere says what is not in the database.

@@ -14,6 +14,16 @@ import (
 )
 
 const (
+	nothingNeeded = "Nothing here needs you"
+	incomplete    = "This page is incomplete"
+
+	// Each line of quietCauses is an item of a list.
+	quietCauses = `The producer is idle, or the broker cannot be reached. Look at the broker's lag, and at the service's log.
+A lock, a missing grant or a hanging handler holds the messages. Look at the health check, and search the log for "messages wait for".
+The service is down, or all its events fail. Look at its instances, and at the errors below.
+The handler was renamed or removed. Look at the last deployment. The mark ends after a day.
+Only duplicates arrive, which leave no claim. Look at the metric idempotency_attempts_total.`
+
 	notFound = "Nothing matches this text, but the event may have been processed. Its claim may have expired, or its ID may not contain the text. " +
 		"It may also still be running. Payloads and outboxes are not searched. " +
 		"Try the whole event ID, such as order-placed/O-104. For a CloudEvent, that is its source, a space and its id. " +

@@ -59,7 +59,7 @@ func TestPageInBrowser(t *testing.T) {
 	require.NoError(t, err)
 	require.JSONEq(t, `{"id":"ch_1"}`, string(call.Answer))
 	b.open(s.URL)
-	require.Contains(t, b.text(), "Nothing here needs you")
+	require.Contains(t, b.text(), "No event is parked or has failed")
 
 	s.Exec(t, `update idempotency_call set answer = null`)
 	b.open(s.URL)
@@ -132,7 +132,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	requireText := func(want string) {
 		t.Helper()
 		require.Contains(t, b.text(), want)
-		require.Zero(t, b.eval("document.querySelectorAll('script, img').length"))
+		require.Zero(t, b.eval("document.querySelectorAll('main script, img').length"))
 	}
 
 	// Browsers drop the first line break of a text area, and change the others.

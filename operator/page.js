@@ -1,0 +1,40 @@
+// This script replaces the content of the page. A reload would end on the browser's error page while the service is down.
+const one = selector => document.querySelector(selector)
+let triedAt = Date.now(), isLoading = false
+
+const isInUse = () => document.activeElement.matches('input, main *') || one('details[open]') || !getSelection().isCollapsed ||
+  [...document.querySelectorAll('input')].some(input => input.value != input.defaultValue)
+
+function warn(reason) {
+  const text = reason && `This page is from ${one('main').dataset.time}. ${reason}`
+  // A screen reader would repeat a text that is set again.
+  if (one('#stale').textContent != text) one('#stale').textContent = text
+}
+
+async function refresh() {
+  const seconds = one('main').dataset.refresh
+  if (!seconds || isLoading || document.hidden || Date.now() - triedAt < seconds * 1000) return
+  if (isInUse()) return warn('It does not refresh while you type, or while something is selected or open.')
+  isLoading = true
+  const slow = setTimeout(warn, 5000, 'The service has not answered yet.')
+  try {
+    const response = await fetch(location.origin + location.pathname + location.search, {signal: AbortSignal.timeout(60000)})
+    const next = new DOMParser().parseFromString(await response.text(), 'text/html')
+    // A proxy may answer with an error or a login page.
+    if (!next.querySelector('main[data-time]')) throw new Error()
+    // The person may have begun to type in the meantime.
+    if (isInUse()) return
+    for (const part of ['title', '#database', 'main']) one(part).replaceWith(next.querySelector(part))
+    warn('')
+    triedAt = Date.now()
+  } catch {
+    warn('The service cannot be reached, or you must log in again. The page keeps trying.')
+    triedAt = Date.now()
+  } finally {
+    clearTimeout(slow)
+    isLoading = false
+  }
+}
+
+setInterval(refresh, 500)
+document.addEventListener('visibilitychange', refresh)
