@@ -204,12 +204,17 @@ func (c *command) status(ctx context.Context) error {
 		return errors.Join(c.print(s), s.err())
 	}
 	fmt.Fprintln(c.out, s.Headline())
+	c.describeFlow(s)
 	if err := c.list(s, "To get more, use --json."); err != nil {
 		return err
 	}
 	table := newTable(c.out, "SUBSCRIBER", "CLAIMS", "LAST EVENT")
 	for _, sub := range s.Subscribers {
-		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), ago(sub.Newest))
+		last := s.Ago(sub.LastProcessed)
+		if sub.IsQuiet {
+			last += ", quiet"
+		}
+		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), last)
 	}
 	err := table.Flush()
 	fmt.Fprintln(c.out, "\n"+s.Elsewhere())

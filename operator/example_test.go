@@ -56,6 +56,7 @@ func ExampleRun() {
 	}
 	// Output:
 	// Nothing here needs you
+	// No processed event is on record.
 	//
 	// An event is held in memory while it waits for the database, a lock, a hanging handler or a corrected setting. Held events are not listed here, because they are not in the database. Your alerts and the log name them.
 }
