@@ -36,7 +36,8 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, dbtest.Deliver(t, s.Backend, func(ctx context.Context, _ *sql.Tx) error {
 		return box.Publish("labels", message.NewMessageWithContext(ctx, "large", []byte("secret")), message.NewMessageWithContext(ctx, "small", nil))
 	}))
-	s.requireShown("", "Nothing here needs you", "idempotency_outbox")
+	s.requireShown("", "idempotency_outbox")
+	require.Contains(t, s.run("status"), "Nothing here needs you")
 	s.Exec(t, "update idempotency_outbox set created_at = created_at - interval '2' hour")
 	s.requireShown("", "1 thing needs you", "2 hours ago", "large", "labels")
 	s.requireShown("1", "not being published")
@@ -52,5 +53,5 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 		require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-outbox", "--yes", wrong[0], wrong[1])), "nothing to change")
 	}
 	require.Contains(t, s.run("discard-outbox", "idempotency_outbox", first()), "small")
-	s.requireShown("", "Nothing here needs you")
+	require.Contains(t, s.run("status"), "Nothing here needs you")
 }

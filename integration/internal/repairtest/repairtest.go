@@ -47,6 +47,8 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"RecordWithoutItsTable":           recordWithoutItsTable,
 		"Erasure":                         erasure,
 		"SearchForAPart":                  searchForAPart,
+		"QuietHandlers":                   quietHandlers,
+		"DatabaseIsNamed":                 databaseIsNamed,
 	})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant, "BlockedOutbox": blockedOutbox})
 }
