@@ -16,15 +16,19 @@ func writeHistory(ctx context.Context, file string) error {
 	return errors.Join(err, db.Close())
 }
 
-// history is what a shop has after two weeks. Search had an outage and refused an order, a payment got no answer, and the broker
-// refuses some messages.
+// history is what a shop has after two weeks. Search had an outage and refused an order, a payment got no answer, the broker
+// refuses some messages, and the handler for mail has stopped.
 const history = `
 insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic)
 	with recursive n (i) as (select 1 union all select i + 1 from n where i < 5000)
 	select name, 'order-placed/H-' || i, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', (-i * 241.6) || ' seconds'), 'orders'
-	from n, (select 'billing.capture-payment' as name union all select 'search.update-order' union all select 'shipping.create-label')
+	from n, (select 'billing.capture-payment' as name union all select 'search.update-order' union all select 'shipping.create-label' union all select 'mail.send-receipt')
 	where abs(i * 7919 % 100) < 55 - 45 * cos((strftime('%s', 'now') - i * 241.6) % 86400 / 86400 * 6.283)
-		and not (name = 'search.update-order' and i between 1500 and 2125);
+		and not (name = 'search.update-order' and i between 1500 and 2125) and not (name = 'mail.send-receipt' and i < 34);
+
+insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic)
+	with recursive n (i) as (select 96 union all select i + 1 from n where i < 400)
+	select 'mail.send-receipt', 'order-paid/H-' || i, strftime('%Y-%m-%dT%H:%M:%fZ', 'now', (-i * 20) || ' seconds'), 'orders' from n;
 
 insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic) values
 	('shipping.create-label', 'order-placed/O-48213', strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '-47 minutes'), 'orders'),

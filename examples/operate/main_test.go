@@ -44,6 +44,7 @@ func TestOperate(t *testing.T) {
 		}, "%s lacks %s", path, want)
 	}
 	awaitText("/idempotency/", "payment.capture/O-48102")
+	awaitText("/idempotency/", "went quiet")
 	awaitText("/metrics", `idempotency_attempts_total{outcome="processed"`)
 	awaitText("/idempotency/", "2 more behind")
 
