@@ -45,6 +45,7 @@ func TestLargeTables(t *testing.T) {
 				query, want string
 			}{
 				{"overview", page, "", `100,00\d things need you`},
+				{"quiet handler", page, "", `last event \d+ minutes ago`},
 				{"scrape", scrape, "", "idempotency_store_up 1"},
 				{"group", page, "?of=ship&group=0000000000000002", "parked/22"},
 				{"event", page, "?event=parked/99999", "x{10}"},
@@ -65,6 +66,7 @@ func TestLargeTables(t *testing.T) {
 }
 
 // fill stores 3 million claims of 3 subscribers over 12 days, 100,000 parked events and a million messages in an outbox. Each payload has 1 KB.
+// One subscriber went quiet half an hour ago.
 func fill(t *testing.T, s dbtest.Subject) {
 	t.Helper()
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
@@ -93,6 +95,7 @@ func fill(t *testing.T, s dbtest.Subject) {
 	for _, subscriberID := range []string{"bill", "count", "ship"} {
 		s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) select '"+subscriberID+"', concat('placed/O-', i), 'orders', "+ago+million+" order by i desc")
 	}
+	s.Exec(t, "delete from idempotency_claim where subscriber_id = 'bill' and claimed_at > (select "+ago+" from (select 1800 as i) silence)")
 	if messages != "" {
 		require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
 		s.Exec(t, "insert into idempotency_outbox "+messages+million)
