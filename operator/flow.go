@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
@@ -24,28 +25,19 @@ const (
 
 // introduce returns the name of the store's databases, and how far their clock is ahead. A custom store has neither.
 func introduce(ctx context.Context, store Store) (name string, ahead time.Duration, err error) {
-	type answer struct {
-		name  string
-		ahead time.Duration
-	}
-	answers, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]answer, error) {
+	var clockAhead atomic.Int64
+	names, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]string, error) {
 		name, now, err := db.Queries.Introduce(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if db.Shard != "" {
-			name = "shard " + db.Shard + ": " + name
-		}
-		return []answer{{name, time.Until(now)}}, nil
+		clockAhead.Store(int64(time.Until(now)))
+		return []string{strings.TrimPrefix(db.Shard+": "+name, ": ")}, nil
 	})
-	var names []string
-	for _, a := range answers {
-		names, ahead = append(names, a.name), a.ahead
-	}
 	if len(names) > maxNamedShards {
 		names = append(names[:maxNamedShards], "and others")
 	}
-	return strings.Join(names, "; "), ahead, err
+	return strings.Join(names, "; "), time.Duration(clockAhead.Load()), err
 }
 
 // readFlow finds the handlers that have gone quiet. Its error is not among the missing parts, because those decide the first line
@@ -66,6 +58,7 @@ func (s *status) readFlow(ctx context.Context, store Store, statsErr error) {
 }
 
 func (sub *subscriber) readFlow(ctx context.Context, store Store, now time.Time) error {
+	// Old subscribers pile up, and cost no query.
 	if now.Sub(sub.Newest) > quietUntil {
 		return nil
 	}

@@ -51,7 +51,7 @@ func TestShardsAreNamedAndCountedTogether(t *testing.T) {
 	look := func() string { return serve(t, operator.Handler(store, nil), http.MethodGet, "") }
 
 	eu.stall(t, "50 seconds")
-	require.Regexp(t, `<title>shard eu: \w+, schema \w+; shard us: \w+, schema \w+ ·`, look())
+	require.Regexp(t, `<title>eu: \w+, schema \w+; us: \w+, schema \w+ ·`, look())
 	require.NotContains(t, look(), "went quiet")
 
 	us.stall(t, "50 seconds")

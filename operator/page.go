@@ -69,8 +69,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // # The overview
 //
 // The top names the database, and says when the last event was processed. A handler is marked as quiet from 10 minutes until a day after
-// its last event, if it had at least 10 events in 11 of the 15 periods of 5 minutes before that event.
-//
+// its last event. For that, it must have had at least 10 events in 11 of the 15 periods of 5 minutes before that event.
 // With JavaScript, the overview refreshes itself every 15 seconds, unless its tab is hidden or somebody types or selects text.
 //
 // The page lists these problems, 20 of each kind at a time:
