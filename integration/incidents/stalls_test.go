@@ -83,6 +83,7 @@ func handlerIsRenamed(s *shop) {
 	s.log.Await(s.t, "ERROR", "the subscriber ID is new", "subscriber="+printLabels, labels)
 	s.beBusy()
 	s.requireQuiet(50, labels)
+	s.stop(syscall.SIGTERM)
 	goBack(s, strings.NewReplacer("from shipping.", "from public."))
 }
 
@@ -93,12 +94,12 @@ func schemaIsAdded(s *shop) {
 	s.requireEffects(nil, nil)
 	require.Len(s.t, s.log.WithoutClaims().With("created an empty table of claims", "other_schemas=public"), 1)
 	require.Len(s.t, s.log.WithoutClaims().With("ERROR", "only in another schema", "[public]"), 2)
+	s.stop(syscall.SIGTERM)
 	goBack(s, strings.NewReplacer(printLabels, labels), strings.NewReplacer(printLabels, history, labels, history))
 }
 
 // goBack copies the new claims with the statement of the manual, in which the person has replaced the names. Then each event arrives again.
 func goBack(s *shop, edits ...*strings.Replacer) {
-	s.stop(syscall.SIGTERM)
 	statement := find(s.t, "```sql\n(insert into public.idempotency_claim[^`]*)```", string(must(os.ReadFile("../../docs/troubleshooting.md"))))
 	for _, edit := range edits {
 		s.exec(edit.Replace(statement))
