@@ -3,7 +3,6 @@ package migrations
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -70,6 +69,18 @@ func Write(dir string, kind tables.Dialect, config tables.Config, sets ...Set) e
 	return f.add(scriptHeader + preamble + "\n" + strings.Join(parts, "\n"))
 }
 
+// inMigrate has the marks in which [Write] differs from [Set.Migrate], with their SQL for the latter. A step puts each statement that
+// would fail or wait on current tables between a condition and {end}.
+var inMigrate = tables.Marks{
+	"unlessIndex": "", "belowVersion": "", "end": "", "escapedSchema": "{schema}", "computed": "as ({arg}) stored",
+	"firstVersion": fmt.Sprintf("comment on table {schema}%s is '"+versionComment+"';", claimTable, 1),
+}
+
+// script fills in the marks of a step for [Write]. Those of the set come first, because they may be in the text of another.
+func (s Set) script(text string, marks tables.Marks, quoted string) string {
+	return tables.In(quoted)(marks.Expand(s.marks("").Expand(text)))
+}
+
 // refuseHiding fails where [choose] would keep the tables of a later schema.
 const refuseHiding = `
 -- New tables in an earlier schema of the search path would hide the claims, so old events would count as new.
@@ -88,21 +99,18 @@ func (postgreSQL) schemaScript(schema string) (quoted, script string) {
 	return name + ".", fmt.Sprintf("\ndo $$ begin if to_regnamespace(%s) is null then create schema %s; end if; end $$;\n", tables.Quote("'", name), name)
 }
 
-var (
-	createIndex   = regexp.MustCompile(`(?m)^create index if not exists (\w+) on (\S+) (.*);$`)
-	recordVersion = regexp.MustCompile(`\ncomment on table .*schema version.*\n`)
-)
-
-// createMissingIndex replaces [createIndex], which locks its table before it looks whether the index exists. That would stop all claims.
-const createMissingIndex = `do $$$$ begin
-	if not exists (select from pg_index join pg_class on oid = indexrelid where indrelid = '$2'::regclass and relname = '$1')
-	then create index $1 on $2 $3; end if; end $$$$;`
-
 // scripts implements [dialect]. It records only the last version, because that of a step may be lower than what the tables have.
 func (d postgreSQL) scripts(set Set, steps []step, last int, quoted string) (texts []string) {
+	marks := tables.Marks{
+		// Even with "if not exists", the statement locks its table before it looks for the index. That would stop all claims.
+		"unlessIndex": `do $$ begin
+	if not exists (select from pg_class i join pg_class t using (relnamespace) where t.oid = '{schema}` + set.Table + `'::regclass and i.relname = '{arg}')
+	then `,
+		"end":          "; end if; end $$",
+		"firstVersion": "",
+	}
 	for _, s := range steps {
-		text := createIndex.ReplaceAllString(recordVersion.ReplaceAllString(s.onEmpty, ""), createMissingIndex)
-		texts = append(texts, tables.In(quoted)(text))
+		texts = append(texts, set.script(s.source, marks, quoted))
 	}
 	if last > set.unrecorded() {
 		texts = append(texts, set.query(d.record(set, 0, last), quoted)+";\n")
@@ -118,24 +126,18 @@ func (mySQL) schemaScript(schema string) (quoted, script string) {
 	return name + ".", "\ncreate database if not exists " + name + ";\n"
 }
 
-var oneLineStatement = regexp.MustCompile(`(?m)^\w.*;$`)
-
-const belowVersion = `set @step = if((select max(version) from %sidempotency_schema) >= %d, 'do 0',
-	%s);
-prepare step from @step;
-execute step;`
-
-// scripts implements [dialect]. MySQL has "if not exists" only for tables, so the other statements of the store depend on its version.
+// scripts implements [dialect].
 func (mySQL) scripts(set Set, steps []step, _ int, quoted string) (texts []string) {
+	marks := tables.Marks{
+		// MySQL has "if not exists" only for tables, so other statements become strings, which run if the store's version lacks them.
+		"belowVersion":  "set @step = if((select max(version) from {schema}idempotency_schema) >= {arg}, 'do 0',\n\t'",
+		"escapedSchema": strings.ReplaceAll(quoted, "'", "''"),
+		"end":           "');\nprepare step from @step;\nexecute step",
+		// Package outbox makes such a column a plain one after its step, so that dumps can be restored.
+		"computed": "default ({arg})",
+	}
 	for _, s := range steps {
-		// Package outbox makes this column a plain one after its step, so that dumps can be restored.
-		text := tables.In(quoted)(strings.Replace(s.text, "as (length(envelope)) stored", "default (length(envelope))", 1))
-		if set.isStore() {
-			text = oneLineStatement.ReplaceAllStringFunc(text, func(statement string) string {
-				return fmt.Sprintf(belowVersion, quoted, s.version, tables.Quote("'", strings.TrimSuffix(statement, ";")))
-			})
-		}
-		texts = append(texts, text)
+		texts = append(texts, set.script(s.source+s.record, marks, quoted))
 	}
 	return texts
 }

@@ -66,6 +66,8 @@ type step struct {
 	version int
 	// text changes tables that are in use. onEmpty is the same for new tables, whose indexes can be built in a transaction.
 	text, onEmpty string
+	// source is the file with all its marks, and record is the statement that follows it. [Write] fills them in its own way.
+	source, record string
 }
 
 func (s step) isConcurrent() bool { return s.text != s.onEmpty }
@@ -99,14 +101,15 @@ func (s Set) read(kind tables.Dialect) ([]step, error) {
 		if err != nil {
 			return nil, err
 		}
-		text := string(content)
+		next.source = string(content)
 		if previous > 0 {
-			text += "\n" + dialectOf(kind, nil).record(s, previous, next.version) + ";\n"
+			next.record = "\n" + dialectOf(kind, nil).record(s, previous, next.version) + ";\n"
 		}
-		if next.text, err = s.marks("concurrently ").Fill(text); err != nil {
+		text := next.source + next.record
+		if next.text, err = inMigrate.Fill(s.marks("concurrently ").Expand(text)); err != nil {
 			return nil, fmt.Errorf("migration %s: %w", name, err)
 		}
-		next.onEmpty = s.marks("").Expand(text)
+		next.onEmpty = inMigrate.Expand(s.marks("").Expand(text))
 		steps, previous = append(steps, next), next.version
 	}
 	return steps, nil

@@ -2,7 +2,7 @@ create table if not exists {table} (
 	id         bigint auto_increment primary key,
 	created_at datetime(6) not null, -- UTC
 	envelope   longblob not null,    -- JSON
-	size       integer as (length(envelope)) stored
+	size       integer {computed length(envelope)}
 ) engine = InnoDB, row_format = dynamic;
 
 -- The lease has a row of its own. Locks on messages would wait for handlers that have not committed yet.

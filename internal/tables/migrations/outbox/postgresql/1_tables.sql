@@ -9,4 +9,4 @@ create table if not exists {table} (
 	primary key (transaction_id, "offset")
 );
 
-create index if not exists {name}_offset_idx on {table} ("offset");
+{unlessIndex {name}_offset_idx}create index if not exists {name}_offset_idx on {table} ("offset"){end};

@@ -42,10 +42,10 @@ create table if not exists {schema}idempotency_parked (
 	payload       bytea
 );
 
-create index if not exists idempotency_parked_line on {schema}idempotency_parked (line, place);
-create index if not exists idempotency_parked_event on {schema}idempotency_parked (event_hash);
-create index if not exists idempotency_parked_due on {schema}idempotency_parked (name, state, due_at);
-create index if not exists idempotency_parked_group on {schema}idempotency_parked (name, state, error_group, due_at);
+{unlessIndex idempotency_parked_line}create index if not exists idempotency_parked_line on {schema}idempotency_parked (line, place){end};
+{unlessIndex idempotency_parked_event}create index if not exists idempotency_parked_event on {schema}idempotency_parked (event_hash){end};
+{unlessIndex idempotency_parked_due}create index if not exists idempotency_parked_due on {schema}idempotency_parked (name, state, due_at){end};
+{unlessIndex idempotency_parked_group}create index if not exists idempotency_parked_group on {schema}idempotency_parked (name, state, error_group, due_at){end};
 
 -- Each claim calls this function. The table may be empty for months and then fill with one key, and both statistics would make
 -- the planner read all of it. Some tools end a statement at each line that ends with a semicolon.

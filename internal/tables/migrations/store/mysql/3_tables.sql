@@ -41,4 +41,4 @@ create table if not exists {schema}idempotency_call (
 	key idempotency_call_open (begun_at)
 ) engine = InnoDB, row_format = dynamic;
 
-insert into {schema}idempotency_schema values (3, uuid());
+{belowVersion 3}insert into {escapedSchema}idempotency_schema values (3, uuid()){end};

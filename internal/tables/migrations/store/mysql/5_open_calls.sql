@@ -1,5 +1,5 @@
 -- Answered calls are never deleted, and MySQL has no partial indexes. The first byte of the answer keeps open calls together.
-create index idempotency_call_unanswered on {schema}idempotency_call (answer(1), begun_at);
+{belowVersion 5}create index idempotency_call_unanswered on {escapedSchema}idempotency_call (answer(1), begun_at){end};
 
 -- The server could prefer this index for its order, and read all calls.
-drop index idempotency_call_open on {schema}idempotency_call;
+{belowVersion 5}drop index idempotency_call_open on {escapedSchema}idempotency_call{end};

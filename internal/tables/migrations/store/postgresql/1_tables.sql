@@ -20,4 +20,4 @@ create table if not exists {schema}idempotency_produced_message (
 	primary key (subscriber_id, event_id, position)
 );
 
-comment on table {schema}idempotency_claim is 'watermill-idempotency, schema version 1';
+{firstVersion}

@@ -11,4 +11,4 @@ create table if not exists {schema}idempotency_call (
 	primary key (name, key)
 );
 
-create index if not exists idempotency_call_open on {schema}idempotency_call (begun_at) where answer is null;
+{unlessIndex idempotency_call_open}create index if not exists idempotency_call_open on {schema}idempotency_call (begun_at) where answer is null{end};

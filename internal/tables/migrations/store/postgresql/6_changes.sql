@@ -10,7 +10,7 @@ create table if not exists {schema}idempotency_change (
 	primary key (event_id, id)
 );
 
-create index if not exists idempotency_change_age on {schema}idempotency_change (subscriber_id, changed_at);
+{unlessIndex idempotency_change_age}create index if not exists idempotency_change_age on {schema}idempotency_change (subscriber_id, changed_at){end};
 
 -- Roles get the privileges that they have on the claims. Some tools end a statement at each line that ends with a semicolon.
 do $$ declare who text; what text; begin
