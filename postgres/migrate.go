@@ -19,6 +19,8 @@ import (
 //
 // Only one instance migrates at a time, and it delays the events of the others by half a second at most. The role's timeouts do not
 // end a migration. If a migration is interrupted, the next start completes it.
+//
+// Atlas and bun's AutoMigrator drop tables that have no model. The guide docs/guides/orms.md shows how to keep them away.
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	err := access(pool)(func(db *sql.DB) error {
 		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))
@@ -29,12 +31,13 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations adds a migration to dir, which is the folder of golang-migrate, goose, atlas or psql. The migration creates the tables
+// WriteMigrations adds a migration to dir, which is the folder of your migration tool. The migration creates the tables
 // of the store and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
 // The command "idempotency write-migrations" does the same.
 //
-// The file follows the names and numbers in dir. If dir is empty or missing, the file is named by the present time, in a form that all
-// these tools read. It also works on tables that Open has created. On the way down, it keeps the tables.
+// The file follows the names and numbers in dir. If dir is empty or missing, the file is named by the present time, in a form that
+// golang-migrate and goose read. It also works on tables that Open has created. On the way down, it keeps the tables.
+// For another tool, such as Atlas or Flyway, WriteMigrations logs what is left to do.
 //
 // Run WriteMigrations again when you update this library. It writes only the steps that are in no file that your tool reads, so you may
 // rename or merge the files. Without [WithSchema], the tables are created in the first schema of your tool's search path.

@@ -15,6 +15,8 @@ import (
 // up after half of the time that ctx has left. See [RequireLatest].
 //
 // If a migration is interrupted, the next start completes it. On PostgreSQL, the notes on Migrate of package postgres apply.
+//
+// Atlas and bun's AutoMigrator drop tables that have no model. The guide docs/guides/orms.md shows how to keep them away.
 func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	if err := migrations.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: Migrate: %w", err)
@@ -22,7 +24,7 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations adds a migration to dir, which is the folder of golang-migrate or goose. The migration creates the tables of the store
+// WriteMigrations adds a migration to dir, which is the folder of your migration tool. The migration creates the tables of the store
 // and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
 //
 // The notes on WriteMigrations of package postgres apply to each dialect. On Vitess, use [Migrate] instead.

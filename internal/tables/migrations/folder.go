@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -13,11 +14,12 @@ import (
 	"time"
 )
 
-// These patterns match the names of the migrations that a tool applies.
+// These patterns match the paths of the migrations that a tool applies. Only Flyway and the tools with a subfolder for each
+// migration read subfolders.
 var (
-	golangMigrateName = regexp.MustCompile(`^\d+_.*\.up\.`)
-	gooseName         = regexp.MustCompile(`^\d+_.*\.(sql|go)$`)
-	otherToolName     = regexp.MustCompile(`\.sql$`)
+	golangMigrateName = regexp.MustCompile(`^\d+_[^/]*\.up\.[^/]*$`)
+	gooseName         = regexp.MustCompile(`^\d+_[^/]*\.(sql|go)$`)
+	otherToolName     = regexp.MustCompile(`^([^/]*|\d+[_-].*|.*/V\d[^/]*)\.sql$`)
 )
 
 var (
@@ -25,7 +27,10 @@ var (
 	gooseDown = regexp.MustCompile(`(?is)\+goose\s+down.*`)
 	comment   = regexp.MustCompile(`--.*|(?s:/\*.*?\*/)`)
 	word      = regexp.MustCompile(`[\pL\d_]+`)
-	number    = regexp.MustCompile(`^\d*`)
+	// Flyway puts a letter before the number.
+	number = regexp.MustCompile(`^[VUB]?\d+`)
+	// A subfolder that has nothing but a number is more likely a year than a migration.
+	numberedName = regexp.MustCompile(`^\d+([_-].*/|[^/]*\.(sql|go))$|(^|/)[VUB]\d[^/]*\.sql$`)
 )
 
 // downScript has a statement, because some drivers refuse an empty query.
@@ -36,14 +41,17 @@ select 1;
 // folder holds the migrations of a service.
 type folder struct {
 	dir string
-	// applied has the files that the folder's tool executes on its way up.
+	// all has the files and subfolders at any depth.
+	all []file
+	// reads is the pattern of the folder's tool, and applied has the files that it executes on its way up.
+	reads   *regexp.Regexp
 	applied []file
 	// extension ends the name of a new file.
-	extension    string
-	hasDownFiles bool
+	extension string
 }
 
 type file struct {
+	// name is a path within the folder.
 	name, text string
 	// words is the SQL on the way up, in the form of [wordsOf].
 	words string
@@ -51,34 +59,51 @@ type file struct {
 
 // readFolder treats a missing folder as an empty one.
 func readFolder(dir string) (folder, error) {
-	f := folder{dir: dir, extension: ".sql"}
-	entries, err := os.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return f, err
+	all, err := readFiles(dir, "")
+	if err != nil {
+		return folder{}, err
 	}
-	var all []file
-	for _, entry := range entries {
-		switch name := entry.Name(); {
-		case entry.IsDir(), strings.HasPrefix(name, "."):
-		case strings.Contains(name, ".down."):
-			f.hasDownFiles = true
-		case golangMigrateName.MatchString(name), gooseName.MatchString(name), otherToolName.MatchString(name):
-			content, err := os.ReadFile(filepath.Join(dir, name)) //nolint:gosec // The user names the folder.
-			if err != nil {
-				return f, err
-			}
-			all = append(all, file{name, string(content), wordsOf(gooseDown.ReplaceAllString(string(content), ""))})
-		}
-	}
-	reads := toolOf(all)
-	f.applied = slices.DeleteFunc(all, func(c file) bool { return !reads.MatchString(c.name) })
-	if reads == golangMigrateName {
-		f.extension = ".up" + filepath.Ext(f.applied[0].name)
-	} else if !slices.ContainsFunc(f.applied, file.isNumbered) {
-		// The tool is unknown, but both golang-migrate and goose read such a file.
+	f := folder{dir: dir, all: all, extension: ".sql"}
+	ups := slices.DeleteFunc(slices.Clone(all), file.isDown)
+	f.reads = toolOf(ups)
+	f.applied = slices.DeleteFunc(ups, func(c file) bool { return !f.reads.MatchString(c.name) })
+	if f.reads == golangMigrateName {
+		f.extension = ".up" + path.Ext(f.applied[0].name)
+	} else if f.reads == otherToolName && !slices.ContainsFunc(f.applied, func(c file) bool { return c.isNumbered() && !c.isForGolangMigrate() }) {
+		// The tool is unknown, but golang-migrate, goose and bun read such a file.
 		f.extension = ".up.sql"
 	}
 	return f, nil
+}
+
+// readFiles lists a subfolder at any depth, with the texts of Go files and migrations. It passes over subfolders that it cannot read.
+func readFiles(dir, subfolder string) (all []file, err error) {
+	entries, err := os.ReadDir(filepath.Join(dir, subfolder))
+	if err != nil && subfolder == "" && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, entry := range entries {
+		c := file{name: path.Join(subfolder, entry.Name())}
+		switch {
+		case strings.HasPrefix(entry.Name(), "."):
+			continue
+		case entry.IsDir():
+			c.name += "/"
+			inner, err := readFiles(dir, c.name)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, inner...)
+		case c.isForGolangMigrate(), otherToolName.MatchString(c.name), subfolder == "" && path.Ext(c.name) == ".go":
+			content, err := os.ReadFile(filepath.Join(dir, c.name)) //nolint:gosec // The user names the folder.
+			if err != nil {
+				return nil, err
+			}
+			c.text, c.words = string(content), wordsOf(gooseDown.ReplaceAllString(string(content), ""))
+		}
+		all = append(all, c)
+	}
+	return all, nil
 }
 
 // toolOf returns the pattern of the tool that the files are for. The service's own files decide, because earlier releases wrote files
@@ -107,10 +132,12 @@ var libraryName = regexp.MustCompile(`_idempotency(_parking)?(_\d+)?\.`)
 
 func (c file) isOfLibrary() bool { return libraryName.MatchString(c.name) }
 
-func (c file) isNumbered() bool { return gooseName.MatchString(c.name) }
+func (c file) isNumbered() bool { return numberedName.MatchString(c.name) }
+
+func (c file) isDown() bool { return strings.Contains(c.name, ".down.") }
 
 func (c file) isForGoose() bool {
-	return gooseUp.MatchString(c.text) && c.isNumbered() && !c.isForGolangMigrate()
+	return gooseUp.MatchString(c.text) && gooseName.MatchString(c.name) && !c.isForGolangMigrate()
 }
 
 func (c file) isForGolangMigrate() bool { return golangMigrateName.MatchString(c.name) }
@@ -146,30 +173,48 @@ func wordsOf(text string) string {
 	return " " + strings.Join(words, " ") + " "
 }
 
-// add writes a migration that follows all others.
-func (f folder) add(script string) error {
+// add writes a migration that follows all others, and returns its name.
+func (f folder) add(script string) (string, error) {
 	if err := os.MkdirAll(f.dir, 0o755); err != nil { //nolint:gosec // Others may read it.
-		return err
+		return "", err
 	}
-	name := filepath.Join(f.dir, f.nextNumber(time.Now().UTC())+"_idempotency")
-	err := os.WriteFile(name+f.extension, []byte(script), 0o644) //nolint:gosec // Others may read it.
-	if rest, isUp := strings.CutPrefix(f.extension, ".up"); err == nil && isUp && f.hasDownFiles {
-		err = os.WriteFile(name+".down"+rest, []byte(downScript), 0o644) //nolint:gosec // Others may read it.
+	name := f.nextNumber(time.Now().UTC()) + "_idempotency"
+	err := os.WriteFile(filepath.Join(f.dir, name+f.extension), []byte(script), 0o644) //nolint:gosec // Others may read it.
+	hasDownFiles := slices.ContainsFunc(f.all, func(c file) bool { return c.isDown() && !strings.Contains(c.name, "/") })
+	if rest, isUp := strings.CutPrefix(f.extension, ".up"); err == nil && isUp && hasDownFiles {
+		err = os.WriteFile(filepath.Join(f.dir, name+".down"+rest), []byte(downScript), 0o644) //nolint:gosec // Others may read it.
 	}
-	return err
+	return name + f.extension, err
 }
 
-// nextNumber continues the folder's sequence, or returns the present time in the form of the folder's last number.
+// nextNumber follows the folder's migrations. Files that the tool ignores only reserve their numbers, because a stray timestamp
+// would end the sequence.
 func (f folder) nextNumber(now time.Time) string {
-	const layout, dateDigits = "20060102150405", 8
 	var last string
-	var next uint64
-	for _, c := range f.applied {
-		digits := number.FindString(c.name)
-		if n, err := strconv.ParseUint(digits, 10, 64); err == nil && n >= next {
-			last, next = digits, n+1
+	var highest uint64
+	inUse := make(map[string]bool)
+	for _, c := range f.all {
+		digits := digitsOf(c.name)
+		inUse[strings.TrimLeft(digits, "0")] = true
+		// Bun has migrations in Go beside files that look like those of golang-migrate.
+		isMigration := f.reads.MatchString(strings.Replace(c.name, ".down.", ".up.", 1)) ||
+			c.isNumbered() && (f.reads == otherToolName || path.Ext(c.name) == ".go")
+		if n, err := strconv.ParseUint(digits, 10, 63); err == nil && isMigration && n >= highest {
+			last, highest = digits, n
 		}
 	}
+	next := numberAfter(last, now)
+	for inUse[strings.TrimLeft(next, "0")] {
+		next = numberAfter(next, now)
+	}
+	return next
+}
+
+func digitsOf(name string) string { return strings.TrimLeft(number.FindString(path.Base(name)), "VUB") }
+
+// numberAfter continues a sequence, or returns the present time in the form of the last number.
+func numberAfter(last string, now time.Time) string {
+	const layout, dateDigits = "20060102150405", 8
 	if last == "" {
 		return now.Format(layout)
 	}
@@ -177,11 +222,53 @@ func (f folder) nextNumber(now time.Time) string {
 	if at, err := time.Parse(layout, last); err == nil {
 		return max(now.Format(layout), at.Add(time.Second).Format(layout))
 	}
-	following := fmt.Sprintf("%0*d", len(last), next)
+	n, _ := strconv.ParseUint(last, 10, 64)
+	following := fmt.Sprintf("%0*d", len(last), n+1)
 	for _, clock := range []string{now.Format(layout), strconv.FormatInt(now.UnixNano(), 10)} {
 		if len(last) >= dateDigits && len(last) <= len(clock) && last[0] == clock[0] {
 			return max(following, clock[:len(last)])
 		}
 	}
 	return following
+}
+
+// unadaptedFile returns the name of a file that still has the name and the header that the library gave it.
+func (f folder) unadaptedFile() string {
+	for _, c := range f.applied {
+		if c.isOfLibrary() && gooseName.MatchString(c.name) && strings.HasPrefix(c.text, "-- +goose Up") {
+			return c.name
+		}
+	}
+	return ""
+}
+
+// leftToDo says what the folder's tool needs for a file of the library, or returns "" for golang-migrate and goose. For an older file,
+// it returns only what the file itself shows to be undone.
+func (f folder) leftToDo(name string, isNew bool) string {
+	has := func(sign string) bool {
+		pattern := regexp.MustCompile(sign)
+		return slices.ContainsFunc(f.all, func(c file) bool { return !c.isOfLibrary() && pattern.MatchString(c.name+"\n"+c.text) })
+	}
+	const guide = ", as docs/guides/orms.md of the library shows"
+	switch {
+	case isNew && has(`^atlas\.sum\n`):
+		return `run "atlas migrate hash"; Atlas drops the tables unless you exclude "idempotency_*" and skip drop_table in atlas.hcl` + guide
+	case f.reads == gooseName:
+		return ""
+	case isNew && has(`^\d+_.*\.(go|tx\.up\.sql)\n|uptrace/bun/migrate|--bun:split`):
+		return `for bun, let Migrations.Discover find the file, and exclude "idempotency_%" if you use AutoMigrator` + guide
+	case f.reads == golangMigrateName:
+		return ""
+	case has(`^(.*/)?[VB]\d.*__.*\.sql\n`):
+		return "Flyway skips the file; rename it to V" + digitsOf(name) + "__idempotency.sql"
+	case has(`--\s*migrate:up`):
+		return `dbmate refuses the file; add the line "-- migrate:up" at its start, and "-- migrate:down" at its end`
+	case has(`--\s*\+migrate Up`):
+		return `sql-migrate refuses the file; replace each "+goose" in it by "+migrate"`
+	case has(`^\d+[_-].*/.*\.sql\n`):
+		return "your tool has a subfolder for each migration; move the file into a new one, and name both like the others"
+	case isNew && has(`^.*\.sql\n`):
+		return "the file is for golang-migrate or goose; give it the name and the header that your tool needs, and check that it is applied"
+	}
+	return ""
 }

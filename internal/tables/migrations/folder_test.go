@@ -1,12 +1,16 @@
 package migrations
 
 import (
+	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
@@ -49,6 +53,17 @@ func TestNewFileFollowsTheFolder(t *testing.T) {
 		"20300101000100.sql":    {"20300101000059_a.sql": gooseFile},
 		"202703040506.sql":      {"202601010000_a.sql": gooseFile},
 		"20270305.sql":          {"20270304_a.sql": gooseFile},
+		"4.up.sql":              {"1_a.up.sql": plainFile, "3_bun.go": ""},
+		"5.up.sql":              {"4_bun.go": ""},
+		"6.up.sql":              {"4_bun.go": "", "5_idempotency.up.sql": claimsFile},
+		"7.up.sql":              {"1_a.up.sql": plainFile, "6_b.down.sql": ""},
+		"05.up.sql":             {"01_a.up.sql": plainFile, "2_seed.sql": plainFile, "003_b/notes.txt": "", "old/4_c.up.sql": plainFile, "2026_dumps/a.sql": ""},
+		"13.sql":                {"V9__a.sql": plainFile, "2026/V12.1__b.sql": plainFile, "R__view.sql": plainFile},
+		"8.sql":                 {"V1__a.sql": plainFile, "2_idempotency.up.sql": claimsFile, "U7__b.sql": ""},
+		"003.sql":               {"001_tern.sql": plainFile, "002_b.sql": plainFile, "shared/v3_001.sql": plainFile},
+		"9.sql":                 {"1-a.sql": plainFile, "8-b.sql": plainFile},
+		"0004.up.sql":           {"0001_a/migration.sql": plainFile, "0003_b/migration.sql": plainFile},
+		"20300101000001.up.sql": {"20300101000000_prisma/migration.sql": plainFile},
 		"1804136767.up.sql":     {"1700000000_a.up.sql": plainFile},
 	} {
 		f := folderWith(t, files)
@@ -59,7 +74,7 @@ func TestNewFileFollowsTheFolder(t *testing.T) {
 
 func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
 	t.Parallel()
-	own := map[string]string{"1_migrate.up.sql": plainFile, "1_goose.sql": gooseFile, "V1__flyway.sql": plainFile}
+	own := map[string]string{"1_migrate.up.sql": plainFile, "1_goose.sql": gooseFile, "V1__flyway.sql": plainFile, "1_prisma/migration.sql": plainFile}
 	for _, c := range []struct {
 		beside, name, text string
 		counts             bool
@@ -78,10 +93,85 @@ func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
 		{"1_goose.sql", "old/2_idempotency_1.sql", claimsFile, false},
 		{"1_goose.sql", "2_down.sql", gooseFile + "\n-- +goose Down\ncreate table idempotency_claim ();", false},
 		{"V1__flyway.sql", "V2__idempotency_1.sql", claimsFile, true},
+		{"V1__flyway.sql", "2026/V2__inbox.sql", claimsFile, true},
+		{"V1__flyway.sql", "old/idempotency.sql", claimsFile, false},
+		{"1_prisma/migration.sql", "2_inbox/migration.sql", claimsFile, true},
+		{"1_migrate.up.sql", "2_old/3_inbox.up.sql", claimsFile, false},
 	} {
 		f := folderWith(t, map[string]string{c.beside: own[c.beside], c.name: c.text})
 
 		require.Equal(t, c.counts, f.has(claimsFile), "%s beside %s", c.name, c.beside)
+	}
+}
+
+func TestWriteSaysWhatIsLeftToDo(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		files map[string]string
+		want  string
+		// isRepeated says that the advice comes again while the file is as it was written.
+		isRepeated bool
+	}{
+		"Empty":         {files: map[string]string{"README.md": "", "embed.go": "package migrations"}},
+		"GolangMigrate": {files: map[string]string{"1_a.up.sql": plainFile, "1_a.down.sql": "", "seed.sql": "", "0_old/V1__a.sql": ""}},
+		"Goose":         {files: map[string]string{"1_a.sql": gooseFile, "2_b.go": `import "github.com/uptrace/bun"`}},
+		"GooseInGo":     {files: map[string]string{"1_a.go": `import "github.com/pressly/goose/v3"`}},
+		"Atlas":         {map[string]string{"20240101000000.sql": plainFile, "atlas.sum": ""}, "atlas migrate hash", false},
+		"AtlasForGoose": {map[string]string{"1_a.sql": gooseFile, "atlas.sum": ""}, "atlas migrate hash", false},
+		"BunInGo":       {map[string]string{"1_a.go": ""}, "Migrations.Discover", false},
+		"BunInSQL":      {map[string]string{"1_a.up.sql": plainFile, "main.go": `import "github.com/uptrace/bun/migrate"`}, "AutoMigrator", false},
+		"Flyway":        {map[string]string{"V1__a.sql": plainFile}, "rename it to V2__idempotency.sql", true},
+		"Dbmate":        {map[string]string{"1_a.sql": "-- migrate:up\n" + plainFile}, "-- migrate:down", true},
+		"SQLMigrate":    {map[string]string{"1-a.sql": "-- +migrate Up\n" + plainFile}, `by "+migrate"`, true},
+		"Prisma":        {map[string]string{"1_a/migration.sql": plainFile}, "move the file", true},
+		"Unknown":       {map[string]string{"001_a.sql": plainFile}, "check that it is applied", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := folderWith(t, c.files).dir
+
+			first, second := adviceFor(t, dir), adviceFor(t, dir)
+
+			require.Contains(t, first, c.want)
+			require.Equal(t, c.want == "", first == "", first)
+			require.Equal(t, c.isRepeated, second != "", second)
+			written, err := fs.Glob(os.DirFS(dir), "*_idempotency*sql")
+			require.NoError(t, err)
+			require.Len(t, slices.DeleteFunc(written, func(name string) bool { return file{name: name}.isDown() }), 1)
+		})
+	}
+}
+
+func TestAdviceEndsOnceItIsFollowed(t *testing.T) {
+	t.Parallel()
+	dir := folderWith(t, map[string]string{"V1__a.sql": plainFile}).dir
+	require.Contains(t, adviceFor(t, dir), filepath.Join(dir, "2_idempotency.sql"))
+
+	require.NoError(t, os.Rename(filepath.Join(dir, "2_idempotency.sql"), filepath.Join(dir, "V2__idempotency.sql")))
+
+	require.Empty(t, adviceFor(t, dir))
+}
+
+// adviceFor writes the migrations, and returns what that logs.
+func adviceFor(t *testing.T, dir string) (advice string) {
+	t.Helper()
+	logger := watermill.NewCaptureLogger()
+	require.NoError(t, WriteAll(dir, tables.PostgreSQL{}, tables.Config{Logger: logger}))
+	for _, line := range logger.Captured()[watermill.InfoLogLevel] {
+		advice += fmt.Sprintln(line.Msg, line.Fields)
+	}
+	return advice
+}
+
+// An index without its condition would wait for the consumers of tables that have it.
+func TestEachIndexOnPostgreSQLHasACondition(t *testing.T) {
+	t.Parallel()
+	for _, set := range []Set{Store, Parking, Outbox} {
+		steps, err := set.read(tables.PostgreSQL{})
+		require.NoError(t, err)
+		for _, s := range steps {
+			require.Equal(t, strings.Count(s.source, " index if not exists")+strings.Count(s.source, "}if not exists"), strings.Count(s.source, "{unlessIndex "), s.source)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package migrations
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -35,7 +36,8 @@ func WriteAll(dir string, kind tables.Dialect, config tables.Config) error {
 	return Write(dir, kind, config, sets...)
 }
 
-// Write adds one migration to the folder of another tool, with the steps that the folder lacks. If it lacks none, Write does nothing.
+// Write adds one migration to the folder of another tool, with the steps that the folder lacks. If it lacks none, Write adds nothing.
+// It logs what the user must do for a tool other than golang-migrate and goose.
 //
 // The folder does not show what the database has. A service may have begun with [Set.Migrate], or its tool may have gone down and up
 // again. So the migration also succeeds on tables that have its steps, and then does not wait for their consumers.
@@ -63,10 +65,18 @@ func Write(dir string, kind tables.Dialect, config tables.Config, sets ...Set) e
 			parts = append(parts, d.scripts(set, missing, last, quoted)...)
 		}
 	}
-	if len(parts) == 0 {
-		return nil
+	name := f.unadaptedFile()
+	if len(parts) > 0 {
+		// Goose ends a statement at each line that ends with a semicolon, and a formatter puts such lines into the blocks of PostgreSQL.
+		layout := tables.Choose(kind, "\n-- +goose StatementBegin\n%s\n-- +goose StatementEnd\n", "%s", "%s")
+		if name, err = f.add(scriptHeader + fmt.Sprintf(layout, preamble+"\n"+strings.Join(parts, "\n"))); err != nil {
+			return err
+		}
 	}
-	return f.add(scriptHeader + preamble + "\n" + strings.Join(parts, "\n"))
+	if todo := f.leftToDo(name, len(parts) > 0); name != "" && todo != "" {
+		config.Log().Warn("idempotency: "+todo, "file", filepath.Join(dir, name))
+	}
+	return nil
 }
 
 // inMigrate has the marks in which [Write] differs from [Set.Migrate], with their SQL for the latter. A step puts each statement that
