@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,6 +41,10 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 
 	// The folder may be missing, and WriteMigrations reports all other errors.
 	before, _ := os.ReadDir(dir)
+	// The default logger gets what is left to do, which belongs below the name of the file.
+	var advice strings.Builder
+	log.SetFlags(0)
+	log.SetOutput(&advice)
 	if err := sqlstore.WriteMigrations(dir, dialect, opts...); err != nil {
 		return err
 	}
@@ -55,5 +60,6 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
 		}
 	}
+	fmt.Fprint(out, strings.ReplaceAll(advice.String(), "WARN idempotency:", "Left to do:"))
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/signal"
 	"regexp"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "modernc.org/sqlite"
 
@@ -35,6 +37,8 @@ DATABASE_URL names the database:
   user:password@tcp(localhost:3306)/shop    the same, as services in Go write it
   sqlite:orders.db
 
+The addresses of golang-migrate work too, such as pgx5://localhost/shop and mysql://user:password@tcp(localhost:3306)/shop.
+
 IDEMPOTENCY_SCHEMA names the schema of the tables on PostgreSQL, or their database on MySQL. The default is the first schema of
 the search path, or the database in DATABASE_URL.`
 
@@ -45,6 +49,10 @@ var (
 
 	isPostgreSQL = regexp.MustCompile(`^(postgres(ql)?://|\s*\w+\s*=)`)
 	isMySQL      = regexp.MustCompile(`^mysql://|@(tcp|unix)\(`)
+
+	// These schemes are golang-migrate's names for its drivers.
+	pgxScheme    = regexp.MustCompile(`^pgx[45]?://`)
+	sqliteScheme = regexp.MustCompile(`^sqlite3?:(//)?`)
 )
 
 func main() {
@@ -116,12 +124,12 @@ func wantsHelp(args []string) bool {
 }
 
 func open(ctx context.Context, address, schema string, migrate bool) (operator.Store, func(), error) {
-	file, isSQLite := strings.CutPrefix(address, "sqlite:")
+	address = pgxScheme.ReplaceAllString(address, "postgres://")
 	switch {
 	case address == "":
 		return nil, nil, errors.New("DATABASE_URL is not set; run idempotency help")
-	case isSQLite:
-		return openSQLite(ctx, file, migrate)
+	case sqliteScheme.MatchString(address):
+		return openSQLite(ctx, address, migrate)
 	case isPostgreSQL.MatchString(address):
 		return openPostgreSQL(ctx, address, schema, migrate)
 	case isMySQL.MatchString(address):
@@ -131,10 +139,13 @@ func open(ctx context.Context, address, schema string, migrate bool) (operator.S
 }
 
 func openPostgreSQL(ctx context.Context, address, schema string, migrate bool) (operator.Store, func(), error) {
-	pool, err := pgxpool.New(ctx, address)
+	config, err := parsePostgreSQL(address)
 	if err != nil {
-		// The outer error may contain the password.
-		return nil, nil, errors.Join(errAddress, errors.Unwrap(err))
+		return nil, nil, err
+	}
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	if err != nil {
+		return nil, nil, err
 	}
 	open := postgres.New
 	if migrate {
@@ -152,11 +163,32 @@ func openPostgreSQL(ctx context.Context, address, schema string, migrate bool) (
 	return store, pool.Close, nil
 }
 
+func parsePostgreSQL(address string) (*pgxpool.Config, error) {
+	config, err := pgxpool.ParseConfig(address)
+	if err != nil {
+		// The outer error may contain the password.
+		return nil, errors.Join(errAddress, errors.Unwrap(err))
+	}
+	conn := config.ConnConfig
+	maps.DeleteFunc(conn.RuntimeParams, isForGolangMigrate)
+	// PgBouncer would hand named statements to the next client. Unlike the mode exec, this one encodes parameters as the default does.
+	if !strings.Contains(address, "default_query_exec_mode") && conn.DescriptionCacheCapacity > 0 {
+		conn.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
+	}
+	return config, nil
+}
+
+// isForGolangMigrate reports whether only that tool or its driver lib/pq knows an option. The server would refuse it as a setting.
+func isForGolangMigrate(option, _ string) bool {
+	return strings.HasPrefix(option, "x-") || option == "binary_parameters" || option == "disable_prepared_binary_result"
+}
+
 func openMySQL(ctx context.Context, address, schema string, migrate bool) (operator.Store, func(), error) {
 	config, err := parseMySQL(address)
 	if err != nil {
 		return nil, nil, err
 	}
+	maps.DeleteFunc(config.Params, isForGolangMigrate)
 	connector, err := mysql.NewConnector(config)
 	if err != nil {
 		return nil, nil, err
@@ -164,11 +196,17 @@ func openMySQL(ctx context.Context, address, schema string, migrate bool) (opera
 	return openSQL(ctx, sql.OpenDB(connector), sqlstore.MySQL(), schema, migrate)
 }
 
-func openSQLite(ctx context.Context, file string, migrate bool) (operator.Store, func(), error) {
+func openSQLite(ctx context.Context, address string, migrate bool) (operator.Store, func(), error) {
+	scheme := sqliteScheme.FindString(address)
+	file, options, _ := strings.Cut(address[len(scheme):], "?")
 	if _, err := os.Stat(file); err != nil && !migrate { //nolint:gosec // users may open any file; the driver would create it
 		return nil, nil, err
 	}
-	db, err := sql.Open("sqlite", "file:"+file+"?_pragma=busy_timeout(5000)")
+	// In this form, golang-migrate does not decode the path.
+	if strings.HasSuffix(scheme, "//") {
+		file = strings.ReplaceAll(file, "%", "%25")
+	}
+	db, err := sql.Open("sqlite", "file:"+file+"?_pragma=busy_timeout(5000)&"+options)
 	if err != nil {
 		return nil, nil, err
 	}

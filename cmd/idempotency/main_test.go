@@ -3,13 +3,20 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"net"
+	neturl "net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5"
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
@@ -74,10 +81,87 @@ func TestAddressesOfMySQL(t *testing.T) {
 		"mysql://me:p%40ss%2F%3A@db:3307/shop":                    "me:p@ss/:@tcp(db:3307)/shop",
 		"mysql://db/shop?ssl-mode=REQUIRED&time_zone=%27%2B01%27": "tcp(db:3306)/shop?tls=skip-verify&time_zone=%27%2B01%27",
 		"me:p@ss/=@tcp(db)/shop?ssl-mode=REQUIRED":                "me:p@ss/=@tcp(db:3306)/shop?ssl-mode=REQUIRED",
+		"mysql://m%65:p%40ss+@:@tcp(db)/shop":                     "me:p@ss @:@tcp(db:3306)/shop",
+		"mysql://root@unix(/run/mysqld.sock)/shop":                "root@unix(/run/mysqld.sock)/shop",
+		"mysql://tcp(db)/shop":                                    "tcp(db:3306)/shop",
+		"me:p%40ss+@tcp(db)/shop":                                 "me:p%40ss+@tcp(db:3306)/shop",
 	} {
 		config, err := parseMySQL(address)
 		require.NoError(t, err, address)
 		require.Equal(t, want, config.FormatDSN(), address)
+	}
+}
+
+func TestCertificatesOfGolangMigrate(t *testing.T) {
+	t.Parallel()
+	_, key, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	certificate, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
+	require.NoError(t, err)
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "both.pem")
+	both := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})...)
+	require.NoError(t, os.WriteFile(file, both, 0o600))
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(both)
+	parse := func(options string) (*mysql.Config, error) {
+		return parseMySQL("mysql://me@tcp(db)/shop?" + strings.ReplaceAll(options, "FILE", neturl.QueryEscape(file)))
+	}
+
+	config, err := parse("tls=custom&x-tls-ca=FILE&x-tls-cert=FILE&x-tls-key=FILE")
+	require.NoError(t, err)
+	require.True(t, roots.Equal(config.TLS.RootCAs))
+	require.Len(t, config.TLS.Certificates, 1)
+	require.False(t, config.TLS.InsecureSkipVerify)
+	require.Equal(t, "db", config.TLS.ServerName)
+
+	config, err = parse("tls=custom&x-tls-ca=FILE&x-tls-insecure-skip-verify=true")
+	require.NoError(t, err)
+	require.True(t, config.TLS.InsecureSkipVerify)
+
+	_, err = parse("tls=false&x-tls-ca=missing.pem")
+	require.NoError(t, err)
+	for options, want := range map[string]string{
+		"x-tls-ca=missing.pem": "no such file", "x-tls-ca=go.mod": "has no certificate", "x-tls-ca=FILE&x-tls-cert=FILE": "both x-tls-cert and x-tls-key",
+	} {
+		_, err = parse("tls=custom&" + options)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestSchemesOfGolangMigrate(t *testing.T) {
+	t.Parallel()
+	_, rest, _ := strings.Cut(pgtest.URL(t), "://")
+	c := command.With("IDEMPOTENCY_SCHEMA=" + pgtest.Schema(t))
+	for _, scheme := range []string{"postgresql", "pgx", "pgx4", "pgx5"} {
+		c.With("DATABASE_URL="+scheme+"://"+rest+"&x-migrations-table=versions").Succeeds(t, "", "migrate")
+	}
+	for address, file := range map[string]string{
+		"sqlite://shop.db": "shop.db", "sqlite3://./shop.db?x-no-tx-wrap=true&_fk=1": "shop.db", "sqlite://my%20shop.db": "my%20shop.db",
+	} {
+		dir := t.TempDir()
+		for _, action := range []string{"migrate", "status"} {
+			process := command.With("DATABASE_URL="+address).Process(t, action)
+			process.Dir = dir
+			out, err := process.CombinedOutput()
+			require.NoError(t, err, "%s: %s", address, out)
+		}
+		require.FileExists(t, filepath.Join(dir, file))
+	}
+}
+
+func TestAddressMayChooseTheModeOfPgx(t *testing.T) {
+	t.Parallel()
+	for address, want := range map[string]pgx.QueryExecMode{
+		"postgres://db/shop": pgx.QueryExecModeCacheDescribe,
+		"postgres://db/shop?default_query_exec_mode=cache_statement": pgx.QueryExecModeCacheStatement,
+		"host=db default_query_exec_mode=exec":                       pgx.QueryExecModeExec,
+		"host=db description_cache_capacity=0":                       pgx.QueryExecModeCacheStatement,
+	} {
+		config, err := parsePostgreSQL(address)
+		require.NoError(t, err)
+		require.Equal(t, want, config.ConnConfig.DefaultQueryExecMode, address)
 	}
 }
 
@@ -86,6 +170,7 @@ func TestInvalidAddresses(t *testing.T) {
 	t.Parallel()
 	for _, address := range []string{
 		"mysql://me:1/secret@HOST/shop", "mysql://me:1?secret@HOST/shop", "mysql://me:1#secret@HOST/shop", "mysql://me:%secret@HOST/shop",
+		"mysql://me:%secret@tcp(HOST)/shop", "mysql://me:secret/@tcp(HOST)",
 	} {
 		_, err := parseMySQL(address)
 		require.Equal(t, errAddress, err, address)
@@ -165,4 +250,15 @@ func TestWriteMigrations(t *testing.T) {
 	for _, wrong := range [][]string{{dir}, {"oracle", dir}, {"postgres", dir, "--outbox=false"}, {"postgres", "--yes"}, {"postgres", dir, "--outbox", "mail"}} {
 		c.Fails(t, "postgres|mysql|sqlite DIR", append([]string{"write-migrations"}, wrong...)...)
 	}
+}
+
+func TestWriteMigrationsSaysWhatIsLeftToDo(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "V1__label.sql"), nil, 0o600))
+
+	out, err := command.Process(t, "write-migrations", "postgres", dir).Output()
+
+	require.NoError(t, err)
+	require.Regexp(t, `^Wrote .*2_idempotency.sql\nLeft to do: Flyway .* rename it to V2__idempotency.sql`, string(out))
 }
