@@ -49,6 +49,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
+	"github.com/uptrace/bun/migrate"
 	"go.uber.org/fx"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
@@ -67,7 +68,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
