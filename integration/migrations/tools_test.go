@@ -60,6 +60,7 @@ func TestTools(t *testing.T) {
 		for name, tool := range tools {
 			run(name+"/"+kind+"/UpDownUp", func(t *testing.T) { tool.testUpDownUp(t, create(t), want) })
 			run(name+"/"+kind+"/AfterOpen", func(t *testing.T) { tool.testAfterOpen(t, create(t), want) })
+			run(name+"/"+kind+"/Formatted", func(t *testing.T) { tool.testFormatted(t, create(t), want) })
 			if kind != "SQLite" {
 				run(name+"/"+kind+"/OtherSchema", func(t *testing.T) { tool.testOtherSchema(t, create(t), create(t), want) })
 			}
@@ -74,6 +75,7 @@ func TestTools(t *testing.T) {
 		d.url = "pgx5" + d.url[strings.Index(d.url, ":"):]
 		golangMigrate.testUpDownUp(t, d, newPostgreSQL(t).open(t).tables(t))
 	})
+	run("GolangMigrate/SharedAddress", golangMigrate.testSharedAddress)
 	// golang-migrate passes over the files of earlier releases, so all tables are missing.
 	run("GolangMigrate/ReleasedFiles", func(t *testing.T) { golangMigrate.testReleasedFiles(t, 7) })
 	run("Goose/ReleasedFiles", func(t *testing.T) { goose.testReleasedFiles(t, 0) })
@@ -107,6 +109,57 @@ func (c tool) testUpDownUp(t *testing.T, d database, want []string) {
 
 	require.Equal(t, want, d.tables(t))
 	require.Equal(t, []string{"O-104"}, d.column(t, "select event_id from idempotency_claim"))
+}
+
+func (c tool) testFormatted(t *testing.T, d database, want []string) {
+	t.Helper()
+	dir := c.newFolder(t)
+	d.writeMigrations(t, dir)
+	file := filepath.Join(dir, c.added[len(c.added)-1])
+	formatted, err := exec.CommandContext(t.Context(), "pg_format", "--no-rcfile", file).Output()
+	require.NoError(t, err, "run: integration/services/start.sh pg_format")
+	require.Contains(t, string(formatted), "CREATE TABLE")
+	require.NoError(t, os.WriteFile(file, formatted, 0o600))
+
+	d.writeMigrations(t, dir)
+	c.run(t, d, dir, "up")
+
+	require.Equal(t, c.added, names(t, dir)[len(c.own):])
+	// SQLite stores the text of each statement.
+	squeeze := func(lines []string) string {
+		return strings.ToLower(strings.Join(strings.Fields(strings.Join(lines, "")), ""))
+	}
+	require.Equal(t, squeeze(want), squeeze(d.tables(t)))
+}
+
+// testSharedAddress lets the command find the tables that the tool has created with the same address.
+func (c tool) testSharedAddress(t *testing.T) {
+	t.Helper()
+	command := commandtest.Build(t)
+	onPostgreSQL, onPgx, onMySQL, onSQLite := newPostgreSQL(t), newPostgreSQL(t), newMySQL(t), newSQLite(t)
+	onPostgreSQL.url += "&binary_parameters=yes&"
+	onPgx.url = strings.Replace(onPgx.url, "postgres:", "pgx5:", 1) + "&"
+	const password = "p@ss/+ %?"
+	user := onMySQL.schema
+	onMySQL.exec(t, "create user "+user+" identified by '"+password+"'")
+	defer onMySQL.exec(t, "drop user "+user)
+	onMySQL.exec(t, "grant all on "+user+".* to "+user)
+	onMySQL.url = "mysql://" + user + ":" + url.QueryEscape(password) + onMySQL.url[strings.LastIndex(onMySQL.url, "@"):] + "&x-no-lock=true&"
+	here, err := os.Getwd()
+	require.NoError(t, err)
+	relative, err := filepath.Rel(here, onSQLite.source)
+	require.NoError(t, err)
+	onSQLite.url = "sqlite://" + relative + "?_pragma=foreign_keys(1)&"
+
+	for _, d := range []database{onPostgreSQL, onPgx, onMySQL, onSQLite} {
+		d.url += "x-migrations-table=versions"
+		dir := c.newFolder(t)
+		d.writeMigrations(t, dir)
+		c.run(t, d, dir, "up")
+		d.exec(t, insertClaim)
+
+		require.Contains(t, command.With("DATABASE_URL="+d.url).Succeeds(t, "", "event", "O-104"), "shipping", d.url)
+	}
 }
 
 // testAfterOpen switches a service from Open to the tool while one of its handlers runs.

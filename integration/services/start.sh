@@ -4,8 +4,8 @@
 #	integration/services/start.sh [postgres] [postgres18] [mariadb] [rabbitmq] [kafka] [nats] [redis] [PROGRAM...]
 #
 # It installs only what the named servers need, and leaves running servers alone; stop.sh stops them. Without a name it starts all of
-# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, postgres-tools, mysql-tools
-# or kafka-tools.
+# the above and installs all programs. A PROGRAM is one that tests start themselves: browser, prometheus, jq, pg_format, postgres-tools,
+# mysql-tools or kafka-tools.
 #
 # Other versions start only if they are named, and take over the variable of their kind: mysql (the newest), mysql84, mysql80,
 # postgres13, rabbitmq42 and rabbitmq313. Without Docker, all but the first come from conda-forge and need micromamba.
@@ -68,6 +68,7 @@ install_packages() {
 		kafka*) need default-jre-headless java; need maven mvn ;;
 		redis) need redis-server redis-server ;;
 		prometheus | jq) need "$name" "$name" ;;
+		pg_format) need pgformatter pg_format ;;
 		browser) command -v google-chrome >/dev/null || need chromium chromium ;;
 		esac
 	done

@@ -1,0 +1,61 @@
+package migrations
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/uptrace/bun"
+	"github.com/uptrace/bun/dialect/pgdialect"
+	"github.com/uptrace/bun/migrate"
+)
+
+func TestGuideKeepsBunAwayFromTheTables(t *testing.T) {
+	t.Parallel()
+	guide, err := os.ReadFile("../../docs/guides/orms.md")
+	require.NoError(t, err)
+	advice := regexp.MustCompile(`WithExcludeTable\("(.*?)"\)`).FindSubmatch(guide)
+	require.NotNil(t, advice)
+	autoMigrate := func(excluded ...string) (d database, before []string) {
+		d = newPostgreSQL(t).open(t)
+		before = d.tables(t)
+		d.exec(t, insertClaim)
+		auto, err := migrate.NewAutoMigrator(bun.NewDB(d.DB, pgdialect.New()), migrate.WithSchemaName(d.schema),
+			migrate.WithExcludeTable(excluded...), migrate.WithMigrationsDirectoryAuto(t.TempDir()))
+		require.NoError(t, err)
+		d.exec(t, "create table without_model (id text)")
+		_, err = auto.Migrate(t.Context())
+		require.NoError(t, err)
+		require.Empty(t, d.column(t, "select tablename from pg_tables where schemaname = current_schema() and tablename = 'without_model'"))
+		return d, before
+	}
+
+	control, _ := autoMigrate()
+	advised, before := autoMigrate(string(advice[1]))
+
+	require.Empty(t, control.column(t, "select tablename from pg_tables where schemaname = current_schema() and tablename like 'idempotency%'"))
+	require.Equal(t, before, advised.tables(t))
+	require.Equal(t, []string{"O-104"}, advised.column(t, "select event_id from idempotency_claim"))
+}
+
+func TestBunAppliesTheFileBesideMigrationsInGo(t *testing.T) {
+	t.Parallel()
+	d, dir := newPostgreSQL(t), t.TempDir()
+	for name, text := range map[string]string{"1_label.up.sql": "create table label (id text);", "2_seed.go": "package migrations"} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	d.writeMigrations(t, dir)
+	migrations := migrate.NewMigrations()
+	migrations.Add(migrate.Migration{Name: "2", Comment: "seed"})
+	require.NoError(t, migrations.Discover(os.DirFS(dir)))
+	migrator := migrate.NewMigrator(bun.NewDB(d.DB, pgdialect.New()), migrations)
+	require.NoError(t, migrator.Init(t.Context()))
+
+	applied, err := migrator.Migrate(t.Context())
+
+	require.NoError(t, err)
+	require.Len(t, applied.Migrations, 3)
+	require.Equal(t, newPostgreSQL(t).open(t).tables(t), d.tables(t))
+}
