@@ -134,6 +134,11 @@ func (c file) isOfLibrary() bool { return libraryName.MatchString(c.name) }
 
 func (c file) isNumbered() bool { return numberedName.MatchString(c.name) }
 
+// isAsWritten reports whether a file still has the name and the header that the library gave it.
+func (c file) isAsWritten() bool {
+	return c.isOfLibrary() && gooseName.MatchString(c.name) && strings.HasPrefix(c.text, "-- +goose Up")
+}
+
 func (c file) isDown() bool { return strings.Contains(c.name, ".down.") }
 
 func (c file) isForGoose() bool {
@@ -232,19 +237,10 @@ func numberAfter(last string, now time.Time) string {
 	return following
 }
 
-// unadaptedFile returns the name of a file that still has the name and the header that the library gave it.
-func (f folder) unadaptedFile() string {
-	for _, c := range f.applied {
-		if c.isOfLibrary() && gooseName.MatchString(c.name) && strings.HasPrefix(c.text, "-- +goose Up") {
-			return c.name
-		}
-	}
-	return ""
-}
-
 // leftToDo says what the folder's tool needs for a file of the library, or returns "" for golang-migrate and goose. For an older file,
 // it returns only what the file itself shows to be undone.
 func (f folder) leftToDo(name string, isNew bool) string {
+	// A sign of a tool is in the path of a file, or in its text below that.
 	has := func(sign string) bool {
 		pattern := regexp.MustCompile(sign)
 		return slices.ContainsFunc(f.all, func(c file) bool { return !c.isOfLibrary() && pattern.MatchString(c.name+"\n"+c.text) })

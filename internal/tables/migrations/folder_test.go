@@ -109,7 +109,7 @@ func TestWriteSaysWhatIsLeftToDo(t *testing.T) {
 	for name, c := range map[string]struct {
 		files map[string]string
 		want  string
-		// isRepeated says that the advice comes again while the file is as it was written.
+		// isRepeated says that each run logs the advice while the file is as it was written.
 		isRepeated bool
 	}{
 		"Empty":         {files: map[string]string{"README.md": "", "embed.go": "package migrations"}},

@@ -65,13 +65,15 @@ func Write(dir string, kind tables.Dialect, config tables.Config, sets ...Set) e
 			parts = append(parts, d.scripts(set, missing, last, quoted)...)
 		}
 	}
-	name := f.unadaptedFile()
+	var name string
 	if len(parts) > 0 {
 		// Goose ends a statement at each line that ends with a semicolon, and a formatter puts such lines into the blocks of PostgreSQL.
 		layout := tables.Choose(kind, "\n-- +goose StatementBegin\n%s\n-- +goose StatementEnd\n", "%s", "%s")
 		if name, err = f.add(scriptHeader + fmt.Sprintf(layout, preamble+"\n"+strings.Join(parts, "\n"))); err != nil {
 			return err
 		}
+	} else if i := slices.IndexFunc(f.applied, file.isAsWritten); i >= 0 {
+		name = f.applied[i].name
 	}
 	if todo := f.leftToDo(name, len(parts) > 0); name != "" && todo != "" {
 		config.Log().Warn("idempotency: "+todo, "file", filepath.Join(dir, name))
