@@ -21,12 +21,9 @@
 //
 // In a URL, write special characters of the password as %XX, such as %40 for @.
 //
-// The addresses of golang-migrate work too, so both programs can share the variable. They begin with pgx5://, pgx://, pgx4://,
-// postgresql://, sqlite:// or sqlite3://, or have the form mysql://user:password@tcp(host)/shop. The command ignores the options that
-// begin with x-, except those for certificates on MySQL. With tls=custom, it reads x-tls-ca, x-tls-cert, x-tls-key and
-// x-tls-insecure-skip-verify. Write each slash in their paths as %2F.
-//
-// The command works behind PgBouncer in transaction mode, because its default_query_exec_mode is cache_describe. The address may name another.
+// The addresses of golang-migrate work too, such as pgx5://localhost/shop and mysql://user:password@tcp(host)/shop. The command ignores
+// their options that begin with x-, except for the certificates of MySQL, as in tls=custom&x-tls-ca=%2Fetc%2Fca.pem.
+// It works behind PgBouncer in transaction mode, because it sets default_query_exec_mode=cache_describe unless the address names a mode.
 //
 // IDEMPOTENCY_SCHEMA names the schema of the tables on PostgreSQL, or their database on MySQL. The default is the first schema of the
 // search path, or the database in DATABASE_URL.

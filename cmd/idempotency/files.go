@@ -60,6 +60,6 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
 		}
 	}
-	fmt.Fprint(out, strings.ReplaceAll(advice.String(), "WARN idempotency:", "Left to do:"))
-	return nil
+	_, err = fmt.Fprint(out, strings.ReplaceAll(advice.String(), "WARN idempotency:", "Left to do:"))
+	return err
 }

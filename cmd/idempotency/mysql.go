@@ -77,7 +77,7 @@ func registerTLS(address string) error {
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	// Any text that does not say true leaves the check on.
 	config.InsecureSkipVerify, _ = strconv.ParseBool(options.Get("x-tls-insecure-skip-verify"))
-	authority, err := os.ReadFile(options.Get("x-tls-ca"))
+	authority, err := os.ReadFile(options.Get("x-tls-ca")) //nolint:gosec // The user names the file.
 	if err != nil {
 		return err
 	}
