@@ -157,7 +157,7 @@ groups:
 
         Affected: None of these events is retried. If the handler still runs, it processes later events before them.
 
-        1. Start the service, and pass the subscriber ID that the alert names to `parking.Subscriber`.
+        1. Start the service. If its handler has another subscriber ID now, give it the one that the alert names, with `WithSubscriberIDs` or in `parking.Subscriber`.
         2. If nobody needs the events, discard them on the operator page.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedunserved
   - alert: IdempotencyParkingFull

@@ -114,7 +114,7 @@ func (s *status) Warnings() (warnings []string) {
 	for _, p := range s.Parking {
 		if !p.IsServed && p.Events > 0 {
 			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. "+
-				"If the first argument of parking.Subscriber or Lot.Subscriber has changed, restore it.",
+				"If its subscriber ID has changed, restore that with WithSubscriberIDs, or as the first argument of parking.Subscriber or Lot.Subscriber.",
 				visible(p.Name), plural(p.Events, "parked event")))
 		}
 		if p.IsFull {

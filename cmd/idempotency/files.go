@@ -4,11 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/ThreeDotsLabs/watermill"
 
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
@@ -21,7 +22,8 @@ var dialects = map[string]sqlstore.Dialect{
 }
 
 func writeMigrations(args []string, schema string, out io.Writer) error {
-	opts := []sqlstore.Option{sqlstore.WithSchema(schema)}
+	todo := &advice{}
+	opts := []sqlstore.Option{sqlstore.WithSchema(schema), sqlstore.WithLogger(todo)}
 	var words []string
 	for _, arg := range args {
 		switch flag, name, _ := strings.Cut(arg, "="); {
@@ -41,10 +43,6 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 
 	// The folder may be missing, and WriteMigrations reports all other errors.
 	before, _ := os.ReadDir(dir)
-	// The default logger gets what is left to do, which belongs below the name of the file.
-	var advice strings.Builder
-	log.SetFlags(0)
-	log.SetOutput(&advice)
 	if err := sqlstore.WriteMigrations(dir, dialect, opts...); err != nil {
 		return err
 	}
@@ -60,6 +58,16 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
 		}
 	}
-	_, err = fmt.Fprint(out, strings.ReplaceAll(advice.String(), "WARN idempotency:", "Left to do:"))
+	_, err = fmt.Fprint(out, todo.text)
 	return err
+}
+
+// advice collects what the library logs as left to do, because that belongs below the name of the file.
+type advice struct {
+	watermill.NopLogger
+	text string
+}
+
+func (a *advice) Info(line string, fields watermill.LogFields) {
+	a.text += fmt.Sprintf("Left to do for %s: %s\n", fields["file"], strings.TrimPrefix(line, "idempotency: "))
 }

@@ -260,5 +260,5 @@ func TestWriteMigrationsSaysWhatIsLeftToDo(t *testing.T) {
 	out, err := command.Process(t, "write-migrations", "postgres", dir).Output()
 
 	require.NoError(t, err)
-	require.Regexp(t, `^Wrote .*2_idempotency.sql\nLeft to do: Flyway .* rename it to V2__idempotency.sql`, string(out))
+	require.Regexp(t, `^Wrote .*2_idempotency.sql\nLeft to do for .*: Flyway .* rename it to V2__idempotency.sql`, string(out))
 }

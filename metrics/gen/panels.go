@@ -179,7 +179,7 @@ var panels = []panel{
 		happened: "Events are parked under a subscriber ID that no running instance has used for 15 minutes. The service was stopped, its subscriber ID was changed, or it now runs without parking.",
 		affected: "None of these events is retried. If the handler still runs, it processes later events before them.",
 		steps: []string{
-			"Start the service, and pass the subscriber ID that the alert names to `parking.Subscriber`.",
+			"Start the service. If its handler has another subscriber ID now, give it the one that the alert names, with `WithSubscriberIDs` or in `parking.Subscriber`.",
 			"If nobody needs the events, discard them on the operator page.",
 		},
 	}, {

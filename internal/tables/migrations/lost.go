@@ -101,7 +101,7 @@ func restoreGate(ctx context.Context, t *tables.Tables, db *sql.DB) {
 	if log := t.Log(ctx).With("function", t.Schema+gateFunction); err != nil {
 		log.WarnContext(ctx, "idempotency: the function of parking was not restored; if you use parking, run idempotency migrate as the owner of the tables", "err", err)
 	} else {
-		log.WarnContext(ctx, "idempotency: restored the missing function of parking; keep your migration tool away from it, as docs/tables.md shows")
+		log.WarnContext(ctx, "idempotency: restored the missing function of parking; keep your migration tool away from it, as docs/guides/orms.md shows")
 	}
 }
 
