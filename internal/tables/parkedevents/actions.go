@@ -155,7 +155,11 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audi
 	if err != nil || len(before) == 0 {
 		return nil, err
 	}
-	if err := p.claimDiscarded(ctx, conn, before); err != nil {
+	last, err := p.lastOfTheirIDs(ctx, conn, before)
+	if err == nil {
+		err = p.claimDiscarded(ctx, conn, last)
+	}
+	if err != nil {
 		return nil, err
 	}
 	t, err := p.lockName(ctx, conn, c.name)
@@ -166,6 +170,10 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audi
 	if err != nil || len(rows) != len(before) {
 		return nil, cmp.Or(err, errChanged)
 	}
+	// A message with the same event ID may have been parked while the claims waited.
+	if still, err := p.lastOfTheirIDs(ctx, conn, rows); err != nil || len(still) < len(last) {
+		return nil, cmp.Or(err, errChanged)
+	}
 	discarded, err := t.subjectsIf(ctx, rows, isUnprocessed, parked.DiscardedPrefix+"%")
 	if err != nil {
 		return nil, err
@@ -174,32 +182,38 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audi
 	return discarded, err
 }
 
-// claimDiscarded waits for running attempts. It leaves the claim to a correction with the same event ID that stays parked.
-func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row) error {
+// lastOfTheirIDs returns a row for each event ID of which no message stays parked. A claim could turn such a message into a duplicate.
+func (p *Table) lastOfTheirIDs(ctx context.Context, conn tables.Conn, rows []row) ([]row, error) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.claim.EventID == "" })
 	if len(rows) == 0 {
-		return nil
+		return nil, nil
 	}
 	list, hashes := listOf(rows, func(r row) any { return r.eventHash })
 	// The last condition is always true. If the index had all columns, old statistics would make MySQL read all of it.
 	found, err := queryAll(ctx, conn, scanValue[string],
 		p.expand("select event_hash from {schema}idempotency_parked {by event} where event_hash in "+list+" and bytes >= 0 {bounded}"), hashes...)
-	if err != nil {
-		return err
-	}
 	staying := make(map[string]int)
 	for _, hash := range found {
 		staying[hash]++
 	}
+	var last []row
+	for _, r := range rows {
+		if staying[r.eventHash]--; staying[r.eventHash] == 0 {
+			last = append(last, r)
+		}
+	}
+	return last, err
+}
+
+// claimDiscarded waits for running attempts.
+func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row) (err error) {
 	// Two discards that took their claims in different orders would deadlock.
-	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(a.claim.EventID, b.claim.EventID) })
+	slices.SortFunc(rows, func(a, b row) int { return cmp.Compare(a.claim.EventID, b.claim.EventID) })
 	var values []string
 	var args []any
 	for _, r := range rows {
-		if staying[r.eventHash]--; staying[r.eventHash] == 0 {
-			values = append(values, "(?, ?, ?, ?, {claimTime})")
-			args = append(args, r.claim.SubscriberID, r.claim.EventID, parked.DiscardedPrefix+r.claim.Topic, tables.Nullable(r.claim.Fingerprint))
-		}
+		values = append(values, "(?, ?, ?, ?, {claimTime})")
+		args = append(args, r.claim.SubscriberID, r.claim.EventID, parked.DiscardedPrefix+r.claim.Topic, tables.Nullable(r.claim.Fingerprint))
 	}
 	if len(values) > 0 {
 		_, err = conn.ExecContext(ctx, p.expand(insertClaims+strings.Join(values, ", ")+" {orNothing}"), args...)
