@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	_, err := p.change(ctx, p.events, func(conn tables.Conn) ([]audit.Subject, error) {
 		// The first check spares the person the wait for a retry that has its lease. If a retry has lost that, only its claim shows that
 		// it runs. The second check sees what has happened during the wait.
-		m, err := p.readMessage(ctx, conn, c.ID)
+		m, err := p.readMessage(ctx, conn, c.ID, 0)
 		if declined = m.check(c); err != nil || declined != nil {
 			return nil, err
 		}
@@ -33,14 +34,19 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 		if err != nil {
 			return nil, err
 		}
-		m, err = p.readMessage(ctx, conn, c.ID)
-		if declined = m.check(c); err != nil || declined != nil {
+		m, err = p.readMessage(ctx, conn, c.ID, maxMessageBytes)
+		if declined = m.check(c); declined == nil && !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces) {
+			declined = parked.ErrChanged
+		}
+		if err != nil || declined != nil {
 			return nil, err
 		}
-		if err := t.correct(ctx, m.row, m.notes, c.Payload); err != nil {
+		// The record needs the notes, which are smaller before the correction.
+		subjects, err := t.subjects(ctx, []row{m.row})
+		if err != nil {
 			return nil, err
 		}
-		return t.subjects(ctx, []row{m.row})
+		return subjects, t.correct(ctx, m.row, m.notes, c.Payload)
 	})
 	if errors.Is(err, tables.ErrTooLong) {
 		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; shorten it, or raise that", parked.ErrDeclined)
@@ -52,7 +58,7 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 // running until its end is saved.
 const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) > 0, {bytes context}, {bytes payload} from {schema}idempotency_parked p where id = ? limit 1`
+	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
 
 // storedMessage has what a correction needs.
 type storedMessage struct {
@@ -61,14 +67,15 @@ type storedMessage struct {
 	notes, payload      []byte
 }
 
-// readMessage returns the zero value if the event is gone.
-func (p *Table) readMessage(ctx context.Context, conn tables.Conn, id int64) (m storedMessage, err error) {
+// readMessage returns the zero value if the event is gone. It cuts the notes and the payload after maxBytes.
+func (p *Table) readMessage(ctx context.Context, conn tables.Conn, id int64, maxBytes int) (m storedMessage, err error) {
 	rows, err := queryAll(ctx, conn, scanRow, p.readRow, id)
 	if err != nil || len(rows) == 0 {
 		return m, err
 	}
 	m.row = rows[0]
-	err = conn.Scan(ctx, p.expand(selectMessage), []any{id}, &m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
+	err = conn.Scan(ctx, p.expand(selectMessage), []any{maxBytes, maxBytes, id},
+		&m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
 	if errors.Is(err, sql.ErrNoRows) {
 		return storedMessage{}, nil
 	}
@@ -87,8 +94,6 @@ func (m storedMessage) check(c parked.Correction) error {
 	// A new time in the payload could take an old event past the replay horizon.
 	case m.line == "" && m.claim.EventID != "":
 		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; check its effects by hand", parked.ErrDeclined)
-	case !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces):
-		return parked.ErrChanged
 	}
 	return nil
 }
@@ -146,11 +151,18 @@ func (p *Table) FindCorrectionsOn(ctx context.Context, conn tables.Conn) error {
 func withCorrection(notes, payload []byte) []byte {
 	var stored map[string]json.RawMessage
 	// Notes that cannot be read are of no use, and marshaling cannot fail for these types.
-	_ = json.Unmarshal(notes, &stored)
-	correction, _ := json.Marshal(parked.Notes{Correction: payload})
-	_ = json.Unmarshal(correction, &stored)
-	notes, _ = json.Marshal(stored)
-	return notes
+	if _ = json.Unmarshal(notes, &stored); stored == nil {
+		stored = make(map[string]json.RawMessage)
+	}
+	// Package json would make several copies of a large payload.
+	delete(stored, "correction")
+	others, _ := json.Marshal(stored)
+	notes = make([]byte, 0, base64.StdEncoding.EncodedLen(len(payload))+len(others)+len(`"correction":"",`))
+	notes = append(base64.StdEncoding.AppendEncode(append(notes, `{"correction":"`...), payload), '"')
+	if len(stored) > 0 {
+		notes = append(notes, ',')
+	}
+	return append(notes, others[1:]...)
 }
 
 // notesOf ignores notes that cannot be read, so that their event can still be shown and discarded. Each retry logs them.
