@@ -138,6 +138,21 @@ func TestExportIsComplete(t *testing.T) {
 	require.False(t, json.Valid(out.Bytes()))
 }
 
+func TestExportOfAnUnknownSubscriberFails(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	require.NoError(t, s.Store.ParkingTable().Serve(t.Context(), "orders.create-label"))
+
+	for subscriber, advice := range map[string]string{"create-label": "mean orders.create-label?", "Shippnig": "mean shipping?", "audit": "run status", "": "run status"} {
+		var out strings.Builder
+		require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"export", subscriber}, nil, &out), advice)
+		require.JSONEq(t, "[]", out.String())
+	}
+	require.JSONEq(t, "[]", s.run(t, "export", "orders.create-label"))
+	require.JSONEq(t, "[]", s.run(t, "export", "shipping"))
+	require.JSONEq(t, "[]", newSite(t).run(t, "export", "shipping"), "without parking")
+}
+
 func TestRepairsReachTheirShard(t *testing.T) {
 	t.Parallel()
 	east, west := newSite(t), newSite(t)

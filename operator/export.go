@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -31,13 +33,17 @@ func (c *command) export(ctx context.Context, subscriber, group string) error {
 		err = c.exportParked(ctx, subscriber, group, add)
 	}
 	switch {
-	case err != nil:
+	// A user of MySQL also gets this error in a service without parking, whose groups have only failed events.
+	case errors.Is(err, parked.ErrDenied) && separator != "[":
+	case isClosed(err):
+		return fmt.Errorf("the list is incomplete: %w", err)
+	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return fmt.Errorf("the list is incomplete; run the command again: %w", err)
 	case separator == "[":
 		_, err = fmt.Fprintln(c.out, "[]")
-	default:
-		_, err = fmt.Fprintln(c.out, "\n]")
+		return cmp.Or(err, within(ctx, exportTimeout, func(ctx context.Context) error { return checkSubscriber(ctx, c.store, subscriber) }))
 	}
+	_, err = fmt.Fprintln(c.out, "\n]")
 	return err
 }
 
@@ -52,36 +58,35 @@ func (c *command) exportFailed(ctx context.Context, subscriber, group string, ad
 }
 
 func (c *command) exportParked(ctx context.Context, subscriber, group string, add func(entry) error) error {
+	table, err := parking.TableOf(c.store)
 	// An empty field of a query matches all events.
-	if subscriber == "" {
-		return nil
+	if err != nil || subscriber == "" {
+		return err
 	}
-	return onParking(c.store, func(table *parking.Table) error {
-		q := parking.Query{Group: group, Limit: maxParked}
+	q := parking.Query{Group: group, Limit: maxParked}
+	err = within(ctx, exportTimeout, func(ctx context.Context) (err error) {
+		q.Name, err = nameOf(ctx, table, subscriber)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for {
+		var events []parkedEvent
 		err := within(ctx, exportTimeout, func(ctx context.Context) (err error) {
-			q.Name, err = nameOf(ctx, table, subscriber)
+			events, err = listParked(ctx, table, q)
 			return err
 		})
-		if err != nil {
+		if len(events) == 0 {
 			return err
 		}
-		for {
-			var events []parkedEvent
-			err := within(ctx, exportTimeout, func(ctx context.Context) (err error) {
-				events, err = listParked(ctx, table, q)
-				return err
-			})
-			if len(events) == 0 {
+		for _, e := range events {
+			if err := c.exportEvent(ctx, table, e, add); err != nil {
 				return err
 			}
-			for _, e := range events {
-				if err := c.exportEvent(ctx, table, e, add); err != nil {
-					return err
-				}
-				q.After = e.ID
-			}
+			q.After = e.ID
 		}
-	})
+	}
 }
 
 func (c *command) exportEvent(ctx context.Context, table *parking.Table, e parkedEvent, add func(entry) error) error {

@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,12 +69,17 @@ func numberOf(ctx context.Context, table *parking.Table, of, id string) (string,
 	case len(events) == 1:
 		return strconv.FormatInt(events[0].ID, 10), nil
 	}
-	var choices strings.Builder
+	return "", fmt.Errorf("%w: %d parked events have this ID or number; enter one of these:%s", errRefused, len(events), choices(events))
+}
+
+// choices returns a line for each event.
+func choices(events []parkedEvent) string {
+	var list strings.Builder
 	for _, e := range onPage(events, 1) {
 		// The sign keeps the number from matching an event ID that consists of digits.
-		fmt.Fprintf(&choices, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), summary(e.Error))
+		fmt.Fprintf(&list, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), summary(e.Error))
 	}
-	return "", fmt.Errorf("%w: %d parked events have this ID or number; enter one of these:%s", errRefused, len(events), choices.String())
+	return list.String()
 }
 
 // parseNumber returns 0, which no event has, if the text is not a number.
@@ -95,4 +101,45 @@ func nameOf(ctx context.Context, table *parking.Table, subscriber string) (strin
 		}
 	}
 	return subscriber, nil
+}
+
+// checkSubscriber fails unless the subscriber has claims or failed events, or has ever run with parking.
+func checkSubscriber(ctx context.Context, s Store, subscriber string) error {
+	var known []string
+	stats, ofClaims := s.Stats(ctx)
+	for _, sub := range stats {
+		known = append(known, sub.SubscriberID)
+	}
+	failed, _, ofFailed := readFailed(ctx, s, "", maxItems)
+	for _, f := range failed {
+		known = append(known, f.SubscriberID)
+	}
+	ofParking := onParking(s, func(*parking.Table) error {
+		names, err := innerTable(s).Names(ctx)
+		for _, n := range names {
+			known = append(known, n.Name, cmp.Or(n.SubscriberID, n.Name))
+		}
+		return err
+	})
+	if slices.Contains(known, subscriber) {
+		return nil
+	}
+	advice, best := "run status, which lists the subscribers", 0
+	for _, name := range known {
+		if n := likeness(name, subscriber); n > best && 2*n >= min(len(name), len(subscriber)) {
+			advice, best = "did you mean "+visible(name)+"?", n
+		}
+	}
+	return cmp.Or(ofClaims, ofFailed, ofParking, fmt.Errorf("the subscriber ID %q is unknown in this database; %s", subscriber, advice))
+}
+
+// likeness counts the pairs of neighbouring bytes that a text shares with a name, in any case.
+func likeness(name, text string) (n int) {
+	name, text = strings.ToLower(name), strings.ToLower(text)
+	for i := range len(text) - 1 {
+		if strings.Contains(name, text[i:i+2]) {
+			n++
+		}
+	}
+	return n
 }

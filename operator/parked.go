@@ -36,8 +36,13 @@ func onParking(s Store, do func(table *parking.Table) error) error {
 	return err
 }
 
+// isClosed reports whether there may be parked events that the role cannot see.
+func isClosed(err error) bool {
+	return errors.Is(err, parked.ErrClosed) || errors.Is(err, parked.ErrDenied)
+}
+
 // innerTable has the methods that package parking does not export. The store must have a table of parked events.
-func innerTable(s Store) parked.Operator {
+func innerTable(s Store) parked.Table {
 	store, _ := stores.Find[parked.Store](s)
 	return store.ParkingTable()
 }
