@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -33,7 +35,6 @@ var (
 	errNothing  = fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
 	errAnswer   = fmt.Errorf("%w, because the answer", errRefused)
 	errAnswered = fmt.Errorf("%w: the call already has", errRefused)
-	errNotJSON  = fmt.Errorf("%w is not JSON; enter the result of the call, for example {\"id\": \"ch_1\"}", errAnswer)
 )
 
 // change is an action on an event, a call or a group, and what it would change.
@@ -60,7 +61,7 @@ type change struct {
 	Skip          *skip
 	OutboxMessage *outboxMessage
 
-	// Correction comes with Parked.
+	// Correction comes with Parked. So does Skip if its event is parked.
 	Correction *correction
 
 	// token stands for the events of the group that the person saw, and events counts those that were changed.
@@ -87,6 +88,8 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 	case c.Correction != nil && c.Parked.EventID == "":
 		c.Consequence = "This message has no event ID, so a correction helps only if the ID comes from the payload. Enter the ID that the producer meant. " +
 			"Only this handler gets the new payload, after the events that have come since."
+	case c.Skip != nil && c.Parked == nil:
+		c.Consequence = "Every message with this event ID is dropped, even if its content differs. " + c.Consequence
 	case parking.IsDiscarded(c.Record):
 		c.Consequence = "The event was discarded or skipped, so the handler has written nothing for it. A call that it has made is not repeated. The next delivery runs the handler, after the events that have come since."
 	case c.Call == nil:
@@ -133,7 +136,7 @@ func (c *change) result() url.Values {
 	return query
 }
 
-// Seen identifies what the person sees. The number of a parked event needs no state, because it always stands for the same message.
+// Seen identifies what the person sees.
 func (c *change) Seen() string {
 	var state string
 	switch {
@@ -148,15 +151,18 @@ func (c *change) Seen() string {
 	case c.Call != nil:
 		state = fmt.Sprint(c.Call.BegunAt.UnixNano(), c.Call.Attempts, string(c.Call.Answer))
 	case c.Correction != nil:
-		state = string(c.Correction.before)
+		return digest(c.Correction.before)
+	// After a failover, the number may belong to another message.
+	case c.Parked != nil:
+		state = fmt.Sprint(c.Parked.ID, c.Parked.ParkedAt.UnixNano())
 	case c.OutboxMessage != nil:
 		state = fmt.Sprint(c.OutboxMessage.Stamp)
 	}
-	return digest(state)
+	return digest([]byte(state))
 }
 
-func digest(text string) string {
-	sum := sha256.Sum256([]byte(text))
+func digest(text []byte) string {
+	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -171,14 +177,16 @@ func (c *change) Fields() string {
 	return exampleFields
 }
 
-// IsJSON reports whether the answer is JSON, if there has to be one.
-func (c *change) IsJSON() bool { return !c.NeedsAnswer || json.Valid([]byte(c.Answer)) }
+// IsJSON reports whether the answer is JSON in UTF-8, if there has to be one.
+func (c *change) IsJSON() bool {
+	return !c.NeedsAnswer || json.Valid([]byte(c.Answer)) && utf8.ValidString(c.Answer)
+}
 
 // Problem says what is wrong with the answer, or nothing.
 func (c *change) Problem() string {
 	switch {
 	case !c.IsJSON():
-		return "is not JSON"
+		return cmp.Or(misencoded([]byte(c.Answer), nil), `is not JSON; enter the result of the call, for example {"id": "ch_1"}`)
 	case !c.NeedsAnswer, c.Call.Example == nil:
 		return ""
 	}
@@ -189,6 +197,9 @@ func (c *change) Problem() string {
 // that they know of the problem with their answer.
 func (c *change) run(ctx context.Context, s Store, user, seen string, isSure bool) error {
 	timeout := changeTimeout
+	if c.Skip != nil {
+		timeout = c.Skip.maxWait
+	}
 	switch {
 	case c.isForGroup && seen == "":
 		return errChanged
@@ -198,10 +209,8 @@ func (c *change) run(ctx context.Context, s Store, user, seen string, isSure boo
 		c.token, timeout = seen, groupTimeout
 	case c.isForAll:
 		timeout = groupTimeout
-	case c.Skip != nil:
-		timeout = c.Skip.maxWait
 	case !c.IsJSON():
-		return errNotJSON
+		return fmt.Errorf("%w %s", errAnswer, c.Problem())
 	case seen == "" && c.Call != nil && c.Call.Answer != nil:
 		return fmt.Errorf("%w the answer %s; to replace it, confirm the question", errAnswered, visible(string(c.Call.Answer)))
 	case seen != "" && seen != c.Seen():

@@ -68,6 +68,7 @@ const help = legend + `  Look:
   --json                          print what you look at as JSON
   --yes                           do not ask before a change
   --token TOKEN                   with --yes, change only the events that the group had when it printed the token
+  --exact                         let correct take the file as it is, with any encoding and line breaks
   --no-payloads                   leave out the payloads and metadata of messages, and the requests and answers of calls
   --                              end the flags, if an ID begins with a dash
 `
@@ -98,6 +99,12 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
 // numbers, and a retry of the wrong event loses no data.
 //
+// # Corrections
+//
+// The command correct refuses a file that an editor seems to have changed, and names the cause. It looks for a new byte order mark
+// and an encoding other than UTF-8. In plain text, it also refuses a new final line break or CRLF. At the end of JSON, it removes a new
+// line break. If the old payload is binary, it refuses only a new byte order mark. With --exact, it takes the file as it is.
+//
 // # Scripts
 //
 // The flag --yes skips the question before a change. Two changes still need the question, so --yes refuses them. One is to replace the
@@ -107,6 +114,7 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
 // The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
+// Both fail if the role may not read parked events. For an unknown subscriber, they print an empty list and fail.
 //
 // The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
 // 10,000 entries of each other list.
@@ -166,11 +174,13 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 }
 
 type command struct {
-	store                         Store
-	in                            io.Reader
-	out                           io.Writer
-	asJSON, isSure, hidesPayloads bool
-	token                         string
+	store                                  Store
+	in                                     io.Reader
+	out                                    io.Writer
+	asJSON, isSure, isExact, hidesPayloads bool
+	token                                  string
+	// payload is the file of a correction.
+	payload []byte
 }
 
 // parse returns the arguments without the flags, which may be anywhere before "--".
@@ -179,6 +189,7 @@ func (c *command) parse(args []string) (words []string, err error) {
 	flags.SetOutput(io.Discard)
 	flags.BoolVar(&c.asJSON, "json", false, "")
 	flags.BoolVar(&c.isSure, "yes", false, "")
+	flags.BoolVar(&c.isExact, "exact", false, "")
 	flags.BoolVar(&c.hidesPayloads, "no-payloads", false, "")
 	flags.StringVar(&c.token, "token", "", "")
 	for len(args) > 0 {
@@ -267,6 +278,7 @@ func (c *command) outbox(ctx context.Context, name, number string) error {
 func (c *command) change(ctx context.Context, name, of, id, answer string) error {
 	change, err := findChange(ctx, c.store, name, of, id, answer, c.isSure)
 	if err == nil && change.Correction != nil {
+		change.Correction.after, change.Correction.isExact = c.payload, c.isExact
 		err = change.Correction.check()
 	}
 	if err != nil {
@@ -277,7 +289,7 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		seen = change.Seen()
 	}
 	if change.Skip != nil && change.Skip.Caution != "" {
-		fmt.Fprintln(c.out, change.Skip.Caution)
+		fmt.Fprintln(c.out, strings.TrimSpace(change.Skip.Caution))
 	}
 	if !c.isSure && change.IsJSON() {
 		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, visible(of), visible(id))
@@ -290,8 +302,11 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 			return fmt.Errorf("%w; confirm with yes, or use --yes", errRefused)
 		}
 		seen = change.Seen()
-		// The event or the call may have changed while the person was deciding.
-		if change, err = newChange(ctx, c.store, change.Name, change.Of, change.ID, answer); err != nil {
+		// The event or the call may have changed while the person was deciding. For a correction, the table checks that.
+		if change.Correction == nil {
+			change, err = newChange(ctx, c.store, change.Name, change.Of, change.ID, answer)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -43,6 +43,8 @@ type withCorrections struct{}
 type correction struct {
 	before, after []byte
 	limit         int
+	// isExact says that the person means the bytes as they are.
+	isExact bool
 	// Text is what the form shows.
 	Text string
 }
@@ -69,8 +71,12 @@ func applyCorrection(ctx context.Context, s Store, c *change) (bool, error) {
 	return true, innerTable(s).Correct(ctx, parked.Correction{Name: c.Parked.Name, ID: c.Parked.ID, Payload: c.Correction.after, Replaces: c.Correction.before})
 }
 
-// check returns what is wrong with the new payload.
+// check returns what is wrong with the new payload. First, it removes a line break that an editor has added to JSON.
 func (c *correction) check() error {
+	if !c.isExact && !isBinary(c.before) && len(finalBreaks(c.before)) == 0 && isJSONDocument(c.after) {
+		c.after = bytes.TrimRight(c.after, "\r\n")
+	}
+	const unmeant = "%w: the new payload %s, or use the command correct with --exact if you mean these bytes"
 	switch {
 	case len(c.after) == 0:
 		return fmt.Errorf("%w: the new payload is empty; to drop the event, discard it", errRefused)
@@ -78,11 +84,19 @@ func (c *correction) check() error {
 		return fmt.Errorf("%w: the new payload is above the limit of %d MiB; shorten it", errRefused, c.limit>>20)
 	case bytes.Equal(c.after, c.before):
 		return fmt.Errorf("%w: the new payload is the same as the old one; edit it, or retry the event", errRefused)
+	case c.isExact:
+		return nil
+	}
+	if problem := misencoded(c.after, c.before); problem != "" {
+		return fmt.Errorf(unmeant, errRefused, problem)
 	}
 	var syntax *json.SyntaxError
-	if json.Valid(c.before) && errors.As(json.Unmarshal(c.after, new(json.RawMessage)), &syntax) {
+	if json.Valid(c.before) && errors.As(json.Unmarshal(c.after, new(struct{})), &syntax) {
 		line := 1 + bytes.Count(c.after[:max(syntax.Offset-1, 0)], []byte("\n"))
 		return fmt.Errorf("%w: the old payload is JSON, but the new one is not; correct line %d: %w", errRefused, line, syntax)
+	}
+	if problem := addedLineBreak(c.after, c.before); problem != "" {
+		return fmt.Errorf(unmeant, errRefused, problem)
 	}
 	return nil
 }
@@ -99,7 +113,7 @@ func (c *correction) toForm(isEntered bool) error {
 	case isEntered:
 		c.Text = strings.ReplaceAll(string(c.after), "\r\n", "\n")
 	case isCompact:
-		c.Text = strings.Join(payloadLines(c.before), "\n")
+		c.Text = forEditing(c.before)
 	default:
 		c.Text = string(c.before)
 	}
@@ -107,6 +121,17 @@ func (c *correction) toForm(isEntered bool) error {
 		c.after = compact(c.after)
 	}
 	return nil
+}
+
+// forEditing indents JSON, unless a browser could then not send it back.
+func forEditing(payload []byte) string {
+	var text strings.Builder
+	for r := newLineReader(payload); !r.isDone; {
+		if text.WriteString("\n" + r.next().String()); text.Len() > 3*maxCorrectionOnPage {
+			return string(payload)
+		}
+	}
+	return text.String()[1:]
 }
 
 // compact returns a text that is not JSON as it is.
@@ -123,13 +148,11 @@ func (c *correction) Preview() string {
 	if c.check() != nil {
 		return ""
 	}
-	return digest(string(c.before)) + digest(string(c.after))
+	return digest(c.before) + digest(c.after)
 }
 
 // Difference returns the changed lines, with a few around them.
-func (c *correction) Difference() []diffLine {
-	return diff(payloadLines(c.before), payloadLines(c.after))
-}
+func (c *correction) Difference() []diffLine { return diff(c.before, c.after) }
 
 // correct serves the form of a correction, and reports whether it is saved. The form keeps what the person has typed after each error.
 func (h *handler) correct(r *http.Request, v *view, user string) (isSaved bool, err error) {
@@ -169,5 +192,6 @@ func (c *command) correct(ctx context.Context, of, id, path string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
-	return c.change(ctx, "correct", of, id, string(payload))
+	c.payload = payload
+	return c.change(ctx, "correct", of, id, "")
 }

@@ -1,6 +1,10 @@
 package operator
 
 import (
+	"bytes"
+	"encoding/json"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,7 +18,11 @@ func FuzzDiff(f *testing.F) {
 	f.Add("ab", "ba")
 	f.Add(strings.Repeat("a", 100)+"z", strings.Repeat("b", 70)+"z")
 	f.Fuzz(func(t *testing.T, before, after string) {
-		old, edited := strings.Split(before, ""), strings.Split(after, "")
+		// The first line keeps a text from being JSON, and short texts fit into a difference.
+		split := func(text string) []string {
+			return strings.Split("x"+strings.ReplaceAll(prefix(text, maxDiffLines/2-1), "\n", ""), "")
+		}
+		old, edited := split(before), split(after)
 		balance, changes := make(map[string]int), 0
 		for _, line := range old {
 			balance[escape(line)]++
@@ -23,15 +31,64 @@ func FuzzDiff(f *testing.F) {
 			balance[escape(line)]--
 		}
 
-		for _, line := range diff(old, edited) {
+		for _, line := range diff([]byte(strings.Join(old, "\n")), []byte(strings.Join(edited, "\n"))) {
 			n := map[string]int{"-": -1, "+": 1}[line.Sign]
 			balance[line.Text] += n
 			changes += n * n
 		}
 
-		require.Equal(t, before == after, changes == 0)
+		require.Equal(t, slices.Equal(old, edited), changes == 0)
 		for text, n := range balance {
 			require.Zero(t, n, text)
 		}
 	})
+}
+
+// FuzzLineReader compares the lines of JSON with those of package json.
+func FuzzLineReader(f *testing.F) {
+	for _, seed := range []string{`1`, `"\\"`, ` [ ] `, `{"a:\",":[{},[[]],"]\\",{"b":{"c":null}}],"":1.10}`} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		var want bytes.Buffer
+		if json.Indent(&want, bytes.TrimRight(payload, " \t\r\n"), "", "  ") != nil || strings.Contains(want.String(), strings.Repeat("  ", maxIndent+1)) {
+			return
+		}
+		require.Equal(t, want.String(), forEditing(payload))
+	})
+}
+
+func TestDiffShowsTheChangeInALongLine(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("ø", 5000)
+
+	shown := diff([]byte(long+"old!"+long), []byte(long+"new!"+long))
+
+	require.Len(t, shown, 2)
+	require.Regexp(t, `^\(9,800 bytes left out\) … ø+old!ø+ … \(`, shown[0].Text)
+	require.Contains(t, shown[1].Text, "new!")
+}
+
+// At the limit of 16 MiB, the bound of this test is 128 MiB.
+func TestDiffIsBounded(t *testing.T) { //nolint:paralleltest // Other tests would count as allocations.
+	const size = 1 << 20
+	nested := strings.Repeat("[", 4096) + strings.Repeat("]", 4096) + ","
+	for name, test := range map[string]struct{ payload, last string }{
+		"one long line": {`"` + strings.Repeat("x", size) + `1"`, `2"`},
+		"short lines":   {strings.Repeat("\n", size) + "1", "2"},
+		"all changed":   {"[" + strings.Repeat("1,", size/2) + "1]", "Only the first 300 lines of the difference are shown."},
+		"deep nesting":  {"[" + strings.Repeat(nested, size/len(nested)) + "1]", "]"},
+		"binary":        {"1" + strings.Repeat("\xff", size), "left out)"},
+	} {
+		before, after := []byte(test.payload), []byte(strings.ReplaceAll(test.payload, "1", "2"))
+		var start, end runtime.MemStats
+		runtime.ReadMemStats(&start)
+
+		shown := diff(before, after)
+
+		runtime.ReadMemStats(&end)
+		require.Less(t, end.TotalAlloc-start.TotalAlloc, uint64(8*size), name)
+		require.LessOrEqual(t, len(shown), maxDiffLines+1, name)
+		require.True(t, strings.HasSuffix(shown[len(shown)-1].Text, test.last), name)
+	}
 }

@@ -1,0 +1,63 @@
+package operator
+
+import (
+	"bytes"
+	"encoding/json"
+	"unicode/utf8"
+)
+
+// This file finds what editors and shells add to a text, or change in it, without showing it.
+
+// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts what old has too, and any bytes
+// in place of binary data, except for a byte order mark.
+func misencoded(text, old []byte) string {
+	hasNew := func(mark string) bool {
+		return bytes.HasPrefix(text, []byte(mark)) && !bytes.HasPrefix(old, []byte(mark))
+	}
+	switch {
+	case hasNew("\ufeff"):
+		return "begins with a byte order mark; save it as UTF-8 without one"
+	case hasNew("\xff\xfe"), hasNew("\xfe\xff"):
+		return "begins with the byte order mark of UTF-16; save it as UTF-8 without one"
+	case isBinary(old), !utf8.Valid(old) && !beginsAsJSON(old):
+	case countControls(text) > countControls(old):
+		return "has control characters, as UTF-16 has; save it as UTF-8 text"
+	case !utf8.Valid(text) && utf8.Valid(old):
+		return "is in another encoding, such as Windows-1252; save it as UTF-8"
+	}
+	return ""
+}
+
+// addedLineBreak says which line break of a text would become a part of its value, or nothing.
+func addedLineBreak(text, old []byte) string {
+	switch {
+	case isBinary(old), isBinary(text), isJSONDocument(text):
+	case len(finalBreaks(text)) > len(finalBreaks(old)):
+		return "ends with a line break that the old one lacks; remove it"
+	case bytes.Contains(text, []byte("\r\n")) && !bytes.Contains(old, []byte("\r\n")):
+		return "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
+	}
+	return ""
+}
+
+func finalBreaks(text []byte) []byte { return text[len(bytes.TrimRight(text, "\r\n")):] }
+
+// isJSONDocument is false for a bare number, which may as well be plain text.
+func isJSONDocument(text []byte) bool { return json.Valid(text) && bytes.ContainsAny(text, `{["`) }
+
+func beginsAsJSON(text []byte) bool { return len(text) > 0 && (text[0] == '{' || text[0] == '[') }
+
+func isBinary(payload []byte) bool {
+	// Protobuf with one string has no control character if the length is printable.
+	isOneString := len(payload) > 1 && payload[0] == '\n' && int(payload[1]) == len(payload)-2
+	return isOneString || !beginsAsJSON(payload) && countControls(payload) > 0
+}
+
+func countControls(text []byte) (n int) {
+	for _, b := range text {
+		if b < ' ' && b != '\t' && b != '\r' && b != '\n' {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,128 @@
+package operator_test
+
+import (
+	"cmp"
+	"encoding/binary"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"unicode/utf16"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+func inUTF16(order binary.AppendByteOrder, text string) string {
+	var encoded []byte
+	for _, unit := range utf16.Encode([]rune(text)) {
+		encoded = order.AppendUint16(encoded, unit)
+	}
+	return string(encoded)
+}
+
+// correct parks an event, and corrects it with a file. It returns the payload that is saved.
+func (s *site) correct(t *testing.T, old, file string, flags ...string) (string, error) {
+	t.Helper()
+	s.Exec(t, "truncate idempotency_parked restart identity")
+	s.stick(t, "placed", "no zip", old)
+	path := filepath.Join(t.TempDir(), "payload")
+	require.NoError(t, os.WriteFile(path, []byte(file), 0o600))
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, append(flags, "correct", "billing", "placed", path), strings.NewReader("yes\n"), io.Discard)
+	return s.correction(t), err
+}
+
+func (s *site) correction(t *testing.T) string {
+	t.Helper()
+	content, err := s.Store.ParkingTable().Content(t.Context(), 1, 1000)
+	require.NoError(t, err)
+	return string(content.Correction)
+}
+
+const city = `{"city":"Tromsø"}`
+
+func TestCorrectionNamesWhatAnEditorChanged(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	for _, old := range []string{`{"city":1}`, `{"city":`, "{\"city\":\"\x1b\"}", "plain"} {
+		for file, cause := range map[string]string{
+			"\ufeff" + city:                             "byte order mark",
+			"{\"city\":\"Troms\xf8\"}":                  "Windows-1252; save it as UTF-8",
+			inUTF16(binary.LittleEndian, "\ufeff"+city): "byte order mark of UTF-16",
+			inUTF16(binary.BigEndian, "\ufeff"+city):    "byte order mark of UTF-16",
+			inUTF16(binary.LittleEndian, city):          "UTF-16",
+			inUTF16(binary.BigEndian, "Москва"):         "UTF-16",
+			"105\n":   "ends with a line break",
+			"105\r\n": "ends with a line break",
+			"\r\n105": "CRLF",
+		} {
+			for _, flag := range []string{"--yes", "--yes=false"} {
+				saved, err := s.correct(t, old, file, flag)
+				require.ErrorContains(t, err, cause, "%q for %q", file, old)
+				require.Empty(t, saved)
+			}
+		}
+	}
+}
+
+func TestCorrectionSavesWhatWasMeant(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	for _, test := range []struct{ old, file, want, flag string }{
+		{old: `{"city":1}`, file: city + "\r\n", want: city},
+		{old: `{"city":`, file: city + "\n", want: city, flag: "--yes"},
+		{old: "{}\n", file: city + "\n"},
+		{old: "O-104\r\n", file: "O-105\r\n"},
+		{old: "\ufeff{}", file: "\ufeff" + city},
+		{old: "Troms\xf8", file: "Bod\xf8"},
+		{old: "\n\x05O-104", file: "\n\x05O-105\x10\xac\x02\x18\n"},
+		{old: "\n\torder/104", file: "\n\torder/104\x10\xac\x02"},
+		{old: `{}`, file: "\ufeff\xf8\x00\n", flag: "--exact"},
+		{old: `{}`, file: city + "\n", flag: "--exact"},
+	} {
+		saved, err := s.correct(t, test.old, test.file, strings.Fields(test.flag)...)
+		require.NoError(t, err, "%q", test.file)
+		require.Equal(t, cmp.Or(test.want, test.file), saved)
+	}
+}
+
+func TestPageNamesWhatAnEditorChanged(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.stick(t, "placed", "no zip", `{"city":`)
+	const query = "?do=correct&of=billing&id=1"
+	form := s.look(t, query)
+
+	for text, cause := range map[string]string{"\ufeff" + city: "byte order mark", "O-105\r\n": "ends with a line break", "\"\xf8\"": "UTF-8"} {
+		form.Set("answer", text)
+		code, body := s.post(t, query, form)
+		require.Equal(t, http.StatusUnprocessableEntity, code)
+		require.Contains(t, body, cause)
+	}
+	form.Set("answer", city+"\r\n")
+	_, body := s.post(t, query, form)
+	form.Set("preview", regexp.MustCompile(`name="preview" value="(\w+)"`).FindStringSubmatch(body)[1])
+	s.post(t, query, form)
+
+	require.Equal(t, city, s.correction(t)) //nolint:testifylint // White space counts.
+}
+
+func TestAnswerNamesItsEncoding(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	form := s.look(t, executed)
+	form.Set("anyway", "yes")
+
+	for answer, cause := range map[string]string{"\ufeff" + city: "byte order mark", "\"Troms\xf8\"": "Windows-1252", inUTF16(binary.LittleEndian, city): "UTF-16"} {
+		s.refuses(t, cause, "executed", "payment.capture", "O-1", answer)
+		form.Set("answer", answer)
+		code, body := s.post(t, executed, form)
+		require.Equal(t, http.StatusUnprocessableEntity, code)
+		require.Contains(t, body, cause)
+	}
+}
