@@ -99,4 +99,12 @@ func TestRoleThatCannotSeeParkedEventsIsTold(t *testing.T) {
 		require.Contains(t, body, "may not read the tables idempotency_parked")
 	}
 	require.NoError(t, operator.Run(await.Unhurried(t.Context()), store, []string{"event", "--json", "order/1"}, nil, new(strings.Builder)))
+
+	var out strings.Builder
+	for _, args := range [][]string{{"export", "billing"}, {"group", "--json", "billing", parked.GroupOf("")}} {
+		require.ErrorContains(t, operator.Run(t.Context(), store, args, nil, &out), "grant access")
+		require.Empty(t, out.String())
+	}
+	require.NoError(t, operator.Run(t.Context(), store, []string{"skip", "--yes", "billing", "order/2"}, nil, &out))
+	require.Contains(t, out.String(), "cannot see parked events")
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
-	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -31,8 +30,6 @@ const (
 type skip struct {
 	// Caution is empty unless the person may have made a mistake.
 	Caution string
-	// number is 0 unless the event is parked.
-	number  int64
 	maxWait time.Duration
 }
 
@@ -56,60 +53,80 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 	if err == nil && !slices.ContainsFunc(subscribers, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == c.Of }) {
 		c.Skip.Caution = "This subscriber ID has processed no event so far. Check its spelling, including the prefix."
 	}
-	return onParking(s, func(table *parking.Table) error {
-		events, err := table.List(ctx, parking.Query{SubscriberID: c.Of, EventID: c.ID, Limit: 1})
-		if len(events) > 0 {
-			c.Skip.number, c.Skip.Caution = events[0].ID, "This event is parked. A skip deletes its message, as a discard does."
-		}
+	events, err := parkedWith(ctx, s, c)
+	switch {
+	case isClosed(err):
+		c.Skip.Caution += " This database user cannot see parked events. A skip also drops all that have this event ID."
+	case len(events) > 1:
+		return fmt.Errorf("%w: %d parked messages have this event ID, and a skip would drop them all; use discard-parked with one of these:%s",
+			errRefused, len(events), choices(events))
+	case len(events) == 1:
+		c.Parked, c.Skip.Caution = &events[0], "This event is parked. A skip deletes its message, as a discard does."
+		return onParking(s, func(table *parking.Table) error { return c.Parked.readDetails(ctx, table, 0) })
+	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return err
-	})
+	}
+	// A mistyped ID must not pass for a success.
+	if c.Skip.Caution != "" {
+		c.done = fmt.Sprintf("From now on, %s skips messages whose event ID is exactly %q. If that is a mistake, undo it with forget.", visible(c.Of), c.ID)
+	}
+	return nil
 }
 
-func applySkip(ctx context.Context, s Store, c *change) (bool, error) {
-	if err := claimSkipped(ctx, s, idempotency.Key{SubscriberID: c.Of, EventID: c.ID}); err != nil {
-		return false, err
+// parkedWith returns the parked messages that the claim of a skip would turn into duplicates.
+func parkedWith(ctx context.Context, s Store, c *change) ([]parkedEvent, error) {
+	table, err := parking.TableOf(s)
+	if err != nil {
+		return nil, err
 	}
-	// The discard records the skip with the event's position. If it fails, the next retry is a duplicate and deletes the message.
-	if c.Skip.number != 0 {
-		if n, _ := innerTable(s).Discard(ctx, parked.Selection{IDs: []int64{c.Skip.number}}); n > 0 {
-			return true, nil
+	return listParked(ctx, table, parking.Query{SubscriberID: c.Of, EventID: c.ID, Limit: maxParked})
+}
+
+// applySkip discards an event that is parked. That claim has the fingerprint of the message, so another one with its ID is not lost.
+func applySkip(ctx context.Context, s Store, c *change) (bool, error) {
+	apply := recorded(claimSkipped)
+	if c.Parked != nil {
+		apply = applyToParked((*parking.Table).Discard)
+	}
+	for {
+		changed, err := apply(ctx, s, c)
+		switch {
+		// The server or the pool may have a shorter limit for the wait.
+		case changed, err == nil, errors.Is(err, errRefused), ctx.Err() == nil && !isWait(err):
+			return changed, err
+		case !wait.Sleep(ctx, 10*time.Millisecond):
+			return false, fmt.Errorf("%w: a handler still holds the event; stop its instance, skip the event, and then start the instance", errRefused)
 		}
 	}
-	record(ctx, s, c.ID, audit.Subject{SubscriberID: c.Of, EventID: c.ID})
-	return true, nil
 }
 
-// claimSkipped claims the event as a consumer does, so either the skip or the handler wins. The claim has no fingerprint, so each copy
-// of the event is a duplicate.
-func claimSkipped(ctx context.Context, s Store, key idempotency.Key) error {
+// claimSkipped claims the event as a consumer does, so either the skip or the handler wins. Nobody has seen the message, so the claim
+// has no fingerprint, and each message with the event ID is a duplicate.
+func claimSkipped(ctx context.Context, s Store, c *change) (bool, error) {
 	store, ok := stores.Find[idempotency.Store](s)
 	if !ok {
-		return fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
+		return false, fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
 	}
-	claim := idempotency.Claim{Key: key, Topic: parked.DiscardedPrefix}
-	for {
-		tx, claimed, err := store.Claim(ctx, claim)
-		switch {
-		case tx != nil:
-			return commit(ctx, tx)
-		case parking.IsDiscarded(claimed):
-			return fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
-		case claimed != nil:
-			return fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
-		// The server or the pool may have a shorter limit for the wait.
-		case ctx.Err() == nil && !isWait(err):
-			return err
-		case !wait.Sleep(ctx, 10*time.Millisecond):
-			return fmt.Errorf("%w: a handler still holds the event; stop its instance, skip the event, and then start the instance", errRefused)
-		}
+	tx, claimed, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: c.Of, EventID: c.ID}, Topic: parked.DiscardedPrefix})
+	switch {
+	case parking.IsDiscarded(claimed):
+		return false, fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
+	case claimed != nil:
+		return false, fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
+	case tx == nil:
+		return false, err
 	}
-}
-
-// commit goes on if the person leaves, because an unknown outcome would get no record.
-func commit(ctx context.Context, tx idempotency.Tx) error {
+	// The commit goes on if the person leaves, because an unknown outcome would get no record.
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
-	return tx.Commit(ctx, nil)
+	// A message may have been parked during the wait, and none can be from now on. If the pool has no second connection for this
+	// look, the one before the wait must do.
+	look, stop := context.WithTimeout(ctx, time.Second)
+	defer stop()
+	if events, _ := parkedWith(look, s, c); len(events) > 0 {
+		return false, tx.Rollback(ctx)
+	}
+	return true, tx.Commit(ctx, nil)
 }
 
 // isWait reports whether the server has ended a statement that waited for a lock.
