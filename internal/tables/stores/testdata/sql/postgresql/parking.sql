@@ -224,7 +224,7 @@ delete from shop.idempotency_parked where id in ($1);
 -- Correct
 select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) > 0, encode(context, 'base64'), encode(payload, 'base64') from shop.idempotency_parked p where id = $1 limit 1;
+	) > 0, encode(substr(context, 1, $1), 'base64'), encode(substr(payload, 1, $2), 'base64') from shop.idempotency_parked p where id = $3 limit 1;
 
 -- Correct
 update shop.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;

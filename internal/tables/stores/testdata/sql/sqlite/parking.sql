@@ -185,7 +185,7 @@ delete from main.idempotency_parked where id in ($1);
 -- Correct
 select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) > 0, cast(context as blob), cast(payload as blob) from main.idempotency_parked p where id = $1 limit 1;
+	) > 0, cast(substr(context, 1, $1) as blob), cast(substr(payload, 1, $2) as blob) from main.idempotency_parked p where id = $3 limit 1;
 
 -- Correct
 update main.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;

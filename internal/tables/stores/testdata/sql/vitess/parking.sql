@@ -218,10 +218,15 @@ select subscriber_id, event_id, uuid, topic, context
 -- Correct
 select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)) or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) > 0, context, payload from `shop`.idempotency_parked p where id = 1 limit 1;
+	) > 0, substr(context, 1, 0), substr(payload, 1, 0) from `shop`.idempotency_parked p where id = 1 limit 1;
 
 -- Correct
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_claim where subscriber_id = _binary'shipping' and event_id = _binary'1';
+
+-- Correct
+select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)) or event_id = '' and leases > 0, despite_claim or (
+	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	) > 0, substr(context, 1, 134217728), substr(payload, 1, 134217728) from `shop`.idempotency_parked p where id = 1 limit 1;
 
 -- Correct
 update `shop`.idempotency_parked set context = _binary'{"correction":"MQ=="}', bytes = bytes + 21 where id = 1;
