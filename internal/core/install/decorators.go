@@ -66,7 +66,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		end()
 		return nil, err
 	}
-	s.logPredecessors(ctx, topic)
+	s.checkHistory(ctx, topic)
 	s.closing = ctx.Done()
 	context.AfterFunc(ctx, end)
 	noted := make(chan *message.Message)

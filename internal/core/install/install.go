@@ -191,8 +191,10 @@ type installation struct {
 	leftOut    leftOut
 	// parking holds the IDs of the running subscribers of parking.Subscriber.
 	parking sync.Map
-	// searched is the time that [subscription.logPredecessors] has taken. The router starts one handler at a time.
-	searched time.Duration
+	// searched is the time that [subscription.checkHistory] has used up, and searchedAt its last start. The router starts one
+	// handler at a time.
+	searched   time.Duration
+	searchedAt time.Time
 
 	mu            sync.Mutex
 	subscriptions int

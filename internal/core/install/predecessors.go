@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // History is a store that can say where the claims of a subscriber ID may be if it has none.
@@ -19,33 +21,47 @@ type History interface {
 	FindPredecessors(ctx context.Context, subscriberID, topic string) (ids, schemas []string, err error)
 }
 
-// logPredecessors names the claims that a deployment may have left behind. It runs before the handler gets a message, because the first
-// claim would hide that there were none. A new handler or tenant looks the same, so the lines do not count as mistakes in the wiring.
-func (s *subscription) logPredecessors(ctx context.Context, topic string) {
-	in, m := s.installation, s.installation.m
-	var id string
-	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
-		if in.covers(handler) {
-			id = in.idOf(handler)
-		}
+// checkHistory runs before the handler gets a message, because the first claim would hide that there were none. The handlers that
+// start together share one limit of time.
+func (s *subscription) checkHistory(ctx context.Context, topic string) {
+	in := s.installation
+	if time.Since(in.searchedAt) > limits.PredecessorPause {
+		in.searched = 0
 	}
-	if id == "" || m.History == nil {
+	left := limits.PredecessorSearch - in.searched
+	if in.m.History == nil || left <= 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, limits.PredecessorSearch-in.searched)
-	defer cancel()
-	began := time.Now()
-	ids, schemas, err := m.History.FindPredecessors(ctx, id, topic)
-	in.searched += time.Since(began)
+	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		if id := in.idOf(handler); id != "" && in.covers(handler) {
+			in.searchedAt = time.Now()
+			neighbours, done := s.router.Handlers(), make(chan struct{})
+			// Some drivers ignore the context while their server is silent.
+			go func() {
+				defer close(done)
+				ctx, cancel := context.WithTimeout(ctx, left)
+				defer cancel()
+				in.logPredecessors(ctx, id, topic, neighbours)
+			}()
+			wait.ClosesWithin(done, left)
+			in.searched += time.Since(in.searchedAt)
+		}
+	}
+}
 
-	fields := watermill.LogFields{"subscriber": id, "topic": topic}
+// logPredecessors names the claims that a deployment may have left behind. A new handler or tenant looks the same, so the lines do not
+// count as mistakes in the wiring.
+func (in *installation) logPredecessors(ctx context.Context, id, topic string, neighbours map[string]message.HandlerFunc) {
+	m, fields := in.m, watermill.LogFields{"subscriber": id, "topic": topic}
+	ids, schemas, err := m.History.FindPredecessors(ctx, id, topic)
 	if err != nil {
 		// The handler works without the answer, and its events report trouble of the database.
 		m.Logger.Debug("idempotency: cannot look for earlier claims of a handler", fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
-	// An ID was not left behind if a handler of this router or of another one still has it.
-	for handler := range s.router.Handlers() {
-		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) || m.IsRunning(other) })
+	// An ID was not left behind if a handler of another router or of this one still has it.
+	ids = slices.DeleteFunc(ids, m.IsRunning)
+	for handler := range neighbours {
+		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) })
 	}
 	if len(ids) > 0 {
 		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs or in parking.Subscriber",

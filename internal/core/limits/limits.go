@@ -197,6 +197,9 @@ const (
 // takes one query of that. The limit is for a locked table, and stays below the usual patience of a readiness probe.
 const PredecessorSearch = 3 * time.Second
 
+// PredecessorPause is the time without a search after which handlers that were added later get a new [PredecessorSearch].
+const PredecessorPause = time.Minute
+
 // MaxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
 const MaxWrappers = 100
 

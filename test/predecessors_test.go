@@ -1,0 +1,53 @@
+package idempotency_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+)
+
+// silentStore ignores the context until its server is back, as lib/pq does.
+type silentStore struct {
+	*idempotencytest.MemStore
+	back chan struct{}
+}
+
+func (s silentStore) FindPredecessors(context.Context, string, string) (ids, schemas []string, err error) {
+	<-s.back
+	return []string{"old"}, nil, nil
+}
+
+func TestHandlersStartAlthoughTheSearchForClaimsHangs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store, log := silentStore{idempotencytest.NewMemStore(), make(chan struct{})}, &logtest.Log{}
+		idem, err := idempotency.New(store, idempotency.WithLogger(log.Logger()))
+		require.NoError(t, err)
+		r := newRouter(t)
+		idem.Install(r.Router)
+		add := func(name string) {
+			r.AddConsumerHandler(name, name, r.channel, func(*message.Message) error { return nil })
+		}
+		add("label")
+		add("mail")
+		began := time.Now()
+
+		r.start(t)
+		require.Equal(t, limits.PredecessorSearch, time.Since(began), "the handlers share the limit")
+
+		close(store.back)
+		time.Sleep(limits.PredecessorPause)
+		add("tenant")
+		require.NoError(t, r.RunHandlers(t.Context()))
+		require.Len(t, log.With("the subscriber ID is new", "subscriber=tenant"), 1, "a later handler has time of its own")
+	})
+}
