@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ThreeDotsLabs/watermill"
-
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -22,8 +20,7 @@ var dialects = map[string]sqlstore.Dialect{
 }
 
 func writeMigrations(args []string, schema string, out io.Writer) error {
-	todo := &advice{}
-	opts := []sqlstore.Option{sqlstore.WithSchema(schema), sqlstore.WithLogger(todo)}
+	opts := []sqlstore.Option{sqlstore.WithSchema(schema)}
 	var words []string
 	for _, arg := range args {
 		switch flag, name, _ := strings.Cut(arg, "="); {
@@ -58,16 +55,5 @@ func writeMigrations(args []string, schema string, out io.Writer) error {
 			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
 		}
 	}
-	_, err = fmt.Fprint(out, todo.text)
-	return err
-}
-
-// advice collects what the library logs as left to do, because that belongs below the name of the file.
-type advice struct {
-	watermill.NopLogger
-	text string
-}
-
-func (a *advice) Info(line string, fields watermill.LogFields) {
-	a.text += fmt.Sprintf("Left to do for %s: %s\n", fields["file"], strings.TrimPrefix(line, "idempotency: "))
+	return nil
 }

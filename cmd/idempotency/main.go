@@ -197,14 +197,9 @@ func openMySQL(ctx context.Context, address, schema string, migrate bool) (opera
 }
 
 func openSQLite(ctx context.Context, address string, migrate bool) (operator.Store, func(), error) {
-	scheme := sqliteScheme.FindString(address)
-	file, options, _ := strings.Cut(address[len(scheme):], "?")
+	file, options, _ := strings.Cut(sqliteScheme.ReplaceAllString(address, ""), "?")
 	if _, err := os.Stat(file); err != nil && !migrate { //nolint:gosec // users may open any file; the driver would create it
 		return nil, nil, err
-	}
-	// In this form, golang-migrate does not decode the path.
-	if strings.HasSuffix(scheme, "//") {
-		file = strings.ReplaceAll(file, "%", "%25")
 	}
 	db, err := sql.Open("sqlite", "file:"+file+"?_pragma=busy_timeout(5000)&"+options)
 	if err != nil {

@@ -67,7 +67,7 @@ func TestCommandOnPostgreSQL(t *testing.T) {
 	require.Contains(t, guest.Succeeds(t, "", "status"), "features are off")
 	guest.Fails(t, "permission denied for schema", "migrate")
 
-	command.With("DATABASE_URL="+url, "IDEMPOTENCY_SCHEMA=nothing").Fails(t, "run idempotency migrate", "status")
+	command.With("DATABASE_URL="+url, "IDEMPOTENCY_SCHEMA=nothing").Fails(t, "run idempotency migrate, or apply", "status")
 	command.With("DATABASE_URL=postgres://nobody@"+refusingAddress(t)+"/none").Fails(t, "connection refused", "status")
 	command.With("DATABASE_URL=").Fails(t, "DATABASE_URL is not set", "status")
 }
@@ -138,7 +138,7 @@ func TestSchemesOfGolangMigrate(t *testing.T) {
 		c.With("DATABASE_URL="+scheme+"://"+rest+"&x-migrations-table=versions").Succeeds(t, "", "migrate")
 	}
 	for address, file := range map[string]string{
-		"sqlite://shop.db": "shop.db", "sqlite3://./shop.db?x-no-tx-wrap=true&_fk=1": "shop.db", "sqlite://my%20shop.db": "my%20shop.db",
+		"sqlite://shop.db": "shop.db", "sqlite3://./shop.db?x-no-tx-wrap=true&_fk=1": "shop.db",
 	} {
 		dir := t.TempDir()
 		for _, action := range []string{"migrate", "status"} {
@@ -257,8 +257,7 @@ func TestWriteMigrationsSaysWhatIsLeftToDo(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "V1__label.sql"), nil, 0o600))
 
-	out, err := command.Process(t, "write-migrations", "postgres", dir).Output()
+	out := command.Succeeds(t, "", "write-migrations", "postgres", dir)
 
-	require.NoError(t, err)
-	require.Regexp(t, `^Wrote .*2_idempotency.sql\nLeft to do for .*: Flyway .* rename it to V2__idempotency.sql`, string(out))
+	require.Regexp(t, `WARN idempotency: Flyway .* rename it to V2__idempotency.sql`, out)
 }

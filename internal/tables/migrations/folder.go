@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,12 +13,12 @@ import (
 	"time"
 )
 
-// These patterns match the paths of the migrations that a tool applies. Only Flyway and the tools with a subfolder for each
-// migration read subfolders.
+// These patterns match the names of the migrations that a tool applies.
 var (
-	golangMigrateName = regexp.MustCompile(`^\d+_[^/]*\.up\.[^/]*$`)
-	gooseName         = regexp.MustCompile(`^\d+_[^/]*\.(sql|go)$`)
-	otherToolName     = regexp.MustCompile(`^([^/]*|\d+[_-].*|.*/V\d[^/]*)\.sql$`)
+	golangMigrateName = regexp.MustCompile(`^\d+_.*\.up\.`)
+	gooseName         = regexp.MustCompile(`^\d+_.*\.(sql|go)$`)
+	flywayName        = regexp.MustCompile(`^[VUB]\d.*__.*\.sql$`)
+	otherToolName     = regexp.MustCompile(`\.sql$`)
 )
 
 var (
@@ -28,9 +27,7 @@ var (
 	comment   = regexp.MustCompile(`--.*|(?s:/\*.*?\*/)`)
 	word      = regexp.MustCompile(`[\pL\d_]+`)
 	// Flyway puts a letter before the number.
-	number = regexp.MustCompile(`^[VUB]?\d+`)
-	// A subfolder that has nothing but a number is more likely a year than a migration.
-	numberedName = regexp.MustCompile(`^\d+([_-].*/|[^/]*\.(sql|go))$|(^|/)[VUB]\d[^/]*\.sql$`)
+	number = regexp.MustCompile(`^[VUB]?(\d*)`)
 )
 
 // downScript has a statement, because some drivers refuse an empty query.
@@ -41,17 +38,15 @@ select 1;
 // folder holds the migrations of a service.
 type folder struct {
 	dir string
-	// all has the files and subfolders at any depth.
-	all []file
+	// files has the migrations and Go files at the top, and names has the names of all files and subfolders at any depth.
+	files []file
+	names []string
 	// reads is the pattern of the folder's tool, and applied has the files that it executes on its way up.
 	reads   *regexp.Regexp
 	applied []file
-	// extension ends the name of a new file.
-	extension string
 }
 
 type file struct {
-	// name is a path within the folder.
 	name, text string
 	// words is the SQL on the way up, in the form of [wordsOf].
 	words string
@@ -59,51 +54,34 @@ type file struct {
 
 // readFolder treats a missing folder as an empty one.
 func readFolder(dir string) (folder, error) {
-	all, err := readFiles(dir, "")
-	if err != nil {
-		return folder{}, err
-	}
-	f := folder{dir: dir, all: all, extension: ".sql"}
-	ups := slices.DeleteFunc(slices.Clone(all), file.isDown)
-	f.reads = toolOf(ups)
-	f.applied = slices.DeleteFunc(ups, func(c file) bool { return !f.reads.MatchString(c.name) })
-	if f.reads == golangMigrateName {
-		f.extension = ".up" + path.Ext(f.applied[0].name)
-	} else if f.reads == otherToolName && !slices.ContainsFunc(f.applied, func(c file) bool { return c.isNumbered() && !c.isForGolangMigrate() }) {
-		// The tool is unknown, but golang-migrate, goose and bun read such a file.
-		f.extension = ".up.sql"
-	}
-	return f, nil
-}
-
-// readFiles lists a subfolder at any depth, with the texts of Go files and migrations. It passes over subfolders that it cannot read.
-func readFiles(dir, subfolder string) (all []file, err error) {
-	entries, err := os.ReadDir(filepath.Join(dir, subfolder))
-	if err != nil && subfolder == "" && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+	f := folder{dir: dir}
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return f, err
 	}
 	for _, entry := range entries {
-		c := file{name: path.Join(subfolder, entry.Name())}
-		switch {
-		case strings.HasPrefix(entry.Name(), "."):
+		c := file{name: entry.Name()}
+		if strings.HasPrefix(c.name, ".") {
 			continue
-		case entry.IsDir():
-			c.name += "/"
-			inner, err := readFiles(dir, c.name)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, inner...)
-		case c.isForGolangMigrate(), otherToolName.MatchString(c.name), subfolder == "" && path.Ext(c.name) == ".go":
+		}
+		// A subfolder that cannot be read has nothing for the tool either.
+		_ = filepath.WalkDir(filepath.Join(dir, c.name), func(path string, _ fs.DirEntry, _ error) error {
+			f.names = append(f.names, filepath.Base(path))
+			return nil
+		})
+		if !entry.IsDir() && (c.isForGolangMigrate() || c.isDown() || slices.Contains([]string{".sql", ".go"}, filepath.Ext(c.name))) {
 			content, err := os.ReadFile(filepath.Join(dir, c.name)) //nolint:gosec // The user names the folder.
 			if err != nil {
-				return nil, err
+				return f, err
 			}
 			c.text, c.words = string(content), wordsOf(gooseDown.ReplaceAllString(string(content), ""))
+			f.files = append(f.files, c)
 		}
-		all = append(all, c)
 	}
-	return all, nil
+	ups := slices.DeleteFunc(slices.Clone(f.files), file.isDown)
+	f.reads = toolOf(ups)
+	f.applied = slices.DeleteFunc(ups, func(c file) bool { return !f.reads.MatchString(c.name) })
+	return f, nil
 }
 
 // toolOf returns the pattern of the tool that the files are for. The service's own files decide, because earlier releases wrote files
@@ -120,7 +98,8 @@ func toolOf(all []file) *regexp.Regexp {
 		return golangMigrateName
 	case slices.ContainsFunc(own, file.isNumbered):
 		return otherToolName
-	case slices.ContainsFunc(all, file.isForGolangMigrate):
+	// Bun names its files in SQL as golang-migrate does.
+	case slices.ContainsFunc(own, file.isMigrationInGo), slices.ContainsFunc(all, file.isForGolangMigrate):
 		return golangMigrateName
 	case slices.ContainsFunc(all, file.isForGoose):
 		return gooseName
@@ -132,7 +111,11 @@ var libraryName = regexp.MustCompile(`_idempotency(_parking)?(_\d+)?\.`)
 
 func (c file) isOfLibrary() bool { return libraryName.MatchString(c.name) }
 
-func (c file) isNumbered() bool { return numberedName.MatchString(c.name) }
+func (c file) isNumbered() bool { return digitsOf(c.name) != "" && otherToolName.MatchString(c.name) }
+
+func (c file) isMigrationInGo() bool {
+	return gooseName.MatchString(c.name) && filepath.Ext(c.name) == ".go"
+}
 
 // isAsWritten reports whether a file still has the name and the header that the library gave it.
 func (c file) isAsWritten() bool {
@@ -183,39 +166,59 @@ func (f folder) add(script string) (string, error) {
 	if err := os.MkdirAll(f.dir, 0o755); err != nil { //nolint:gosec // Others may read it.
 		return "", err
 	}
-	name := f.nextNumber(time.Now().UTC()) + "_idempotency"
-	err := os.WriteFile(filepath.Join(f.dir, name+f.extension), []byte(script), 0o644) //nolint:gosec // Others may read it.
-	hasDownFiles := slices.ContainsFunc(f.all, func(c file) bool { return c.isDown() && !strings.Contains(c.name, "/") })
-	if rest, isUp := strings.CutPrefix(f.extension, ".up"); err == nil && isUp && hasDownFiles {
+	name, extension := f.nextNumber(time.Now().UTC())+"_idempotency", f.extension()
+	err := os.WriteFile(filepath.Join(f.dir, name+extension), []byte(script), 0o644) //nolint:gosec // Others may read it.
+	if rest, isUp := strings.CutPrefix(extension, ".up"); err == nil && isUp && slices.ContainsFunc(f.files, file.isDown) {
 		err = os.WriteFile(filepath.Join(f.dir, name+".down"+rest), []byte(downScript), 0o644) //nolint:gosec // Others may read it.
 	}
-	return name + f.extension, err
+	return name + extension, err
+}
+
+// extension ends the name of a new file.
+func (f folder) extension() string {
+	switch {
+	case f.reads == golangMigrateName && len(f.applied) > 0:
+		return ".up" + filepath.Ext(f.applied[0].name)
+	case f.reads == gooseName, slices.ContainsFunc(f.applied, file.isNumbered):
+		return ".sql"
+	}
+	// The tool may be unknown, but golang-migrate, goose and bun read such a file.
+	return ".up.sql"
 }
 
 // nextNumber follows the folder's migrations. Files that the tool ignores only reserve their numbers, because a stray timestamp
 // would end the sequence.
 func (f folder) nextNumber(now time.Time) string {
 	var last string
-	var highest uint64
-	inUse := make(map[string]bool)
-	for _, c := range f.all {
-		digits := digitsOf(c.name)
-		inUse[strings.TrimLeft(digits, "0")] = true
-		// Bun has migrations in Go beside files that look like those of golang-migrate.
-		isMigration := f.reads.MatchString(strings.Replace(c.name, ".down.", ".up.", 1)) ||
-			c.isNumbered() && (f.reads == otherToolName || path.Ext(c.name) == ".go")
-		if n, err := strconv.ParseUint(digits, 10, 63); err == nil && isMigration && n >= highest {
-			last, highest = digits, n
+	for _, name := range f.names {
+		if digits := digitsOf(name); digits != "" && valueOf(digits) >= valueOf(last) && f.isInSequence(name) {
+			last = digits
 		}
 	}
 	next := numberAfter(last, now)
-	for inUse[strings.TrimLeft(next, "0")] {
+	for slices.ContainsFunc(f.names, func(name string) bool { return valueOf(digitsOf(name)) == valueOf(next) }) {
 		next = numberAfter(next, now)
 	}
 	return next
 }
 
-func digitsOf(name string) string { return strings.TrimLeft(number.FindString(path.Base(name)), "VUB") }
+// isInSequence reports whether the folder's tool knows a file as a migration. Of the known tools, only Flyway reads subfolders.
+func (f folder) isInSequence(name string) bool {
+	if i := slices.IndexFunc(f.files, func(c file) bool { return c.name == name }); i >= 0 {
+		return f.reads.MatchString(name) || f.files[i].isDown() || f.files[i].isMigrationInGo()
+	}
+	return f.reads == otherToolName && flywayName.MatchString(name)
+}
+
+func digitsOf(name string) string { return number.FindStringSubmatch(name)[1] }
+
+// valueOf returns 0 for "", and for a number that is too large for the tools.
+func valueOf(digits string) uint64 {
+	if n, err := strconv.ParseUint(digits, 10, 63); err == nil {
+		return n
+	}
+	return 0
+}
 
 // numberAfter continues a sequence, or returns the present time in the form of the last number.
 func numberAfter(last string, now time.Time) string {
@@ -227,8 +230,7 @@ func numberAfter(last string, now time.Time) string {
 	if at, err := time.Parse(layout, last); err == nil {
 		return max(now.Format(layout), at.Add(time.Second).Format(layout))
 	}
-	n, _ := strconv.ParseUint(last, 10, 64)
-	following := fmt.Sprintf("%0*d", len(last), n+1)
+	following := fmt.Sprintf("%0*d", len(last), valueOf(last)+1)
 	for _, clock := range []string{now.Format(layout), strconv.FormatInt(now.UnixNano(), 10)} {
 		if len(last) >= dateDigits && len(last) <= len(clock) && last[0] == clock[0] {
 			return max(following, clock[:len(last)])
@@ -237,34 +239,30 @@ func numberAfter(last string, now time.Time) string {
 	return following
 }
 
-// leftToDo says what the folder's tool needs for a file of the library, or returns "" for golang-migrate and goose. For an older file,
-// it returns only what the file itself shows to be undone.
-func (f folder) leftToDo(name string, isNew bool) string {
-	// A sign of a tool is in the path of a file, or in its text below that.
-	has := func(sign string) bool {
-		pattern := regexp.MustCompile(sign)
-		return slices.ContainsFunc(f.all, func(c file) bool { return !c.isOfLibrary() && pattern.MatchString(c.name+"\n"+c.text) })
-	}
+// leftToDo says what the folder's tool needs for a file of the library, or returns "" if it needs nothing.
+func (f folder) leftToDo(name string) string {
 	const guide = ", as docs/guides/orms.md of the library shows"
-	switch {
-	case isNew && has(`^atlas\.sum\n`):
-		return `run "atlas migrate hash"; Atlas drops the tables unless you exclude "idempotency_*" and skip drop_table in atlas.hcl` + guide
-	case f.reads == gooseName:
-		return ""
-	case isNew && has(`^\d+_.*\.(go|tx\.up\.sql)\n|uptrace/bun/migrate|--bun:split`):
-		return `for bun, let Migrations.Discover find the file, and exclude "idempotency_%" if you use AutoMigrator` + guide
-	case f.reads == golangMigrateName:
-		return ""
-	case has(`^(.*/)?[VB]\d.*__.*\.sql\n`):
-		return "Flyway skips the file; rename it to V" + digitsOf(name) + "__idempotency.sql"
-	case has(`--\s*migrate:up`):
-		return `dbmate refuses the file; add the line "-- migrate:up" at its start, and "-- migrate:down" at its end`
-	case has(`--\s*\+migrate Up`):
-		return `sql-migrate refuses the file; replace each "+goose" in it by "+migrate"`
-	case has(`^\d+[_-].*/.*\.sql\n`):
-		return "your tool has a subfolder for each migration; move the file into a new one, and name both like the others"
-	case isNew && has(`^.*\.sql\n`):
-		return "the file is for golang-migrate or goose; give it the name and the header that your tool needs, and check that it is applied"
+	mentions := func(text string) bool {
+		return slices.ContainsFunc(f.files, func(c file) bool { return strings.Contains(c.text, text) })
 	}
-	return ""
+	switch {
+	case slices.Contains(f.names, "atlas.sum"):
+		return `run "atlas migrate hash"; Atlas drops the tables unless you exclude "idempotency_*" and skip drop_table in atlas.hcl` + guide
+	case f.reads == golangMigrateName && (mentions("uptrace/bun/migrate") || slices.ContainsFunc(f.files, file.isMigrationInGo)):
+		return `for bun, let Migrations.Discover find the file, and exclude "idempotency_%" if you use AutoMigrator` + guide
+	// A folder that has only Go code and notes is still empty.
+	case f.reads != otherToolName, !slices.ContainsFunc(f.names, mayBeMigration):
+		return ""
+	case slices.ContainsFunc(f.names, flywayName.MatchString):
+		return "Flyway skips the file; rename it to V" + digitsOf(name) + "__idempotency.sql"
+	case mentions("migrate:up"):
+		return `dbmate refuses the file; add the line "-- migrate:up" at its start, and "-- migrate:down" at its end`
+	case mentions("+migrate Up"):
+		return `sql-migrate refuses the file; replace each "+goose" in it by "+migrate"`
+	}
+	return "the file is for golang-migrate or goose; give it the name, the place and the header that your tool needs, and check that it is applied"
+}
+
+func mayBeMigration(name string) bool {
+	return !slices.Contains([]string{"", ".go", ".md", ".txt"}, filepath.Ext(name))
 }

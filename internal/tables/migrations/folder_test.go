@@ -62,19 +62,19 @@ func TestNewFileFollowsTheFolder(t *testing.T) {
 		"8.sql":                 {"V1__a.sql": plainFile, "2_idempotency.up.sql": claimsFile, "U7__b.sql": ""},
 		"003.sql":               {"001_tern.sql": plainFile, "002_b.sql": plainFile, "shared/v3_001.sql": plainFile},
 		"9.sql":                 {"1-a.sql": plainFile, "8-b.sql": plainFile},
-		"0004.up.sql":           {"0001_a/migration.sql": plainFile, "0003_b/migration.sql": plainFile},
-		"20300101000001.up.sql": {"20300101000000_prisma/migration.sql": plainFile},
+		"20270304050608.up.sql": {"20270304050607_prisma/migration.sql": plainFile},
+		"14.up.sql":             {"13_a.up.sql": plainFile, "99999999999999999999_b.up.sql": plainFile},
 		"1804136767.up.sql":     {"1700000000_a.up.sql": plainFile},
 	} {
 		f := folderWith(t, files)
 
-		require.Equal(t, want, f.nextNumber(now)+f.extension)
+		require.Equal(t, want, f.nextNumber(now)+f.extension())
 	}
 }
 
 func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
 	t.Parallel()
-	own := map[string]string{"1_migrate.up.sql": plainFile, "1_goose.sql": gooseFile, "V1__flyway.sql": plainFile, "1_prisma/migration.sql": plainFile}
+	own := map[string]string{"1_migrate.up.sql": plainFile, "1_goose.sql": gooseFile, "V1__flyway.sql": plainFile, "1_bun.go": ""}
 	for _, c := range []struct {
 		beside, name, text string
 		counts             bool
@@ -93,9 +93,9 @@ func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
 		{"1_goose.sql", "old/2_idempotency_1.sql", claimsFile, false},
 		{"1_goose.sql", "2_down.sql", gooseFile + "\n-- +goose Down\ncreate table idempotency_claim ();", false},
 		{"V1__flyway.sql", "V2__idempotency_1.sql", claimsFile, true},
-		{"V1__flyway.sql", "2026/V2__inbox.sql", claimsFile, true},
 		{"V1__flyway.sql", "old/idempotency.sql", claimsFile, false},
-		{"1_prisma/migration.sql", "2_inbox/migration.sql", claimsFile, true},
+		{"1_bun.go", "2_idempotency.up.sql", claimsFile, true},
+		{"1_bun.go", "2_idempotency_1.sql", claimsFile, false},
 		{"1_migrate.up.sql", "2_old/3_inbox.up.sql", claimsFile, false},
 	} {
 		f := folderWith(t, map[string]string{c.beside: own[c.beside], c.name: c.text})
@@ -116,15 +116,16 @@ func TestWriteSaysWhatIsLeftToDo(t *testing.T) {
 		"GolangMigrate": {files: map[string]string{"1_a.up.sql": plainFile, "1_a.down.sql": "", "seed.sql": "", "0_old/V1__a.sql": ""}},
 		"Goose":         {files: map[string]string{"1_a.sql": gooseFile, "2_b.go": `import "github.com/uptrace/bun"`}},
 		"GooseInGo":     {files: map[string]string{"1_a.go": `import "github.com/pressly/goose/v3"`}},
-		"Atlas":         {map[string]string{"20240101000000.sql": plainFile, "atlas.sum": ""}, "atlas migrate hash", false},
+		"Atlas":         {map[string]string{"20240101000000.sql": plainFile, "atlas.sum": ""}, "atlas migrate hash", true},
 		"AtlasForGoose": {map[string]string{"1_a.sql": gooseFile, "atlas.sum": ""}, "atlas migrate hash", false},
 		"BunInGo":       {map[string]string{"1_a.go": ""}, "Migrations.Discover", false},
 		"BunInSQL":      {map[string]string{"1_a.up.sql": plainFile, "main.go": `import "github.com/uptrace/bun/migrate"`}, "AutoMigrator", false},
 		"Flyway":        {map[string]string{"V1__a.sql": plainFile}, "rename it to V2__idempotency.sql", true},
 		"Dbmate":        {map[string]string{"1_a.sql": "-- migrate:up\n" + plainFile}, "-- migrate:down", true},
 		"SQLMigrate":    {map[string]string{"1-a.sql": "-- +migrate Up\n" + plainFile}, `by "+migrate"`, true},
-		"Prisma":        {map[string]string{"1_a/migration.sql": plainFile}, "move the file", true},
-		"Unknown":       {map[string]string{"001_a.sql": plainFile}, "check that it is applied", false},
+		"Prisma":        {map[string]string{"1_a/migration.sql": plainFile}, "the name, the place", false},
+		"Liquibase":     {map[string]string{"changelog.xml": ""}, "check that it is applied", false},
+		"Unknown":       {map[string]string{"001_a.sql": plainFile}, "check that it is applied", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -205,4 +206,11 @@ func TestWriteAllRefusesMistakes(t *testing.T) {
 	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, withOutbox), `invalid name "Mail"`)
 	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, tables.Config{ShardKey: new(func(*message.Message) string)}), "use Migrate")
 	require.NoDirExists(t, dir)
+}
+
+// Write adds nothing to a folder that has all steps, so the error must have another way out.
+func TestMissingOutboxDoesNotOnlyPointAtTheFolder(t *testing.T) {
+	t.Parallel()
+
+	require.Regexp(t, "--outbox=NAME.* has applied that file before.* run outbox.Migrate", MissingOutbox("idempotency_mail_outbox"))
 }

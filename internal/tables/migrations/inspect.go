@@ -45,7 +45,7 @@ func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, qu
 		return err
 	}
 	if version < Store.oldest {
-		return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate or idempotency migrate, or apply the file of idempotency write-migrations",
+		return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate, or apply the file of idempotency write-migrations",
 			idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
 	}
 	var off []string
@@ -63,5 +63,6 @@ func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, qu
 
 // MissingOutbox returns the error for an outbox whose table does not exist.
 func MissingOutbox(table string) error {
-	return fmt.Errorf("%w: table %s does not exist; run Migrate, or add it to your migrations with idempotency write-migrations --outbox", idempotency.ErrSetup, table)
+	return fmt.Errorf("%w: table %s does not exist; run Migrate, or add it to your migrations with idempotency write-migrations --outbox, "+
+		"or --outbox=NAME if it has a name; if your tool has applied that file before, the table was lost, so restore it or run outbox.Migrate", idempotency.ErrSetup, table)
 }

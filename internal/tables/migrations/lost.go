@@ -22,37 +22,35 @@ func findClaim(ctx context.Context, db *sql.DB, quoted string) error {
 // name a fix that does not depend on it.
 func noVersion(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) error {
 	if err := findClaim(ctx, db, quoted); err == nil || errors.Is(err, sql.ErrNoRows) {
-		return fmt.Errorf("%w: table %s%s has no recorded version, as after a dump without comments or rows; run Migrate or idempotency migrate, which keep its claims",
+		return fmt.Errorf("%w: table %s%s has no recorded version, as after a dump without comments or rows; run Migrate, which keeps its claims",
 			idempotency.ErrSetup, quoted, claimTable)
 	}
 	var elsewhere string
 	if others := nameOtherSchemas(ctx, kind, db, quoted); others != "" {
 		elsewhere = ", but there is one in " + others
 	}
-	return fmt.Errorf("%w: there is no table %s%s%s; for a new service, run Migrate or idempotency migrate, or apply the file of idempotency write-migrations; "+
+	return fmt.Errorf("%w: there is no table %s%s%s; for a new service, run Migrate, or apply the file of idempotency write-migrations; "+
 		"if the service has run before, restore its tables or name their schema, because old events count as new in empty tables",
 		idempotency.ErrSetup, quoted, claimTable, elsewhere)
 }
 
-// logCreation says that a store begins without claims. Each new service does that once, so the line is not a warning.
-func logCreation(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config, quoted string) {
-	log := config.Log().With("table", quoted+claimTable)
-	if others := nameOtherSchemas(ctx, kind, db, quoted); others != "" {
-		log = log.With("other_schemas", others)
-	}
-	log.InfoContext(ctx, "idempotency: created an empty table of claims; if this service has run before, its old events count as new and its parked events are missing, "+
-		"so stop it and see docs/troubleshooting.md")
-}
-
-// nameOtherSchemas returns the first few of [OtherSchemas] as a text.
+// nameOtherSchemas returns the first few of [OtherSchemas]. They only add to a message, so an error does not matter.
 func nameOtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) string {
-	// The names only add to a message, which is right without them.
 	others, _ := OtherSchemas(ctx, kind, db, quoted)
 	return strings.Join(others[:min(len(others), 5)], ", ")
 }
 
-// OtherSchemas returns the quoted schemas, without a dot, in which the role can see a further table of claims. There may be one for
-// each tenant, so it returns 100 at most. The default schema comes first, because a service that adds WithSchema has come from there.
+// There may be a table of claims for each tenant, so these queries have a limit. The default schema comes first, because a service
+// that adds WithSchema has come from there.
+const (
+	schemasOnPostgreSQL = `select quote_ident(n.nspname) from pg_class c join pg_namespace n on n.oid = c.relnamespace
+		where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
+		order by n.nspname <> all (current_schemas(false) || 'public'::name), c.oid desc limit 100`
+	schemasOnMySQL = "select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim'" +
+		" order by table_schema <> database(), table_schema limit 100"
+)
+
+// OtherSchemas returns the quoted schemas, without a dot, in which the role can see a further table of claims.
 func OtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) (others []string, err error) {
 	if kind.IsEmbedded() {
 		return nil, nil
@@ -63,25 +61,18 @@ func OtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted s
 			return nil, err
 		}
 	}
-	rows, err := db.QueryContext(ctx, tables.Choose(kind,
-		`select quote_ident(n.nspname) from pg_class c join pg_namespace n on n.oid = c.relnamespace
-			where c.relname = 'idempotency_claim' and c.relkind in ('r', 'p') and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select')
-			order by n.nspname <> all (current_schemas(false) || 'public'::name), c.oid desc limit 100`,
-		"select concat('`', replace(table_schema, '`', '``'), '`') from information_schema.tables where table_name = 'idempotency_claim'"+
-			" order by table_schema <> database(), table_schema limit 100", ""))
+	rows, err := db.QueryContext(ctx, tables.Choose(kind, schemasOnPostgreSQL, schemasOnMySQL, ""))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
-	err = tables.EachRow(func(row *sql.Rows) error {
+	for rows.Next() {
 		var name string
-		err := row.Scan(&name)
-		if err == nil && name != withoutDot(quoted) {
+		if rows.Scan(&name) == nil && name != withoutDot(quoted) {
 			others = append(others, name)
 		}
-		return err
-	})(rows)
-	return others, err
+	}
+	return others, rows.Err()
 }
 
 // gateFunction is the part of parking that is not a table. Tools that only know tables leave it out when they copy a schema.
@@ -91,18 +82,17 @@ const gateFunction = "idempotency_parked_gate"
 // failure is only logged.
 func restoreGate(ctx context.Context, t *tables.Tables, db *sql.DB) {
 	var isMissing bool
-	err := db.QueryRowContext(ctx, "select to_regprocedure($1) is null", t.Schema+gateFunction+"(text, text)").Scan(&isMissing)
-	if err == nil && !isMissing {
+	// Package parking checks the function when it starts, so an error needs no line here.
+	_ = db.QueryRowContext(ctx, "select to_regprocedure($1) is null", t.Schema+gateFunction+"(text, text)").Scan(&isMissing)
+	if !isMissing {
 		return
 	}
-	if err == nil {
-		err = createGate(ctx, t, db)
-	}
-	if log := t.Log(ctx).With("function", t.Schema+gateFunction); err != nil {
+	log := t.Log(ctx).With("function", t.Schema+gateFunction)
+	if err := createGate(ctx, t, db); err != nil {
 		log.WarnContext(ctx, "idempotency: the function of parking was not restored; if you use parking, run idempotency migrate as the owner of the tables", "err", err)
-	} else {
-		log.WarnContext(ctx, "idempotency: restored the missing function of parking; keep your migration tool away from it, as docs/guides/orms.md shows")
+		return
 	}
+	log.WarnContext(ctx, "idempotency: restored the missing function of parking; keep your migration tool away from it, as docs/guides/orms.md shows")
 }
 
 // createGate executes only the paragraphs of the steps that name the function. The others would lock the tables and repeat grants.

@@ -72,10 +72,11 @@ func Write(dir string, kind tables.Dialect, config tables.Config, sets ...Set) e
 		if name, err = f.add(scriptHeader + fmt.Sprintf(layout, preamble+"\n"+strings.Join(parts, "\n"))); err != nil {
 			return err
 		}
-	} else if i := slices.IndexFunc(f.applied, file.isAsWritten); i >= 0 {
+	} else if i := slices.IndexFunc(f.applied, file.isAsWritten); i >= 0 && f.reads == otherToolName {
+		// The folder has all steps, but its tool may still skip them.
 		name = f.applied[i].name
 	}
-	if todo := f.leftToDo(name, len(parts) > 0); name != "" && todo != "" {
+	if todo := f.leftToDo(name); name != "" && todo != "" {
 		config.Log().Warn("idempotency: "+todo, "file", filepath.Join(dir, name))
 	}
 	return nil
