@@ -15,7 +15,7 @@ import (
 
 // findClaim returns nil if the table of claims has a row, and [sql.ErrNoRows] if it is empty.
 func findClaim(ctx context.Context, db *sql.DB, quoted string) error {
-	return db.QueryRowContext(ctx, "select 1 from "+quoted+claimTable+" limit 1").Scan(new(int)) //nolint:gosec // The schema is quoted.
+	return db.QueryRowContext(ctx, "select 1 from "+quoted+claimTable+" limit 1").Scan(new(int))
 }
 
 // noVersion returns the error for a store of version 0. The folder of a migration tool may already have all steps, so both errors also
