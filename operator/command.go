@@ -99,12 +99,6 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
 // numbers, and a retry of the wrong event loses no data.
 //
-// # Corrections
-//
-// The command correct refuses a file that an editor seems to have changed, and names the cause. It looks for a new byte order mark
-// and an encoding other than UTF-8. In plain text, it also refuses a new final line break or CRLF. At the end of JSON, it removes a new
-// line break. If the old payload is binary, it refuses only a new byte order mark. With --exact, it takes the file as it is.
-//
 // # Scripts
 //
 // The flag --yes skips the question before a change. Two changes still need the question, so --yes refuses them. One is to replace the
@@ -115,6 +109,9 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
 // The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
 // Both fail if the role may not read parked events. For an unknown subscriber, they print an empty list and fail.
+//
+// The command correct refuses a file in which an editor seems to have changed the encoding or the line breaks, and names the cause.
+// With --exact, it takes the file as it is.
 //
 // The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
 // 10,000 entries of each other list.
@@ -208,6 +205,7 @@ func (c *command) parse(args []string) (words []string, err error) {
 
 func (c *command) status(ctx context.Context) error {
 	s := readStatus(ctx, c.store, 1)
+	s.Database, _ = databaseName(ctx, c.store)
 	if c.hidesPayloads {
 		s.hideContents()
 	}
@@ -221,11 +219,7 @@ func (c *command) status(ctx context.Context) error {
 	}
 	table := newTable(c.out, "SUBSCRIBER", "CLAIMS", "LAST EVENT")
 	for _, sub := range s.Subscribers {
-		last := s.Ago(sub.LastProcessed)
-		if sub.IsQuiet {
-			last += ", quiet"
-		}
-		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), last)
+		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), ago(sub.LastProcessed))
 	}
 	err := table.Flush()
 	fmt.Fprintln(c.out, "\n"+s.Elsewhere())
@@ -304,10 +298,9 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		seen = change.Seen()
 		// The event or the call may have changed while the person was deciding. For a correction, the table checks that.
 		if change.Correction == nil {
-			change, err = newChange(ctx, c.store, change.Name, change.Of, change.ID, answer)
-		}
-		if err != nil {
-			return err
+			if change, err = newChange(ctx, c.store, change.Name, change.Of, change.ID, answer); err != nil {
+				return err
+			}
 		}
 	}
 	err = c.run(ctx, change, seen)

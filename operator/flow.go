@@ -1,11 +1,9 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
@@ -20,35 +18,29 @@ const (
 	step                             = 5 * time.Minute
 	busyEvents, busySteps, lastSteps = 10, 11, 15
 
-	maxNamedShards = 3
+	// The name must hardly delay a page that has waited for a silent database already.
+	nameTimeout = time.Second
 )
 
-// introduce returns the name of the store's databases, and how far their clock is ahead. A custom store has neither.
-func introduce(ctx context.Context, store Store) (name string, ahead time.Duration, err error) {
-	var clockAhead atomic.Int64
+// databaseName names the database of each shard. A custom store has no name. After an error, the name is incomplete.
+func databaseName(ctx context.Context, store Store) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, nameTimeout)
+	defer cancel()
 	names, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]string, error) {
-		name, now, err := db.Queries.Introduce(ctx)
-		if err != nil {
-			return nil, err
-		}
-		clockAhead.Store(int64(time.Until(now)))
-		return []string{strings.TrimPrefix(db.Shard+": "+name, ": ")}, nil
+		name, err := db.Queries.Name(ctx)
+		return []string{strings.TrimPrefix(db.Shard+": "+name, ": ")}, err
 	})
-	if len(names) > maxNamedShards {
-		names = append(names[:maxNamedShards], "and others")
-	}
-	return strings.Join(names, "; "), time.Duration(clockAhead.Load()), err
+	return cut(strings.Join(names, "; "), maxSummary), err
 }
 
 // readFlow finds the handlers that have gone quiet. Its error is not among the missing parts, because those decide the first line
 // and the exit code of the command.
 func (s *status) readFlow(ctx context.Context, store Store, statsErr error) {
-	err := within(ctx, partTimeout, func(ctx context.Context) (err error) {
-		s.Database, s.clockAhead, err = introduce(ctx, store)
+	err := within(ctx, partTimeout, func(ctx context.Context) error {
 		// If a shard is missing, its events may be the newest.
-		err = cmp.Or(statsErr, err)
+		err := statsErr
 		for i := 0; i < len(s.Subscribers) && err == nil; i++ {
-			err = s.Subscribers[i].readFlow(ctx, store, time.Now().Add(s.clockAhead))
+			err = s.Subscribers[i].readFlow(ctx, store)
 		}
 		return err
 	})
@@ -57,53 +49,51 @@ func (s *status) readFlow(ctx context.Context, store Store, statsErr error) {
 	}
 }
 
-func (sub *subscriber) readFlow(ctx context.Context, store Store, now time.Time) error {
+func (sub *subscriber) readFlow(ctx context.Context, store Store) error {
 	// Old subscribers pile up, and cost no query.
-	if now.Sub(sub.Newest) > quietUntil {
+	if time.Since(sub.Newest) > quietUntil {
 		return nil
 	}
 	times, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]time.Time, error) {
-		times, err := db.Queries.LastProcessed(ctx, sub.SubscriberID)
-		// The zero time stands for a subscriber whose events were all discarded.
-		return append(times, time.Time{}), err
+		return db.Queries.LastProcessed(ctx, sub.SubscriberID)
 	})
 	if err == nil && len(times) > 0 {
 		sub.LastProcessed = slices.MaxFunc(times, time.Time.Compare)
 	}
-	silence := now.Sub(sub.LastProcessed)
-	if err != nil || silence < quietAfter || silence > quietUntil {
+	if silence := time.Since(sub.LastProcessed); err != nil || silence < quietAfter || silence > quietUntil {
 		return err
 	}
+	counts, err := sub.countLastSteps(ctx, store)
+	busy := slices.DeleteFunc(counts, func(n int64) bool { return n < busyEvents })
+	sub.IsQuiet = err == nil && len(busy) >= busySteps
+	return err
+}
+
+// countLastSteps counts the events in each of the lastSteps before the last event, over all shards.
+func (sub *subscriber) countLastSteps(ctx context.Context, store Store) ([]int64, error) {
 	// A step does not include its end.
 	end := sub.LastProcessed.Add(time.Millisecond)
-	counts, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]int64, error) {
+	ofShards, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([][]int64, error) {
 		return db.Queries.CountBetween(ctx, sub.SubscriberID, end.Add(-lastSteps*step), end, lastSteps)
 	})
 	// A custom store can only count up to the present.
-	if len(times) == 0 {
-		steps := lastSteps + int(silence/step)
-		counts, err = store.Activity(ctx, sub.SubscriberID, time.Duration(steps)*step, steps)
-		counts = counts[:min(len(counts), lastSteps)]
+	if err == nil && len(ofShards) == 0 {
+		steps := lastSteps + int(time.Since(end)/step)
+		counts, err := store.Activity(ctx, sub.SubscriberID, time.Duration(steps)*step, steps)
+		return counts[:min(len(counts), lastSteps)], err
 	}
 	sums := make([]int64, lastSteps)
-	for i, n := range counts {
-		sums[i%lastSteps] += n
+	for _, counts := range ofShards {
+		for i, n := range counts {
+			sums[i] += n
+		}
 	}
-	sub.IsQuiet = err == nil && len(slices.DeleteFunc(sums, func(n int64) bool { return n < busyEvents })) >= busySteps
-	return err
+	return sums, err
 }
 
 // Quiet returns the subscribers that were busy and have gone quiet.
 func (s *status) Quiet() []subscriber {
 	return slices.DeleteFunc(slices.Clone(s.Subscribers), func(sub subscriber) bool { return !sub.IsQuiet })
-}
-
-// Ago is [ago] by the database's clock.
-func (s *status) Ago(t time.Time) string {
-	if t.IsZero() {
-		return "none"
-	}
-	return ago(t.Add(-s.clockAhead))
 }
 
 // LastEvent says when any handler last processed an event.
@@ -120,5 +110,5 @@ func (s *status) LastEvent() string {
 	if last.IsZero() {
 		return "No processed event is on record."
 	}
-	return "The last event was processed " + s.Ago(last) + "."
+	return "The last event was processed " + ago(last) + "."
 }

@@ -13,9 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/operator"
-	"github.com/watermill-idempotency/idempotency/postgres"
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
@@ -23,24 +21,6 @@ import (
 func (s *site) stall(t *testing.T, interval string) {
 	t.Helper()
 	s.Exec(t, `insert into idempotency_claim select 'label', at, at, 'orders' from generate_series(now() - interval '5 hours', now() - interval '3 hours', '`+interval+`') at`)
-}
-
-func TestQuietHandlerByTheClockOfTheDatabase(t *testing.T) {
-	t.Parallel()
-	s := newQuietSite(t)
-	s.Exec(t, `delete from idempotency_claim`)
-	s.stall(t, "20 seconds")
-
-	pgtest.Simulate(t, func(t *testing.T) {
-		store, err := postgres.New(t.Context(), pgtest.Open(t, s.Pool.Config()))
-		require.NoError(t, err)
-		<-time.After(48 * time.Hour)
-
-		body := serve(t, operator.Handler(store, nil), http.MethodGet, "")
-
-		require.Contains(t, body, "<h1>1 handler went quiet</h1>")
-		require.Contains(t, body, "The last event was processed 3 hours ago.")
-	})
 }
 
 func TestShardsAreNamedAndCountedTogether(t *testing.T) {

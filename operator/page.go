@@ -16,7 +16,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -203,10 +202,6 @@ func (v view) AwaitsRetry() bool {
 // ServeHTTP implements [http.Handler].
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
-	// A silent database must not delay the page once more.
-	database := sync.OnceValue(func() string { return h.databaseName(ctx) })
-	go database()
-	defer database()
 	v := view{Title: "Idempotency", code: http.StatusOK, query: r.URL.Query()}
 	user := ""
 	if h.authorise != nil {
@@ -243,7 +238,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			v = errorView(err)
 		}
 	}
-	v.Database = database()
+	v.Database = h.databaseName(ctx)
 	write(w, v)
 }
 
@@ -251,13 +246,10 @@ func (h *handler) databaseName(ctx context.Context) string {
 	if name := h.database.Load(); name != nil {
 		return *name
 	}
-	ctx, cancel := context.WithTimeout(ctx, partTimeout)
-	defer cancel()
-	name, _, err := introduce(ctx, h.store)
-	if err != nil {
-		return cmp.Or(name, "unknown database")
+	name, err := databaseName(ctx, h.store)
+	if err == nil {
+		h.database.Store(&name)
 	}
-	h.database.Store(&name)
 	return name
 }
 

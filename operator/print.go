@@ -26,7 +26,7 @@ func (c *command) describeFlow(s *status) {
 	fmt.Fprintln(c.out, s.LastEvent())
 	quiet := s.Quiet()
 	for _, sub := range onPage(quiet, 1) {
-		fmt.Fprintf(c.out, "%s was busy and went quiet %s.\n", visible(sub.SubscriberID), s.Ago(sub.LastProcessed))
+		fmt.Fprintf(c.out, "%s was busy and went quiet %s.\n", visible(sub.SubscriberID), ago(sub.LastProcessed))
 	}
 	if len(quiet) > 0 {
 		c.field("causes", quietCauses)

@@ -48,7 +48,7 @@ type status struct {
 	HasClosedOutbox bool `json:",omitempty"`
 	// Missing says what could not be read, and why.
 	Missing []string
-	// Database is empty if the store has no name.
+	// Database is set only by the command, and only if the store has a name.
 	Database string `json:",omitempty"`
 	// FlowError says why quiet subscribers may not be marked.
 	FlowError string `json:",omitempty"`
@@ -65,7 +65,6 @@ type status struct {
 	parkedEvents []parkedEvent
 	// parkingErr is the result of the last read of parked events.
 	parkingErr error
-	clockAhead time.Duration
 }
 
 type call struct {

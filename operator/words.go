@@ -126,6 +126,9 @@ func exactTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 
 
 // ago returns how long ago t was, in the largest unit.
 func ago(t time.Time) string {
+	if t.IsZero() {
+		return "none"
+	}
 	d := time.Since(t)
 	for _, unit := range []struct {
 		name string

@@ -135,10 +135,7 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"Unpublished", 20 * backlog, func() error { return dbtest.ErrorOf(m.Unpublished(ctx, "", 0, 10)) }},
 		{"Stats", 25_000, func() error { return dbtest.ErrorOf(m.Stats(ctx)) }},
 		{"Activity", 6000, func() error { return dbtest.ErrorOf(m.Activity(ctx, "shipping", 10*time.Hour, 5)) }},
-		{"Introduce", few, func() error {
-			_, _, err := m.parts.Queries.Introduce(ctx)
-			return err
-		}},
+		{"Name", few, func() error { return dbtest.ErrorOf(m.parts.Queries.Name(ctx)) }},
 		{"LastProcessed", few, func() error { return dbtest.ErrorOf(m.parts.Queries.LastProcessed(ctx, "shipping")) }},
 		{"DeleteProduced of one", few, func() error { return m.DeleteProduced(ctx, keys[1:2]) }},
 		{"DeleteProduced of several", 2 * backlog, func() error { return m.DeleteProduced(ctx, keys) }},

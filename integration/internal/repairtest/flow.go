@@ -76,7 +76,7 @@ func quietHandlers(t *testing.T, d dbtest.Driver) {
 
 	require.Equal(t, want, s.quiet())
 	s.requireShown("", "22 hours ago", "the broker cannot be reached", "The last event was processed")
-	require.Regexp(t, `(?s)^Nothing here needs you\n.*outage was busy and went quiet 22 hours ago.*22 hours ago, quiet\n`, s.run("status"))
+	require.Regexp(t, `(?s)^Nothing here needs you\n.*outage was busy and went quiet 22 hours ago`, s.run("status"))
 	_, page := s.page("", nil)
 	require.Contains(t, page, "<h1>3 handlers went quiet</h1>")
 	require.Equal(t, len(want), strings.Count(page, ">quiet</small>"))

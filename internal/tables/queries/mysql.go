@@ -56,8 +56,6 @@ func mySQLStatements(in tables.Filler) Statements {
 			(select count(*) from (select 1 ` + inPart + ` limit 60) few) as claims,
 			(select claimed_at ` + inPart + ` order by claimed_at limit 1 offset 29) as early,
 			(select claimed_at ` + inPart + ` order by claimed_at desc limit 1 offset 29) as late`),
-
-		introduce: `select '', concat(utc_timestamp(6))`,
 		lastProcessed: in(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}

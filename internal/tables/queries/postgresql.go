@@ -70,8 +70,7 @@ func postgreSQLStatements(in tables.Filler) Statements {
 				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
-
-		introduce:     `select current_database()::text, to_json(now())`,
+		name:          `select current_database()::text`,
 		lastProcessed: in(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
 }

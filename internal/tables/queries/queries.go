@@ -61,7 +61,9 @@ type Statements struct {
 	// parts takes a [tables.BoundList]. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
 	parts string
 	// lastProcessed takes the pattern of the topics that it leaves out.
-	introduce, lastProcessed string
+	lastProcessed string
+	// name is empty for MySQL, whose schema is the database.
+	name string
 }
 
 // New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].

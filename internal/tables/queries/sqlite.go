@@ -62,8 +62,7 @@ func sqliteStatements(tables.Filler) Statements {
 				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
 			) few) end, early, late
 			from part order by first`,
-
-		introduce:     `select file, strftime('%Y-%m-%dT%H:%M:%fZ', 'now') from pragma_database_list where name = 'main'`,
+		name:          `select file from pragma_database_list where name = 'main'`,
 		lastProcessed: `select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,
 	}
 }

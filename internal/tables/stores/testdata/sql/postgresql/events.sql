@@ -207,11 +207,11 @@ with part as materialized (
 	) few) end, to_json(early), to_json(late)
 	from part order by first;
 
--- queries.Statements.introduce
-select current_database()::text, to_json(now());
-
 -- queries.Statements.lastProcessed
 select to_json(claimed_at) from shop.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.name
+select current_database()::text;
 
 -- Insert
 begin;

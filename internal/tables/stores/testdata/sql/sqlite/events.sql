@@ -167,11 +167,11 @@ with part as materialized (
 	) few) end, early, late
 	from part order by first;
 
--- queries.Statements.introduce
-select file, strftime('%Y-%m-%dT%H:%M:%fZ', 'now') from pragma_database_list where name = 'main';
-
 -- queries.Statements.lastProcessed
 select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1;
+
+-- queries.Statements.name
+select file from pragma_database_list where name = 'main';
 
 -- Insert
 pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
