@@ -2,7 +2,8 @@
 const one = selector => document.querySelector(selector)
 let triedAt = Date.now(), isLoading = false
 
-const isInUse = () => document.activeElement.matches('input, main *') || one('details[open]') || !getSelection().isCollapsed ||
+// A click leaves the focus on a link, but only the focus of the keyboard is visible.
+const isInUse = () => one('input:focus, main :focus-visible, details[open]') || !getSelection().isCollapsed ||
   [...document.querySelectorAll('input')].some(input => input.value != input.defaultValue)
 
 function warn(reason) {

@@ -83,6 +83,17 @@ func TestRefreshInBrowser(t *testing.T) {
 		requireRefresh(func() { b.eval(use.end) })
 	}
 
+	// A click that opens a link in another tab leaves the focus on the link.
+	requireRefresh(func() {
+		b.eval(`var link = document.querySelector('main a'); link.onclick = e => e.preventDefault(); link.scrollIntoView({block: 'center'})`)
+		x, y := b.eval("link.getClientRects()[0].x + 3"), b.eval("link.getClientRects()[0].y + 3")
+		for _, event := range []string{"mousePressed", "mouseReleased"} {
+			b.call("Input.dispatchMouseEvent", object{"type": event, "x": x, "y": y, "button": "left", "clickCount": 1})
+		}
+		b.wait("document.activeElement == link")
+		b.age()
+	})
+
 	setHidden := func(isHidden bool) {
 		b.eval(fmt.Sprintf("Object.defineProperty(document, 'hidden', {value: %t, configurable: true}); requests = 0; clock += 60000", isHidden))
 		b.eval("document.dispatchEvent(new Event('visibilitychange'))")
