@@ -73,10 +73,10 @@ func applyCorrection(ctx context.Context, s Store, c *change) (bool, error) {
 
 // check returns what is wrong with the new payload. First, it removes a line break that an editor has added to JSON.
 func (c *correction) check() error {
-	if !c.isExact && !isBinary(c.before) && len(finalBreaks(c.before)) == 0 && isJSONDocument(c.after) {
-		c.after = bytes.TrimRight(c.after, "\r\n")
+	problem := ""
+	if !c.isExact {
+		c.after, problem = asMeant(c.after, c.before)
 	}
-	const unmeant = "%w: the new payload %s, or use the command correct with --exact if you mean these bytes"
 	switch {
 	case len(c.after) == 0:
 		return fmt.Errorf("%w: the new payload is empty; to drop the event, discard it", errRefused)
@@ -84,19 +84,13 @@ func (c *correction) check() error {
 		return fmt.Errorf("%w: the new payload is above the limit of %d MiB; shorten it", errRefused, c.limit>>20)
 	case bytes.Equal(c.after, c.before):
 		return fmt.Errorf("%w: the new payload is the same as the old one; edit it, or retry the event", errRefused)
-	case c.isExact:
-		return nil
-	}
-	if problem := misencoded(c.after, c.before); problem != "" {
-		return fmt.Errorf(unmeant, errRefused, problem)
+	case problem != "":
+		return fmt.Errorf("%w: the new payload %s, or use the command correct with --exact if you mean these bytes", errRefused, problem)
 	}
 	var syntax *json.SyntaxError
-	if json.Valid(c.before) && errors.As(json.Unmarshal(c.after, new(struct{})), &syntax) {
+	if !c.isExact && json.Valid(c.before) && errors.As(json.Unmarshal(c.after, new(struct{})), &syntax) {
 		line := 1 + bytes.Count(c.after[:max(syntax.Offset-1, 0)], []byte("\n"))
 		return fmt.Errorf("%w: the old payload is JSON, but the new one is not; correct line %d: %w", errRefused, line, syntax)
-	}
-	if problem := addedLineBreak(c.after, c.before); problem != "" {
-		return fmt.Errorf(unmeant, errRefused, problem)
 	}
 	return nil
 }
@@ -113,7 +107,7 @@ func (c *correction) toForm(isEntered bool) error {
 	case isEntered:
 		c.Text = strings.ReplaceAll(string(c.after), "\r\n", "\n")
 	case isCompact:
-		c.Text = forEditing(c.before)
+		c.Text = strings.Join(payloadLines(c.before), "\n")
 	default:
 		c.Text = string(c.before)
 	}
@@ -121,17 +115,6 @@ func (c *correction) toForm(isEntered bool) error {
 		c.after = compact(c.after)
 	}
 	return nil
-}
-
-// forEditing indents JSON, unless a browser could then not send it back.
-func forEditing(payload []byte) string {
-	var text strings.Builder
-	for r := newLineReader(payload); !r.isDone; {
-		if text.WriteString("\n" + r.next().String()); text.Len() > 3*maxCorrectionOnPage {
-			return string(payload)
-		}
-	}
-	return text.String()[1:]
 }
 
 // compact returns a text that is not JSON as it is.

@@ -1,8 +1,9 @@
 package operator
 
 import (
-	"slices"
-	"unicode/utf8"
+	"bytes"
+	"encoding/json"
+	"strings"
 )
 
 const (
@@ -12,6 +13,8 @@ const (
 	diffReach = 20
 	// maxDiffLines is about as much as a person reads.
 	maxDiffLines = 300
+	// maxIndented is in bytes. Indenting can take a hundred times as much memory.
+	maxIndented = 256 << 10
 )
 
 // diffLine is an escaped line. Sign is "-" if it is removed, "+" if it is added, and else a space.
@@ -19,30 +22,67 @@ type diffLine struct{ Sign, Text string }
 
 // diff returns the first lines that differ. It need not find the shortest such list, so it takes little time for any input.
 func diff(before, after []byte) (shown []diffLine) {
-	old, edited := newLineReader(before), newLineReader(after)
-	for {
-		start, same := old, 0
-		for a, b := old, edited; !a.isDone && !b.isDone && a.next().is(b.next()); same++ {
-			old, edited = a, b
-		}
+	old, edited := lineReaders(before, after)
+	for len(shown) <= maxDiffLines {
+		start := old
+		same := skipSame(&old, &edited)
 		isEnd := old.isDone && edited.isDone
 		if isEnd && shown == nil {
 			return []diffLine{{" ", "Only white space differs."}}
 		}
 		shown = append(shown, unchanged(start, same, shown != nil, !isEnd)...)
-		removed, added := nextChange(ahead(old), ahead(edited))
-		for i := range removed {
-			shown = append(shown, diffLine{"-", excerpt(old.next(), added[min(i, len(added)):])})
-		}
-		for i := range added {
-			shown = append(shown, diffLine{"+", excerpt(edited.next(), removed[min(i, len(removed)):])})
-		}
-		if len(shown) > maxDiffLines {
-			return append(shown[:maxDiffLines], diffLine{" ", "Only the first " + plural(maxDiffLines, "line") + " of the difference are shown."})
-		} else if isEnd {
+		if isEnd {
 			return shown
 		}
+		removed, added := nextChange(ahead(old), ahead(edited))
+		for i := range removed {
+			shown = append(shown, diffLine{"-", excerpt(old.next(), added, i)})
+		}
+		for i := range added {
+			shown = append(shown, diffLine{"+", excerpt(edited.next(), removed, i)})
+		}
 	}
+	return append(shown[:maxDiffLines], diffLine{" ", "Only the first " + plural(maxDiffLines, "line") + " of the difference are shown."})
+}
+
+// lineReader keeps no list of lines, because there may be millions. A copy of it can read ahead.
+type lineReader struct {
+	rest      []byte
+	separator string
+	isDone    bool
+}
+
+// lineReaders indents JSON. If that is too large, each comma ends a line.
+func lineReaders(before, after []byte) (old, edited lineReader) {
+	separator := "\n"
+	if max(len(before), len(after)) <= maxIndented {
+		before, after = []byte(strings.Join(payloadLines(before), "\n")), []byte(strings.Join(payloadLines(after), "\n"))
+	} else if json.Valid(before) && json.Valid(after) {
+		before, after, separator = compact(before), compact(after), ","
+	}
+	return lineReader{rest: before, separator: separator}, lineReader{rest: after, separator: separator}
+}
+
+func (r *lineReader) next() []byte {
+	line, rest, hasMore := bytes.Cut(r.rest, []byte(r.separator))
+	r.rest, r.isDone = rest, !hasMore
+	return line
+}
+
+func ahead(r lineReader) (lines [][]byte) {
+	for !r.isDone && len(lines) < 2*diffReach {
+		lines = append(lines, r.next())
+	}
+	return lines
+}
+
+// skipSame moves both readers to their next difference, and returns how many lines that took.
+func skipSame(old, edited *lineReader) (n int) {
+	a, b := *old, *edited
+	for !a.isDone && !b.isDone && bytes.Equal(a.next(), b.next()) {
+		*old, *edited, n = a, b, n+1
+	}
+	return n
 }
 
 // unchanged returns those of the next n lines that are near a change.
@@ -50,7 +90,7 @@ func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown [
 	gap := diffLine{" ", "…"}
 	for i := range n {
 		if line := r.next(); followsChange && i < diffContext || precedesChange && i >= n-diffContext {
-			shown = append(shown, diffLine{" ", excerpt(line, nil)})
+			shown = append(shown, diffLine{" ", visible(string(line))})
 		} else if len(shown) == 0 || shown[len(shown)-1] != gap {
 			shown = append(shown, gap)
 		}
@@ -58,18 +98,11 @@ func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown [
 	return shown
 }
 
-func ahead(r lineReader) (lines []payloadLine) {
-	for !r.isDone && len(lines) < 2*diffReach {
-		lines = append(lines, r.next())
-	}
-	return lines
-}
-
 // nextChange returns the lines of each text that precede the nearest one that both have.
-func nextChange(before, after []payloadLine) (removed, added []payloadLine) {
+func nextChange(before, after [][]byte) (removed, added [][]byte) {
 	for distance := range 2 * diffReach {
 		for i := range distance + 1 {
-			if j := distance - i; i < len(before) && j < len(after) && before[i].is(after[j]) {
+			if j := distance - i; i < len(before) && j < len(after) && bytes.Equal(before[i], after[j]) {
 				return before[:i], after[:j]
 			}
 		}
@@ -77,16 +110,15 @@ func nextChange(before, after []payloadLine) (removed, added []payloadLine) {
 	return before[:min(len(before), diffReach)], after[:min(len(after), diffReach)]
 }
 
-// excerpt escapes a line. If it is too long, it begins shortly before it differs from the first of the others.
-func excerpt(line payloadLine, others []payloadLine) string {
-	same := 0
-	for len(others) > 0 && same < min(len(line.text), len(others[0].text)) && line.text[same] == others[0].text[same] {
+// excerpt escapes a line. If it is too long, it begins shortly before it differs from others[i].
+func excerpt(line []byte, others [][]byte, i int) string {
+	text, same := string(line), 0
+	for i < len(others) && same < min(len(line), len(others[i])) && line[same] == others[i][same] {
 		same++
 	}
 	if same < maxLine/2 {
-		return visible(line.String())
+		return visible(text)
 	}
-	start := same - maxSummary
-	start += max(0, slices.IndexFunc(line.text[start:same], utf8.RuneStart))
-	return "(" + plural(start, "byte") + " left out) … " + visible(string(line.text[start:]))
+	start := len(prefix(text, same-maxSummary))
+	return "(" + plural(start, "byte") + " left out) … " + visible(text[start:])
 }

@@ -1,8 +1,6 @@
 package operator
 
 import (
-	"bytes"
-	"encoding/json"
 	"runtime"
 	"slices"
 	"strings"
@@ -44,18 +42,20 @@ func FuzzDiff(f *testing.F) {
 	})
 }
 
-// FuzzLineReader compares the lines of JSON with those of package json.
-func FuzzLineReader(f *testing.F) {
-	for _, seed := range []string{`1`, `"\\"`, ` [ ] `, `{"a:\",":[{},[[]],"]\\",{"b":{"c":null}}],"":1.10}`} {
-		f.Add([]byte(seed))
-	}
-	f.Fuzz(func(t *testing.T, payload []byte) {
-		var want bytes.Buffer
-		if json.Indent(&want, bytes.TrimRight(payload, " \t\r\n"), "", "  ") != nil || strings.Contains(want.String(), strings.Repeat("  ", maxIndent+1)) {
-			return
-		}
-		require.Equal(t, want.String(), forEditing(payload))
-	})
+func TestDiffShowsEachChangeOfLargeJSON(t *testing.T) {
+	t.Parallel()
+	items := strings.Repeat(`{"n":1},`, maxIndented/8)
+	before := `[{"zip":9008},` + items + `{"id":12345678901234567890}]`
+
+	shown := diff([]byte(before), []byte(`[{"zip": "9008"}, `+items+`{"id":12345678901234567000}]`))
+
+	require.Subset(t, shown, []diffLine{{"+", `[{"zip":"9008"}`}, {"+", `{"id":12345678901234567000}]`}})
+	require.Len(t, shown, 9)
+
+	shown = diff([]byte(strings.TrimSuffix(before, "]")), []byte(before))
+
+	require.Len(t, shown, 2, "the repair of broken JSON is not hidden behind lines that only look new")
+	require.Contains(t, shown[1].Text, "890}]")
 }
 
 func TestDiffShowsTheChangeInALongLine(t *testing.T) {

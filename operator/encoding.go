@@ -8,8 +8,25 @@ import (
 
 // This file finds what editors and shells add to a text, or change in it, without showing it.
 
-// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts what old has too, and any bytes
-// in place of binary data, except for a byte order mark.
+// asMeant removes a line break that an editor has added to JSON. For any other such change of old, it says what the problem is.
+func asMeant(text, old []byte) (meant []byte, problem string) {
+	switch problem = misencoded(text, old); {
+	case problem != "":
+	case isBinary(text), isBinary(old) && !utf8.Valid(text):
+		// In binary data, the byte of a line break may be a number.
+	case isJSONDocument(old), isJSONDocument(text):
+		if len(finalBreaks(old)) == 0 {
+			text = bytes.TrimRight(text, "\r\n")
+		}
+	case len(finalBreaks(text)) > len(finalBreaks(old)):
+		problem = "ends with a line break that the old one lacks; remove it"
+	case bytes.Contains(text, []byte("\r\n")) && !bytes.Contains(old, []byte("\r\n")):
+		problem = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
+	}
+	return text, problem
+}
+
+// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts what old has too.
 func misencoded(text, old []byte) string {
 	hasNew := func(mark string) bool {
 		return bytes.HasPrefix(text, []byte(mark)) && !bytes.HasPrefix(old, []byte(mark))
@@ -20,22 +37,11 @@ func misencoded(text, old []byte) string {
 	case hasNew("\xff\xfe"), hasNew("\xfe\xff"):
 		return "begins with the byte order mark of UTF-16; save it as UTF-8 without one"
 	case isBinary(old), !utf8.Valid(old) && !beginsAsJSON(old):
+		// Any bytes may replace those that were not UTF-8 text.
 	case countControls(text) > countControls(old):
 		return "has control characters, as UTF-16 has; save it as UTF-8 text"
 	case !utf8.Valid(text) && utf8.Valid(old):
 		return "is in another encoding, such as Windows-1252; save it as UTF-8"
-	}
-	return ""
-}
-
-// addedLineBreak says which line break of a text would become a part of its value, or nothing.
-func addedLineBreak(text, old []byte) string {
-	switch {
-	case isBinary(old), isBinary(text), isJSONDocument(text):
-	case len(finalBreaks(text)) > len(finalBreaks(old)):
-		return "ends with a line break that the old one lacks; remove it"
-	case bytes.Contains(text, []byte("\r\n")) && !bytes.Contains(old, []byte("\r\n")):
-		return "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
 	}
 	return ""
 }

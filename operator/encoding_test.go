@@ -12,6 +12,7 @@ import (
 	"testing"
 	"unicode/utf16"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -57,9 +58,6 @@ func TestCorrectionNamesWhatAnEditorChanged(t *testing.T) {
 			inUTF16(binary.BigEndian, "\ufeff"+city):    "byte order mark of UTF-16",
 			inUTF16(binary.LittleEndian, city):          "UTF-16",
 			inUTF16(binary.BigEndian, "Москва"):         "UTF-16",
-			"105\n":   "ends with a line break",
-			"105\r\n": "ends with a line break",
-			"\r\n105": "CRLF",
 		} {
 			for _, flag := range []string{"--yes", "--yes=false"} {
 				saved, err := s.correct(t, old, file, flag)
@@ -68,6 +66,35 @@ func TestCorrectionNamesWhatAnEditorChanged(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestCorrectionNamesANewLineBreak(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	for _, old := range []string{"104", `{"city":`, "plain", "Troms\xf8", "O-104\x00", inUTF16(binary.LittleEndian, "O-104")} {
+		for file, cause := range map[string]string{"105\n": "ends with a line break", "105\r\n": "ends with a line break", "1\r\n05": "CRLF"} {
+			saved, err := s.correct(t, old, file, "--yes")
+			require.ErrorContains(t, err, cause, "%q for %q", file, old)
+			require.Empty(t, saved)
+		}
+	}
+}
+
+func TestCorrectionKeepsOneThatWasSavedDuringTheQuestion(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.stick(t, "placed", "no zip", "old")
+	path := filepath.Join(t.TempDir(), "payload")
+	require.NoError(t, os.WriteFile(path, []byte("mine"), 0o600))
+	ctx := await.Unhurried(t.Context())
+	person := slowPerson{strings.NewReader("yes\n"), func() {
+		assert.NoError(t, operator.Run(ctx, s.Store, []string{"correct", "--yes", "billing", "placed", "-"}, strings.NewReader("theirs"), io.Discard))
+	}}
+
+	err := operator.Run(ctx, s.Store, []string{"correct", "billing", "placed", path}, person, io.Discard)
+
+	require.ErrorContains(t, err, "changed since you looked")
+	require.Equal(t, "theirs", s.correction(t))
 }
 
 func TestCorrectionSavesWhatWasMeant(t *testing.T) {
@@ -82,6 +109,12 @@ func TestCorrectionSavesWhatWasMeant(t *testing.T) {
 		{old: "Troms\xf8", file: "Bod\xf8"},
 		{old: "\n\x05O-104", file: "\n\x05O-105\x10\xac\x02\x18\n"},
 		{old: "\n\torder/104", file: "\n\torder/104\x10\xac\x02"},
+		{old: "\x81\xa3qty\x00", file: "\x81\xa3qty\n"},
+		{old: "\x81\xa3qty\xc0", file: "\x81\xa3qty\x05"},
+		{old: "\x0cbroken", file: "\nO-105\x02\n"},
+		{old: "{}\n{\n", file: "{}\n{}\n"},
+		{old: "東京\n大阪", file: "Москва\nالقاهرة"},
+		{old: inUTF16(binary.LittleEndian, city), file: city + "\n", want: city},
 		{old: `{}`, file: "\ufeff\xf8\x00\n", flag: "--exact"},
 		{old: `{}`, file: city + "\n", flag: "--exact"},
 	} {

@@ -60,73 +60,31 @@ func indented(limit int, payload []byte) string {
 	if len(payload) > limit || !json.Valid(payload) {
 		return lines(limit, string(payload))
 	}
-	var parts []string
-	for r := newLineReader(payload); !r.isDone; {
-		parts = append(parts, escape(r.next().String()))
+	parts := payloadLines(payload)
+	for i, part := range parts {
+		parts[i] = escape(part)
 	}
 	return strings.Join(parts, "\n")
 }
 
-// lineReader splits a payload, and indents it if it is JSON. It keeps no list of lines, because there may be millions. A copy reads ahead.
-type lineReader struct {
-	rest           []byte
-	isJSON, isDone bool
-	depth          int
-}
-
-func newLineReader(payload []byte) lineReader {
-	if json.Valid(payload) {
-		return lineReader{rest: compact(payload), isJSON: true}
+// payloadLines splits a payload, and indents it if it is JSON. It escapes nothing.
+func payloadLines(payload []byte) (parts []string) {
+	// The lines are indented below, because Indent would need over 100 MB for 16 KiB of brackets.
+	var flat bytes.Buffer
+	if json.Indent(&flat, bytes.TrimRight(payload, " \t\r\n"), "", "") != nil {
+		return strings.Split(string(payload), "\n")
 	}
-	return lineReader{rest: payload}
-}
-
-// next splits JSON by itself, because [json.Indent] takes minutes for megabytes of nested brackets.
-func (r *lineReader) next() (line payloadLine) {
-	if !r.isJSON {
-		text, rest, hasMore := bytes.Cut(r.rest, []byte("\n"))
-		r.rest, r.isDone = rest, !hasMore
-		return payloadLine{text: text}
-	}
-	closes := func(i int) bool { return r.rest[i] == '}' || r.rest[i] == ']' }
-	if closes(0) {
-		r.depth--
-	}
-	line.depth = min(r.depth, maxIndent)
-	end := 1
-	for isInString := false; end < len(r.rest); end++ {
-		b := r.rest[end-1]
-		opens := b == '{' || b == '['
-		if isInString = isInString != (b == '"'); b == '\\' {
-			end++
-		} else if !isInString && b == ':' {
-			line.value = end
-		} else if !isInString && (b == ',' || opens != closes(end)) {
-			if opens {
-				r.depth++
-			}
-			break
+	depth := 0
+	for line := range strings.SplitSeq(flat.String(), "\n") {
+		if line[0] == '}' || line[0] == ']' {
+			depth--
+		}
+		parts = append(parts, strings.Repeat("  ", min(depth, maxIndent))+line)
+		if last := line[len(line)-1]; last == '{' || last == '[' {
+			depth++
 		}
 	}
-	line.text, r.rest, r.isDone = r.rest[:end], r.rest[end:], end == len(r.rest)
-	return line
-}
-
-// payloadLine is not escaped. If it is a field of JSON, value is where the field's value begins.
-type payloadLine struct {
-	text         []byte
-	depth, value int
-}
-
-func (l payloadLine) String() string {
-	if l.value > 0 {
-		return strings.Repeat("  ", l.depth) + string(l.text[:l.value]) + " " + string(l.text[l.value:])
-	}
-	return strings.Repeat("  ", l.depth) + string(l.text)
-}
-
-func (l payloadLine) is(other payloadLine) bool {
-	return l.depth == other.depth && bytes.Equal(l.text, other.text)
+	return parts
 }
 
 // headers returns a line for each entry.
