@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,12 +64,8 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 	case len(events) == 1:
 		c.Parked, c.Skip.Caution = &events[0], "This event is parked. A skip deletes its message, as a discard does."
 		return onParking(s, func(table *parking.Table) error { return c.Parked.readDetails(ctx, table, 0) })
-	case err != nil && !errors.Is(err, errors.ErrUnsupported):
+	case !errors.Is(err, errors.ErrUnsupported):
 		return err
-	}
-	// A mistyped ID must not pass for a success.
-	if c.Skip.Caution != "" {
-		c.done = fmt.Sprintf("From now on, %s skips messages whose event ID is exactly %q. If that is a mistake, undo it with forget.", visible(c.Of), c.ID)
 	}
 	return nil
 }
@@ -91,13 +88,29 @@ func applySkip(ctx context.Context, s Store, c *change) (bool, error) {
 	for {
 		changed, err := apply(ctx, s, c)
 		switch {
+		case changed:
+			return true, err
+		case err == nil:
+			return false, whyNotSkipped(ctx, s, c)
 		// The server or the pool may have a shorter limit for the wait.
-		case changed, err == nil, errors.Is(err, errRefused), ctx.Err() == nil && !isWait(err):
-			return changed, err
+		case ctx.Err() == nil && !isWait(err):
+			return false, err
 		case !wait.Sleep(ctx, 10*time.Millisecond):
 			return false, fmt.Errorf("%w: a handler still holds the event; stop its instance, skip the event, and then start the instance", errRefused)
 		}
 	}
+}
+
+// whyNotSkipped says what has happened while the skip waited.
+func whyNotSkipped(ctx context.Context, s Store, c *change) error {
+	claimed, err := s.Lookup(ctx, idempotency.Key{SubscriberID: c.Of, EventID: c.ID})
+	switch {
+	case parking.IsDiscarded(claimed):
+		return fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
+	case claimed != nil:
+		return fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
+	}
+	return cmp.Or(err, fmt.Errorf("%w: a message with this event ID was parked or removed meanwhile; look the event up, and decide again", errRefused))
 }
 
 // claimSkipped claims the event as a consumer does, so either the skip or the handler wins. Nobody has seen the message, so the claim
@@ -107,13 +120,8 @@ func claimSkipped(ctx context.Context, s Store, c *change) (bool, error) {
 	if !ok {
 		return false, fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
 	}
-	tx, claimed, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: c.Of, EventID: c.ID}, Topic: parked.DiscardedPrefix})
-	switch {
-	case parking.IsDiscarded(claimed):
-		return false, fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
-	case claimed != nil:
-		return false, fmt.Errorf("%w: the handler committed first, so the event is processed and has had its effect", errRefused)
-	case tx == nil:
+	tx, _, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: c.Of, EventID: c.ID}, Topic: parked.DiscardedPrefix})
+	if tx == nil {
 		return false, err
 	}
 	// The commit goes on if the person leaves, because an unknown outcome would get no record.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -61,6 +62,26 @@ func TestSkipSparesMessagesThatItDidNotName(t *testing.T) {
 	require.Equal(t, "second", string(record.Fingerprint), "a later message with other content must be a conflict")
 }
 
+// whileHeld starts an action on reused, and returns when that waits for the claim of the transaction.
+func (s *site) whileHeld(t *testing.T, action string) (holder pgx.Tx, result chan error) {
+	t.Helper()
+	own, err := postgres.New(t.Context(), pgtest.Open(t, s.Pool.Config()))
+	require.NoError(t, err)
+	holder, err = pgtest.Open(t, s.Pool.Config()).Begin(t.Context())
+	require.NoError(t, err)
+	var pid int
+	require.NoError(t, holder.QueryRow(t.Context(), "insert into idempotency_claim values ('billing', 'reused', now(), '') returning pg_backend_pid()").Scan(&pid))
+	result = make(chan error)
+	go func() {
+		result <- operator.Run(await.Unhurried(t.Context()), own, []string{action, "--yes", "billing", "reused"}, nil, io.Discard)
+	}()
+	await.True(t, func() (isWaiting bool) {
+		err := s.Pool.QueryRow(t.Context(), "select count(*) > 0 from pg_stat_activity where $1 = any(pg_blocking_pids(pid))", pid).Scan(&isWaiting)
+		return err == nil && isWaiting
+	})
+	return holder, result
+}
+
 func TestTwinThatIsParkedDuringTheWaitStays(t *testing.T) {
 	t.Parallel()
 	for _, action := range []string{"skip", "discard-parked"} {
@@ -68,29 +89,41 @@ func TestTwinThatIsParkedDuringTheWaitStays(t *testing.T) {
 		if action != "skip" {
 			s.parkTwin(t, "billing", "first")
 		}
-		own, err := postgres.New(t.Context(), pgtest.Open(t, s.Pool.Config()))
-		require.NoError(t, err)
-		holder, err := pgtest.Open(t, s.Pool.Config()).Begin(t.Context())
-		require.NoError(t, err)
-		var pid int
-		require.NoError(t, holder.QueryRow(t.Context(), "insert into idempotency_claim values ('billing', 'reused', now(), '') returning pg_backend_pid()").Scan(&pid))
-		result := make(chan error)
-		go func() {
-			result <- operator.Run(await.Unhurried(t.Context()), own, []string{action, "--yes", "billing", "reused"}, nil, io.Discard)
-		}()
-		await.True(t, func() (isWaiting bool) {
-			err := s.Pool.QueryRow(t.Context(), "select count(*) > 0 from pg_stat_activity where $1 = any(pg_blocking_pids(pid))", pid).Scan(&isWaiting)
-			return err == nil && isWaiting
-		})
+		holder, result := s.whileHeld(t, action)
 
 		// With its real subscriber ID, the twin would wait for the claim, and might lose the race.
 		s.parkTwin(t, "other", "second")
 		s.Exec(t, "update idempotency_parked set subscriber_id = 'billing'")
 		require.NoError(t, holder.Rollback(t.Context()))
 
-		require.Equal(t, action == "skip", await.Receive(t, result) != nil, action)
+		if err := await.Receive(t, result); action == "skip" {
+			require.ErrorContains(t, err, "was parked or removed meanwhile")
+		} else {
+			require.NoError(t, err)
+		}
 		s.requireUnclaimed(t, 1)
 	}
+}
+
+func TestSkipOfAParkedEventWaitsForItsRetry(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.parkTwin(t, "billing", "first")
+	retry, result := s.whileHeld(t, "skip")
+
+	require.NoError(t, retry.Rollback(t.Context()))
+
+	require.NoError(t, await.Receive(t, result))
+	require.Contains(t, s.run(t, "event", "reused"), "skipped the event for billing")
+	s.run(t, "forget", "billing", "reused")
+	s.requireUnclaimed(t, 0)
+
+	s.parkTwin(t, "billing", "first")
+	retry, result = s.whileHeld(t, "skip")
+
+	require.NoError(t, retry.Commit(t.Context()))
+
+	require.ErrorContains(t, await.Receive(t, result), "the handler committed first")
 }
 
 func TestNumberThatHasAnotherMessageIsNotDiscarded(t *testing.T) {
@@ -108,13 +141,9 @@ func TestNumberThatHasAnotherMessageIsNotDiscarded(t *testing.T) {
 	s.requireUnclaimed(t, 1)
 }
 
-func TestSkipOfAnUnknownIDSaysWhatItDoes(t *testing.T) {
+func TestSkipOfAnUnseenEventSaysWhatItDrops(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 
 	require.Contains(t, s.run(t, "skip", "billing", "order/2"), "Every message with this event ID is dropped")
-	out := s.run(t, "skip", "--yes", "billing", "order/1 ")
-
-	require.Contains(t, out, `event ID is exactly "order/1 "`)
-	require.NotContains(t, out, "The event is skipped")
 }
