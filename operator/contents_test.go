@@ -138,14 +138,32 @@ func TestExportIsComplete(t *testing.T) {
 	require.False(t, json.Valid(out.Bytes()))
 }
 
+// writerFunc lets a test act in the middle of an output.
+type writerFunc func(text []byte)
+
+func (f writerFunc) Write(text []byte) (int, error) {
+	f(text)
+	return len(text), nil
+}
+
+func TestExportFailsIfItsTableGoesAway(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.parkTwin(t, "billing", "first")
+	s.parkTwin(t, "billing", "second")
+	out := writerFunc(func([]byte) { s.Exec(t, "drop table if exists idempotency_parked cascade") })
+
+	require.ErrorContains(t, operator.Run(await.Unhurried(t.Context()), s.Store, []string{"export", "billing"}, nil, out), "incomplete")
+}
+
 func TestExportOfAnUnknownSubscriberFails(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 	require.NoError(t, s.Store.ParkingTable().Serve(t.Context(), "orders.create-label"))
 
-	for subscriber, advice := range map[string]string{"create-label": "mean orders.create-label?", "Shippnig": "mean shipping?", "audit": "run status", "": "run status"} {
+	for _, subscriber := range []string{"create-label", "Shipping", ""} {
 		var out strings.Builder
-		require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"export", subscriber}, nil, &out), advice)
+		require.ErrorContains(t, operator.Run(t.Context(), s.Store, []string{"export", subscriber}, nil, &out), "is unknown")
 		require.JSONEq(t, "[]", out.String())
 	}
 	require.JSONEq(t, "[]", s.run(t, "export", "orders.create-label"))

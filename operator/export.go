@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -19,32 +21,52 @@ const exportTimeout = time.Minute
 // export prints all events of a group with their whole messages, and holds only one message in memory. Without a group, it prints all
 // parked events of the subscriber. After an error, it leaves the list open, so that no program takes it for complete.
 func (c *command) export(ctx context.Context, subscriber, group string) error {
-	separator := "["
+	separator, printed := "[", 0
 	add := func(e entry) error {
 		text, err := json.MarshalIndent(e, "  ", "  ")
 		if err == nil {
 			_, err = fmt.Fprintf(c.out, "%s\n  %s", separator, escapeJSON(text))
 		}
-		separator = ","
+		separator, printed = ",", printed+1
 		return err
 	}
 	err := c.exportFailed(ctx, subscriber, group, add)
+	failed := printed
 	if err == nil {
 		err = c.exportParked(ctx, subscriber, group, add)
 	}
+	// MySQL denies a table that does not exist. So a service without parking gets that error too, and its groups have failed events.
+	hasNoParking := errors.Is(err, errors.ErrUnsupported) && !isClosed(err) || errors.Is(err, parked.ErrDenied) && failed > 0
 	switch {
-	// A user of MySQL also gets this error in a service without parking, whose groups have only failed events.
-	case errors.Is(err, parked.ErrDenied) && separator != "[":
+	case err == nil, hasNoParking && printed == failed:
 	case isClosed(err):
 		return fmt.Errorf("the list is incomplete: %w", err)
-	case err != nil && !errors.Is(err, errors.ErrUnsupported):
+	default:
 		return fmt.Errorf("the list is incomplete; run the command again: %w", err)
-	case separator == "[":
+	}
+	if printed == 0 {
 		_, err = fmt.Fprintln(c.out, "[]")
 		return cmp.Or(err, within(ctx, exportTimeout, func(ctx context.Context) error { return checkSubscriber(ctx, c.store, subscriber) }))
 	}
 	_, err = fmt.Fprintln(c.out, "\n]")
 	return err
+}
+
+// checkSubscriber fails unless the subscriber has claims or failed events, or has ever run with parking.
+func checkSubscriber(ctx context.Context, s Store, id string) error {
+	stats, ofClaims := s.Stats(ctx)
+	failed, _, ofFailed := readFailed(ctx, s, "", maxItems)
+	var names []parked.Name
+	ofParking := onParking(s, func(*parking.Table) (err error) {
+		names, err = innerTable(s).Names(ctx)
+		return err
+	})
+	if slices.ContainsFunc(stats, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == id }) ||
+		slices.ContainsFunc(failed, func(f failure) bool { return f.SubscriberID == id }) ||
+		slices.ContainsFunc(names, func(n parked.Name) bool { return n.Name == id || cmp.Or(n.SubscriberID, n.Name) == id }) {
+		return nil
+	}
+	return cmp.Or(ofClaims, ofFailed, ofParking, fmt.Errorf("the subscriber ID %q is unknown in this database; copy the whole ID from status", id))
 }
 
 func (c *command) exportFailed(ctx context.Context, subscriber, group string, add func(entry) error) error {

@@ -1,7 +1,6 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,45 +100,4 @@ func nameOf(ctx context.Context, table *parking.Table, subscriber string) (strin
 		}
 	}
 	return subscriber, nil
-}
-
-// checkSubscriber fails unless the subscriber has claims or failed events, or has ever run with parking.
-func checkSubscriber(ctx context.Context, s Store, subscriber string) error {
-	var known []string
-	stats, ofClaims := s.Stats(ctx)
-	for _, sub := range stats {
-		known = append(known, sub.SubscriberID)
-	}
-	failed, _, ofFailed := readFailed(ctx, s, "", maxItems)
-	for _, f := range failed {
-		known = append(known, f.SubscriberID)
-	}
-	ofParking := onParking(s, func(*parking.Table) error {
-		names, err := innerTable(s).Names(ctx)
-		for _, n := range names {
-			known = append(known, n.Name, cmp.Or(n.SubscriberID, n.Name))
-		}
-		return err
-	})
-	if slices.Contains(known, subscriber) {
-		return nil
-	}
-	advice, best := "run status, which lists the subscribers", 0
-	for _, name := range known {
-		if n := likeness(name, subscriber); n > best && 2*n >= min(len(name), len(subscriber)) {
-			advice, best = "did you mean "+visible(name)+"?", n
-		}
-	}
-	return cmp.Or(ofClaims, ofFailed, ofParking, fmt.Errorf("the subscriber ID %q is unknown in this database; %s", subscriber, advice))
-}
-
-// likeness counts the pairs of neighbouring bytes that a text shares with a name, in any case.
-func likeness(name, text string) (n int) {
-	name, text = strings.ToLower(name), strings.ToLower(text)
-	for i := range len(text) - 1 {
-		if strings.Contains(name, text[i:i+2]) {
-			n++
-		}
-	}
-	return n
 }
