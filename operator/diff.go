@@ -13,7 +13,7 @@ const (
 	diffReach = 20
 	// maxDiffLines is about as much as a person reads.
 	maxDiffLines = 300
-	// maxIndented is in bytes. Indenting can take a hundred times as much memory.
+	// maxIndented is in bytes. Indenting can take a hundred times as much memory as the payload.
 	maxIndented = 256 << 10
 )
 
@@ -90,7 +90,7 @@ func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown [
 	gap := diffLine{" ", "…"}
 	for i := range n {
 		if line := r.next(); followsChange && i < diffContext || precedesChange && i >= n-diffContext {
-			shown = append(shown, diffLine{" ", visible(string(line))})
+			shown = append(shown, diffLine{" ", escape(cut(line, maxLine))})
 		} else if len(shown) == 0 || shown[len(shown)-1] != gap {
 			shown = append(shown, gap)
 		}
@@ -112,13 +112,13 @@ func nextChange(before, after [][]byte) (removed, added [][]byte) {
 
 // excerpt escapes a line. If it is too long, it begins shortly before it differs from others[i].
 func excerpt(line []byte, others [][]byte, i int) string {
-	text, same := string(line), 0
+	same := 0
 	for i < len(others) && same < min(len(line), len(others[i])) && line[same] == others[i][same] {
 		same++
 	}
 	if same < maxLine/2 {
-		return visible(text)
+		return escape(cut(line, maxLine))
 	}
-	start := len(prefix(text, same-maxSummary))
-	return "(" + plural(start, "byte") + " left out) … " + visible(text[start:])
+	start := len(prefix(line, same-maxSummary))
+	return "(" + plural(start, "byte") + " left out) … " + escape(cut(line[start:], maxLine))
 }

@@ -26,7 +26,7 @@ func asMeant(text, old []byte) (meant []byte, problem string) {
 	return text, problem
 }
 
-// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts what old has too.
+// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts each fault that old has.
 func misencoded(text, old []byte) string {
 	hasNew := func(mark string) bool {
 		return bytes.HasPrefix(text, []byte(mark)) && !bytes.HasPrefix(old, []byte(mark))

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"unicode/utf16"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
@@ -88,7 +87,7 @@ func TestCorrectionKeepsOneThatWasSavedDuringTheQuestion(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, []byte("mine"), 0o600))
 	ctx := await.Unhurried(t.Context())
 	person := slowPerson{strings.NewReader("yes\n"), func() {
-		assert.NoError(t, operator.Run(ctx, s.Store, []string{"correct", "--yes", "billing", "placed", "-"}, strings.NewReader("theirs"), io.Discard))
+		require.NoError(t, operator.Run(ctx, s.Store, []string{"correct", "--yes", "billing", "placed", "-"}, strings.NewReader("theirs"), io.Discard))
 	}}
 
 	err := operator.Run(ctx, s.Store, []string{"correct", "billing", "placed", path}, person, io.Discard)

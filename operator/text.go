@@ -96,15 +96,15 @@ func headers(metadata message.Metadata) []byte {
 	return []byte(strings.Join(entries, "\n"))
 }
 
-func cut(text string, limit int) string {
-	if kept := prefix(text, limit); kept != text {
-		return kept + " … (" + plural(len(text)-len(kept), "more byte") + " left out)"
+func cut[T string | []byte](text T, limit int) string {
+	if kept := prefix(text, limit); len(kept) < len(text) {
+		return string(kept) + " … (" + plural(len(text)-len(kept), "more byte") + " left out)"
 	}
-	return text
+	return string(text)
 }
 
 // prefix returns up to limit bytes, and does not split a character.
-func prefix(text string, limit int) string {
+func prefix[T string | []byte](text T, limit int) T {
 	end := min(limit, len(text))
 	for end < len(text) && end > limit-utf8.UTFMax && !utf8.RuneStart(text[end]) {
 		end--
