@@ -80,14 +80,13 @@ func serve(name string) {
 	defer stop()
 	pool := must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=10"))
 	r, schema, labelsID, topic := release(os.Getenv(releaseVariable)), "", labels, name+"-orders"
-	switch r {
+	switch r { //nolint:exhaustive // The handlers know the other releases.
 	case moved:
 		schema = "shipping"
 	case renamed:
 		labelsID = printLabels
 	case misrouted:
 		topic = name + "-order"
-	default:
 	}
 	store := must(postgres.Open(ctx, pool, postgres.WithSchema(schema)))
 	view := must(postgres.New(ctx, must(pgxpool.New(ctx, os.Getenv("DATABASE_URL")+"&pool_max_conns=2")), postgres.WithSchema(schema)))
