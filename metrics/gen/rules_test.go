@@ -378,9 +378,12 @@ func testRules(t *testing.T, interval string, input map[string]string, kind stri
 	for name, values := range input {
 		series = append(series, map[string]string{"series": name, "values": values})
 	}
-	test, err := json.Marshal(map[string]any{"rule_files": append(ownFiles, file), "evaluation_interval": interval, "tests": []any{map[string]any{
-		"interval": "1m", "input_series": series, kind: checks,
-	}}})
+	test, err := json.Marshal(map[string]any{
+		"rule_files": append(ownFiles, file), "evaluation_interval": interval,
+		// Promtool would run the groups in a random order, which moves an alert by a minute.
+		"group_eval_order": []string{"shipping-hours", "idempotency"},
+		"tests":            []any{map[string]any{"interval": "1m", "input_series": series, kind: checks}},
+	})
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "test.json")
 	require.NoError(t, os.WriteFile(path, test, 0o600))
