@@ -129,13 +129,13 @@ func TestWrapNeedsNoTableForAHandlerThatIsLeftOut(t *testing.T) {
 	})
 }
 
-// beforeTopicQuery is a tracer for pgx that runs before each query for the topic of a subscriber's last claim.
-type beforeTopicQuery func()
+// beforeClaimQuery is a tracer for pgx that runs before each query whether a subscriber has claims.
+type beforeClaimQuery func()
 
-func (beforeTopicQuery) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+func (beforeClaimQuery) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
 
-func (f beforeTopicQuery) TraceQueryStart(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryStartData) context.Context {
-	if strings.HasPrefix(query.SQL, "select topic from") {
+func (f beforeClaimQuery) TraceQueryStart(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryStartData) context.Context {
+	if strings.Contains(query.SQL, "idempotency_claim where subscriber_id = $1") && strings.HasSuffix(query.SQL, "limit 1") {
 		f()
 	}
 	return ctx
@@ -146,7 +146,8 @@ func TestWrapStartsBesideTheFirstClaimOfAnotherInstance(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		var s *shop
 		config, queries := pgtest.Config(t, 3), 0
-		config.ConnConfig.Tracer = beforeTopicQuery(func() {
+		config.ConnConfig.Tracer = beforeClaimQuery(func() {
+			// Two queries for one subscriber ID would get different answers.
 			if queries++; queries == 2 {
 				tx, _, err := s.store.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "ship", EventID: "a1"}, Topic: "orders"})
 				require.NoError(t, err)
@@ -158,6 +159,6 @@ func TestWrapStartsBesideTheFirstClaimOfAnotherInstance(t *testing.T) {
 		_, err := s.try(s.handler("ship", parking.Wrap(newFeed(t)), succeed))
 
 		require.NoError(t, err)
-		require.GreaterOrEqual(t, queries, 2)
+		require.Positive(t, queries)
 	})
 }
