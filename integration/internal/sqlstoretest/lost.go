@@ -77,7 +77,7 @@ func testDroppedTables(t *testing.T, driver dbtest.Driver) {
 
 	_, err := sqlstore.New(t.Context(), d.db, d.dialect)
 	require.ErrorIs(t, err, idempotency.ErrSetup)
-	require.Regexp(t, "there is no table .*idempotency_claim.* if the service has run before, restore", err)
+	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has run before, restore", err)
 	requireLines(t, d.run(t, "", "label"), created)
 }
 

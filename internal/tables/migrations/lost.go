@@ -29,15 +29,18 @@ func noVersion(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted stri
 	if others := nameOtherSchemas(ctx, kind, db, quoted); others != "" {
 		elsewhere = ", but there is one in " + others
 	}
-	return fmt.Errorf("%w: there is no table %s%s%s; for a new service, run Migrate, or apply the file of idempotency write-migrations; "+
+	return fmt.Errorf("%w: table %s%s does not exist%s; for a new service, run Migrate, or apply the file of idempotency write-migrations; "+
 		"if the service has run before, restore its tables or name their schema, because old events count as new in empty tables",
 		idempotency.ErrSetup, quoted, claimTable, elsewhere)
 }
 
+// MaxNamedSchemas bounds the schemas in a message, because there may be one for each tenant.
+const MaxNamedSchemas = 5
+
 // nameOtherSchemas returns the first few of [OtherSchemas]. They only add to a message, so an error does not matter.
 func nameOtherSchemas(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted string) string {
 	others, _ := OtherSchemas(ctx, kind, db, quoted)
-	return strings.Join(others[:min(len(others), 5)], ", ")
+	return strings.Join(others[:min(len(others), MaxNamedSchemas)], ", ")
 }
 
 // There may be a table of claims for each tenant, so these queries have a limit. The default schema comes first, because a service

@@ -9,9 +9,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// maxNamedSchemas keeps the start of a new tenant from asking all others.
-const maxNamedSchemas = 5
-
 // FindPredecessors says where the claims of a subscriber ID may be if the store has none. It returns the other IDs with recent claims of
 // the topic, and the other schemas that have claims of the same ID. With an error, it returns what it has found until then.
 func FindPredecessors(ctx context.Context, store Source, subscriberID, topic string) (ids, schemas []string, err error) {
@@ -42,7 +39,7 @@ func (p Parts) otherSchemasOf(ctx context.Context, subscriberID string) (schemas
 		if err = errors.Join(err, readErr); found {
 			schemas = append(schemas, other)
 		}
-		if len(schemas) == maxNamedSchemas || ctx.Err() != nil {
+		if len(schemas) == migrations.MaxNamedSchemas || ctx.Err() != nil {
 			break
 		}
 	}

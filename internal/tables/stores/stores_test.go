@@ -24,7 +24,7 @@ func TestOpen(t *testing.T) {
 		settings map[string]string
 		says     string
 	}{
-		"NoTables":       {change: "drop table {schema}.idempotency_claim", says: "there is no table"},
+		"NoTables":       {change: "drop table {schema}.idempotency_claim", says: "idempotency_claim does not exist"},
 		"OldTables":      {change: "comment on table {schema}.idempotency_claim is 'watermill-idempotency, schema version 1'", says: "version 1, and 6 is needed"},
 		"NoPrimaryKey":   {change: "alter table {schema}.idempotency_claim drop constraint idempotency_claim_pkey", says: "ON CONFLICT"},
 		"MissingTable":   {change: "drop table {schema}.idempotency_produced_message", says: "idempotency_produced_message"},
