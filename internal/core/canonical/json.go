@@ -5,8 +5,9 @@ package canonical
 
 import (
 	"bytes"
-	"slices"
+	"math"
 	"strings"
+	"sync"
 )
 
 // MaxDepth limits the nesting of objects and arrays. It bounds the stack, and how often sorting moves a byte.
@@ -26,157 +27,107 @@ func TrimStart(text []byte) []byte {
 // A payload that is not JSON, or is nested deeper than [MaxDepth], is returned as it is. So is a bare number, because binary data
 // or a version such as 1.10 can look like one.
 func JSON(payload []byte, ignored ...string) []byte {
-	r := rewriter{in: TrimStart(payload)}
-	if strings.IndexByte(`{["tfn`, r.peek()) < 0 {
+	text := TrimStart(payload)
+	if len(text) == 0 || strings.IndexByte(`{["tfn`, text[0]) < 0 {
 		return payload
 	}
-	r.out, r.members = make([]byte, 0, 2*len(payload)), make([]member, 0, min(32, len(payload)/8))
-	isValid := r.value(0, ignored)
-	if r.skipSpace(); !isValid || r.at < len(r.in) {
+	r, _ := rewriters.Get().(*rewriter)
+	defer func() {
+		*r = rewriter{out: r.out[:0], members: r.members[:0]}
+		rewriters.Put(r)
+	}()
+	r.in, r.ignored = text, ignored
+	if r.next(r.value(0, 0)) != len(text) {
 		return payload
 	}
-	return r.out
+	r.flush(len(text))
+	return bytes.Clone(r.out)
 }
 
-// rewriter copies JSON from in to out. A method that is named after a part of JSON reports whether that part was valid.
+// rewriters keeps the buffers for the next payload, because sorting needs room for two copies of it.
+var rewriters = sync.Pool{New: func() any { return new(rewriter) }}
+
+// rewriter copies JSON from in to out. A method that is named after a part of JSON gets the position of that part in the input. It
+// returns the position behind the part, or invalid.
+//
+// Most parts already have their canonical spelling. The methods only move past those, and flush copies many of them at once.
 type rewriter struct {
 	in, out []byte
-	at      int
+	// flushed is the position of the first byte of the input that is neither copied nor left out.
+	flushed int
 	// members is a stack with the members of all open objects.
 	members []member
+	// ignored has the paths to leave out, relative to the current value.
+	ignored []string
 }
 
-// member is the position of "name":value in the output.
-type member struct{ start, colon, end int }
+// invalid is a position beyond each input. No part of JSON begins there, so the next step fails as well.
+const invalid = math.MaxInt
 
-func (r *rewriter) value(depth int, ignored []string) bool {
-	r.skipSpace()
-	switch r.peek() {
-	case '{':
-		return depth < MaxDepth && r.object(depth+1, ignored)
-	case '[':
-		return depth < MaxDepth && r.array(depth+1, ignored)
-	case '"':
-		return r.string()
-	case 't', 'f', 'n':
-		return r.literal("true") || r.literal("false") || r.literal("null")
+func (r *rewriter) value(at, depth int) int {
+	at = r.next(at)
+	switch c := r.peek(at); {
+	case c == '"':
+		return r.string(at)
+	case c == '{' && depth < MaxDepth:
+		return r.object(at, depth+1)
+	case c == '[' && depth < MaxDepth:
+		return r.array(at, depth+1)
+	case c == 't':
+		return r.literal(at, "true")
+	case c == 'f':
+		return r.literal(at, "false")
+	case c == 'n':
+		return r.literal(at, "null")
 	}
-	return r.number()
+	return r.number(at)
 }
 
-func (r *rewriter) array(depth int, ignored []string) bool {
-	r.punctuation('[')
-	for isFirst := true; !r.punctuation(']'); isFirst = false {
-		if !isFirst && !r.punctuation(',') || !r.value(depth, ignored) {
-			return false
+func (r *rewriter) array(at, depth int) int {
+	if at = r.next(at + 1); r.peek(at) != ']' {
+		at = r.next(r.value(at, depth))
+		for r.peek(at) == ',' {
+			at = r.next(r.value(at+1, depth))
 		}
 	}
-	return true
+	if r.peek(at) != ']' {
+		return invalid
+	}
+	return at + 1
 }
 
-func (r *rewriter) object(depth int, ignored []string) bool {
-	start, outer := len(r.out), len(r.members)
-	r.punctuation('{')
-	for isFirst := true; !r.punctuation('}'); isFirst = false {
-		if !isFirst && !r.punctuation(',') || !r.member(depth, ignored) {
-			return false
-		}
-	}
-	members := r.members[outer:]
-	if depth == 1 {
-		members = r.withoutTrace(members)
-	}
-	r.writeSorted(start, members)
-	r.members = r.members[:outer]
-	return true
+// position returns where a byte of the input will be in the output.
+func (r *rewriter) position(at int) int { return len(r.out) + at - r.flushed }
+
+// flush copies the input up to a position.
+func (r *rewriter) flush(at int) { r.leaveOut(at, at) }
+
+// leaveOut copies the input up to start, and skips it from there up to end.
+func (r *rewriter) leaveOut(start, end int) {
+	r.out, r.flushed = append(r.out, r.in[r.flushed:start]...), end
 }
 
-func (r *rewriter) member(depth int, ignored []string) bool {
-	m := member{start: len(r.out)}
-	if !r.string() {
-		return false
+// next leaves out white space, and returns the position behind it. It is small enough to be inlined.
+func (r *rewriter) next(at int) int {
+	if at < len(r.in) && r.in[at] <= ' ' {
+		return r.skipSpace(at)
 	}
-	m.colon = len(r.out)
-	below, isIgnored := descend(ignored, r.name(m))
-	if !r.punctuation(':') || !r.value(depth, below) {
-		return false
-	}
-	if m.end = len(r.out); !isIgnored {
-		r.members = append(r.members, m)
-	}
-	return true
+	return at
 }
 
-// descend returns the rest of the paths that lead through a member, and reports whether one ends there.
-func descend(paths []string, name []byte) (below []string, isEnd bool) {
-	for _, path := range paths {
-		switch n := len(name); {
-		case path == string(name):
-			return nil, true
-		case len(path) > n && path[n] == '.' && path[:n] == string(name):
-			below = append(below, path[n+1:])
-		}
+func (r *rewriter) skipSpace(start int) int {
+	at := start
+	for c := r.peek(at); c == ' ' || c == '\n' || c == '\t' || c == '\r'; c = r.peek(at) {
+		at++
 	}
-	return below, false
+	r.leaveOut(start, at)
+	return at
 }
 
-// withoutTrace removes the attributes that a producer renews each time it sends a CloudEvent.
-func (r *rewriter) withoutTrace(members []member) []member {
-	if !slices.ContainsFunc(members, func(m member) bool { return string(r.name(m)) == "specversion" }) {
-		return members
-	}
-	return slices.DeleteFunc(members, func(m member) bool {
-		return string(r.name(m)) == "traceparent" || string(r.name(m)) == "tracestate"
-	})
-}
-
-// writeSorted replaces the output from start on by an object with the members.
-func (r *rewriter) writeSorted(start int, members []member) {
-	slices.SortFunc(members, func(a, b member) int {
-		if order := bytes.Compare(r.name(a), r.name(b)); order != 0 {
-			return order
-		}
-		// Members with one name keep their order, because decoders disagree on which one counts.
-		return a.start - b.start
-	})
-	out, end := r.out, len(r.out)
-	for i, m := range members {
-		if i > 0 {
-			out = append(out, ',')
-		}
-		out = append(out, out[m.start:m.end]...)
-	}
-	r.out = append(append(out[:start+1], out[end:]...), '}')
-}
-
-func (r *rewriter) name(m member) []byte { return r.out[m.start+1 : m.colon-1] }
-
-func (r *rewriter) punctuation(c byte) bool {
-	if r.skipSpace(); !r.skip(c) {
-		return false
-	}
-	r.out = append(r.out, c)
-	return true
-}
-
-func (r *rewriter) skipSpace() {
-	for c := r.peek(); c == ' ' || c == '\n' || c == '\t' || c == '\r'; c = r.peek() {
-		r.at++
-	}
-}
-
-func (r *rewriter) skip(c byte) bool {
-	if r.peek() != c {
-		return false
-	}
-	r.at++
-	return true
-}
-
-// peek returns the next byte. At the end it returns 0, which is valid nowhere in JSON.
-func (r *rewriter) peek() byte {
-	if r.at < len(r.in) {
-		return r.in[r.at]
+// peek returns a byte of the input. Beyond the end it returns 0, which is valid nowhere in JSON.
+func (r *rewriter) peek(at int) byte {
+	if uint(at) < uint(len(r.in)) {
+		return r.in[at]
 	}
 	return 0
 }

@@ -3,14 +3,18 @@ package canonical_test
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"math/big"
+	"math/rand/v2"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/ordertest"
 )
 
 // Stored fingerprints depend on each of these results.
@@ -92,6 +96,87 @@ func FuzzJSON(f *testing.F) {
 			require.Equal(t, string(again), string(got))
 		}
 	})
+}
+
+// Stored fingerprints must stay the same, byte for byte. A payload also serves as a list of choices for valid JSON, because random
+// bytes are rarely that.
+func FuzzJSONIsAsReleased(f *testing.F) {
+	for _, pair := range spellings {
+		f.Add([]byte(pair[0]), "a b.c")
+	}
+	for _, payload := range unreadable {
+		f.Add([]byte(payload), "")
+	}
+	random := rand.NewChaCha8([32]byte{})
+	for i := range 20 {
+		choices := make([]byte, 4000)
+		_, _ = random.Read(choices)
+		f.Add(choices, []string{"", "a created_at.a"}[i%2])
+	}
+	f.Fuzz(func(t *testing.T, payload []byte, paths string) {
+		inputs := [][]byte{payload}
+		for choices := bytes.NewBuffer(payload); choices.Len() > 0; {
+			inputs = append(inputs, []byte(invent(choices, 0)))
+		}
+		for _, input := range inputs {
+			want, before := string(released(input, strings.Fields(paths)...)), string(input)
+			require.Equal(t, want, string(canonical.JSON(input, strings.Fields(paths)...)), before)
+			require.Equal(t, before, string(input))
+		}
+	})
+}
+
+// invent returns valid JSON whose names and numbers are hard to tell apart.
+func invent(choices *bytes.Buffer, depth int) string {
+	pick := func(options ...string) string {
+		choice, _ := choices.ReadByte()
+		return options[int(choice)%len(options)]
+	}
+	space := func() string { return pick("", "", "", " ", "\r\n\t") }
+	text := func() string {
+		return `"` + pick("", "a", `\u0061`, "created_", "specversion", "traceparent", "1234567") +
+			pick("", "", "", "at", "by", " ", "!", "#", "é", `\n`, `\"`, `\\`, `\/`, `\ud83d`, `\ud83d\ude00`, "\xa2\xdc") + `"`
+	}
+	kind := pick("null", "true", "text", "number", "number", "[]", "{}", "{}")
+	switch {
+	case kind == "text":
+		return text()
+	case kind == "number":
+		return pick("", "-") + pick("0", "7", "120", "100000000", "1000000000", "10000000000", "12345678901") +
+			pick("", "", ".0", ".5", ".05", ".50") + pick("", "", "", "e0", "E+2", "e-3")
+	case len(kind) > 2 || depth > 3:
+		return kind
+	}
+	var parts []string
+	for range pick("", "1", "12", "123", "12345", "12345678901234567890") {
+		name := ""
+		if kind == "{}" {
+			name = space() + text() + space() + ":"
+		}
+		parts = append(parts, name+space()+invent(choices, depth+1)+space())
+	}
+	return kind[:1] + strings.Join(parts, ",") + space() + kind[1:]
+}
+
+// How long does the canonical form take, relative to the code of commit b38fb6c?
+func BenchmarkJSON(b *testing.B) {
+	for _, size := range []int{0, 1 << 10, 8 << 10} {
+		payload := ordertest.JSON(1, size)
+		b.Run(fmt.Sprint("bytes=", len(payload)), func(b *testing.B) {
+			var took [2]time.Duration
+			for b.Loop() {
+				for i, rewrite := range []func([]byte, ...string) []byte{canonical.JSON, released} {
+					began := time.Now()
+					for range 100 {
+						rewrite(payload)
+					}
+					took[i] += time.Since(began)
+				}
+			}
+			b.ReportMetric(float64(took[0])/float64(100*b.N), "ns/op")
+			b.ReportMetric(float64(took[0])/float64(took[1]), "now/released")
+		})
+	}
 }
 
 func decode(t *testing.T, text []byte) (value any) {

@@ -51,7 +51,16 @@ func readAsBefore(msg *message.Message) *message.Message {
 func isReadAsBefore(msg *message.Message) bool { return msg.Context().Value(asBeforeKey{}) != nil }
 
 // mayBeStructured reports whether the payload may be a CloudEvent in JSON. It is much faster than parsing.
-func mayBeStructured(payload []byte) bool { return bytes.Contains(payload, []byte(`"specversion"`)) }
+func mayBeStructured(payload []byte) bool {
+	// A search is only fast if its first byte is rare, and JSON is full of quotes.
+	for {
+		before, after, isFound := bytes.Cut(payload, []byte("version"))
+		if !isFound || bytes.HasSuffix(before, []byte(`"spec`)) && bytes.HasPrefix(after, []byte(`"`)) {
+			return isFound
+		}
+		payload = after
+	}
+}
 
 // escapeSource makes the first plain space the end of the source.
 var escapeSource = strings.NewReplacer(`\`, `\\`, ` `, `\ `)
