@@ -24,12 +24,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/ordertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 // turns takes the place of b.N, for which Go would set up and run each benchmark twice. Use it with -benchtime=1x.
 var turns = flag.Int("turns", 5, "the number of measured turns of each implementation")
+
+// payload is that of each event, unless a benchmark compares sizes.
+var payload = ordertest.JSON(0, 1<<10)
 
 // contender is one of the implementations that are compared.
 type contender struct {
@@ -178,7 +182,6 @@ func deliver(b *testing.B, store idempotency.Store, handler func(ctx context.Con
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID(b.Name()), idempotency.WithLogger(watermill.NopLogger{}))
 	require.NoError(b, err)
 	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) { return handler(msg.Context(), msg.UUID) })
-	payload := make([]byte, 1<<10)
 	return func(ctx context.Context, eventID string) error {
 		msg := message.NewMessageWithContext(ctx, eventID, payload)
 		_, err := handle(msg)

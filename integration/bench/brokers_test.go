@@ -63,7 +63,7 @@ func fill(b *testing.B, broker brokers.Broker, events int) (topic string, subscr
 	var publishing errgroup.Group
 	publishing.SetLimit(mostAtOnce)
 	for i := range events * (*turns + 1) {
-		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), make([]byte, 1<<10))) })
+		publishing.Go(func() error { return publisher.Publish(topic, message.NewMessage(fmt.Sprint(i), payload)) })
 	}
 	require.NoError(b, publishing.Wait())
 	require.NoError(b, publisher.Close())

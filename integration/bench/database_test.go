@@ -121,7 +121,7 @@ func BenchmarkProduced(b *testing.B) {
 	compare(b, 200*conns,
 		process(b, "one-message", conns, deliver(b, one.store, func(ctx context.Context, eventID string) ([]*message.Message, error) {
 			_, err := one.store.DB().Exec(ctx, one.write, eventID)
-			return []*message.Message{message.NewMessage(eventID, make([]byte, 1<<10))}, err
+			return []*message.Message{message.NewMessage(eventID, payload)}, err
 		})),
 		process(b, "none", conns, two.middleware(b)))
 }

@@ -91,7 +91,7 @@ func (feed) Close() error { return nil }
 
 // send delivers an event of 1 KiB, and waits for the ack.
 func (f feed) send(ctx context.Context, eventID string) error {
-	msg := message.NewMessageWithContext(ctx, eventID, make([]byte, 1<<10))
+	msg := message.NewMessageWithContext(ctx, eventID, payload)
 	f <- msg
 	select {
 	case <-msg.Acked():
@@ -113,6 +113,6 @@ func (db *database) fill(tb testing.TB, events, keys int) {
 		select 'shipping', 'shipping', i, md5('event' || i), md5('key' || mod(i, $2)), i, n, n * 1024,
 			case n when 0 then 'behind' else 'retrying' end, $3, $4, 1024, '', '', i, 1, 1, false, 0, $3
 		from generate_series(1, $1) i, lateral (select case when i <= $2 then $1 / $2 else 0 end as n) line`, db.schema),
-		events, keys, time.Now().Add(time.Hour).UnixMicro(), make([]byte, 1<<10))
+		events, keys, time.Now().Add(time.Hour).UnixMicro(), payload)
 	require.NoError(tb, err)
 }

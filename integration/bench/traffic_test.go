@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
@@ -26,13 +28,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/integration/internal/brokers"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/ordertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-const batchSize = 256
+const (
+	batchSize = 256
+	// short, medium and long are numbers of events in a turn.
+	short, medium, long = 600, 4000, 12_000
+)
 
 var errBad = idempotency.Permanent(errors.New("bad event"))
 
@@ -40,6 +47,8 @@ var errBad = idempotency.Permanent(errors.New("bad event"))
 type traffic struct {
 	name string
 	key  func(random *rand.Rand) string
+	// bytes is the size of an event's JSON, by default 1 KiB.
+	bytes int
 	// unorderedTurn is the backlog for AddBatchHandler, which is small where that handler is slow.
 	unorderedTurn int
 	// One message in so many is a duplicate, or is bad.
@@ -49,10 +58,7 @@ type traffic struct {
 
 // How much faster than a plain consumer are the two kinds of batches, if ordering keys repeat and some events are duplicates or bad?
 func BenchmarkTraffic(b *testing.B) {
-	const short, medium, long = 600, 4000, 12_000
 	distinct := func(r *rand.Rand) string { return fmt.Sprint(r.Uint64()) }
-	// The busiest of these 10,000 ordering keys has 11 % of the events.
-	uneven := func(r *rand.Rand) string { return fmt.Sprint(rand.NewZipf(r, 1.01, 1, 9999).Uint64()) }
 	one := func(*rand.Rand) string { return "one" }
 	for _, t := range []traffic{
 		{name: "distinct", key: distinct, unorderedTurn: long},
@@ -75,14 +81,26 @@ func BenchmarkTraffic(b *testing.B) {
 	}
 }
 
+// Does the gain of ordered batches hold for large events, and how far is it from the limit?
+func BenchmarkTrafficSizes(b *testing.B) {
+	for _, bytes := range []int{30, 1 << 10, 8 << 10} {
+		b.Run(fmt.Sprint("bytes=", bytes), func(b *testing.B) {
+			t := traffic{key: uneven, bytes: bytes}
+			compare(b, long, t.consumer(b, "plain", 1000, nil), t.consumer(b, "ordered", long, idempotency.AddOrderedBatchHandler), t.byHand(b))
+		})
+	}
+}
+
+// uneven draws one of 10,000 ordering keys. The busiest has 11 % of the events.
+func uneven(r *rand.Rand) string { return fmt.Sprint(rand.NewZipf(r, 1.01, 1, 9999).Uint64()) }
+
 type addBatchHandler func(router *message.Router, name, topic string, subscriber message.Subscriber, handle func([]*message.Message) error) *message.Handler
 
 // consumer returns a contender that works off a whole backlog in each turn. A part of one would not do, because the subscriber reads
 // ahead and would leave a busy ordering key for later. If add is nil, the consumer is a plain one.
 func (t traffic) consumer(b *testing.B, name string, backlog int, add addBatchHandler) contender {
 	b.Helper()
-	db := openDatabase(b, pgtest.Config(b, 10))
-	db.exec(b, "create table %s.effect (n bigserial, key text, place int)")
+	db := openEffects(b)
 	var good int
 	messages := func() (msgs []*message.Message) {
 		msgs, good = t.invent(backlog)
@@ -109,32 +127,82 @@ func (t traffic) consumer(b *testing.B, name string, backlog int, add addBatchHa
 			install(b, router, db.store)
 			add(router, "shipping", db.schema, subscriber, db.recordAll)
 		})
-
-		var effects, distinct, overtaken int
-		require.NoError(b, db.pool.QueryRow(b.Context(), `select count(*), count(distinct place), count(*) filter (where place < previous)
-			from (select place, lag(place) over (partition by key order by n) previous from `+db.schema+".effect) e").Scan(&effects, &distinct, &overtaken))
-		require.Equal(b, good, distinct, "%s has lost events", name)
-		require.Equal(b, good, effects, "%s has doubled events", name)
-		require.Zero(b, overtaken, "%s has changed the order of events", name)
+		db.checkEffects(b, name, good)
 		return took * time.Duration(events) / time.Duration(backlog)
 	}}
 }
 
-// invent returns the same traffic in each call. The payload of a good event is its place, and a duplicate repeats a recent message.
+// byHand returns the limit for batches: one goroutine reads Kafka without Watermill, and claims up to batchSize events in a table of its
+// own. It compares no content, and commits no offsets. The traffic must have no duplicates and no bad events.
+func (t traffic) byHand(b *testing.B) contender {
+	b.Helper()
+	db := openEffects(b)
+	msgs, _ := t.invent(long)
+	client, err := sarama.NewConsumer(fillTopic(b, db.schema, msgs), kafkaConfig())
+	require.NoError(b, err)
+	b.Cleanup(func() { require.NoError(b, client.Close()) })
+
+	return contender{"by-hand", func(events int) time.Duration {
+		db.exec(b, "truncate %[1]s.effect, %[1]s.processed")
+		partition, err := client.ConsumePartition(db.schema, 0, sarama.OffsetOldest)
+		require.NoError(b, err)
+		began := sync.OnceValue(time.Now)
+		for left := long; left > 0; left -= batchSize {
+			batch, ids := make([]*message.Message, min(left, batchSize)), make([]string, min(left, batchSize))
+			for i := range batch {
+				if batch[i], err = (kafka.DefaultMarshaler{}).Unmarshal(<-partition.Messages()); err != nil {
+					b.Fatal(err)
+				}
+				ids[i] = batch[i].UUID
+				began()
+			}
+			require.NoError(b, pgx.BeginFunc(b.Context(), db.pool, func(tx pgx.Tx) error {
+				rows, _ := tx.Query(b.Context(), "insert into "+db.schema+".processed (subscriber_id, message_id) "+
+					"select 'shipping', unnest($1::text[]) on conflict do nothing returning message_id", ids)
+				claimed, err := pgx.CollectRows(rows, pgx.RowTo[string])
+				require.Len(b, claimed, len(batch))
+				return cmp.Or(err, db.insertEffects(b.Context(), tx.Exec, batch))
+			}))
+		}
+		took := time.Since(began())
+		require.NoError(b, partition.Close())
+		db.checkEffects(b, "by-hand", long)
+		return took * time.Duration(events) / long
+	}}
+}
+
+func openEffects(b *testing.B) *database {
+	b.Helper()
+	db := openDatabase(b, pgtest.Config(b, 10))
+	db.exec(b, "create table %s.effect (n bigserial, key text, place int)")
+	return db
+}
+
+func (db *database) checkEffects(b *testing.B, name string, good int) {
+	b.Helper()
+	var effects, distinct, overtaken int
+	require.NoError(b, db.pool.QueryRow(b.Context(), `select count(*), count(distinct place), count(*) filter (where place < previous)
+		from (select place, lag(place) over (partition by key order by n) previous from `+db.schema+".effect) e").Scan(&effects, &distinct, &overtaken))
+	require.Equal(b, good, distinct, "%s has lost events", name)
+	require.Equal(b, good, effects, "%s has doubled events", name)
+	require.Zero(b, overtaken, "%s has changed the order of events", name)
+}
+
+// invent returns the same traffic in each call. A good event has its place in its metadata, and a duplicate repeats a recent message.
 func (t traffic) invent(n int) (msgs []*message.Message, good int) {
 	random, bad := rand.New(rand.NewPCG(1, 2)), -1
 	for i := range n {
 		if t.badEvery > 0 && i%t.badEvery == 0 {
 			bad = i + random.IntN(t.badEvery)
 		}
-		msg := message.NewMessage(watermill.NewUUID(), []byte(strconv.Itoa(i)))
+		msg := message.NewMessage(watermill.NewUUID(), ordertest.JSON(i, cmp.Or(t.bytes, 1<<10)))
 		msg.Metadata.Set(brokers.KeyMetadata, t.key(random))
 		switch {
 		case i == bad:
-			msg.Payload = []byte("bad")
 		case i > 0 && t.duplicateEvery > 0 && random.IntN(t.duplicateEvery) == 0:
 			msg = msgs[i-1-random.IntN(min(i, 1000))]
 		default:
+			msg.Metadata.Set("place", strconv.Itoa(i))
 			good++
 		}
 		msgs = append(msgs, msg)
@@ -146,20 +214,24 @@ func keyOf(msg *message.Message) string { return msg.Metadata.Get(brokers.KeyMet
 
 func (db *database) recordPlainly(msg *message.Message) error {
 	return pgx.BeginFunc(msg.Context(), db.pool, func(tx pgx.Tx) error {
-		_, err := tx.Exec(msg.Context(), "insert into "+db.schema+".effect (key, place) values ($1, $2)", keyOf(msg), string(msg.Payload))
+		_, err := tx.Exec(msg.Context(), "insert into "+db.schema+".effect (key, place) values ($1, $2)", keyOf(msg), msg.Metadata.Get("place"))
 		return err
 	})
 }
 
-func (db *database) recordAll(msgs []*message.Message) (err error) {
+func (db *database) recordAll(msgs []*message.Message) error {
+	return db.insertEffects(msgs[0].Context(), db.store.DB().Exec, msgs)
+}
+
+func (db *database) insertEffects(ctx context.Context, exec func(context.Context, string, ...any) (pgconn.CommandTag, error), msgs []*message.Message) (err error) {
 	keys, places := make([]string, len(msgs)), make([]int, len(msgs))
 	for i, msg := range msgs {
 		keys[i] = keyOf(msg)
-		if places[i], err = strconv.Atoi(string(msg.Payload)); err != nil {
+		if places[i], err = strconv.Atoi(msg.Metadata.Get("place")); err != nil {
 			return errBad
 		}
 	}
-	_, err = db.store.DB().Exec(msgs[0].Context(), "insert into "+db.schema+".effect (key, place) select * from unnest($1::text[], $2::int[])", keys, places)
+	_, err = exec(ctx, "insert into "+db.schema+".effect (key, place) select * from unnest($1::text[], $2::int[])", keys, places)
 	return err
 }
 
@@ -194,19 +266,31 @@ func workOff(b *testing.B, backlog int, add func(router *message.Router)) time.D
 // garbage collection rare.
 func kafkaBacklog(b *testing.B, topic string, isPlain bool, messages func() []*message.Message) func() (message.Subscriber, error) {
 	b.Helper()
-	addresses := strings.Split(servers.Address(b, servers.Kafka), ",")
-	config := func() *sarama.Config {
-		c := kafka.DefaultSaramaSubscriberConfig()
-		c.Version, c.Metadata.Full, c.Consumer.Offsets.Initial, c.Consumer.MaxWaitTime = sarama.V2_1_0_0, false, sarama.OffsetOldest, 100*time.Millisecond
-		return c
+	addresses := fillTopic(b, topic, messages())
+	return func() (message.Subscriber, error) {
+		c := kafka.SubscriberConfig{Brokers: addresses, Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: watermill.NewShortUUID(), OverwriteSaramaConfig: kafkaConfig()}
+		if isPlain {
+			return kafka.NewSubscriber(c, watermill.NopLogger{})
+		}
+		return kafkamessage.Parallel(c, batchSize, watermill.NopLogger{})
 	}
+}
+
+func kafkaConfig() *sarama.Config {
+	c := kafka.DefaultSaramaSubscriberConfig()
+	c.Version, c.Metadata.Full, c.Consumer.Offsets.Initial, c.Consumer.MaxWaitTime = sarama.V2_1_0_0, false, sarama.OffsetOldest, 100*time.Millisecond
+	return c
+}
+
+func fillTopic(b *testing.B, topic string, msgs []*message.Message) (addresses []string) {
+	b.Helper()
+	addresses = strings.Split(servers.Address(b, servers.Kafka), ",")
 	admin, err := sarama.NewClusterAdmin(addresses, nil)
 	require.NoError(b, err)
 	require.NoError(b, admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 1}, false))
 	b.Cleanup(func() { require.NoError(b, errors.Join(admin.DeleteTopic(topic), admin.Close())) })
 	require.NoError(b, brokers.AwaitLeaders(topic))
 
-	msgs := messages()
 	records := make([]*sarama.ProducerMessage, len(msgs))
 	for i, msg := range msgs {
 		records[i], err = kafka.DefaultMarshaler{}.Marshal(topic, msg)
@@ -216,19 +300,12 @@ func kafkaBacklog(b *testing.B, topic string, isPlain bool, messages func() []*m
 		}
 	}
 	// A retry of the producer could change the order.
-	c := config()
+	c := kafkaConfig()
 	c.Producer.Return.Successes, c.Producer.Retry.Max = true, 0
 	producer, err := sarama.NewSyncProducer(addresses, c)
 	require.NoError(b, err)
 	require.NoError(b, errors.Join(producer.SendMessages(records), producer.Close()))
-
-	return func() (message.Subscriber, error) {
-		c := kafka.SubscriberConfig{Brokers: addresses, Unmarshaler: kafka.DefaultMarshaler{}, ConsumerGroup: watermill.NewShortUUID(), OverwriteSaramaConfig: config()}
-		if isPlain {
-			return kafka.NewSubscriber(c, watermill.NopLogger{})
-		}
-		return kafkamessage.Parallel(c, batchSize, watermill.NopLogger{})
-	}
+	return addresses
 }
 
 // rabbitMQBacklog fills a new classic queue for each subscriber.
