@@ -80,7 +80,7 @@ const (
 //   - If its publisher fails, the instance gives up the lease. After a failure, or a message that took a second or more, it
 //     takes only messages that the other instances leave. So one bad connection to the broker does not slow down the outbox.
 //   - If its publisher hangs, the instance gives up the lease after 10 seconds. If the call succeeds later, the message arrives
-//     twice.
+//     twice. If the publisher ignores its context, restart the instance after you discard that message.
 //
 // # Memory and transactions
 //

@@ -56,6 +56,9 @@ const (
 //
 // On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
 //
+// The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, so put the values that the
+// broker's marshaler needs into the metadata. It does not pass the router's publisher decorators.
+//
 // # Several databases
 //
 // With package shards, the transaction may belong to another database than the outbox. Publish then stores the messages in the

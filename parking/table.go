@@ -15,7 +15,7 @@ import (
 )
 
 // Table lets you list, retry and discard the parked events of a store from your own code. The operator page does the same in a
-// browser. A Table is safe for concurrent use.
+// browser, and also records who has changed what. A Table keeps no such record, and is safe for concurrent use.
 //
 // In its methods and their results, a name is the subscriber ID that was passed to [Subscriber], or the name that was passed to
 // [Lot.Subscriber].

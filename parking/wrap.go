@@ -21,6 +21,9 @@ import (
 //
 // By default, the ID follows the handler's name. If you rename a handler, keep its ID with [idempotency.WithSubscriberIDs], or its
 // parked events are no longer retried.
+//
+// Wrap logs an error if two handlers read one topic through the same subscriber. It cannot read the settings of Watermill's
+// subscribers, so it also logs one without a consumer group. Give each handler its own subscriber to end that.
 func Wrap(sub message.Subscriber, opts ...Option) message.Subscriber {
 	return &wrapped{subscriber{inner: sub}, opts}
 }

@@ -31,4 +31,6 @@
 // kafkamessage.Parallel and amqpmessage.ParallelByKey go on with the events of other shards. An event whose claim fails or takes a
 // second no longer counts among the events that they run at once. A handler that is already running still counts. The held events stay
 // unacked, so other shards go on only as far as the subscriber can read ahead.
+//
+// The operator page counts the events of all shards together, so it does not mark a handler as quiet if only one shard has stalled.
 package shards
