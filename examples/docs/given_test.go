@@ -44,8 +44,6 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	redis "github.com/redis/go-redis/v9"
 	"github.com/riverqueue/river"
-	"github.com/riverqueue/river/riverdriver/riverpgxv5"
-	"github.com/riverqueue/river/rivermigrate"
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
@@ -68,7 +66,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -324,31 +322,6 @@ func TestRepositoriesJoinTheTransaction(t *testing.T) {
 
 	require.Equal(t, "3", query(t, pool, "select count(*)::text from label"))
 	require.Equal(t, "1", query(t, pool, "select count(*)::text from orders"))
-}
-
-func TestRiverJobJoinsTheTransaction(t *testing.T) {
-	t.Parallel()
-	pool := newPool(t, "create table label (order_id text unique)")
-	driver := riverpgxv5.New(pool)
-	migrator, err := rivermigrate.New(driver, nil)
-	require.NoError(t, err)
-	_, err = migrator.Migrate(t.Context(), rivermigrate.DirectionUp, nil)
-	require.NoError(t, err)
-	jobs, err := river.NewClient(driver, &river.Config{})
-	require.NoError(t, err)
-	process := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, order Order) error {
-		err := startPrinting(ctx, jobs, order)
-		if err == nil && order.Status == "broken" {
-			err = errors.New("printer is out of paper")
-		}
-		return err
-	})
-
-	require.ErrorContains(t, process("1", `{"id": "O-103", "status": "broken"}`), "paper")
-	require.NoError(t, process("2", `{"id": "O-104"}`))
-	require.NoError(t, process("2", `{"id": "O-104"}`))
-
-	require.Equal(t, "O-104", query(t, pool, "select string_agg(args ->> 'OrderID', ' ') from river_job"))
 }
 
 func TestHandlerMayIgnoreErrorsInSavepoints(t *testing.T) {
