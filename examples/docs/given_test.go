@@ -165,7 +165,6 @@ func TestRecipesGiveAMessageTheSameEventIDAfterARestore(t *testing.T) {
 	// Each recipe gets a store without the event's claim.
 	for _, recipe := range []message.NoPublishHandlerFunc{
 		func(msg *message.Message) error { return announce(broker, msg) },
-		func(msg *message.Message) error { return publishCreated(msg.Context(), broker, msg.Payload) },
 		func(msg *message.Message) error { return announceLabel(msg.Context(), bus, &OrderPlaced{}) },
 	} {
 		require.NoError(t, newHandler(t, idempotencytest.NewMemStore(), recipe)("1", "O-104"))
@@ -326,11 +325,14 @@ func TestRepositoriesJoinTheTransaction(t *testing.T) {
 
 func TestHandlerMayIgnoreErrorsInSavepoints(t *testing.T) {
 	t.Parallel()
-	pool := newPool(t, "create table label (order_id text unique)") // and no statistics
+	pool := newPool(t, labelTable) // The table of statistics is missing.
 
-	require.NoError(t, newProcess(t, pool, createLabelAndStatistics)("1", `{"id": "O-104"}`))
+	require.NoError(t, newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+		countLabel(ctx, db)
+		return saveLabel(db, message.NewMessageWithContext(ctx, "1", nil))
+	})("1", "{}"))
 
-	require.Equal(t, "1", query(t, pool, "select count(*)::text from label"))
+	require.Equal(t, "1", query(t, pool, countLabels))
 }
 
 func TestWithoutRouter(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/fx"
@@ -27,21 +28,6 @@ import (
 )
 
 const labelTable, countLabels = "create table label (order_id text)", "select count(*)::text from label"
-
-func TestProtectMakesAHandlerIdempotent(t *testing.T) {
-	t.Parallel()
-	pool := newPool(t, labelTable)
-	router, broker := newPlainRouter(t), newBlockingBroker()
-	db, err := protect(t.Context(), router, pool, "create-label")
-	require.NoError(t, err)
-	router.AddConsumerHandler("create-label", "orders", broker, failOnce(db))
-	run(t, router)
-
-	publishTwice(t, broker)
-
-	require.Equal(t, "1", query(t, pool, countLabels))
-	require.Equal(t, "shipping.create-label", query(t, pool, "select subscriber_id from idempotency_claim"))
-}
 
 func TestServeForwardsTheMessagesOfAHandler(t *testing.T) {
 	t.Parallel()
@@ -177,6 +163,25 @@ func failOnce(db postgres.Pool) message.NoPublishHandlerFunc {
 	return func(msg *message.Message) error {
 		return errors.Join(saveLabel(db, msg), failFirst(int(attempts.Add(1))))
 	}
+}
+
+func saveLabel(db postgres.Pool, msg *message.Message) error {
+	_, err := db.Exec(msg.Context(), "insert into label (order_id) values ($1)", string(msg.Payload))
+	return err
+}
+
+// protect installs a middleware on the handlers, and returns the replacement for their pool.
+func protect(ctx context.Context, router *message.Router, pool *pgxpool.Pool, handlers ...string) (postgres.Pool, error) {
+	store, err := postgres.Open(ctx, pool)
+	if err != nil {
+		return nil, err
+	}
+	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."))
+	if err != nil {
+		return nil, err
+	}
+	idem.Install(router, handlers...)
+	return store.DB(), nil
 }
 
 func newPlainRouter(t *testing.T) *message.Router {

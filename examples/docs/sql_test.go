@@ -83,7 +83,7 @@ func overtake(t *testing.T, s *brokertest.Service, publisher message.Publisher) 
 		if err := s.Store.DB().QueryRow(msg.Context(), "update label set version = version + 1 returning version::text").Scan(&version); err != nil {
 			return nil, err
 		}
-		return nil, publishCreated(msg.Context(), publisher, version)
+		return nil, announce(publisher, message.NewMessageWithContext(msg.Context(), msg.UUID, version))
 	})
 	_, err = handle(message.NewMessage("slow", nil))
 	require.NoError(t, err)

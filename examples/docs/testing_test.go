@@ -7,10 +7,13 @@ import (
 	"os"
 	"testing"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -30,8 +33,33 @@ func applyMigrations(ctx context.Context, dsn string) error {
 	if _, err := postgres.Open(ctx, pool); err != nil {
 		return err
 	}
-	_, err = pool.Exec(ctx, "create table stock (sku text primary key, n int); create table parcel (order_id text); create table scans (n int)")
+	_, err = pool.Exec(ctx, "create table stock (sku text primary key, n int); create table parcel (order_id text)")
 	return err
+}
+
+type parcels interface {
+	Create(ctx context.Context, orderID string) error
+}
+
+// newParcelRouter stands for the wiring of the reader's service.
+func newParcelRouter(store idempotency.Store, subscriber message.Subscriber, repository parcels) (*message.Router, error) {
+	idem, err := idempotency.New(store)
+	if err != nil {
+		return nil, err
+	}
+	router := message.NewDefaultRouter(nil)
+	idem.Install(router)
+	router.AddConsumerHandler("create-parcel", "orders", parking.Wrap(subscriber, parking.WithoutOrder()), func(msg *message.Message) error {
+		return repository.Create(msg.Context(), string(msg.Payload))
+	})
+	return router, nil
+}
+
+type fakeParcels struct{ orders []string }
+
+func (f *fakeParcels) Create(_ context.Context, orderID string) error {
+	f.orders = append(f.orders, orderID)
+	return nil
 }
 
 type storedParcels struct{ db *postgres.DB }
@@ -43,11 +71,6 @@ func (p storedParcels) Create(ctx context.Context, orderID string) error {
 		return err
 	}
 	_, err := p.db.Exec(ctx, "insert into parcel values ($1)", orderID)
-	return err
-}
-
-func (p storedParcels) AddScans(ctx context.Context, n int) error {
-	_, err := p.db.Exec(ctx, "insert into scans values ($1)", n)
 	return err
 }
 

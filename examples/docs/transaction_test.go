@@ -64,6 +64,17 @@ func TestLastStepShipsTheOrder(t *testing.T) {
 	}
 }
 
+// finishStep is the handler that the guide describes, which writes and then counts.
+func finishStep(ctx context.Context, db *postgres.DB, orderID, step string) error {
+	_, err := db.Exec(ctx, "update step set done = true where order_id = $1 and name = $2", orderID, step)
+	if err != nil {
+		return err
+	}
+	_, err = db.Exec(ctx, `update orders set shipped = true
+		where id = $1 and not exists (select from step where order_id = $1 and not done)`, orderID)
+	return err
+}
+
 func TestOnlyThePoolKeepsTheRecordOfAFailure(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table failure (source text)")
