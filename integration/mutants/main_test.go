@@ -13,16 +13,22 @@ import (
 func TestMutantsFitTheCode(t *testing.T) {
 	t.Parallel()
 	const root = "../.."
+	mutants, err := parse(list)
+	require.NoError(t, err)
 	var misfits []string
-	for folder, mutants := range mutants {
-		tests := readTests(t, filepath.Join(root, folder))
-		for _, m := range mutants {
-			if _, err := m.apply(root); err != nil {
-				misfits = append(misfits, m.file+": "+err.Error())
-			}
-			if name, _, _ := strings.Cut(m.test, "/"); !strings.Contains(tests, "func "+strings.Trim(name, "^$")) {
-				misfits = append(misfits, folder+" has no "+name)
-			}
+	tests := make(map[string]string)
+	for i, m := range mutants {
+		if i > 0 && m.file < mutants[i-1].file {
+			misfits = append(misfits, m.file+" must come before "+mutants[i-1].file)
+		}
+		if _, err := m.apply(root); err != nil {
+			misfits = append(misfits, m.file+": "+err.Error())
+		}
+		if tests[m.folder] == "" {
+			tests[m.folder] = readTests(t, filepath.Join(root, m.folder))
+		}
+		if name, _, _ := strings.Cut(m.test, "/"); !strings.Contains(tests[m.folder], "func "+strings.Trim(name, "^$")) {
+			misfits = append(misfits, m.folder+" has no "+name)
 		}
 	}
 	require.Empty(t, strings.Join(misfits, "\n"))
