@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -240,7 +241,7 @@ func (a action) isForMany() bool { return a.isForGroup || a.isForAll }
 // notice says what the action did to a number of events.
 func (a action) notice(events int64) string {
 	if a.isForMany() {
-		return a.done + " " + plural(events, "event") + "."
+		return a.done + " " + display.Plural(events, "event") + "."
 	}
 	return a.done
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -212,7 +213,7 @@ func (c *change) run(ctx context.Context, s Store, user, seen string, isSure boo
 	case !c.IsJSON():
 		return fmt.Errorf("%w %s", errAnswer, c.Problem())
 	case seen == "" && c.Call != nil && c.Call.Answer != nil:
-		return fmt.Errorf("%w the answer %s; to replace it, confirm the question", errAnswered, visible(string(c.Call.Answer)))
+		return fmt.Errorf("%w the answer %s; to replace it, confirm the question", errAnswered, display.Line(string(c.Call.Answer)))
 	case seen != "" && seen != c.Seen():
 		return errChanged
 	case !isSure && c.Problem() != "":
@@ -260,7 +261,7 @@ func fields(text []byte) (names []string) {
 		// Values other than objects have no fields.
 		object, _ := value.(map[string]any)
 		for _, name := range slices.Sorted(maps.Keys(object)) {
-			names = append(names, `"`+visible(prefix+name)+`"`)
+			names = append(names, `"`+display.Line(prefix+name)+`"`)
 			list(prefix+name+".", object[name])
 		}
 	}

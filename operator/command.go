@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -72,6 +73,9 @@ const help = legend + `  Look:
   --no-payloads                   leave out the payloads and metadata of messages, and the requests and answers of calls
   --                              end the flags, if an ID begins with a dash
 `
+
+// maxPrintedPayload is in bytes. The command is the way to get a payload that is too long for the page.
+const maxPrintedPayload = 16 << 20
 
 var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" + strings.TrimSuffix(help, "\n"))
 
@@ -219,7 +223,7 @@ func (c *command) status(ctx context.Context) error {
 	}
 	table := newTable(c.out, "SUBSCRIBER", "CLAIMS", "LAST EVENT")
 	for _, sub := range s.Subscribers {
-		table.row(visible(sub.SubscriberID), claimCount(sub.Claims), ago(sub.LastProcessed))
+		table.row(display.Line(sub.SubscriberID), claimCount(sub.Claims), display.Ago(sub.LastProcessed))
 	}
 	err := table.Flush()
 	fmt.Fprintln(c.out, "\n"+s.Elsewhere())
@@ -227,7 +231,7 @@ func (c *command) status(ctx context.Context) error {
 }
 
 func (c *command) finder() finder {
-	find := finder{store: c.store, page: 1, payloadBytes: maxPayload}
+	find := finder{store: c.store, page: 1, payloadBytes: display.MaxPayload}
 	if c.asJSON {
 		find.payloadBytes = maxPrintedPayload
 	}
@@ -252,7 +256,7 @@ func (c *command) event(ctx context.Context, id string) error {
 
 func (c *command) parked(ctx context.Context, id string) error {
 	f := c.finder().parked(ctx, id)
-	for _, id := range slices.Compact([]string{id, unescape(id)}) {
+	for _, id := range slices.Compact([]string{id, display.Unescape(id)}) {
 		if len(f.Parked) == 0 && id != "" {
 			f.readParked(ctx, parking.Query{EventID: id})
 		}
@@ -286,7 +290,7 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		fmt.Fprintln(c.out, strings.TrimSpace(change.Skip.Caution))
 	}
 	if !c.isSure && change.IsJSON() {
-		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, visible(of), visible(id))
+		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, display.Line(of), display.Line(id))
 		c.describeChange(c.shown(change))
 		if problem := change.Problem(); problem != "" {
 			fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)

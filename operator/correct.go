@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // These limits are in bytes. A browser may send six times as many, and package http takes a form of 10 MB.
@@ -102,28 +103,19 @@ func (c *correction) toForm(isEntered bool) error {
 	if c.limit = maxCorrectionOnPage; !isText || len(c.before) > c.limit {
 		return fmt.Errorf("%w: the page edits only plain text of up to %d MiB; use the command idempotency correct", errRefused, c.limit>>20)
 	}
-	isCompact := bytes.Equal(compact(c.before), c.before)
+	isCompact := bytes.Equal(display.Compact(c.before), c.before)
 	switch {
 	case isEntered:
 		c.Text = strings.ReplaceAll(string(c.after), "\r\n", "\n")
 	case isCompact:
-		c.Text = strings.Join(payloadLines(c.before), "\n")
+		c.Text = strings.Join(display.PayloadLines(c.before), "\n")
 	default:
 		c.Text = string(c.before)
 	}
 	if c.after = []byte(c.Text); isCompact && json.Valid(c.before) {
-		c.after = compact(c.after)
+		c.after = display.Compact(c.after)
 	}
 	return nil
-}
-
-// compact returns a text that is not JSON as it is.
-func compact(text []byte) []byte {
-	var b bytes.Buffer
-	if json.Compact(&b, text) != nil {
-		return text
-	}
-	return b.Bytes()
 }
 
 // Preview identifies the difference that the person sees. It is empty if the correction cannot be saved.
@@ -135,7 +127,7 @@ func (c *correction) Preview() string {
 }
 
 // Difference returns the changed lines, with a few around them.
-func (c *correction) Difference() []diffLine { return diff(c.before, c.after) }
+func (c *correction) Difference() []display.DiffLine { return display.Diff(c.before, c.after) }
 
 // correct serves the form of a correction, and reports whether it is saved. The form keeps what the person has typed after each error.
 func (h *handler) correct(r *http.Request, v *view, user string) (isSaved bool, err error) {

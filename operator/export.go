@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -25,7 +26,7 @@ func (c *command) export(ctx context.Context, subscriber, group string) error {
 	add := func(e entry) error {
 		text, err := json.MarshalIndent(e, "  ", "  ")
 		if err == nil {
-			_, err = fmt.Fprintf(c.out, "%s\n  %s", separator, escapeJSON(text))
+			_, err = fmt.Fprintf(c.out, "%s\n  %s", separator, display.EscapeJSON(text))
 		}
 		separator, printed = ",", printed+1
 		return err

@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // failure is a failed event that is not parked, so the broker has its message.
@@ -60,11 +61,11 @@ func (f failure) IsLooping() bool {
 func (f failure) State() string {
 	switch {
 	case f.IsOverflow():
-		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.", visible(f.SubscriberID), plural(f.Times, "older event"))
+		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.", display.Line(f.SubscriberID), display.Plural(f.Times, "older event"))
 	case f.IsLooping():
 		return "This event keeps coming back and failing, so it may block its partition or queue now."
 	}
-	return "This event failed " + ago(f.FailedAt) + " and has not failed since. Look for its payload in the dead-letter queue."
+	return "This event failed " + display.Ago(f.FailedAt) + " and has not failed since. Look for its payload in the dead-letter queue."
 }
 
 // Advice says how to get the event processed.
@@ -75,7 +76,7 @@ func (f failure) Advice() string {
 	}
 	switch {
 	case f.Call != "":
-		return "Settle the call " + visible(f.Call) + " first. " + next
+		return "Settle the call " + display.Line(f.Call) + " first. " + next
 	case f.Outcome == idempotency.Conflict:
 		return conflict(f.Error, "take it off the list")
 	}

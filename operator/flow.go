@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 const (
@@ -30,7 +31,7 @@ func databaseName(ctx context.Context, store Store) (string, error) {
 		name, err := db.Queries.Name(ctx)
 		return []string{strings.TrimPrefix(db.Shard+": "+name, ": ")}, err
 	})
-	return cut(strings.Join(names, "; "), maxSummary), err
+	return display.Cut(strings.Join(names, "; "), display.MaxSummary), err
 }
 
 // readFlow finds the handlers that have gone quiet. Its error is not among the missing parts, because those decide the first line
@@ -99,7 +100,7 @@ func (s *status) Quiet() []subscriber {
 // LastEvent says when any handler last processed an event.
 func (s *status) LastEvent() string {
 	if s.FlowError != "" {
-		return "It is not known whether events are flowing: " + visible(s.FlowError) + "."
+		return "It is not known whether events are flowing: " + display.Line(s.FlowError) + "."
 	}
 	var last time.Time
 	for _, sub := range s.Subscribers {
@@ -110,5 +111,5 @@ func (s *status) LastEvent() string {
 	if last.IsZero() {
 		return "No processed event is on record."
 	}
-	return "The last event was processed " + ago(last) + "."
+	return "The last event was processed " + display.Ago(last) + "."
 }

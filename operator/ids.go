@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -19,7 +20,7 @@ import (
 // Scripts pass numbers with --yes. A retry then takes the number even if it is another event's ID, because no data can be lost.
 func findChange(ctx context.Context, s Store, name, of, id, answer string, isSure bool) (*change, error) {
 	a := actions[name]
-	tries := slices.Compact([][2]string{{name, id}, {name, unescape(id)}})
+	tries := slices.Compact([][2]string{{name, id}, {name, display.Unescape(id)}})
 	if a.forGroup != "" {
 		tries = append(tries, [2]string{a.forGroup, id})
 	}
@@ -76,7 +77,7 @@ func choices(events []parkedEvent) string {
 	var list strings.Builder
 	for _, e := range onPage(events, 1) {
 		// The sign keeps the number from matching an event ID that consists of digits.
-		fmt.Fprintf(&list, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), summary(e.Error))
+		fmt.Fprintf(&list, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), display.Summary(e.Error))
 	}
 	return list.String()
 }

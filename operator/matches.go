@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // glanceTimeout bounds the search beside an event that was found by its whole ID, which is mostly all that the person wants.
@@ -93,7 +94,7 @@ func reach[T search.Match](r search.Result[T], what string) string {
 		return "only some " + what
 	}
 	// The text has no fraction of a second, so it must round up to be true.
-	return "the " + what + " back to " + exactTime(r.Since.Add(time.Second)) + " (" + ago(r.Since) + ")"
+	return "the " + what + " back to " + display.ExactTime(r.Since.Add(time.Second)) + " (" + display.Ago(r.Since) + ")"
 }
 
 // readUnfinished finds the other subscribers of the event's topic. Without them, an event that hangs in one handler would look done.

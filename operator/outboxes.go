@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // outboxPatience is how long a message may wait in an outbox before it needs a person. The alert has the same limit.
@@ -32,9 +33,9 @@ func (o outbox) IsStuck() bool { return o.Messages > 0 && time.Since(o.Oldest) >
 // Count marks a number of messages that is an estimate.
 func (o outbox) Count() string {
 	if o.Messages > outboxes.MaxCounted {
-		return "~" + plural(o.Messages, "message")
+		return "~" + display.Plural(o.Messages, "message")
 	}
-	return plural(o.Messages, "message")
+	return display.Plural(o.Messages, "message")
 }
 
 type outboxMessage struct {

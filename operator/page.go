@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -33,7 +34,7 @@ var (
 	//go:embed parts.html
 	partsHTML string
 
-	page                = parsePage(indented)
+	page                = parsePage(display.Payload)
 	pageWithoutPayloads = parsePage(func(int, []byte) string { return hidden })
 
 	contentPolicy = "default-src 'none'; style-src " + hashSource(pageCSS) + "; script-src " + hashSource(pageJS) +
@@ -298,7 +299,7 @@ func (h *handler) look(ctx context.Context, v *view) {
 	number, _ := strconv.Atoi(v.query.Get("page"))
 	find := finder{store: h.store, page: min(max(number, 1), maxItems)}
 	if !v.HidesPayloads {
-		find.payloadBytes = maxPayload
+		find.payloadBytes = display.MaxPayload
 	}
 	switch {
 	case v.query.Has("event"):
@@ -354,17 +355,17 @@ func write(w http.ResponseWriter, v view) {
 // parsePage returns a template that passes all payloads through show.
 func parsePage(show func(limit int, text []byte) string) *template.Template {
 	return template.Must(template.New("page").Funcs(template.FuncMap{
-		"ago": ago, "amount": amount, "claimCount": claimCount, "chart": chart, "time": exactTime, "recordState": recordState, "isDiscarded": parking.IsDiscarded,
-		"visible": visible, "name": eventName, "summary": summary, "headers": headers, "moreErrors": moreErrors,
-		"conflict": parkedConflict, "whoDidWhat": whoDidWhat, "outcome": outcome, "topic": topicOf,
+		"ago": display.Ago, "amount": display.Amount, "claimCount": claimCount, "chart": display.Chart, "time": display.ExactTime,
+		"visible": display.Line, "name": eventName, "summary": display.Summary, "headers": display.Headers, "moreErrors": moreErrors,
+		"recordState": recordState, "isDiscarded": parking.IsDiscarded, "conflict": parkedConflict, "whoDidWhat": whoDidWhat, "outcome": outcome, "topic": topicOf,
 		"unfinished":  func() string { return unfinished },
 		"stuckOutbox": func() string { return stuckOutbox },
 		"quietCauses": func() []string { return strings.Split(quietCauses, "\n") },
-		"now":         func() string { return exactTime(time.Now()) },
-		"payload":     func(text []byte) string { return show(maxPayload, text) },
-		"excerpt":     func(text []byte) string { return show(maxLine, text) },
-		"lines":       func(text string) string { return lines(maxPayload, text) },
-		"plural":      func(n reflect.Value, noun string) string { return plural(n.Int(), noun) },
+		"now":         func() string { return display.ExactTime(time.Now()) },
+		"payload":     func(text []byte) string { return show(display.MaxPayload, text) },
+		"excerpt":     func(text []byte) string { return show(display.MaxLine, text) },
+		"lines":       func(text string) string { return display.Lines(display.MaxPayload, text) },
+		"plural":      func(n reflect.Value, noun string) string { return display.Plural(n.Int(), noun) },
 		"first":       func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
 		"beyond":      func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
 		"css":         func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -120,10 +121,10 @@ func (s *status) Warnings() (warnings []string) {
 		if !p.IsServed && p.Events > 0 {
 			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. "+
 				"If its subscriber ID has changed, restore that with WithSubscriberIDs, or as the first argument of parking.Subscriber or Lot.Subscriber.",
-				visible(p.Name), plural(p.Events, "parked event")))
+				display.Line(p.Name), display.Plural(p.Events, "parked event")))
 		}
 		if p.IsFull {
-			warnings = append(warnings, "Parking is full for "+visible(p.Name)+", or a message is too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
+			warnings = append(warnings, "Parking is full for "+display.Line(p.Name)+", or a message is too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
 				"Retry or discard events, or raise the limit that the log names.")
 		}
 	}
@@ -202,7 +203,7 @@ func (g parkedGroup) Label() string {
 		if n == g.Events {
 			parts = append(parts, waitsFor[state])
 		} else if n > 0 {
-			parts = append(parts, amount(n)+" "+waitsFor[state])
+			parts = append(parts, display.Amount(n)+" "+waitsFor[state])
 		}
 	}
 	add(g.Stuck, parking.Stuck)
@@ -316,12 +317,12 @@ func (e parkedEvent) Advice() string {
 	case e.State == parking.Unavailable:
 		return "This event is parked because another service is unavailable. It is retried until that service is back."
 	case e.State == parking.Retrying:
-		return "This event is parked until its next retry at " + exactTime(e.DueAt) + "."
+		return "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + "."
 	case fault.IsHalfDone(e.Error):
 		return "The handler committed the claim and only a part of its work for this event, so a retry would skip it. " +
 			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
 	case e.Call != "":
-		return "This event is parked and waits for you. Settle the call " + visible(e.Call) + " first, then retry it."
+		return "This event is parked and waits for you. Settle the call " + display.Line(e.Call) + " first, then retry it."
 	case e.IsConflict():
 		return parkedConflict(e.Error)
 	case e.IsAside:

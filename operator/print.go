@@ -13,6 +13,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -21,12 +22,12 @@ import (
 // describeFlow prints the lines of status that follow the headline.
 func (c *command) describeFlow(s *status) {
 	if s.Database != "" {
-		fmt.Fprintln(c.out, "Database:", visible(s.Database))
+		fmt.Fprintln(c.out, "Database:", display.Line(s.Database))
 	}
 	fmt.Fprintln(c.out, s.LastEvent())
 	quiet := s.Quiet()
 	for _, sub := range onPage(quiet, 1) {
-		fmt.Fprintf(c.out, "%s was busy and went quiet %s.\n", visible(sub.SubscriberID), ago(sub.LastProcessed))
+		fmt.Fprintf(c.out, "%s was busy and went quiet %s.\n", display.Line(sub.SubscriberID), display.Ago(sub.LastProcessed))
 	}
 	if len(quiet) > 0 {
 		c.field("causes", quietCauses)
@@ -43,36 +44,36 @@ func (c *command) list(s *status, ifCut string) error {
 	}
 	groups := newTable(c.out, "PARKED", "SUBSCRIBER", "GROUP", "OLDEST", "BEHIND", "STATE", "ERROR")
 	for _, g := range s.ShownParkedGroups() {
-		events := plural(g.Events, "event")
+		events := display.Plural(g.Events, "event")
 		if g.Only != nil {
 			events = eventName(g.Only.EventID)
 		}
-		groups.row(events, visible(g.Name), g.ID, ago(g.Oldest), amount(g.Behind), g.Label(), summary(g.Error))
+		groups.row(events, display.Line(g.Name), g.ID, display.Ago(g.Oldest), display.Amount(g.Behind), g.Label(), display.Summary(g.Error))
 	}
 	parked := newTable(c.out, "PARKED EVENT", "SUBSCRIBER", "NUMBER", "PARKED", "BEHIND", "STATE", "ERROR")
 	for _, e := range s.ShownParked() {
-		parked.row(eventName(e.EventID), visible(e.Name), fmt.Sprint(e.ID), ago(e.ParkedAt), amount(e.Behind), e.Label(), summary(e.Error))
+		parked.row(eventName(e.EventID), display.Line(e.Name), fmt.Sprint(e.ID), display.Ago(e.ParkedAt), display.Amount(e.Behind), e.Label(), display.Summary(e.Error))
 	}
 	calls := newTable(c.out, "UNCERTAIN CALL", "OPERATION KEY", "BEGUN", "REQUEST")
 	for _, call := range s.ShownCalls() {
-		calls.row(visible(call.Name), visible(call.Key), ago(call.BegunAt), visible(string(call.Request)))
+		calls.row(display.Line(call.Name), display.Line(call.Key), display.Ago(call.BegunAt), display.Line(string(call.Request)))
 	}
 	failed := newTable(c.out, "FAILED EVENT", "SUBSCRIBER", "GROUP", "FAILED", "STATE", "ERROR")
 	for _, g := range s.ShownFailed() {
 		e := g.Oldest()
 		events := eventName(e.EventID)
 		if len(g) > 1 {
-			events += " and " + amount(int64(len(g)-1)) + " more"
+			events += " and " + display.Amount(int64(len(g)-1)) + " more"
 		}
-		failed.row(events, visible(e.SubscriberID), e.Group, ago(e.FailedAt), g.State(), summary(e.Error))
+		failed.row(events, display.Line(e.SubscriberID), e.Group, display.Ago(e.FailedAt), g.State(), display.Summary(e.Error))
 	}
 	unpublished := newTable(c.out, "UNPUBLISHED EVENT", "SUBSCRIBER", "PROCESSED", "MESSAGES")
 	for _, e := range s.ShownUnpublished() {
-		unpublished.row(visible(e.EventID), visible(e.SubscriberID), ago(e.ClaimedAt), fmt.Sprint(e.Messages))
+		unpublished.row(display.Line(e.EventID), display.Line(e.SubscriberID), display.Ago(e.ClaimedAt), fmt.Sprint(e.Messages))
 	}
 	err := errors.Join(groups.Flush(), parked.Flush(), calls.Flush(), failed.Flush(), unpublished.Flush(), c.listOutboxes(s))
 	for _, p := range onPage(s.InManyGroups(), 1) {
-		fmt.Fprintf(c.out, "\nTo retry all groups of %s, use the command retry-all %q\n", visible(p.Name), p.Name)
+		fmt.Fprintf(c.out, "\nTo retry all groups of %s, use the command retry-all %q\n", display.Line(p.Name), p.Name)
 	}
 	if s.Next() > 0 {
 		fmt.Fprintf(c.out, "\nThese are the first %d of each. %s\n", perPage, ifCut)
@@ -85,12 +86,12 @@ func (c *command) listOutboxes(s *status) error {
 	for _, o := range s.Outboxes {
 		oldest, first := "-", "-"
 		if o.Messages > 0 {
-			oldest = ago(o.Oldest)
+			oldest = display.Ago(o.Oldest)
 		}
 		if m := o.First; m != nil {
-			first = fmt.Sprintf("number %d, %s, for topic %s, %s", m.Number, eventName(m.ID()), visible(m.Topic), plural(m.Bytes, "byte"))
+			first = fmt.Sprintf("number %d, %s, for topic %s, %s", m.Number, eventName(m.ID()), display.Line(m.Topic), display.Plural(m.Bytes, "byte"))
 		}
-		list.row(visible(o.Name), o.Count(), oldest, first)
+		list.row(display.Line(o.Name), o.Count(), oldest, first)
 	}
 	err := list.Flush()
 	if len(s.StuckOutboxes()) > 0 {
@@ -105,7 +106,7 @@ func (c *command) listMatches(m *matches) error {
 	}
 	claims := newTable(c.out, "EVENT THAT CONTAINS THE TEXT", "SUBSCRIBER", "STATE")
 	for _, e := range m.Claims.Found {
-		claims.row(visible(e.EventID), visible(e.SubscriberID), outcome(e.Topic)+" at "+exactTime(e.ClaimedAt))
+		claims.row(display.Line(e.EventID), display.Line(e.SubscriberID), outcome(e.Topic)+" at "+display.ExactTime(e.ClaimedAt))
 	}
 	calls := newTable(c.out, "CALL THAT CONTAINS THE TEXT", "BEGUN", "STATE")
 	for _, call := range m.Calls.Found {
@@ -113,7 +114,7 @@ func (c *command) listMatches(m *matches) error {
 		if call.IsAnswered {
 			state = "answered"
 		}
-		calls.row(visible(call.String()), exactTime(call.BegunAt), state)
+		calls.row(display.Line(call.String()), display.ExactTime(call.BegunAt), state)
 	}
 	err := errors.Join(claims.Flush(), calls.Flush())
 	fmt.Fprintln(c.out, "\n"+m.Reach())
@@ -133,13 +134,13 @@ func (c *command) show(f *found) error {
 	}
 	c.describeGroup(f.ParkedGroup, f.FailedGroup)
 	for _, r := range f.Records {
-		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", f.Heading(r.Key), recordState(r, "it"), exactTime(r.ClaimedAt), cmp.Or(visible(topicOf(r)), "unknown"))
+		fmt.Fprintf(c.out, "%s skips redeliveries, because %s (%s, topic %s).\n", f.Heading(r.Key), recordState(r, "it"), display.ExactTime(r.ClaimedAt), cmp.Or(display.Line(topicOf(r)), "unknown"))
 		if len(r.Produced) > 0 {
-			fmt.Fprintf(c.out, "  %s not published yet\n", plural(len(r.Produced), "message"))
+			fmt.Fprintf(c.out, "  %s not published yet\n", display.Plural(len(r.Produced), "message"))
 		}
 	}
 	for _, e := range f.Failed {
-		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", f.Heading(e.Key), ago(e.FailedAt), exactTime(e.FailedAt), visible(e.Topic))
+		fmt.Fprintf(c.out, "%s failed %s (%s, topic %s).\n", f.Heading(e.Key), display.Ago(e.FailedAt), display.ExactTime(e.FailedAt), display.Line(e.Topic))
 		c.field("error", e.Error)
 		fmt.Fprintf(c.out, "  %s\n  %s\n", e.State(), e.Advice())
 	}
@@ -152,7 +153,7 @@ func (c *command) show(f *found) error {
 		fmt.Fprintln(c.out, whoDidWhat(change))
 	}
 	if len(f.Unfinished) > 0 {
-		fmt.Fprintf(c.out, "%s\n  %s\n", unfinished, visible(strings.Join(f.Unfinished, ", ")))
+		fmt.Fprintf(c.out, "%s\n  %s\n", unfinished, display.Line(strings.Join(f.Unfinished, ", ")))
 	}
 	if text := f.NotFound(); text != "" {
 		fmt.Fprintln(c.out, text)
@@ -211,7 +212,7 @@ func (c *command) describeChange(change *change) {
 		c.describe(*change.Call)
 	}
 	if change.Parking != nil {
-		c.field("parked", plural(change.Parking.Events, "event"))
+		c.field("parked", display.Plural(change.Parking.Events, "event"))
 	}
 	c.describeOutboxMessage(change.OutboxMessage)
 	c.describeGroup(change.ParkedGroup, change.FailedGroup)
@@ -232,9 +233,9 @@ func (c *command) describeChange(change *change) {
 	if change.NeedsAnswer {
 		fmt.Fprintln(c.out, change.Fields())
 		if change.Call.Example != nil {
-			fmt.Fprintf(c.out, "  example  %s\n", visible(string(change.Call.Example)))
+			fmt.Fprintf(c.out, "  example  %s\n", display.Line(string(change.Call.Example)))
 		}
-		fmt.Fprintf(c.out, "  yours    %s\n", visible(change.Answer))
+		fmt.Fprintf(c.out, "  yours    %s\n", display.Line(change.Answer))
 	}
 }
 
@@ -242,33 +243,33 @@ func (c *command) describeOutboxMessage(m *outboxMessage) {
 	if m == nil {
 		return
 	}
-	c.field("stored", fmt.Sprintf("%s as number %d, with %s", exactTime(m.StoredAt), m.Number, plural(m.Bytes, "byte")))
-	c.field("event", visible(m.EventID))
-	c.field("topic", visible(m.Topic))
+	c.field("stored", fmt.Sprintf("%s as number %d, with %s", display.ExactTime(m.StoredAt), m.Number, display.Plural(m.Bytes, "byte")))
+	c.field("event", display.Line(m.EventID))
+	c.field("topic", display.Line(m.Topic))
 	c.describeContent(parking.Content{UUID: m.UUID, Metadata: m.Metadata, Payload: m.Payload, IsCut: m.IsCut})
 }
 
 func (c *command) describe(call call) {
-	c.field("begun", exactTime(call.BegunAt))
+	c.field("begun", display.ExactTime(call.BegunAt))
 	c.field("request", string(call.Request))
 	c.field("answer", string(call.Answer))
 	for _, e := range call.Waiting {
-		c.escapedField("waiting", fmt.Sprintf("%s for %s, from topic %s", visible(e.EventID), visible(e.SubscriberID), visible(e.Topic)))
+		c.escapedField("waiting", fmt.Sprintf("%s for %s, from topic %s", display.Line(e.EventID), display.Line(e.SubscriberID), display.Line(e.Topic)))
 	}
 }
 
 func (c *command) describeParked(e parkedEvent) {
 	c.field("event", eventName(e.EventID))
-	c.field("parked", fmt.Sprintf("%s, for %s as number %d", exactTime(e.ParkedAt), visible(e.Name), e.ID))
-	c.field("topic", visible(e.Topic))
-	c.field("ordering key", visible(e.Key))
+	c.field("parked", fmt.Sprintf("%s, for %s as number %d", display.ExactTime(e.ParkedAt), display.Line(e.Name), e.ID))
+	c.field("topic", display.Line(e.Topic))
+	c.field("ordering key", display.Line(e.Key))
 	c.field("attempts", fmt.Sprint(e.Attempts))
 	c.field("error", e.Error)
 	if e.Ahead != nil {
 		c.field("first", fmt.Sprintf("%s, number %d", eventName(e.Ahead.EventID), e.Ahead.ID))
 	}
 	if e.Behind > 0 {
-		c.field("behind", plural(e.Behind, "event"))
+		c.field("behind", display.Plural(e.Behind, "event"))
 	}
 	for _, next := range e.Next {
 		c.field("", fmt.Sprintf("%s, number %d", eventName(next.EventID), next.ID))
@@ -279,11 +280,11 @@ func (c *command) describeParked(e parkedEvent) {
 }
 
 func (c *command) describeContent(m parking.Content) {
-	c.field("position", visible(m.Position))
-	c.field("uuid", visible(m.UUID))
-	c.field("metadata", string(headers(m.Metadata)))
-	c.escapedField("payload", indented(maxPayload, m.Payload))
-	c.escapedField("corrected to", indented(maxPayload, m.Correction))
+	c.field("position", display.Line(m.Position))
+	c.field("uuid", display.Line(m.UUID))
+	c.field("metadata", string(display.Headers(m.Metadata)))
+	c.escapedField("payload", display.Payload(display.MaxPayload, m.Payload))
+	c.escapedField("corrected to", display.Payload(display.MaxPayload, m.Correction))
 	if m.IsCut {
 		c.field("", "A part of the message is left out. To get more, use --json.")
 	}
@@ -291,13 +292,13 @@ func (c *command) describeContent(m parking.Content) {
 
 func (c *command) describeGroup(parked *parkedGroup, failed failureGroup) {
 	if parked != nil {
-		c.field("parked", plural(parked.Events, "event")+", "+parked.Label())
-		c.field("behind", plural(parked.Behind, "event"))
+		c.field("parked", display.Plural(parked.Events, "event")+", "+parked.Label())
+		c.field("behind", display.Plural(parked.Behind, "event"))
 		c.describeErrors(parked.Errors)
 		c.field("token", parked.Token)
 	}
 	if len(failed) > 0 {
-		c.field("failed", plural(len(failed), "event"))
+		c.field("failed", display.Plural(len(failed), "event"))
 		c.describeErrors(failed.Errors())
 		c.field("token", failed.token())
 	}
@@ -305,12 +306,14 @@ func (c *command) describeGroup(parked *parkedGroup, failed failureGroup) {
 
 func (c *command) describeErrors(list parked.Errors) {
 	for _, e := range list.Commonest {
-		c.field("error", plural(e.Events, "event")+": "+e.Error)
+		c.field("error", display.Plural(e.Events, "event")+": "+e.Error)
 	}
 	c.field("", moreErrors(list))
 }
 
-func (c *command) field(name, text string) { c.escapedField(name, lines(maxPayload, text)) }
+func (c *command) field(name, text string) {
+	c.escapedField(name, display.Lines(display.MaxPayload, text))
+}
 
 // escapedField prints a text unless it is empty. All its lines are indented, so none can pass for the command's own.
 func (c *command) escapedField(name, text string) {
@@ -322,7 +325,7 @@ func (c *command) escapedField(name, text string) {
 func (c *command) print(value any) error {
 	text, err := json.MarshalIndent(value, "", "  ")
 	if err == nil {
-		_, err = fmt.Fprintf(c.out, "%s\n", escapeJSON(text))
+		_, err = fmt.Fprintf(c.out, "%s\n", display.EscapeJSON(text))
 	}
 	return err
 }

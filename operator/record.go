@@ -9,6 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
 // This file leaves the record of a change, in the log and in the database.
@@ -79,13 +80,13 @@ func (f *found) readChanges(ctx context.Context, id string) {
 // whoDidWhat returns a sentence such as "ann discarded the event for shipping at 2026-01-02 03:04:05 UTC".
 func whoDidWhat(c audit.Change) string {
 	// A later release may have further actions.
-	text := cmp.Or(visible(c.User), "Somebody") + " " + cmp.Or(actions[c.Action].did, "ran "+visible(c.Action))
+	text := cmp.Or(display.Line(c.User), "Somebody") + " " + cmp.Or(actions[c.Action].did, "ran "+display.Line(c.Action))
 	if c.SubscriberID != "" {
-		text += " for " + visible(c.SubscriberID)
+		text += " for " + display.Line(c.SubscriberID)
 	}
-	text += " at " + exactTime(c.ChangedAt)
+	text += " at " + display.ExactTime(c.ChangedAt)
 	if c.Position != "" {
-		text += " (" + visible(c.Position) + ")"
+		text += " (" + display.Line(c.Position) + ")"
 	}
 	return text + "."
 }

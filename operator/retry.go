@@ -5,6 +5,7 @@ import (
 	"net/url"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -31,7 +32,7 @@ func followOne(ctx context.Context, s Store, table *parking.Table, query url.Val
 	case err != nil:
 		return "", false, err
 	case e != nil && int64(e.Attempts) > parseNumber(query.Get("attempts")):
-		return "The retry failed: " + summary(e.Error), false, nil
+		return "The retry failed: " + display.Summary(e.Error), false, nil
 	case e != nil:
 		return "The retry was requested, and has not ended yet.", true, nil
 	}
@@ -48,12 +49,12 @@ func followMany(ctx context.Context, s Store, query url.Values) (notice string, 
 	if err != nil {
 		return "", false, err
 	}
-	notice = "The retry of " + plural(parseNumber(query.Get("events")), "event")
+	notice = "The retry of " + display.Plural(parseNumber(query.Get("events")), "event")
 	switch {
 	case p.Due > 0:
-		return notice + " has not ended yet: " + amount(p.Due) + " to go, " + amount(p.Failed) + " failed.", true, nil
+		return notice + " has not ended yet: " + display.Amount(p.Due) + " to go, " + display.Amount(p.Failed) + " failed.", true, nil
 	case p.Failed > 0:
-		return notice + " has ended. Since it began, " + plural(p.Failed, "parked event") + " of this subscriber failed.", false, nil
+		return notice + " has ended. Since it began, " + display.Plural(p.Failed, "parked event") + " of this subscriber failed.", false, nil
 	}
 	return notice + " has ended, and none failed.", false, nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -56,7 +57,7 @@ func (by finder) search(ctx context.Context, text string) *found {
 	f := &found{finder: by, Text: text, Open: open, ifEmpty: notFound}
 	f.readExact(ctx)
 	// An ID may end with a space or look like an escape, but most of those come from pasting.
-	if pasted := unescape(strings.TrimSpace(text)); pasted != text && !f.hasExact() {
+	if pasted := display.Unescape(strings.TrimSpace(text)); pasted != text && !f.hasExact() {
 		f.Text = pasted
 		f.readExact(ctx)
 	}
@@ -220,9 +221,9 @@ func (f *found) MessagesEach() int {
 // Heading names the subscriber of an event. If the search left out a shard key, it adds the whole ID, which actions need.
 func (f *found) Heading(key idempotency.Key) string {
 	if strings.HasPrefix(key.EventID, f.Text+"@") {
-		return visible(key.SubscriberID) + " (" + visible(key.EventID) + ")"
+		return display.Line(key.SubscriberID) + " (" + display.Line(key.EventID) + ")"
 	}
-	return visible(key.SubscriberID)
+	return display.Line(key.SubscriberID)
 }
 
 // isStorable reports whether databases take the text. They return an error for others.

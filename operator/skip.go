@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -150,7 +151,7 @@ func (c *command) askForRestart() (stop func()) {
 		defer close(printed)
 		fmt.Fprintf(c.out, "A handler seems to hold the event. If it hangs, restart its instance now. The skip waits for up to %s.\n"+
 			"If it goes on waiting after the restart, a new handler was faster. Then keep the instances stopped until the skip has ended.\n",
-			plural(int(skipWaitOfCommand.Minutes()), "minute"))
+			display.Plural(int(skipWaitOfCommand.Minutes()), "minute"))
 	})
 	return func() {
 		if !timer.Stop() {

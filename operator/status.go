@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -223,7 +224,7 @@ func (s *status) Headline() string {
 	case n == 0 && isPart:
 		return incomplete
 	case n == 0 && parked > 0:
-		return plural(parked, "parked event") + " will be retried"
+		return display.Plural(parked, "parked event") + " will be retried"
 	case n == 0:
 		return nothingNeeded
 	case isPart:
@@ -238,7 +239,7 @@ func (s *status) PageHeadline() string {
 	case headline != nothingNeeded:
 		return headline
 	case quiet > 0:
-		return plural(quiet, "handler") + " went quiet"
+		return display.Plural(quiet, "handler") + " went quiet"
 	case s.FlowError != "":
 		return incomplete
 	case !s.keepsFailures || s.parkingDoubt() != "":

@@ -1,15 +1,13 @@
 package operator
 
 import (
-	"fmt"
-	"slices"
-	"strconv"
+	"cmp"
 	"strings"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -66,9 +64,19 @@ func conflict(errorText, remove string) string {
 
 func parkedConflict(errorText string) string { return conflict(errorText, "discard it here") }
 
+func eventName(id string) string { return cmp.Or(display.Line(id), "Without an event ID") }
+
+// claimCount marks the numbers that a store may have estimated, so that a low one does not look like lost events.
+func claimCount(n int64) string {
+	if n < 1000 {
+		return display.Amount(n)
+	}
+	return "~" + display.Amount(n)
+}
+
 // sentence returns an error as the page shows it.
 func sentence(err error) string {
-	text := visible(err.Error())
+	text := display.Line(err.Error())
 	return strings.ToUpper(text[:1]) + text[1:] + "."
 }
 
@@ -102,9 +110,9 @@ func (c call) State() string {
 // recordState says why a subscriber skips an event.
 func recordState(r *idempotency.Record, subscriber string) string {
 	if parking.IsDiscarded(r) {
-		return "somebody " + outcome(r.Topic) + " the event " + ago(r.ClaimedAt)
+		return "somebody " + outcome(r.Topic) + " the event " + display.Ago(r.ClaimedAt)
 	}
-	return subscriber + " processed the event " + ago(r.ClaimedAt)
+	return subscriber + " processed the event " + display.Ago(r.ClaimedAt)
 }
 
 // moreErrors says what a list of errors leaves out, or nothing.
@@ -112,75 +120,12 @@ func moreErrors(e parked.Errors) string {
 	if e.More == 0 {
 		return ""
 	}
-	return "Not shown: " + plural(e.More, "other error") + " of " + plural(e.MoreEvents, "event") + "."
+	return "Not shown: " + display.Plural(e.More, "other error") + " of " + display.Plural(e.MoreEvents, "event") + "."
 }
 
 func needYou(n int) string {
 	if n == 1 {
 		return "1 thing needs you"
 	}
-	return amount(int64(n)) + " things need you"
-}
-
-func exactTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
-
-// ago returns how long ago t was, in the largest unit.
-func ago(t time.Time) string {
-	if t.IsZero() {
-		return "none"
-	}
-	d := time.Since(t)
-	for _, unit := range []struct {
-		name string
-		size time.Duration
-	}{{"day", 24 * time.Hour}, {"hour", time.Hour}, {"minute", time.Minute}} {
-		if n := int(d / unit.size); n > 0 {
-			return plural(n, unit.name) + " ago"
-		}
-	}
-	return "just now"
-}
-
-// amount formats a number for people, as in "5,933" or "14.8 million".
-func amount(n int64) string {
-	text := strconv.FormatInt(n, 10)
-	switch {
-	case n >= 1e6:
-		return fmt.Sprintf("%.1f million", float64(n)/1e6)
-	case n >= 1e3:
-		return text[:len(text)-3] + "," + text[len(text)-3:]
-	}
-	return text
-}
-
-// claimCount marks the numbers that a store may have estimated, so that a low one does not look like lost events.
-func claimCount(n int64) string {
-	if n < 1000 {
-		return amount(n)
-	}
-	return "~" + amount(n)
-}
-
-func plural[N int | int64](n N, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%s %ss", amount(int64(n)), noun)
-}
-
-// chart returns an SVG path of bars in a box of len(counts) by 24. A replay may exceed the box, so that it does not flatten
-// the rest.
-func chart(counts []int64) string {
-	busy := slices.DeleteFunc(slices.Sorted(slices.Values(counts)), func(n int64) bool { return n == 0 })
-	if len(busy) == 0 {
-		return ""
-	}
-	top := min(busy[len(busy)-1], 4*busy[len(busy)/2])
-	var path strings.Builder
-	for i, n := range counts {
-		if n > 0 {
-			fmt.Fprintf(&path, "M%d 24v-%.1fh.7V24z", i, min(24, max(1.5, 24*float64(n)/float64(top))))
-		}
-	}
-	return path.String()
+	return display.Amount(int64(n)) + " things need you"
 }

@@ -1,4 +1,4 @@
-package operator
+package display
 
 import (
 	"runtime"
@@ -29,7 +29,7 @@ func FuzzDiff(f *testing.F) {
 			balance[escape(line)]--
 		}
 
-		for _, line := range diff([]byte(strings.Join(old, "\n")), []byte(strings.Join(edited, "\n"))) {
+		for _, line := range Diff([]byte(strings.Join(old, "\n")), []byte(strings.Join(edited, "\n"))) {
 			n := map[string]int{"-": -1, "+": 1}[line.Sign]
 			balance[line.Text] += n
 			changes += n * n
@@ -47,12 +47,12 @@ func TestDiffShowsEachChangeOfLargeJSON(t *testing.T) {
 	items := strings.Repeat(`{"n":1},`, maxIndented/8)
 	before := `[{"zip":9008},` + items + `{"id":12345678901234567890}]`
 
-	shown := diff([]byte(before), []byte(`[{"zip": "9008"}, `+items+`{"id":12345678901234567000}]`))
+	shown := Diff([]byte(before), []byte(`[{"zip": "9008"}, `+items+`{"id":12345678901234567000}]`))
 
-	require.Subset(t, shown, []diffLine{{"+", `[{"zip":"9008"}`}, {"+", `{"id":12345678901234567000}]`}})
+	require.Subset(t, shown, []DiffLine{{"+", `[{"zip":"9008"}`}, {"+", `{"id":12345678901234567000}]`}})
 	require.Len(t, shown, 9)
 
-	shown = diff([]byte(strings.TrimSuffix(before, "]")), []byte(before))
+	shown = Diff([]byte(strings.TrimSuffix(before, "]")), []byte(before))
 
 	require.Len(t, shown, 2, "the repair of broken JSON is not hidden behind lines that only look new")
 	require.Contains(t, shown[1].Text, "890}]")
@@ -62,7 +62,7 @@ func TestDiffShowsTheChangeInALongLine(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("ø", 5000)
 
-	shown := diff([]byte(long+"old!"+long), []byte(long+"new!"+long))
+	shown := Diff([]byte(long+"old!"+long), []byte(long+"new!"+long))
 
 	require.Len(t, shown, 2)
 	require.Regexp(t, `^\(9,800 bytes left out\) … ø+old!ø+ … \(`, shown[0].Text)
@@ -84,7 +84,7 @@ func TestDiffIsBounded(t *testing.T) { //nolint:paralleltest // Other tests woul
 		var start, end runtime.MemStats
 		runtime.ReadMemStats(&start)
 
-		shown := diff(before, after)
+		shown := Diff(before, after)
 
 		runtime.ReadMemStats(&end)
 		require.Less(t, end.TotalAlloc-start.TotalAlloc, uint64(8*size), name)

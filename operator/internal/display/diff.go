@@ -1,4 +1,4 @@
-package operator
+package display
 
 import (
 	"bytes"
@@ -17,18 +17,18 @@ const (
 	maxIndented = 256 << 10
 )
 
-// diffLine is an escaped line. Sign is "-" if it is removed, "+" if it is added, and else a space.
-type diffLine struct{ Sign, Text string }
+// DiffLine is an escaped line. Sign is "-" if it is removed, "+" if it is added, and else a space.
+type DiffLine struct{ Sign, Text string }
 
-// diff returns the first lines that differ. It need not find the shortest such list, so it takes little time for any input.
-func diff(before, after []byte) (shown []diffLine) {
+// Diff returns the first lines that differ. It need not find the shortest such list, so it takes little time for any input.
+func Diff(before, after []byte) (shown []DiffLine) {
 	old, edited := lineReaders(before, after)
 	for len(shown) <= maxDiffLines {
 		start := old
 		same := skipSame(&old, &edited)
 		isEnd := old.isDone && edited.isDone
 		if isEnd && shown == nil {
-			return []diffLine{{" ", "Only white space differs."}}
+			return []DiffLine{{" ", "Only white space differs."}}
 		}
 		shown = append(shown, unchanged(start, same, shown != nil, !isEnd)...)
 		if isEnd {
@@ -36,13 +36,13 @@ func diff(before, after []byte) (shown []diffLine) {
 		}
 		removed, added := nextChange(ahead(old), ahead(edited))
 		for i := range removed {
-			shown = append(shown, diffLine{"-", excerpt(old.next(), added, i)})
+			shown = append(shown, DiffLine{"-", excerpt(old.next(), added, i)})
 		}
 		for i := range added {
-			shown = append(shown, diffLine{"+", excerpt(edited.next(), removed, i)})
+			shown = append(shown, DiffLine{"+", excerpt(edited.next(), removed, i)})
 		}
 	}
-	return append(shown[:maxDiffLines], diffLine{" ", "Only the first " + plural(maxDiffLines, "line") + " of the difference are shown."})
+	return append(shown[:maxDiffLines], DiffLine{" ", "Only the first " + Plural(maxDiffLines, "line") + " of the difference are shown."})
 }
 
 // lineReader keeps no list of lines, because there may be millions. A copy of it can read ahead.
@@ -56,9 +56,9 @@ type lineReader struct {
 func lineReaders(before, after []byte) (old, edited lineReader) {
 	separator := "\n"
 	if max(len(before), len(after)) <= maxIndented {
-		before, after = []byte(strings.Join(payloadLines(before), "\n")), []byte(strings.Join(payloadLines(after), "\n"))
+		before, after = []byte(strings.Join(PayloadLines(before), "\n")), []byte(strings.Join(PayloadLines(after), "\n"))
 	} else if json.Valid(before) && json.Valid(after) {
-		before, after, separator = compact(before), compact(after), ","
+		before, after, separator = Compact(before), Compact(after), ","
 	}
 	return lineReader{rest: before, separator: separator}, lineReader{rest: after, separator: separator}
 }
@@ -86,11 +86,11 @@ func skipSame(old, edited *lineReader) (n int) {
 }
 
 // unchanged returns those of the next n lines that are near a change.
-func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown []diffLine) {
-	gap := diffLine{" ", "…"}
+func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown []DiffLine) {
+	gap := DiffLine{" ", "…"}
 	for i := range n {
 		if line := r.next(); followsChange && i < diffContext || precedesChange && i >= n-diffContext {
-			shown = append(shown, diffLine{" ", escape(cut(line, maxLine))})
+			shown = append(shown, DiffLine{" ", escape(Cut(line, MaxLine))})
 		} else if len(shown) == 0 || shown[len(shown)-1] != gap {
 			shown = append(shown, gap)
 		}
@@ -116,9 +116,9 @@ func excerpt(line []byte, others [][]byte, i int) string {
 	for i < len(others) && same < min(len(line), len(others[i])) && line[same] == others[i][same] {
 		same++
 	}
-	if same < maxLine/2 {
-		return escape(cut(line, maxLine))
+	if same < MaxLine/2 {
+		return escape(Cut(line, MaxLine))
 	}
-	start := len(prefix(line, same-maxSummary))
-	return "(" + plural(start, "byte") + " left out) … " + escape(cut(line[start:], maxLine))
+	start := len(prefix(line, same-MaxSummary))
+	return "(" + Plural(start, "byte") + " left out) … " + escape(Cut(line[start:], MaxLine))
 }

@@ -1,8 +1,8 @@
-package operator
+// Package display turns values into text for people. It bounds and escapes the texts of producers and handlers.
+package display
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -17,58 +17,52 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// This file bounds and escapes the texts of producers and handlers.
-
 // These limits are in bytes. Escapes make a text up to six times as long.
 const (
-	maxSummary = 200
-	maxLine    = 2 << 10
-	maxPayload = 16 << 10
-	// The command is the way to get a payload that is too long for the page.
-	maxPrintedPayload = 16 << 20
+	MaxSummary = 200
+	MaxLine    = 2 << 10
+	MaxPayload = 16 << 10
 )
 
 // maxIndent is the deepest level of JSON that is indented further.
 const maxIndent = 10
 
-func eventName(id string) string { return cmp.Or(visible(id), "Without an event ID") }
-
-// summary returns the beginning of an error, without the stack of a panic.
-func summary(text string) string {
+// Summary returns the beginning of an error, without the stack of a panic.
+func Summary(text string) string {
 	text = strings.TrimSpace(text)
 	line, _, _ := strings.Cut(text, "\n")
-	if line = prefix(line, maxSummary); line != text {
+	if line = prefix(line, MaxSummary); line != text {
 		line += " …"
 	}
 	return escape(line)
 }
 
-// visible returns a text as one line.
-func visible(text string) string { return escape(cut(text, maxLine)) }
+// Line returns a text as one escaped line.
+func Line(text string) string { return escape(Cut(text, MaxLine)) }
 
-// lines returns up to limit bytes of a text with its line breaks.
-func lines(limit int, text string) string {
-	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(cut(text, limit)), "\n")
+// Lines returns up to limit bytes of a text with its line breaks.
+func Lines(limit int, text string) string {
+	parts := strings.Split(strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(Cut(text, limit)), "\n")
 	for i, part := range parts {
 		parts[i] = escape(part)
 	}
 	return strings.Join(parts, "\n")
 }
 
-// indented is [lines] for a payload. It indents JSON, and changes nothing but its white space. A payload that is cut stays as it is.
-func indented(limit int, payload []byte) string {
+// Payload is [Lines] for a payload. It indents JSON, and changes nothing but its white space. A payload that is cut stays as it is.
+func Payload(limit int, payload []byte) string {
 	if len(payload) > limit || !json.Valid(payload) {
-		return lines(limit, string(payload))
+		return Lines(limit, string(payload))
 	}
-	parts := payloadLines(payload)
+	parts := PayloadLines(payload)
 	for i, part := range parts {
 		parts[i] = escape(part)
 	}
 	return strings.Join(parts, "\n")
 }
 
-// payloadLines splits a payload, and indents it if it is JSON. It escapes nothing.
-func payloadLines(payload []byte) (parts []string) {
+// PayloadLines splits a payload, and indents it if it is JSON. It escapes nothing.
+func PayloadLines(payload []byte) (parts []string) {
 	// The lines are indented below, because Indent would need over 100 MB for 16 KiB of brackets.
 	var flat bytes.Buffer
 	if json.Indent(&flat, bytes.TrimRight(payload, " \t\r\n"), "", "") != nil {
@@ -87,18 +81,28 @@ func payloadLines(payload []byte) (parts []string) {
 	return parts
 }
 
-// headers returns a line for each entry.
-func headers(metadata message.Metadata) []byte {
+// Compact removes the white space from JSON. It returns any other text as it is.
+func Compact(text []byte) []byte {
+	var b bytes.Buffer
+	if json.Compact(&b, text) != nil {
+		return text
+	}
+	return b.Bytes()
+}
+
+// Headers returns a line for each entry.
+func Headers(metadata message.Metadata) []byte {
 	var entries []string
 	for _, name := range slices.Sorted(maps.Keys(metadata)) {
-		entries = append(entries, visible(name)+": "+visible(metadata[name]))
+		entries = append(entries, Line(name)+": "+Line(metadata[name]))
 	}
 	return []byte(strings.Join(entries, "\n"))
 }
 
-func cut[T string | []byte](text T, limit int) string {
+// Cut returns up to limit bytes of a text, and says how many it has left out. It escapes nothing.
+func Cut[T string | []byte](text T, limit int) string {
 	if kept := prefix(text, limit); len(kept) < len(text) {
-		return string(kept) + " … (" + plural(len(text)-len(kept), "more byte") + " left out)"
+		return string(kept) + " … (" + Plural(len(text)-len(kept), "more byte") + " left out)"
 	}
 	return string(text)
 }
@@ -131,8 +135,8 @@ func escape(id string) string {
 
 var escaped = regexp.MustCompile(`\\u[0-9a-f]{4}`)
 
-// unescape returns the ID that [escape] has printed as text.
-func unescape(text string) string {
+// Unescape returns the ID that [escape] has printed as text.
+func Unescape(text string) string {
 	return escaped.ReplaceAllStringFunc(text, func(code string) string {
 		if r, _, _, _ := strconv.UnquoteChar(code, 0); escape(string(r)) == code {
 			return string(r)
@@ -141,8 +145,8 @@ func unescape(text string) string {
 	})
 }
 
-// escapeJSON escapes the control characters that JSON allows in strings, because terminals obey them. The value stays the same.
-func escapeJSON(text []byte) []byte {
+// EscapeJSON escapes the control characters that JSON allows in strings, because terminals obey them. The value stays the same.
+func EscapeJSON(text []byte) []byte {
 	var b bytes.Buffer
 	for _, r := range string(text) {
 		if r == '\n' || unicode.IsGraphic(r) {
