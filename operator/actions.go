@@ -21,11 +21,8 @@ type action struct {
 	NeedsAnswer bool
 	// IsDiscard says that the action deletes messages, which nobody can undo.
 	IsDiscard bool
-	// isForGroup says that the action takes the events of a token, however the group has grown since.
-	isForGroup bool
-	// isForAll says that the action takes a subscriber and no ID, and takesNumber that its ID is the number of a parked event.
-	isForAll, takesNumber bool
-	// takes says what to enter in the command. forGroup is the action that the command uses if the ID is that of a group.
+	kind      kind
+	// takes is the help text for the arguments. forGroup is the action that the command uses if the ID is that of a group.
 	takes, forGroup string
 
 	// read sets what c would change. It leaves c as it is if there is nothing to change.
@@ -33,13 +30,24 @@ type action struct {
 	apply applyFunc
 }
 
+// kind says what an action changes, and so what its ID means.
+type kind uint8
+
+const (
+	kindEvent      kind = iota
+	kindParked          // The ID is the number of a parked event.
+	kindGroup           // A token limits the action to the events that the person saw.
+	kindSubscriber      // The action needs no ID.
+	kindCall
+	kindOutbox
+)
+
 // applyFunc reports whether there was something to change.
 type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 
 const (
 	takesParked = "a subscriber ID and the event ID, number or group of a parked event"
 	takesGroup  = "a subscriber ID and a group of parked events"
-	takesOutbox = "the name of an outbox and the number of a message in it"
 	takesCall   = "the name and the operation key of a call"
 )
 
@@ -103,7 +111,7 @@ var actions = map[string]action{
 		done:        "Taken off the list:",
 		did:         "took the event off the list with its group",
 		takes:       "a subscriber ID and a group of failed events",
-		isForGroup:  true,
+		kind:        kindGroup,
 		read: func(ctx context.Context, s Store, c *change) error {
 			failed, _, err := readFailed(ctx, s, "", maxItems)
 			c.FailedGroup = inGroup(failed, c.Of, c.ID)
@@ -117,7 +125,7 @@ var actions = map[string]action{
 		Button:      "Retry it",
 		done:        "The retry was requested.",
 		did:         "retried the event",
-		takesNumber: true,
+		kind:        kindParked,
 		takes:       takesParked,
 		forGroup:    "retry-group",
 		read: func(ctx context.Context, s Store, c *change) error {
@@ -135,7 +143,7 @@ var actions = map[string]action{
 		Button:      "Retry them",
 		done:        "A retry was requested for",
 		did:         "retried the event with its group",
-		isForGroup:  true,
+		kind:        kindGroup,
 		takes:       takesGroup,
 		read:        readParkedGroup,
 		apply:       followed(applyToGroup((*parking.Table).RetryGroup)),
@@ -146,7 +154,7 @@ var actions = map[string]action{
 		Button:      "Retry all",
 		done:        "A retry was requested for",
 		did:         "retried the event with all others",
-		isForAll:    true,
+		kind:        kindSubscriber,
 		takes:       "a subscriber ID that has parked events",
 		read:        readParkedName,
 		apply:       followed(retryAll),
@@ -158,7 +166,7 @@ var actions = map[string]action{
 		done:        "The event was discarded.",
 		did:         "discarded the event",
 		IsDiscard:   true,
-		takesNumber: true,
+		kind:        kindParked,
 		takes:       takesParked,
 		forGroup:    "discard-group",
 		read:        readParkedEvent,
@@ -171,7 +179,7 @@ var actions = map[string]action{
 		done:        "Discarded:",
 		did:         "discarded the event with its group",
 		IsDiscard:   true,
-		isForGroup:  true,
+		kind:        kindGroup,
 		takes:       takesGroup,
 		read:        readParkedGroup,
 		apply:       applyToGroup((*parking.Table).DiscardGroup),
@@ -182,7 +190,7 @@ var actions = map[string]action{
 		Button:      "Save and retry",
 		done:        "The correction was saved. The event runs as soon as no earlier one with its ordering key is parked.",
 		did:         "corrected the payload",
-		takesNumber: true,
+		kind:        kindParked,
 		takes:       "a subscriber ID and the event ID or number of a parked event",
 		read:        readCorrection,
 		apply:       applyCorrection,
@@ -205,7 +213,8 @@ var actions = map[string]action{
 		done:        "The message was discarded.",
 		did:         "discarded the message from the outbox",
 		IsDiscard:   true,
-		takes:       takesOutbox,
+		kind:        kindOutbox,
+		takes:       "the name of an outbox and the number of a message in it",
 		read:        readOutboxChange,
 		apply:       discardFromOutbox,
 	},
@@ -216,6 +225,7 @@ var actions = map[string]action{
 		done:        "The answer was saved. Now retry the events that wait for it, or replay them from the dead-letter queue.",
 		did:         "entered the answer of the call",
 		NeedsAnswer: true,
+		kind:        kindCall,
 		takes:       takesCall,
 		read:        readCall,
 		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
@@ -228,6 +238,7 @@ var actions = map[string]action{
 		Button:      "It was not executed",
 		done:        "The next delivery makes the call again. Now retry the events that wait for it, or replay them from the dead-letter queue.",
 		did:         "marked the call as not executed",
+		kind:        kindCall,
 		takes:       takesCall,
 		read:        readCall,
 		apply: recorded(func(ctx context.Context, s Store, c *change) (bool, error) {
@@ -236,7 +247,7 @@ var actions = map[string]action{
 	},
 }
 
-func (a action) isForMany() bool { return a.isForGroup || a.isForAll }
+func (a action) isForMany() bool { return a.kind == kindGroup || a.kind == kindSubscriber }
 
 // notice says what the action did to a number of events.
 func (a action) notice(events int64) string {

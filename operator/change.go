@@ -202,13 +202,13 @@ func (c *change) run(ctx context.Context, s Store, user, seen string, isSure boo
 		timeout = c.Skip.maxWait
 	}
 	switch {
-	case c.isForGroup && seen == "":
+	case c.kind == kindGroup && seen == "":
 		return errChanged
-	case c.isForGroup && !isSameGroup(seen, c.Seen()):
+	case c.kind == kindGroup && !isSameGroup(seen, c.Seen()):
 		return fmt.Errorf("%w: the token is not from this group; look at the group again", errRefused)
-	case c.isForGroup:
+	case c.kind == kindGroup:
 		c.token, timeout = seen, groupTimeout
-	case c.isForAll:
+	case c.kind == kindSubscriber:
 		timeout = groupTimeout
 	case !c.IsJSON():
 		return fmt.Errorf("%w %s", errAnswer, c.Problem())

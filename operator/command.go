@@ -158,15 +158,15 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.export(ctx, words[1], words[2])
 	case name == "group" && len(words) == 3:
 		return c.show(c.finder().group(ctx, words[1], words[2]))
-	case c.token != "" && (!c.isSure || !a.isForGroup):
+	case c.token != "" && (!c.isSure || a.kind != kindGroup):
 		return fmt.Errorf("%w; use --token only for a group, and with --yes", errRefused)
 	case name == "correct" && len(words) == 4:
 		return c.correct(ctx, words[1], words[2], words[3])
 	case name == "correct":
 		// The file is missing.
-	case a.isForAll && len(words) == 2:
+	case a.kind == kindSubscriber && len(words) == 2:
 		return c.change(ctx, name, words[1], "", "")
-	case isAction && !a.isForAll && !a.NeedsAnswer && len(words) == 3:
+	case isAction && a.kind != kindSubscriber && !a.NeedsAnswer && len(words) == 3:
 		return c.change(ctx, name, words[1], words[2], "")
 	case isAction && a.NeedsAnswer && len(words) == 4:
 		return c.change(ctx, name, words[1], words[2], words[3])
@@ -283,7 +283,7 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		return err
 	}
 	seen := c.token
-	if seen == "" && change.isForGroup {
+	if seen == "" && change.kind == kindGroup {
 		seen = change.Seen()
 	}
 	if change.Skip != nil && change.Skip.Caution != "" {

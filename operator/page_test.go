@@ -137,6 +137,11 @@ func TestWithLogger(t *testing.T) {
 	require.Len(t, log.With("level=INFO", "user=ann", "of=shipping", "subscriber=shipping"), 1)
 	require.Len(t, log.With("level=ERROR", "nothing to change"), 1)
 	require.Len(t, log.With("level=INFO", "subscriber=billing"), 1)
+
+	require.NoError(t, operator.Run(t.Context(), store, []string{"not-executed", "--yes", "payment.capture", "O-1"}, nil, io.Discard))
+
+	require.Len(t, log.With("of=payment.capture"), 1)
+	require.Empty(t, log.With("of=payment.capture", "subscriber="), "the name of a call is not a subscriber ID")
 	_, err := parking.TableOf(store)
 	require.NoError(t, err)
 }

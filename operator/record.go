@@ -97,7 +97,7 @@ func log(ctx context.Context, s Store, user, action, of, id string, c *change, e
 		level = slog.LevelError
 	}
 	args := []any{"user", user, "action", action, "of", of, "id", id, "error", err}
-	if takes := actions[action].takes; takes != takesCall && takes != takesOutbox {
+	if kind := actions[action].kind; kind != kindCall && kind != kindOutbox {
 		args = append(args, "subscriber", of)
 	}
 	if c != nil && c.NeedsAnswer {

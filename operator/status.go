@@ -1,6 +1,7 @@
 package operator
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -216,7 +217,10 @@ func attach(calls []call, failed []failure) map[string]bool {
 }
 
 // Headline says how much needs a person. Scripts match it in the first line of the command.
-func (s *status) Headline() string {
+func (s *status) Headline() string { return cmp.Or(s.trouble(), "Nothing here needs you") }
+
+// trouble returns the headline, or "" if the lists are complete and empty.
+func (s *status) trouble() string {
 	parked, n := s.countParked()
 	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
 	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.HasClosedOutbox
@@ -226,7 +230,7 @@ func (s *status) Headline() string {
 	case n == 0 && parked > 0:
 		return display.Plural(parked, "parked event") + " will be retried"
 	case n == 0:
-		return nothingNeeded
+		return ""
 	case isPart:
 		return "At least " + needYou(n)
 	}
@@ -235,9 +239,9 @@ func (s *status) Headline() string {
 
 // PageHeadline is [status.Headline] without the claim that all is well, which the database cannot know.
 func (s *status) PageHeadline() string {
-	switch headline, quiet := s.Headline(), len(s.Quiet()); {
-	case headline != nothingNeeded:
-		return headline
+	switch trouble, quiet := s.trouble(), len(s.Quiet()); {
+	case trouble != "":
+		return trouble
 	case quiet > 0:
 		return display.Plural(quiet, "handler") + " went quiet"
 	case s.FlowError != "":

@@ -12,8 +12,7 @@ import (
 )
 
 const (
-	nothingNeeded = "Nothing here needs you"
-	incomplete    = "This page is incomplete"
+	incomplete = "This page is incomplete"
 
 	// Each line of quietCauses is an item of a list.
 	quietCauses = `The producer is idle, or the broker cannot be reached. Look at the broker's lag, and at the service's log.
