@@ -62,6 +62,17 @@ func TestSkipSparesMessagesThatItDidNotName(t *testing.T) {
 	require.Equal(t, "second", string(record.Fingerprint), "a later message with other content must be a conflict")
 }
 
+func TestSkipSparesTheParkedMessageOfAnotherHandler(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.parkTwin(t, reused.SubscriberID, "first")
+
+	out := s.run(t, "skip", "shipping", reused.EventID)
+
+	require.Contains(t, out, "The event is skipped")
+	s.requireUnclaimed(t, 1)
+}
+
 // whileHeld starts an action on reused, and returns when that waits for the claim of the transaction.
 func (s *site) whileHeld(t *testing.T, action string) (holder pgx.Tx, result chan error) {
 	t.Helper()
