@@ -51,7 +51,7 @@ type change struct {
 	// IsRefused says that the change was refused because of Answer.
 	IsRefused bool
 
-	// One of these is set.
+	// One of these is set. An interface would not help, because the template and the actions need the fields of each type.
 	Record        *idempotency.Record
 	Failure       *failure
 	Call          *call

@@ -19,7 +19,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// Usage is a help text with some of the commands of [Run]. To print all commands, pass --help to Run.
+// Usage is a help text with some of the commands of [Run].
+//
+// Deprecated: Pass --help to [Run], which prints all commands.
 const Usage = `  status                          what needs a person, and what each subscriber did lately
   event ID                        which subscribers have processed an event
   forget SUBSCRIBER ID            process an event again

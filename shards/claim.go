@@ -15,7 +15,8 @@ const slowClaim = time.Second
 // meantime.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	needSlot, hasSlots := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
-	// A nested handler must keep the slot, because the messages that would take it may wait for its caller's locks.
+	// A parallel subscriber has a slot for each message that it runs at once. If another handler has called this one, the slot is not
+	// given away. The next message might take it and then wait for the locks of that handler, which could never get its slot back.
 	if _, err := idempotency.TxFromContext[any](ctx); err == nil || !hasSlots {
 		needSlot, hasSlots = func(bool) {}, false
 	}

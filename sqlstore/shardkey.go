@@ -9,7 +9,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// ShardSuffix returns the text that the middleware appends to the event ID of a message. It is empty without [WithShardKey].
+// ShardSuffix returns the text to append to the event ID of a message, or "" without [WithShardKey]. Only the middleware calls it.
 func (s *Store) ShardSuffix(msg *message.Message) (string, error) {
 	if s.tables.Sharding == nil {
 		return "", nil

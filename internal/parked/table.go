@@ -103,7 +103,8 @@ type Name struct {
 type Backlog struct {
 	Name   string
 	Events int64
-	// IsDue is also true while the due events are running.
+	// IsDue reports whether the time for a retry has come, even if an instance already runs it. HasRetrying reports whether any event is
+	// in the state [Retrying]. IsServed reports whether an instance has given a sign of life for the name within [ServeTimeout].
 	IsDue, HasRetrying, IsServed bool
 }
 

@@ -59,7 +59,8 @@ func (Vitess) Rollback() string { return "rollback" }
 // ErrClaimLost says that vtgate has rolled back the transaction of an event.
 var ErrClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
 
-// Judge implements [Dialect]. A claim is lost after an error that nobody has reported, or after resharding.
+// Judge implements [Dialect]. If vtgate has rolled back the event's transaction, it is unclear who caused that. The handler may have
+// ignored an error, or the data may have moved to another shard.
 func (d Vitess) Judge(err error) idempotency.Fault {
 	if errors.Is(err, ErrClaimLost) {
 		return idempotency.FaultUnclear

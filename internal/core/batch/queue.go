@@ -81,7 +81,7 @@ func (q *queue) begin(b *batch) (members []*Member) {
 	return members
 }
 
-// end wakes the next batch. It returns the result of [smallBatches.count].
+// end notes that a batch has finished, and lets the next one begin. If batches stay small, it returns a log line with advice, but only once.
 func (q *queue) end(b *batch, members []*Member) (advice string) {
 	q.mu.Lock()
 	q.running--

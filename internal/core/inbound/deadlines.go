@@ -24,7 +24,7 @@ type SlowHandlers interface {
 	SlowHandler(handler, subscriberID string)
 }
 
-// Deadlines returns contexts with the values of ctx.
+// Deadlines derives two contexts from ctx, one for the delivery and one for its handler. Call cancel when the delivery ends.
 func (a *Arrival) Deadlines(ctx context.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
 	delivery, handler, cancel := a.contexts(ctx)
 	return Deadlines{Ctx: delivery, handlerCtx: handler, arrival: a, maxHold: maxHold, slow: slow}, cancel

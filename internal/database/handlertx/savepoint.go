@@ -20,7 +20,7 @@ type Savepoint struct {
 	name    string
 	options sql.TxOptions
 
-	// since is the number of the event's writes that a rollback keeps.
+	// since is an index into [Event.writes]. A rollback to this savepoint undoes the writes from there on, and keeps the earlier ones.
 	since   int
 	marks   []mark
 	hasRead bool

@@ -38,7 +38,8 @@ func (d postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema str
 			return err
 		}
 		if s.isUpToDate(version) {
-			// Often only the role that migrates may write the note. If it is missing, keepPlace logs why.
+			// A comment on the table records which schemas of the search path are missing. Often only the role that migrates may write it,
+			// so it is written here. The error is ignored, because [keepPlace] tries again when the store opens, and logs a failure.
 			_ = p.note(ctx, db, s.schema+table)
 			return nil
 		}
