@@ -115,7 +115,7 @@ func TestExportIsComplete(t *testing.T) {
 	msg.Metadata.Set("trace", "\xfe")
 	for i := range 1001 {
 		e := parked.Event{Name: "billing", SubscriberID: "billing", EventID: strconv.Itoa(i), Key: fmt.Sprint("\xfd", i), Message: msg}
-		require.NoError(t, s.Store.ParkingTable().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
+		require.NoError(t, s.table().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
 	}
 	var entries []struct {
 		Parked struct {
@@ -159,7 +159,7 @@ func TestExportFailsIfItsTableGoesAway(t *testing.T) {
 func TestExportOfAnUnknownSubscriberFails(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	require.NoError(t, s.Store.ParkingTable().Serve(t.Context(), "orders.create-label"))
+	require.NoError(t, s.table().Serve(t.Context(), "orders.create-label"))
 
 	for _, subscriber := range []string{"create-label", "Shipping", ""} {
 		var out strings.Builder

@@ -39,7 +39,7 @@ func (s *site) correct(t *testing.T, old, file string, flags ...string) (string,
 
 func (s *site) correction(t *testing.T) string {
 	t.Helper()
-	content, err := s.Store.ParkingTable().Content(t.Context(), 1, 1000)
+	content, err := s.table().Content(t.Context(), 1, 1000)
 	require.NoError(t, err)
 	return string(content.Correction)
 }

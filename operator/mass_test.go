@@ -23,13 +23,13 @@ const reload = `http-equiv="refresh"`
 func (s *site) stick(t *testing.T, id, text, payload string) {
 	t.Helper()
 	e := parked.Event{Name: "billing", SubscriberID: "billing.capture", EventID: id, Message: message.NewMessage(id, []byte(payload))}
-	require.NoError(t, s.Store.ParkingTable().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: text, Attempts: 1}, parked.Limits{}))
+	require.NoError(t, s.table().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: text, Attempts: 1}, parked.Limits{}))
 }
 
 // take leases the events that are due, as a running instance would.
 func (s *site) take(t *testing.T) map[string]parked.Leased {
 	t.Helper()
-	events, err := s.Store.ParkingTable().Lease(t.Context(), "billing", 100, parked.ServeTimeout)
+	events, err := s.table().Lease(t.Context(), "billing", 100, parked.ServeTimeout)
 	require.NoError(t, err)
 	byID := make(map[string]parked.Leased)
 	for _, e := range events {
@@ -214,7 +214,7 @@ func TestPageFollowsTheRetryOfAGroup(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 	s.Exec(t, `update idempotency_parked_name set served_at = served_at * 2`)
-	table := s.Store.ParkingTable()
+	table := s.table()
 	s.stick(t, "a", "no card", "")
 	s.stick(t, "b", "no card", "")
 	retry := link(t, s.get(t, ""), "?do=retry-group")

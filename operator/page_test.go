@@ -15,6 +15,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -27,6 +28,8 @@ func newSite(t *testing.T) *site {
 	t.Helper()
 	return &site{operatortest.NewSite(t)}
 }
+
+func (s *site) table() parked.Table { return parked.Store(s.Store).ParkingTable() }
 
 // request returns the code and the body.
 func request(t *testing.T, method, url string, header http.Header) (int, string) {

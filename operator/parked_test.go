@@ -125,7 +125,7 @@ func TestUnservedEventsNeedAPerson(t *testing.T) {
 	s := newSite(t)
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
-	table := s.Store.ParkingTable()
+	table := s.table()
 	require.NoError(t, table.Serve(t.Context(), "ship"))
 	for i := range 2 {
 		e := parked.Event{Name: "ship", SubscriberID: "ship", EventID: fmt.Sprint(i), Message: message.NewMessage("", nil)}

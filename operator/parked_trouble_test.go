@@ -28,14 +28,14 @@ func newQuietSite(t *testing.T) *site {
 	s := newSite(t)
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
-	require.NoError(t, s.Store.ParkingTable().Serve(t.Context(), "billing"))
+	require.NoError(t, s.table().Serve(t.Context(), "billing"))
 	return s
 }
 
 // park has room for one event.
 func (s *site) park(ctx context.Context, id string, f parked.Failure) error {
 	e := parked.Event{Name: "billing", SubscriberID: "billing", EventID: id, Message: message.NewMessage(id, nil)}
-	return s.Store.ParkingTable().Park(ctx, e, f, parked.Limits{Events: 1})
+	return s.table().Park(ctx, e, f, parked.Limits{Events: 1})
 }
 
 func TestOnlyProcessedEventsLookLikeRecordsInJSON(t *testing.T) {

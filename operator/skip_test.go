@@ -24,13 +24,13 @@ var reused = idempotency.Key{SubscriberID: "billing", EventID: "reused"}
 func (s *site) parkTwin(t *testing.T, subscriberID, content string) {
 	t.Helper()
 	e := parked.Event{Name: "billing", SubscriberID: subscriberID, EventID: reused.EventID, Fingerprint: []byte(content), Message: message.NewMessage("", []byte(content))}
-	require.NoError(t, s.Store.ParkingTable().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
+	require.NoError(t, s.table().Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
 }
 
 // requireUnclaimed checks that so many messages are parked, and that their retries would not be duplicates.
 func (s *site) requireUnclaimed(t *testing.T, messages int) {
 	t.Helper()
-	events, err := s.Store.ParkingTable().List(t.Context(), parked.Query{})
+	events, err := s.table().List(t.Context(), parked.Query{})
 	require.NoError(t, err)
 	require.Len(t, events, messages)
 	record, err := s.Store.Lookup(t.Context(), reused)

@@ -25,7 +25,7 @@ import (
 func (s *shop) abandon(n int) (last parked.Leased) {
 	s.Helper()
 	for range n {
-		events, err := s.store.ParkingTable().Lease(s.Context(), "ship", 1, -time.Second)
+		events, err := parked.Store(s.store).ParkingTable().Lease(s.Context(), "ship", 1, -time.Second)
 		require.NoError(s, err)
 		require.Len(s, events, 1)
 		last = events[0]
@@ -53,7 +53,7 @@ func TestShutdownsAndAFewCrashesNeedNobody(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithRetries(0))
 		s.leaveParked()
-		require.NoError(t, s.store.ParkingTable().Hold(t.Context(), s.abandon(4), 0))
+		require.NoError(t, parked.Store(s.store).ParkingTable().Hold(t.Context(), s.abandon(4), 0))
 		s.abandon(4)
 
 		s.start(s.failing("", nil))
@@ -306,7 +306,7 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 	setup := func(t *testing.T) (s *shop, correct func()) {
 		s = newShop(t)
 		s.leaveDue("a1")
-		table, id := s.store.ParkingTable(), s.awaitParked(parking.Retrying)[0].ID
+		table, id := parked.Store(s.store).ParkingTable(), s.awaitParked(parking.Retrying)[0].ID
 		return s, sync.OnceFunc(func() {
 			// A poll at the same instant could take the event before it is corrected.
 			<-time.After(time.Microsecond)
@@ -345,7 +345,7 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 		t.Parallel()
 		pgtest.Simulate(t, func(t *testing.T) {
 			s, correct := setup(t)
-			s.claims = lateLeases{s.store, &lateTable{s.store.ParkingTable(), correct}}
+			s.claims = lateLeases{s.store, &lateTable{parked.Store(s.store).ParkingTable(), correct}}
 			payloads := make(chan string, 1)
 
 			s.start(func(msg *message.Message) error {
@@ -386,7 +386,7 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 		t.Parallel()
 		pgtest.Simulate(t, func(t *testing.T) {
 			s, correct := setup(t)
-			s.claims = lateLeases{s.store, &lateTable{s.store.ParkingTable(), correct}}
+			s.claims = lateLeases{s.store, &lateTable{parked.Store(s.store).ParkingTable(), correct}}
 			s.middleware = append(s.middleware, idempotency.WithReplayHorizon(time.Hour, func(msg *message.Message, _ string) (time.Time, error) {
 				if string(msg.Payload) != "corrected" {
 					return time.Time{}, errBroken

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/operatortest"
 )
 
@@ -145,7 +146,7 @@ func TestRepairsInBrowser(t *testing.T) {
 	b.eval("void document.querySelector('button.primary').click()")
 	b.wait("document.body.innerText.includes('The retry failed')")
 	requireText("ann corrected the payload for ship")
-	content, err := site.Store.ParkingTable().Content(t.Context(), 1, 1000)
+	content, err := parked.Store(site.Store).ParkingTable().Content(t.Context(), 1, 1000)
 	require.NoError(t, err)
 	require.Equal(t, "\n"+hostile+"\nzip: 5003\n", string(content.Correction))
 

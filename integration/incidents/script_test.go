@@ -27,7 +27,7 @@ func TestScriptChangesOnlyItsField(t *testing.T) {
 	}
 	database := must(url.Parse(pgtest.URL(t)))
 	database.Path = pgtest.Database(t, "")
-	table := must(postgres.Open(t.Context(), pgtest.Open(t, must(pgxpool.ParseConfig(database.String()))))).ParkingTable()
+	table := parked.Store(must(postgres.Open(t.Context(), pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))))).ParkingTable()
 	for i, c := range cases {
 		e := parked.Event{Name: labels, SubscriberID: labels, EventID: fmt.Sprint("O-", i), Message: message.NewMessage("", []byte(c[0]))}
 		require.NoError(t, table.Park(t.Context(), e, parked.Failure{State: parked.Stuck, Error: "no zip"}, parked.Limits{}))

@@ -30,7 +30,7 @@ func RunSpares(t *testing.T, drivers dbtest.Drivers) {
 func testGateIsAnswered(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
-	table := s.ParkingTable()
+	table := parked.Store(s).ParkingTable()
 	require.NoError(t, table.Park(t.Context(), parked.Event{
 		Name: "shipping", Key: "closed", SubscriberID: "shipping", EventID: "parked", Message: message.NewMessage("parked", nil),
 	}, parked.Failure{State: parked.Stuck}, parked.Limits{}))

@@ -114,7 +114,7 @@ func correctionsThatAreRefused(t *testing.T, d dbtest.Driver) {
 	require.ErrorContains(t, s.correct("label", "reused", "third"), "was processed, skipped or discarded before")
 	require.ErrorContains(t, s.correct("count", "placed", "1"), "nothing to change")
 	stale := parked.Correction{Name: "label", ID: s.parked("label")[1].ID, Payload: []byte("1"), Replaces: []byte("2")}
-	require.ErrorIs(t, s.ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
+	require.ErrorIs(t, parked.Store(s).ParkingTable().Correct(t.Context(), stale), parked.ErrChanged)
 
 	s.send("behind", "1")
 	tx, _, err := s.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "label", EventID: "behind"}})

@@ -130,7 +130,7 @@ func (s *service) awaitSeen(handler string, want ...string) {
 }
 
 func (s *service) parked(handler string) []parked.Summary {
-	events, err := s.ParkingTable().List(s.t.Context(), parked.Query{Name: handler})
+	events, err := parked.Store(s).ParkingTable().List(s.t.Context(), parked.Query{Name: handler})
 	require.NoError(s.t, err)
 	return events
 }
@@ -141,7 +141,7 @@ func (s *service) park(id, payload string) {
 		Name: "label", SubscriberID: "label", EventID: id, Topic: "orders", Message: message.NewMessage(id, []byte(payload)),
 		Context: []byte(`{"kafka":{"partition":3,"offset":17},"later":1}`),
 	}
-	require.NoError(s.t, s.ParkingTable().Park(s.t.Context(), e, parked.Failure{State: parked.Stuck, Error: "invalid zip"}, parked.Limits{}))
+	require.NoError(s.t, parked.Store(s).ParkingTable().Park(s.t.Context(), e, parked.Failure{State: parked.Stuck, Error: "invalid zip"}, parked.Limits{}))
 }
 
 func (s *service) try(input string, args ...string) (string, error) {

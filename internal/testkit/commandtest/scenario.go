@@ -81,7 +81,7 @@ func (c Command) checkParked(t *testing.T, db *sql.DB, dialect sqlstore.Dialect)
 	t.Helper()
 	store, err := sqlstore.New(t.Context(), db, dialect, sqlstore.ForOperators())
 	require.NoError(t, err)
-	table := store.ParkingTable()
+	table := parked.Store(store).ParkingTable()
 	require.NoError(t, table.Migrate(t.Context()))
 	event := parked.Event{Name: "ship", SubscriberID: "ship", EventID: "placed/1", Message: message.NewMessage("", []byte("Bergen"))}
 	require.NoError(t, table.Park(t.Context(), event, parked.Failure{State: parked.Stuck, Error: "no rate"}, parked.Limits{}))
