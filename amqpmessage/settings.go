@@ -79,7 +79,8 @@ func (s *subscription) checkBinding(ctx context.Context) {
 		return
 	}
 	if key := s.config.QueueBind.GenerateRoutingKey(s.queue); key == s.queue && key != s.topic {
-		s.logger.Error(mistake(ctx, "The queue may get no messages of its topic"),
+		noteMistake(ctx, wrongBinding)
+		s.logger.Error("The queue may get no messages of its topic",
 			fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key), s.fields)
 	}
 }
@@ -101,7 +102,8 @@ func (s *subscription) register(ctx context.Context) (leave func()) {
 	readers.Lock()
 	defer readers.Unlock()
 	if readers.of[queue]++; readers.of[queue] > 1 && s.queue != "" && s.config.Queue.Arguments["x-queue-type"] != "stream" {
-		s.logger.Error(mistake(ctx, "Two handlers read one queue, so each gets only a part of its messages"),
+		noteMistake(ctx, sharedQueue)
+		s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
 			errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
 	}
 	return func() {
@@ -113,10 +115,15 @@ func (s *subscription) register(ctx context.Context) (leave func()) {
 	}
 }
 
-// mistake passes a log line about the wiring to the middleware's metrics, and returns it. ctx is the context of Subscribe.
-func mistake(ctx context.Context, line string) string {
+// These are labels of the metric idempotency_wiring_mistake. Users match them in their alerts, so they never change.
+const (
+	wrongBinding = "The queue may get no messages of its topic"
+	sharedQueue  = "Two handlers read one queue, so each gets only a part of its messages"
+)
+
+// noteMistake passes the label of a mistake in the wiring to the middleware's metrics. ctx is the context of Subscribe.
+func noteMistake(ctx context.Context, label string) {
 	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
-		return note(line)
+		note(label)
 	}
-	return line
 }

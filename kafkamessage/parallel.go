@@ -200,8 +200,9 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		return nil, fmt.Errorf("kafkamessage: subscribe to %q: %w", topic, err)
 	}
 	if sub.seat.number > 0 {
-		sub.logger.Error(mistake(ctx, "kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events; "+
-			"give each handler a subscriber with its own ConsumerGroup"), nil, nil)
+		noteMistake(ctx, sharedGroup)
+		sub.logger.Error("kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events; "+
+			"give each handler a subscriber with its own ConsumerGroup", nil, nil)
 	}
 	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close ends it as well
 	s.subscriptions.Go(func() { s.slots.reserve(ctx) })

@@ -89,10 +89,12 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// mistake passes a log line about the wiring to the middleware's metrics, and returns it. ctx is the context of Subscribe.
-func mistake(ctx context.Context, line string) string {
+// sharedGroup is a label of the metric idempotency_wiring_mistake. Users match it in their alerts, so it never changes.
+const sharedGroup = "kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events"
+
+// noteMistake passes the label of a mistake in the wiring to the middleware's metrics. ctx is the context of Subscribe.
+func noteMistake(ctx context.Context, label string) {
 	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
-		return note(line)
+		note(label)
 	}
-	return line
 }

@@ -151,7 +151,7 @@ func (k *keyed) keyOf(s stored) uint64 {
 	defer func() {
 		if r := recover(); r != nil && !k.hasKeyPanicked {
 			k.hasKeyPanicked = true
-			k.logger.Error(logs.Mistake("idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it"),
+			k.logger.Error(logs.Mistake(logs.OutboxKeyPanic, "idempotency: the function of outbox.WithKey panicked, so such messages share one ordering key; repair it"),
 				fmt.Errorf("message %s: %v\n%s", msg.UUID, r, debug.Stack()), watermill.LogFields{"table": k.table})
 		}
 	}()

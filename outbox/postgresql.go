@@ -37,7 +37,7 @@ func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table
 		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
 	}
 	if lacksLease {
-		c.log().ErrorContext(ctx, logs.Mistake("idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table"), "table", p.table)
+		c.log().ErrorContext(ctx, logs.Mistake(logs.OutboxWithoutLease, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table"), "table", p.table)
 		return unleased{p}, p.table, err
 	}
 	return p, p.table, err

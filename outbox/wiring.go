@@ -39,7 +39,7 @@ func (f *forwarder) register() (unregister func()) {
 	running.forwarders = append(running.forwarders, f)
 	running.Unlock()
 	if hasRival {
-		f.logger.Error(logs.Mistake("idempotency: outbox has two publishers, and each gets some of its messages; give each an outbox with WithName"),
+		f.logger.Error(logs.Mistake(logs.OutboxPublishers, "idempotency: outbox has two publishers, and each gets some of its messages; give each an outbox with WithName"),
 			fmt.Errorf("%w: Forward runs twice on table %s", idempotency.ErrSetup, f.table), nil)
 	}
 	return func() {
@@ -68,7 +68,7 @@ func (o *Outbox) checkPlace(ctx context.Context, p place) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(outsideHandler(ctx)), time.Minute)
 		defer cancel()
 		if isCovered, err := o.isCovered(ctx, p); !isCovered {
-			logs.To(logger).ErrorContext(ctx, logs.Mistake("idempotency: outbox stored messages in another database; run Forward on an outbox of that database"),
+			logs.To(logger).ErrorContext(ctx, logs.Mistake(logs.OutboxDatabase, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database"),
 				"table", o.table, "database", p.database, "server", p.server, "err", err)
 		}
 	}()

@@ -85,7 +85,7 @@ func (c retryContext) Value(key any) any {
 		}
 	}
 	if belongsTo(reflect.TypeOf(key), "watermill-sql") {
-		c.log.error(logs.Mistake("parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext"), nil)
+		c.log.error(logs.Mistake(logs.RetryWithoutTx, "parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext"), nil)
 	}
 	return c.Context.Value(key)
 }

@@ -51,5 +51,5 @@ func (t *ticket) reportKey() {
 	default:
 		return
 	}
-	t.sub.log.error(logs.Mistake(text), errors.New(reason))
+	t.sub.log.error(logs.Mistake(logs.CoarseOrderingKey, text), errors.New(reason))
 }

@@ -47,7 +47,7 @@ func (r reader) join(ctx context.Context) {
 		if r.logger == nil {
 			covered = *other
 		}
-		covered.logger.Error(logs.Mistake("parking: two handlers read one topic through one subscriber, so each gets only a part of the events; "+
+		covered.logger.Error(logs.Mistake(logs.SharedSubscriber, "parking: two handlers read one topic through one subscriber, so each gets only a part of the events; "+
 			"give the newer handler a subscriber with its own consumer group or queue"), nil, watermill.LogFields{"subscriber": covered.name, "topic": r.topic})
 		break
 	}

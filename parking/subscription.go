@@ -114,7 +114,7 @@ func (s *subscription) keyOf(msg *message.Message, record *parked.KafkaRecord) s
 	if s.key != nil {
 		defer func() {
 			if r := recover(); r != nil {
-				s.log.error(logs.Mistake("parking: the function of WithKey panicked, so the event has the empty ordering key; let it accept every message"), fmt.Errorf("%v", r))
+				s.log.error(logs.Mistake(logs.ParkingKeyPanic, "parking: the function of WithKey panicked, so the event has the empty ordering key; let it accept every message"), fmt.Errorf("%v", r))
 			}
 		}()
 		return s.key(msg)
@@ -137,6 +137,6 @@ func (s *subscription) logBypass(ctx context.Context, msg *message.Message, t *t
 	case <-msg.Nacked():
 	}
 	if !wait.IsClosed(t.begun) && ctx.Err() == nil {
-		s.log.error(logs.Mistake("parking: a message cannot be parked, so later events may overtake it"), errBypassed)
+		s.log.error(logs.Mistake(logs.CannotPark, "parking: a message cannot be parked, so later events may overtake it"), errBypassed)
 	}
 }

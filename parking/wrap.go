@@ -73,7 +73,7 @@ func logLeftBehind(ctx context.Context, host *parked.Host) {
 		host.Logger.Debug("parking: cannot look for parked events of a handler that is left out", fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
 	if slices.ContainsFunc(names, func(n parked.Name) bool { return n.SubscriberID == host.DefaultID }) {
-		host.Logger.Error(logs.Mistake("parking: a handler that is left out has parked events, and later events overtake them; "+
+		host.Logger.Error(logs.Mistake(logs.ParkedAndLeftOut, "parking: a handler that is left out has parked events, and later events overtake them; "+
 			"cover it again until they are processed, or discard them"), nil, fields)
 	}
 }

@@ -57,7 +57,7 @@ type (
 	// CapacityFunc is called by a subscriber that delivers n messages at once. Subscriptions with equal owners share those with their
 	// retries.
 	CapacityFunc = func(owner message.Subscriber, n int)
-	// MistakeFunc notes for the metrics that a log line reports a mistake in the wiring. It returns the line unchanged.
+	// MistakeFunc notes the label of a mistake in the wiring for the metrics. It ignores all from a semicolon on, and returns its argument.
 	MistakeFunc = func(line string) string
 )
 

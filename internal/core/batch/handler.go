@@ -57,14 +57,14 @@ func (h *Handler) HandleAlone(msg *message.Message) error {
 
 func (h *Handler) logWrongWiring(ctx context.Context) {
 	if c := handlerctx.From(ctx); c.IsRunning() {
-		c.Logger.Error(logs.Mistake(oneByOne+"add it before router.Run, and use Install in place of Middleware"), nil,
+		c.Logger.Error(logs.Mistake(logs.OneByOne, oneByOne+"add it before router.Run, and use Install in place of Middleware"), nil,
 			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
 		return
 	}
 	if handlerctx.HasScope(ctx, handlerctx.LeftOut) {
 		return
 	}
-	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake("idempotency: the batch handler has no middleware, so it may process an event twice; call Install"),
+	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake(logs.BatchWithoutMiddleware, "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"),
 		"handler", h.name)
 }
 

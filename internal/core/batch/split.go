@@ -74,7 +74,7 @@ func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
 	switch fields := (watermill.LogFields{"handler": h.name, "subscriber": part[0].Claim.SubscriberID}); {
 	case errors.As(err, new(unsupportedError)):
 		if !h.isUnsupported.Swap(true) {
-			r.Logger.Error(logs.Mistake(oneByOne+"the store cannot claim a batch"), err, fields)
+			r.Logger.Error(logs.Mistake(logs.OneByOne, oneByOne+"the store cannot claim a batch"), err, fields)
 		}
 	case errors.Is(err, context.Canceled) && slices.ContainsFunc(part, isRecalled):
 		// A shutdown or a rebalance says nothing about the handler.

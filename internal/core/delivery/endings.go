@@ -222,7 +222,7 @@ func (d *delivery) nack(err error) {
 }
 
 func (d *delivery) logLost(err error) {
-	d.Logger.Error(logs.Mistake("idempotency: event lost, because its message was acked before it was processed; remove middleware.InstantAck"), err, d.Info().Fields())
+	d.Logger.Error(logs.Mistake(logs.LostByEarlyAck, "idempotency: event lost, because its message was acked before it was processed; remove middleware.InstantAck"), err, d.Info().Fields())
 }
 
 // report gives the result of an attempt to the listeners.

@@ -60,7 +60,7 @@ type subscription struct {
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
 	hosting, stopHosting := parked.WithHost(ctx, s.host)
-	received, err := s.Subscriber.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.Mistake), topic)
+	received, err := s.Subscriber.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), topic)
 	stopHosting()
 	if err != nil {
 		end()

@@ -116,7 +116,7 @@ func (direct) Delivered(context.Context, string) {}
 //nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
 func (m *Installer) Install(router *message.Router, handlers ...string) {
 	if router.IsRunning() {
-		m.Logger.Error(logs.Mistake("idempotency: Install has no effect after router.Run; call it before"), nil, nil)
+		m.Logger.Error(logs.Mistake(logs.LateInstall, "idempotency: Install has no effect after router.Run; call it before"), nil, nil)
 		return
 	}
 	router.AddPlugin(func(router *message.Router) error {
@@ -253,7 +253,7 @@ func (in *installation) logUnmatched(router *message.Router, handlers []string) 
 		case m.Chooses != nil:
 			m.Logger.Info(text, fields)
 		default:
-			m.Logger.Error(logs.Mistake(text), fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), fields)
+			m.Logger.Error(logs.Mistake(logs.UnknownIsolatedID, text), fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.roster.ids)), fields)
 		}
 	}
 }

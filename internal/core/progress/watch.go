@@ -105,7 +105,7 @@ func (w *Watch) watch(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
 	for ctx.Err() == nil {
 		if isWatched {
 			if err := tx.SelfWait(ctx); err != nil && ctx.Err() == nil {
-				w.Outages.Logger.Error(logs.Mistake("idempotency: handler waits for itself"), err, w.fields(""))
+				w.Outages.Logger.Error(logs.Mistake(logs.SelfWait, "idempotency: handler waits for itself"), err, w.fields(""))
 				isWatched = false
 			}
 		}

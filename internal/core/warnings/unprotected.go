@@ -27,23 +27,26 @@ const (
 	useTheTx   = "if it has written or published, give it store.DB() and outbox.Publisher; if it never does, leave it out of Install"
 )
 
-var missTexts = [...]string{
-	handlerctx.NoContext: "idempotency: statement ran without the message's context, outside the event's transaction; " +
-		"pass msg.Context(), in GORM with db.WithContext",
-	handlerctx.KeptConn: "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
-		"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin",
-	handlerctx.OtherStore: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
-		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
-	handlerctx.NoMessageContext: "idempotency: message was published without the handler's context, so it leaves before the commit; " +
-		"pass msg.Context() to its SetContext, or to your bus",
-	handlerctx.TooLate: "idempotency: statement or message was refused, because its handler had returned, and the event counts as processed; " +
-		"wait for the goroutine in the handler, or leave the handler out of Install",
+var misses = [...]struct {
+	label logs.Label
+	line  string
+}{
+	handlerctx.NoContext: {logs.NoContext, "idempotency: statement ran without the message's context, outside the event's transaction; " +
+		"pass msg.Context(), in GORM with db.WithContext"},
+	handlerctx.KeptConn: {logs.KeptConn, "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
+		"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin"},
+	handlerctx.OtherStore: {logs.OtherStore, "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
+		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows"},
+	handlerctx.NoMessageContext: {logs.NoMessageContext, "idempotency: message was published without the handler's context, so it leaves before the commit; " +
+		"pass msg.Context() to its SetContext, or to your bus"},
+	handlerctx.TooLate: {logs.TooLate, "idempotency: statement or message was refused, because its handler had returned, and the event counts as processed; " +
+		"wait for the goroutine in the handler, or leave the handler out of Install"},
 }
 
 // writes is what a [Listener] knows about the writes of one handler.
 type writes struct {
 	statements unjoined.Watcher
-	hasMissed  [len(missTexts)]atomic.Bool
+	hasMissed  [len(misses)]atomic.Bool
 	hasOuterTx atomic.Bool
 	// isKnown reports whether the handler has used its transaction, or a log line has said why it does not.
 	isKnown atomic.Bool
@@ -98,7 +101,7 @@ func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.
 	if miss == handlerctx.TooLate {
 		cause = fault.ErrTxEnded
 	}
-	l.Logger.Error(logs.Mistake(missTexts[miss]), cause, fields.Add(watermill.LogFields{"statement_at": place}))
+	l.Logger.Error(logs.Mistake(misses[miss].label, misses[miss].line), cause, fields.Add(watermill.LogFields{"statement_at": place}))
 }
 
 // checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.
@@ -109,7 +112,7 @@ func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 	w := &l.handler(info.SubscriberID, info.Handler).writes
 	w.isKnown.Store(true)
 	if !w.hasOuterTx.Swap(true) {
-		l.Logger.Error(logs.Mistake(outerTx), errUnprotected, info.Fields())
+		l.Logger.Error(logs.Mistake(logs.OuterTx, outerTx), errUnprotected, info.Fields())
 	}
 }
 
@@ -127,5 +130,5 @@ func (l *Listener) countUnused(h *handler, r event.Result) {
 		l.Logger.Info(notUsedYet, fields)
 		return
 	}
-	l.Logger.Error(logs.Mistake(neverUsed), errUnprotected, fields)
+	l.Logger.Error(logs.Mistake(logs.UnusedTx, neverUsed), errUnprotected, fields)
 }

@@ -64,7 +64,7 @@ func (l *Listener) InstalledTwice(outer *handlerctx.Context) {
 // EarlyAck logs a message that is acked before its commit.
 func (l *Listener) EarlyAck(info event.Info) {
 	l.earlyAck.Do(func() {
-		l.Logger.Error(logs.Mistake("idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack"), nil, info.Fields())
+		l.Logger.Error(logs.Mistake(logs.EarlyAck, "idempotency: message acked before its transaction committed; remove middleware.InstantAck and let only the router ack"), nil, info.Fields())
 	})
 }
 
@@ -82,7 +82,7 @@ func (l *Listener) TxTaken(s *handlerctx.Context) {
 	l.noteUse(h)
 	h.retryCheck.Do(func() {
 		if handlerctx.HasInnerRetry() {
-			l.Logger.Error(logs.Mistake("idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
+			l.Logger.Error(logs.Mistake(logs.InnerRetry, "idempotency: middleware.Retry runs inside the transaction and may commit the writes of a failed run; "+
 				"remove it and use WithRetries"), nil, s.Fields())
 		}
 	})
@@ -101,18 +101,18 @@ func (l *Listener) checkID(info event.Info, msg *message.Message, plainID string
 	if s.hasLoggedID.Load() {
 		return
 	}
-	var warning string
+	label, warning := logs.ByteOrderMark, ""
 	if l.HasOwnKey {
 		if l.Events.BOMChangesID(msg, plainID) {
 			warning = "idempotency: a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice; " +
 				"remove the mark in the producer, or set WithKey(CloudEventKey)"
 		}
 	} else if found, key := event.UnusedID(msg); found != "" {
-		warning = fmt.Sprintf("idempotency: using the UUID although the message has %s, so repeats may be processed twice; "+
+		label, warning = logs.UnusedID(found), fmt.Sprintf("idempotency: using the UUID although the message has %s, so repeats may be processed twice; "+
 			"set WithKey(%s), or WithKey(UUIDKey) if repeats keep their UUID", found, key)
 	}
 	if warning != "" && !s.hasLoggedID.Swap(true) {
-		l.Logger.Error(logs.Mistake(warning), nil, info.Fields())
+		l.Logger.Error(logs.Mistake(label, warning), nil, info.Fields())
 	}
 }
 

@@ -256,7 +256,7 @@ func (e *Event) Settle(ctx context.Context) error {
 	// The handler has succeeded, so a claim that it has committed must stay.
 	e.mayHaveEnded.Store(false)
 	if e.hasDropped {
-		logs.To(e.logger).ErrorContext(ctx, logs.Mistake("idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins"),
+		logs.To(e.logger).ErrorContext(ctx, logs.Mistake(logs.OverlappingTx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins"),
 			"subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
 	}
 	return nil

@@ -106,7 +106,7 @@ func (e *Event) adapt(level sql.IsolationLevel) error {
 func (e *Event) restartAt(level sql.IsolationLevel) error {
 	e.levels.events.Store(e.key, level)
 	if _, isLogged := e.levels.subscribers.Swap(e.key.SubscriberID, level); !isLogged {
-		logs.To(e.logger).Error(logs.Mistake("idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
+		logs.To(e.logger).Error(logs.Mistake(logs.GuessedSerializable, "idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
 			"name its level with WithIsolation, see docs/guides/isolation.md"), "subscriber", e.key.SubscriberID)
 	}
 	return e.Restart(errRestart)

@@ -20,9 +20,9 @@ func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string)
 		log.ErrorContext(ctx, "idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md", "table", table, "err", err)
 	case !c.isInstalled, c.hasTrigger && c.mayDelete:
 	case c.hasTrigger:
-		log.ErrorContext(ctx, logs.Mistake("idempotency: the trigger for Citus fails each insert of this role; grant DELETE as in docs/guides/citus.md"), "table", table)
+		log.ErrorContext(ctx, logs.Mistake(logs.CitusTrigger, "idempotency: the trigger for Citus fails each insert of this role; grant DELETE as in docs/guides/citus.md"), "table", table)
 	case c.isUsed:
-		log.ErrorContext(ctx, logs.Mistake("idempotency: Citus commits this table apart from your rows, so a crash can repeat an event or lose a message; "+
+		log.ErrorContext(ctx, logs.Mistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, so a crash can repeat an event or lose a message; "+
 			"execute the statements of docs/guides/citus.md"), "table", table)
 	default:
 		log.WarnContext(ctx, "idempotency: Citus is installed; execute the statements of docs/guides/citus.md before you distribute a table", "table", table)

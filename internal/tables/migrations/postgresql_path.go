@@ -115,7 +115,7 @@ func keepPlace(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table,
 	}
 	log = log.With("table", quoted+table, "skipped", strings.Join(p.awaited, ", "))
 	if err := p.note(ctx, db, quoted+table); err != nil {
-		log.ErrorContext(ctx, logs.Mistake("idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema"), "err", err)
+		log.ErrorContext(ctx, logs.Mistake(logs.MissingSchema, "idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema"), "err", err)
 	} else {
 		log.WarnContext(ctx, "idempotency: table is not in the schema that the search path names first, so tenants may share it; use WithSchema")
 	}
