@@ -92,7 +92,9 @@ func (s *Store) FindPredecessors(ctx context.Context, subscriberID, topic string
 	return stores.FindPredecessors(ctx, s, subscriberID, topic)
 }
 
-// VisitTables connects the store with package operator. Programs have no use for it.
+// VisitTables connects the store with package operator.
+//
+// Deprecated: Only the library calls it. Use operator.Handler, or the methods of [idempotency.Operator].
 func (s *Store) VisitTables(ctx context.Context, id string, visit stores.Visitor) error {
 	var only string
 	if id != "" {
