@@ -36,11 +36,14 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 // The command "idempotency write-migrations" does the same.
 //
 // The file follows the names and numbers in dir. If dir is empty or missing, the file is named by the present time, in a form that
-// golang-migrate and goose read. It also works on tables that Open has created. On the way down, it keeps the tables.
-// For another tool, such as Atlas or Flyway, WriteMigrations logs what is left to do.
+// golang-migrate and goose read. Your later files must then have higher numbers. The file also works on tables that Open has
+// created. On the way down, it keeps the tables. For another tool, such as Atlas or Flyway, WriteMigrations logs what is left to do.
 //
 // Run WriteMigrations again when you update this library. It writes only the steps that are in no file that your tool reads, so you may
 // rename or merge the files. Without [WithSchema], the tables are created in the first schema of your tool's search path.
+//
+// Keep your files out of subfolders, or their steps are written again. A formatter must keep the comments that begin with +goose.
+// If sqlc reads dir, set omit_unused_structs, or it generates models for these tables.
 func WriteMigrations(dir string, opts ...Option) error {
 	if err := migrations.WriteAll(dir, tables.PostgreSQL{}, configOf(opts)); err != nil {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)
