@@ -31,21 +31,14 @@ func JSON(payload []byte, ignored ...string) []byte {
 	if len(text) == 0 || strings.IndexByte(`{["tfn`, text[0]) < 0 {
 		return payload
 	}
-	r, _ := rewriters.Get().(*rewriter)
-	defer func() {
-		*r = rewriter{out: r.out[:0], members: r.members[:0]}
-		rewriters.Put(r)
-	}()
-	r.in, r.ignored = text, ignored
+	r := newRewriter(text, ignored)
+	defer r.release()
 	if r.next(r.value(0, 0)) != len(text) {
 		return payload
 	}
 	r.flush(len(text))
 	return bytes.Clone(r.out)
 }
-
-// rewriters keeps the buffers for the next payload, because sorting needs room for two copies of it.
-var rewriters = sync.Pool{New: func() any { return new(rewriter) }}
 
 // rewriter copies JSON from in to out. A method that is named after a part of JSON gets the position of that part in the input. It
 // returns the position behind the part, or invalid.
@@ -59,6 +52,20 @@ type rewriter struct {
 	members []member
 	// ignored has the paths to leave out, relative to the current value.
 	ignored []string
+}
+
+// rewriters keeps the buffers for the next payload, because sorting needs room for two copies of it.
+var rewriters = sync.Pool{New: func() any { return new(rewriter) }}
+
+func newRewriter(in []byte, ignored []string) *rewriter {
+	r, _ := rewriters.Get().(*rewriter)
+	r.in, r.ignored = in, ignored
+	return r
+}
+
+func (r *rewriter) release() {
+	*r = rewriter{out: r.out[:0], members: r.members[:0]}
+	rewriters.Put(r)
 }
 
 // invalid is a position beyond each input. No part of JSON begins there, so the next step fails as well.

@@ -31,7 +31,7 @@ var spellings = [][2]string{
 }
 
 var unreadable = []string{
-	"", "\ufeff", "1.10", "text ", `{ "a":1`, `{ "a":1,}`, `{ "a" 1}`, `[ 1,]`, `[ ,1]`, `[1 2]`, `{} {}`, `[ 01]`, `[ 1.]`, `[ -]`, `[ 1e]`,
+	"", "\ufeff", "1.10", "text ", `{ "a":1`, `{ "a":1,}`, `{ "a" 1}`, `[ 1,]`, `[ ,1]`, `[1 2]`, `{} {}`, `{"a":1} {}`, `}`, `{ a:1}`, `[ 01]`, `[ 1.]`, `[ -]`, `[ 1e]`,
 	`[ 1e9999999999]`, `[ "\x"]`, `[ "\u12zz"]`, "[ \"\n\"]", "[ \"long\tenough\"]", "[ ]\x00", `[ NaN]`,
 }
 
@@ -98,8 +98,8 @@ func FuzzJSON(f *testing.F) {
 	})
 }
 
-// Stored fingerprints must stay the same, byte for byte. A payload also serves as a list of choices for valid JSON, because random
-// bytes are rarely that.
+// Stored fingerprints and event IDs must stay the same, byte for byte. The released code used json.Unmarshal in place of Members.
+// A payload also serves as a list of choices for valid JSON, because random bytes are rarely that.
 func FuzzJSONIsAsReleased(f *testing.F) {
 	for _, pair := range spellings {
 		f.Add([]byte(pair[0]), "a b.c")
@@ -121,6 +121,11 @@ func FuzzJSONIsAsReleased(f *testing.F) {
 		for _, input := range inputs {
 			want, before := string(released(input, strings.Fields(paths)...)), string(input)
 			require.Equal(t, want, string(canonical.JSON(input, strings.Fields(paths)...)), before)
+			var members map[string]json.RawMessage
+			wantErr := json.Unmarshal(input, &members)
+			got, err := canonical.Members(input)
+			require.Equal(t, wantErr, err, before)
+			require.Equal(t, members, got, before)
 			require.Equal(t, before, string(input))
 		}
 	})

@@ -97,8 +97,8 @@ func cloudEventAttributes(msg *message.Message, names ...string) (map[string]str
 
 // structuredAttributes reads the named members of an event in JSON. Only an object with "specversion" is a CloudEvent.
 func structuredAttributes(payload []byte, names []string) (map[string]string, error) {
-	var event map[string]json.RawMessage
-	if err := json.Unmarshal(payload, &event); errors.As(err, new(*json.SyntaxError)) {
+	event, err := canonical.Members(payload)
+	if errors.As(err, new(*json.SyntaxError)) {
 		return nil, fmt.Errorf("%w: %w", errBrokenJSON, err)
 	}
 	if event["specversion"] == nil {
@@ -123,8 +123,8 @@ func toBinaryMode(msg *message.Message, payload []byte) (_ *message.Message, isS
 	if !mayBeStructured(payload) {
 		return nil, false
 	}
-	var event map[string]json.RawMessage
-	if json.Unmarshal(payload, &event) != nil || !hasContentInData(event) {
+	event, err := canonical.Members(payload)
+	if err != nil || !hasContentInData(event) {
 		return nil, false
 	}
 	isValid := true
