@@ -13,6 +13,12 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  test-all:
+    uses: ./.github/workflows/parts.yml
+    with:
+      target: test-all
+      minutes: 30
+
   check:
     name: ${{ matrix.name }}
     strategy:
@@ -21,7 +27,7 @@ jobs:
         include:
           - name: test
             image: golang:bookworm
-            command: .ci/run
+            command: .ci/run --no-parts
           - name: oldest-go
             image: golang:1.25-bookworm
             command: make test-all PARTS=modules
@@ -32,7 +38,7 @@ jobs:
     runs-on: ubuntu-latest
     container: # The runner's own MySQL conflicts with Debian's packages. The image has git, make and a C compiler.
       image: ${{ matrix.image }}
-      # Killed servers need an init process that reaps them. PostgreSQL and Chromium need more shared memory than the default.
+      # Stopped servers need an init process that reaps them. PostgreSQL needs more shared memory than the default.
       options: --init --shm-size=1g
     timeout-minutes: 60
     steps:
@@ -41,12 +47,6 @@ jobs:
           fetch-depth: 0 # Modules require earlier commits.
       # The checkout belongs to another user, and the go command finds only commits of branches.
       - run: git config --system safe.directory '*' && git switch --create ci
-      - if: matrix.name == 'test'
-        run: integration/services/install.sh bzip2
-      - if: matrix.name == 'test'
-        uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
       - run: ${{ matrix.command }}
         env:
           PREVIOUS: ${{ github.event.pull_request.base.sha || github.event.before }}
