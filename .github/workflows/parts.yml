@@ -16,7 +16,7 @@ jobs:
       - uses: actions/checkout@v4
       - id: list
         run: |
-          echo "parts=$(make | sed -n 's/^PARTS of ${{ inputs.target }}: *//p' | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
+          echo "parts=$(make | sed -n 's/^PARTS of ${{ inputs.target }}: *//p' | jq -cR '[splits("[ +]")]')" >>"$GITHUB_OUTPUT"
 
   part:
     name: ${{ matrix.part }}

@@ -39,7 +39,7 @@ open_state() {
 	exec 9>"$state/lock"
 	if command -v flock >/dev/null; then # not on macOS
 		flock -n 9 || {
-			echo 'waiting for another start.sh or stop.sh'
+			echo 'waiting for another start.sh or stop.sh' >&2 # The script with.sh evaluates the output.
 			flock -w 600 9 || die "$state/lock is still held after 10 minutes; end the process that holds it"
 		}
 	fi

@@ -77,7 +77,7 @@ type Broker struct {
 func (r *Run) OwnBroker(name string) Broker {
 	r.Helper()
 	dir := os.Getenv("IDEMPOTENCY_SERVICES_DIR")
-	require.NotEmpty(r, dir, "this test kills %s, so IDEMPOTENCY_SERVICES_DIR must name its own servers; run: make test-all PARTS=kills", name)
+	require.NotEmpty(r, dir, "this test kills %s, so IDEMPOTENCY_SERVICES_DIR must name its own servers; run: make test-all PARTS=kills+chaos", name)
 	// The script stop.sh ignores a server that it has not started, so the kill would miss.
 	require.FileExists(r, dir+"/data/"+name+"/port", "%s is not a server of IDEMPOTENCY_SERVICES_DIR, which must be an absolute path", name)
 	return Broker{r, name}
