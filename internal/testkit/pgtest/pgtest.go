@@ -7,9 +7,10 @@ import (
 	"crypto/rand"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
@@ -81,13 +82,52 @@ func Terminate(pid uint32) string {
 	return fmt.Sprintf("do $$ begin while pg_terminate_backend(%d) loop perform pg_sleep(0.01); end loop; end $$", pid)
 }
 
+// idle keeps the connections of execute by their URL, because a new session costs the server more than most statements do. They are
+// hijacked, since a PgConn has timers and channels that belong to the simulation in which it was made.
+var idle shelf[*pgconn.HijackedConn]
+
 func execute(tb testing.TB, url, sql string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), await.Patience)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, url)
+	conn, err := connect(ctx, url)
 	require.NoError(tb, err)
-	defer func() { require.NoError(tb, conn.Close(ctx)) }()
-	_, err = conn.Exec(ctx, sql)
+	require.NoError(tb, conn.Exec(ctx, sql).Close())
+	hijacked, err := conn.Hijack()
 	require.NoError(tb, err)
+	idle.put(url, hijacked)
+}
+
+func connect(ctx context.Context, url string) (*pgconn.PgConn, error) {
+	if hijacked, ok := idle.take(url); ok {
+		// A test may have restarted the server.
+		if conn, err := pgconn.Construct(hijacked); err == nil && conn.Ping(ctx) == nil {
+			return conn, nil
+		}
+	}
+	return pgconn.Connect(ctx, url)
+}
+
+// shelf holds things that no test uses at present.
+type shelf[T any] struct {
+	mu     sync.Mutex
+	things map[string][]T
+}
+
+func (s *shelf[T]) put(kind string, thing T) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.things == nil {
+		s.things = map[string][]T{}
+	}
+	s.things[kind] = append(s.things[kind], thing)
+}
+
+func (s *shelf[T]) take(kind string) (thing T, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if ok = len(s.things[kind]) > 0; ok {
+		thing, s.things[kind] = s.things[kind][0], s.things[kind][1:]
+	}
+	return thing, ok
 }
