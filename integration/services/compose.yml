@@ -5,7 +5,12 @@ services:
   postgres: &postgres-server
     image: postgres:15
     # A test makes it report errors in German.
-    command: ["sh", "-c", "localedef -i de_DE -f UTF-8 de_DE.UTF-8 && exec docker-entrypoint.sh postgres -c max_connections=300"]
+    command:
+      - sh
+      - -c
+      - >-
+        localedef -i de_DE -f UTF-8 de_DE.UTF-8 &&
+        exec docker-entrypoint.sh postgres -c max_connections=300 -c wal_level=minimal -c max_wal_senders=0
     environment: &postgres
       POSTGRES_USER: idempotency
       POSTGRES_PASSWORD: idempotency
@@ -18,7 +23,7 @@ services:
 
   postgres18: # the newest version
     image: postgres:18
-    command: ["postgres", "-c", "max_connections=300"]
+    command: ["postgres", "-c", "max_connections=300", "-c", "wal_level=minimal", "-c", "max_wal_senders=0"]
     environment: *postgres
     ports: ["127.0.0.1:${postgres18_port:-25433}:5432"]
     healthcheck: *postgres-health

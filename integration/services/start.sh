@@ -525,6 +525,9 @@ run_postgres() {
 			listen_addresses = '127.0.0.1'
 			unix_socket_directories = ''
 			max_connections = 300
+			# Tests create thousands of indexes, and a higher level would sync each of them. Commits stay durable.
+			wal_level = minimal
+			max_wal_senders = 0
 		EOF
 		mv "$dir/new" "$dir/cluster"
 	fi
