@@ -35,6 +35,7 @@ func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 // TestStore runs on PostgreSQL with pgx. Package integration/stores has the other drivers and SQLite.
 func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
+	schema := pgtest.Schemas(t)
 	for name, change := range map[string]func(c *pgx.ConnConfig){
 		"Default":        func(*pgx.ConnConfig) {},
 		"SimpleProtocol": func(c *pgx.ConnConfig) { c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol },
@@ -46,7 +47,7 @@ func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 				t.Helper()
 				config := pgtest.Config(t, 1).ConnConfig
 				change(config)
-				return open(t, config, 16).ForStoretest()
+				return sqltest.Open(t, openDB(t, config, 16), sqlstore.PostgreSQL(), schema(t)).ForStoretest()
 			})
 		})
 	}

@@ -66,6 +66,29 @@ func SchemaAt(tb testing.TB, url string) string {
 	return name
 }
 
+// Schemas returns a function that lends a schema to a subtest. The next subtest finds its tables without rows, and need not create
+// them again. So none of them may change a table.
+func Schemas(tb testing.TB) func(subtest testing.TB) string {
+	tb.Helper()
+	const deleteRows = `do $$ declare name regclass; begin
+		for name in select oid from pg_class where relnamespace = '%s'::regnamespace and relkind = 'r' loop
+			execute 'delete from ' || name;
+		end loop; end $$`
+	url, free := URL(tb), &shelf[string]{}
+	return func(subtest testing.TB) string {
+		subtest.Helper()
+		name, ok := free.take(url)
+		if !ok {
+			name = Schema(tb)
+		}
+		subtest.Cleanup(func() {
+			execute(subtest, url, fmt.Sprintf(deleteRows, name))
+			free.put(url, name)
+		})
+		return name
+	}
+}
+
 // Database makes an empty database with the given options of CREATE DATABASE, drops it with the test, and
 // returns its name.
 func Database(tb testing.TB, options string) string {

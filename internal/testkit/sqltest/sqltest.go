@@ -26,7 +26,7 @@ type Backend struct {
 	Dialect sqlstore.Dialect
 }
 
-// Open migrates and opens a store. schema must exist and be empty; on SQLite it is "".
+// Open migrates and opens a store. schema must exist and have no rows; on SQLite it is "".
 func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	t.Helper()
 	b := Backend{Pool: db, Schema: schema, Dialect: d}
@@ -37,7 +37,7 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	var err error
 	b.Store, err = sqlstore.New(t.Context(), db, d, sqlstore.WithSchema(schema))
 	require.NoError(t, err)
-	b.Exec(t, "create table {schema}.effect (name text not null)")
+	b.Exec(t, "create table if not exists {schema}.effect (name text not null)")
 	if d == sqlstore.MySQL() {
 		b.Exec(t, "create procedure {schema}.implicit_commit() drop table if exists nothing")
 	}
