@@ -494,7 +494,9 @@ func TestForwardLogsTrouble(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
 				config := pgtest.Config(t, 8)
-				config.ConnConfig.Tracer = pgtest.OnLockTimeout(func(context.Context) { <-time.After(outbox.LogAfter) })
+				if test.text == "lock timeout" {
+					config.ConnConfig.Tracer = pgtest.OnLockTimeout(func(context.Context) { <-time.After(outbox.LogAfter) })
+				}
 				s := setupWith(t, config)
 				s.publish(t, "")
 				broker, log := newBroker(), &logtest.Log{}

@@ -32,15 +32,17 @@ func TestExpectedDuplicatesAreFoundWithoutAnInsert(t *testing.T) {
 
 func TestExpectedDuplicatesDoNotHideAFullPool(t *testing.T) {
 	t.Parallel()
-	b := openBeginner(t, &pgtest.Wire{})
-	only, err := b.pool.Acquire(t.Context())
-	require.NoError(t, err)
-	defer only.Release()
-	ctx, cancel := context.WithTimeout(transaction.ExpectDuplicates(t.Context()), time.Minute)
-	defer cancel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		b := openBeginner(t, &pgtest.Wire{})
+		only, err := b.pool.Acquire(t.Context())
+		require.NoError(t, err)
+		defer only.Release()
+		ctx, cancel := context.WithTimeout(transaction.ExpectDuplicates(t.Context()), time.Minute)
+		defer cancel()
 
-	_, _, err = b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
+		_, _, err = b.ClaimBatch(ctx, []idempotency.Claim{claimOf("1"), claimOf("2")})
 
-	require.ErrorContains(t, err, "pool")
-	require.NoError(t, ctx.Err())
+		require.ErrorContains(t, err, "pool")
+		require.NoError(t, ctx.Err())
+	})
 }

@@ -58,11 +58,16 @@ func ShareClock(config *pgxpool.Config, schema string) *pgxpool.Config {
 }
 
 // OnLockTimeout is a tracer for pgx. It runs before a statement returns that has waited for a lock in vain, and can add the simulated
-// time that the wait stands for.
+// time that the wait stands for. If a transaction has a lock timeout, the tracer shortens it, because that wait takes real time.
 type OnLockTimeout func(ctx context.Context)
 
 // TraceQueryStart implements [pgx.QueryTracer].
-func (OnLockTimeout) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+func (OnLockTimeout) TraceQueryStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+	if conn.PgConn().TxStatus() == 'T' {
+		// The statement itself reports a broken connection.
+		_ = conn.PgConn().Exec(ctx, `do $$ begin
+			if current_setting('lock_timeout') <> '0' then set local lock_timeout = '100ms'; end if; end $$`).Close()
+	}
 	return ctx
 }
 
