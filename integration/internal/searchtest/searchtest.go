@@ -144,8 +144,9 @@ func lockedTable(t *testing.T, d dbtest.Driver) {
 	_, err = db.search.Claims(ctx, "O", 10)
 
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	waiting := tables.Choose(db.dialect,
-		"select count(*) from pg_locks where not granted and relation = 'idempotency_claim'::regclass",
+	// A handler of another test reads a topic from this table when it starts. In simulated time, it waits as long as the lock lasts.
+	waiting := tables.Choose(db.dialect, `select count(*) from pg_locks join pg_stat_activity using (pid)
+		where not granted and relation = 'idempotency_claim'::regclass and query not like 'select topic %'`,
 		"select count(*) from information_schema.processlist where db = database() and state like 'Waiting for table%'", "")
 	if waiting != "" {
 		await.Value(t, 0, func() int { return dbtest.SelectInt(t, db.Pool, waiting) }, "the query still runs on the server")
