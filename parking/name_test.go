@@ -238,7 +238,7 @@ func TestNewIDLogsTheOtherIDsOfItsTopic(t *testing.T) {
 func TestMoveIsRefusedWhileEventsAreParkedUnderAnotherName(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
-		s := newShop(t)
+		s := newShop(t, parking.WithBackoff(time.Second, time.Second))
 		startLot := func(sub *feed, handle message.NoPublishHandlerFunc) (stop func()) {
 			s.middleware = []idempotency.Option{idempotency.WithSubscriberID("shop.label")}
 			defer func() { s.middleware = nil }()

@@ -65,7 +65,7 @@ func TestRefusedCommandIsNeverExecutedLater(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
-				s := newShop(t)
+				s := newShop(t, parking.WithBackoff(time.Second, time.Second))
 				c.retries, c.refusals = 3, 4
 
 				c.start(s).ship.send("a1")

@@ -304,7 +304,7 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 	t.Parallel()
 	// setup returns a shop with a due event, and a function that ends that event's lease and corrects it.
 	setup := func(t *testing.T) (s *shop, correct func()) {
-		s = newShop(t)
+		s = newShop(t, parking.WithBackoff(time.Second, time.Second))
 		s.leaveDue("a1")
 		table, id := parked.Store(s.store).ParkingTable(), s.awaitParked(parking.Retrying)[0].ID
 		return s, sync.OnceFunc(func() {
