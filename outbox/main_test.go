@@ -46,14 +46,18 @@ func setup(t *testing.T) *service {
 
 func setupWith(t *testing.T, config *pgxpool.Config) *service {
 	t.Helper()
-	s := &service{schema: pgtest.ClockSchema(t)}
+	loan := pgtest.Borrow(t, config.ConnConfig.Database)
+	s := &service{schema: loan.Schema}
 	// Tests compare the texts of errors.
 	config.ConnConfig.RuntimeParams["lc_messages"] = "C"
 	s.pool = pgtest.Open(t, pgtest.ShareClock(config, s.schema))
 	s.db = openDB(t, s.pool)
-	// The claims come first, so that the stores of other tests never take this outbox for theirs.
-	require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
-	require.NoError(t, outbox.Migrate(t.Context(), s.db, outbox.WithSchema(s.schema)))
+	loan.Prepare(func() {
+		pgtest.AddClock(t, s.schema)
+		// The claims come first, so that the stores of other tests never take this outbox for theirs.
+		require.NoError(t, postgres.Migrate(t.Context(), s.pool, postgres.WithSchema(s.schema)))
+		require.NoError(t, outbox.Migrate(t.Context(), s.db, outbox.WithSchema(s.schema)))
+	})
 	var err error
 	s.Outbox, err = outbox.New(t.Context(), s.db, outbox.WithSchema(s.schema))
 	require.NoError(t, err)

@@ -53,7 +53,7 @@ func TestPublishInAnotherDatabase(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, log := setup(t), logtest.Default()
-		config := pgtest.Config(t, 4)
+		config, linesOfEarlierTests := pgtest.Config(t, 4), len(log.With(s.schema))
 		config.ConnConfig.Database = pgtest.Database(t, "")
 		pool := pgtest.Open(t, config)
 		db := openDB(t, pool)
@@ -79,7 +79,7 @@ func TestPublishInAnotherDatabase(t *testing.T) {
 		// Another process may forward it.
 		other := s.instance(t, db)
 		require.Zero(t, publish())
-		require.Contains(t, log.Await(t, s.schema), "database="+config.ConnConfig.Database)
+		log.Await(t, s.schema, "database="+config.ConnConfig.Database)
 		require.Equal(t, 2, other.waiting(t))
 
 		// In a handler, the line goes to the middleware's logger.
@@ -99,7 +99,7 @@ func TestPublishInAnotherDatabase(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, isCovered)
 		require.Empty(t, s.errorsAtStart(t, newBroker()))
-		require.Len(t, log.With(s.schema), 1)
+		require.Len(t, log.With(s.schema), linesOfEarlierTests+1)
 	})
 }
 

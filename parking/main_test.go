@@ -57,7 +57,8 @@ func newShop(t *testing.T, opts ...parking.Option) *shop {
 
 func newShopOn(t *testing.T, config *pgxpool.Config, opts ...parking.Option) *shop {
 	t.Helper()
-	s := &shop{T: t, schema: pgtest.ClockSchema(t)}
+	loan := pgtest.Borrow(t, "shop")
+	s := &shop{T: t, schema: loan.Schema}
 	s.pool = pgtest.Open(t, pgtest.ShareClock(config, s.schema))
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -68,13 +69,18 @@ func newShopOn(t *testing.T, config *pgxpool.Config, opts ...parking.Option) *sh
 		parking.WithBackoff(50*time.Millisecond, 100*time.Millisecond), parking.WithRetries(1e6),
 		parking.WithKey(func(msg *message.Message) string { return strings.TrimRight(msg.UUID, "0123456789") }),
 	}, opts...)
+	loan.Prepare(func() {
+		pgtest.AddClock(t, s.schema)
+		_, err := postgres.Open(t.Context(), s.pool, postgres.WithSchema(s.schema))
+		require.NoError(t, err)
+		s.exec("create table %s.effect (n serial, name text, id text)")
+	})
 	var err error
-	s.store, err = postgres.Open(t.Context(), s.pool, postgres.WithSchema(s.schema))
+	s.store, err = postgres.New(t.Context(), s.pool, postgres.WithSchema(s.schema))
 	require.NoError(t, err)
 	s.claims = s.store
 	s.table, err = parking.TableOf(s.store)
 	require.NoError(t, err)
-	s.exec("create table %s.effect (n serial, name text, id text)")
 	return s
 }
 

@@ -29,17 +29,15 @@ type backend struct {
 
 func open(t *testing.T, config *pgxpool.Config) backend {
 	t.Helper()
-	return openIn(t, config, pgtest.Schema(t))
-}
-
-func openIn(t *testing.T, config *pgxpool.Config, schema string) backend {
-	t.Helper()
-	b := backend{pool: pgtest.Open(t, config), schema: schema}
-	require.NoError(t, postgres.Migrate(t.Context(), b.pool, postgres.WithSchema(b.schema)))
+	loan := pgtest.Borrow(t, config.ConnConfig.Database)
+	b := backend{pool: pgtest.Open(t, config), schema: loan.Schema}
+	loan.Prepare(func() {
+		require.NoError(t, postgres.Migrate(t.Context(), b.pool, postgres.WithSchema(b.schema)))
+		b.exec(t, "create table {schema}.effect (name text not null)")
+	})
 	var err error
 	b.Store, err = postgres.New(t.Context(), b.pool, postgres.WithSchema(b.schema))
 	require.NoError(t, err)
-	b.exec(t, "create table if not exists {schema}.effect (name text not null)")
 	return b
 }
 
@@ -96,7 +94,6 @@ func (b backend) forStoretest() storetest.Backend {
 
 func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
-	schema := pgtest.Schemas(t)
 	for name, change := range map[string]func(c *pgx.ConnConfig){
 		"Default":        func(*pgx.ConnConfig) {},
 		"SimpleProtocol": func(c *pgx.ConnConfig) { c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol },
@@ -108,7 +105,7 @@ func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 				t.Helper()
 				config := pgtest.Config(t, 16)
 				change(config.ConnConfig)
-				return openIn(t, config, schema(t)).forStoretest()
+				return open(t, config).forStoretest()
 			})
 		})
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
-	"github.com/watermill-idempotency/idempotency/sqlstore"
 	"github.com/watermill-idempotency/idempotency/storetest"
 )
 
@@ -29,13 +28,12 @@ func openDB(t *testing.T, config *pgx.ConnConfig, size int) *sql.DB {
 
 func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 	t.Helper()
-	return sqltest.Open(t, openDB(t, config, size), sqlstore.PostgreSQL(), pgtest.Schema(t))
+	return sqltest.Borrow(t, config.Database, func(string) *sql.DB { return openDB(t, config, size) })
 }
 
 // TestStore runs on PostgreSQL with pgx. Package integration/stores has the other drivers and SQLite.
 func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 	t.Parallel()
-	schema := pgtest.Schemas(t)
 	for name, change := range map[string]func(c *pgx.ConnConfig){
 		"Default":        func(*pgx.ConnConfig) {},
 		"SimpleProtocol": func(c *pgx.ConnConfig) { c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol },
@@ -47,7 +45,7 @@ func TestStore(t *testing.T) { //nolint:tparallel // The reason is below.
 				t.Helper()
 				config := pgtest.Config(t, 1).ConnConfig
 				change(config)
-				return sqltest.Open(t, openDB(t, config, 16), sqlstore.PostgreSQL(), schema(t)).ForStoretest()
+				return open(t, config, 16).ForStoretest()
 			})
 		})
 	}

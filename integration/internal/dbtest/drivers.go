@@ -63,7 +63,7 @@ func (d Driver) Empty(t *testing.T, size int) (db *sql.DB, schema string) {
 	return OpenDB(t, d.SQLName, "file:"+filepath.Join(t.TempDir(), "test.db"), size), ""
 }
 
-// Open opens a store in an empty schema.
+// Open opens a store without rows. On PostgreSQL, earlier tests may have used its schema.
 func (d Driver) Open(t *testing.T) Subject {
 	t.Helper()
 	return d.OpenSmall(t, 16)
@@ -72,6 +72,12 @@ func (d Driver) Open(t *testing.T) Subject {
 // OpenSmall is [Driver.Open] with a pool of that size.
 func (d Driver) OpenSmall(t *testing.T, size int) Subject {
 	t.Helper()
+	if d.Is("PostgreSQL") {
+		open := func(schema string) *sql.DB {
+			return OpenDB(t, d.SQLName, PostgreSQLAddress(t, "search_path="+schema), size)
+		}
+		return Subject{sqltest.Borrow(t, d.SQLName, open), d.Name}
+	}
 	db, schema := d.Empty(t, size)
 	s := Subject{sqltest.Open(t, db, d.Dialect, schema), d.Name}
 	t.Cleanup(func() { require.NoError(t, s.DB().Close()) })

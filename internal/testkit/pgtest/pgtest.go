@@ -6,6 +6,8 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -60,33 +62,10 @@ func Schema(tb testing.TB) string {
 // SchemaAt is [Schema] on another server.
 func SchemaAt(tb testing.TB, url string) string {
 	tb.Helper()
-	name := "test_" + strings.ToLower(rand.Text())
+	name := newName()
 	execute(tb, url, "create schema "+name)
-	tb.Cleanup(func() { execute(tb, url, "drop schema if exists "+name+" cascade") })
+	tb.Cleanup(func() { dropSchema(tb, url, name) })
 	return name
-}
-
-// Schemas returns a function that lends a schema to a subtest. The next subtest finds its tables without rows, and need not create
-// them again. So none of them may change a table.
-func Schemas(tb testing.TB) func(subtest testing.TB) string {
-	tb.Helper()
-	const deleteRows = `do $$ declare name regclass; begin
-		for name in select oid from pg_class where relnamespace = '%s'::regnamespace and relkind = 'r' loop
-			execute 'delete from ' || name;
-		end loop; end $$`
-	url, free := URL(tb), &shelf[string]{}
-	return func(subtest testing.TB) string {
-		subtest.Helper()
-		name, ok := free.take(url)
-		if !ok {
-			name = Schema(tb)
-		}
-		subtest.Cleanup(func() {
-			execute(subtest, url, fmt.Sprintf(deleteRows, name))
-			free.put(url, name)
-		})
-		return name
-	}
 }
 
 // Database makes an empty database with the given options of CREATE DATABASE, drops it with the test, and
@@ -94,7 +73,7 @@ func Schemas(tb testing.TB) func(subtest testing.TB) string {
 func Database(tb testing.TB, options string) string {
 	tb.Helper()
 	url := URL(tb)
-	name := "test_" + strings.ToLower(rand.Text())
+	name := newName()
 	execute(tb, url, "create database "+name+" "+options)
 	tb.Cleanup(func() { execute(tb, url, "drop database if exists "+name+" with (force)") })
 	return name
@@ -105,20 +84,33 @@ func Terminate(pid uint32) string {
 	return fmt.Sprintf("do $$ begin while pg_terminate_backend(%d) loop perform pg_sleep(0.01); end loop; end $$", pid)
 }
 
+func newName() string { return "test_" + strings.ToLower(rand.Text()) }
+
+func dropSchema(tb testing.TB, url, name string) {
+	tb.Helper()
+	execute(tb, url, "drop schema if exists "+name+" cascade")
+}
+
 // idle keeps the connections of execute by their URL, because a new session costs the server more than most statements do. They are
 // hijacked, since a PgConn has timers and channels that belong to the simulation in which it was made.
 var idle shelf[*pgconn.HijackedConn]
 
-func execute(tb testing.TB, url, sql string) {
+// execute returns the first value of the result, if there is one.
+func execute(tb testing.TB, url, sql string) (value string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(tb.Context()), await.Patience)
 	defer cancel()
 	conn, err := connect(ctx, url)
 	require.NoError(tb, err)
-	require.NoError(tb, conn.Exec(ctx, sql).Close())
+	results, err := conn.Exec(ctx, sql).ReadAll()
+	require.NoError(tb, err)
+	if rows := results[0].Rows; len(rows) > 0 {
+		value = string(rows[0][0])
+	}
 	hijacked, err := conn.Hijack()
 	require.NoError(tb, err)
 	idle.put(url, hijacked)
+	return value
 }
 
 func connect(ctx context.Context, url string) (*pgconn.PgConn, error) {
@@ -153,4 +145,11 @@ func (s *shelf[T]) take(kind string) (thing T, ok bool) {
 		thing, s.things[kind] = s.things[kind][0], s.things[kind][1:]
 	}
 	return thing, ok
+}
+
+func (s *shelf[T]) takeAll() []T {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	defer clear(s.things)
+	return slices.Concat(slices.Collect(maps.Values(s.things))...)
 }

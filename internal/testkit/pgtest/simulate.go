@@ -30,19 +30,17 @@ func Simulate(t *testing.T, test func(t *testing.T)) {
 	})
 }
 
-// ClockSchema is [Schema] with the functions that [ShareClock] needs. They hide those from which parking and the outbox read the time.
+// AddClock gives a schema the functions that [ShareClock] needs. They hide those from which parking and the outbox read the time.
 // Claims keep the server's own time, because now() also identifies their transactions.
-func ClockSchema(tb testing.TB) string {
+func AddClock(tb testing.TB, schema string) {
 	tb.Helper()
 	const function = `create function %s.%s() returns timestamptz stable language sql
 		as $$ select coalesce(current_setting('test.now', true)::timestamptz, pg_catalog.statement_timestamp()) $$;`
-	name := Schema(tb)
-	execute(tb, URL(tb), fmt.Sprintf(function, name, "statement_timestamp")+fmt.Sprintf(function, name, "clock_timestamp"))
-	return name
+	execute(tb, URL(tb), fmt.Sprintf(function, schema, "statement_timestamp")+fmt.Sprintf(function, schema, "clock_timestamp"))
 }
 
 // ShareClock gives the connections of a pool the time of the test, so that leases and delays in tables follow [Simulate]. The schema
-// comes from [ClockSchema].
+// needs [AddClock].
 func ShareClock(config *pgxpool.Config, schema string) *pgxpool.Config {
 	config.ConnConfig.RuntimeParams["search_path"] = schema + ",pg_catalog"
 	config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {

@@ -26,7 +26,7 @@ type Backend struct {
 	Dialect sqlstore.Dialect
 }
 
-// Open migrates and opens a store. schema must exist and have no rows; on SQLite it is "".
+// Open migrates and opens a store. schema must exist and be empty; on SQLite it is "".
 func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	t.Helper()
 	b := Backend{Pool: db, Schema: schema, Dialect: d}
@@ -37,11 +37,20 @@ func Open(t *testing.T, db *sql.DB, d sqlstore.Dialect, schema string) Backend {
 	var err error
 	b.Store, err = sqlstore.New(t.Context(), db, d, sqlstore.WithSchema(schema))
 	require.NoError(t, err)
-	b.Exec(t, "create table if not exists {schema}.effect (name text not null)")
+	b.Exec(t, "create table {schema}.effect (name text not null)")
 	if d == sqlstore.MySQL() {
 		b.Exec(t, "create procedure {schema}.implicit_commit() drop table if exists nothing")
 	}
 	return b
+}
+
+// Borrow is [Open] on PostgreSQL, in a schema from [pgtest.Borrow].
+func Borrow(t *testing.T, kind string, open func(schema string) *sql.DB) Backend {
+	t.Helper()
+	loan := pgtest.Borrow(t, kind)
+	b := Backend{Pool: open(loan.Schema), Schema: loan.Schema, Dialect: sqlstore.PostgreSQL()}
+	loan.Prepare(func() { Open(t, b.Pool, b.Dialect, b.Schema) })
+	return b.With(t)
 }
 
 // With returns another store on the same tables, with these options.
