@@ -107,6 +107,8 @@ func execute(tb testing.TB, url, sql string) (value string) {
 	if rows := results[0].Rows; len(rows) > 0 {
 		value = string(rows[0][0])
 	}
+	// After a slow write, pgx reads in the background, and would take the next answer.
+	require.NoError(tb, conn.SyncConn(ctx))
 	hijacked, err := conn.Hijack()
 	require.NoError(tb, err)
 	idle.put(url, hijacked)
