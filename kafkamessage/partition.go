@@ -235,20 +235,10 @@ func (p *partition) advance() {
 
 // detach copies an event that has to wait. Otherwise, it would keep its whole batch in memory.
 func detach(message *sarama.ConsumerMessage) *sarama.ConsumerMessage {
-	// The garbage collector visits thousands of waiting events, so each has few objects.
-	data, headers := make([]byte, 0, size(message)), make([]sarama.RecordHeader, len(message.Headers))
-	clone := func(field []byte) []byte {
-		if field == nil {
-			return nil
-		}
-		data = append(data[len(data):], field...)
-		return slices.Clip(data)
-	}
 	own := *message
-	own.Key, own.Value, own.Headers = clone(own.Key), clone(own.Value), make([]*sarama.RecordHeader, len(headers))
-	for i, header := range message.Headers {
-		headers[i] = sarama.RecordHeader{Key: clone(header.Key), Value: clone(header.Value)}
-		own.Headers[i] = &headers[i]
+	own.Key, own.Value, own.Headers = slices.Clone(own.Key), slices.Clone(own.Value), slices.Clone(own.Headers)
+	for i, header := range own.Headers {
+		own.Headers[i] = &sarama.RecordHeader{Key: slices.Clone(header.Key), Value: slices.Clone(header.Value)}
 	}
 	return &own
 }

@@ -76,7 +76,6 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 		return next
 	}
 	return func(msg *message.Message) ([]*message.Message, error) {
-		growStack(0)
 		// An outer Retry may call again.
 		if HandlerOf(msg.Context()) != h {
 			c := &handlerContext{Context: msg.Context(), handler: h}
@@ -87,19 +86,6 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 		}
 		return next(msg)
 	}
-}
-
-// growStack makes the runtime enlarge the stack of a message's new goroutine while it has few frames. A delivery needs the room
-// anyway, and moving its many frames later would cost batches 7 % of their rate.
-//
-//go:noinline
-func growStack(i int) byte {
-	// The early return saves the time to clear the frame.
-	if i == 0 {
-		return 0
-	}
-	var frame [4 << 10]byte
-	return frame[i]
 }
 
 type handlerContext struct {

@@ -27,17 +27,21 @@ func TrimStart(text []byte) []byte {
 // A payload that is not JSON, or is nested deeper than [MaxDepth], is returned as it is. So is a bare number, because binary data
 // or a version such as 1.10 can look like one.
 func JSON(payload []byte, ignored ...string) []byte {
-	text := TrimStart(payload)
-	if len(text) == 0 || strings.IndexByte(`{["tfn`, text[0]) < 0 {
-		return payload
-	}
-	r := newRewriter(text, ignored)
+	r := newRewriter(TrimStart(payload), ignored)
 	defer r.release()
-	if r.next(r.value(0, 0)) != len(text) {
+	if !r.text() {
 		return payload
 	}
-	r.flush(len(text))
 	return bytes.Clone(r.out)
+}
+
+// Borrow is [JSON] without a copy of the result, which is valid only until you call release.
+func Borrow(payload []byte) (text []byte, release func()) {
+	r := newRewriter(TrimStart(payload), nil)
+	if !r.text() {
+		return payload, r.release
+	}
+	return r.out, r.release
 }
 
 // rewriter copies JSON from in to out. A method that is named after a part of JSON gets the position of that part in the input. It
@@ -66,6 +70,15 @@ func newRewriter(in []byte, ignored []string) *rewriter {
 func (r *rewriter) release() {
 	*r = rewriter{out: r.out[:0], members: r.members[:0]}
 	rewriters.Put(r)
+}
+
+// text rewrites the whole input, and reports whether it is valid JSON other than a number.
+func (r *rewriter) text() bool {
+	if strings.IndexByte(`{["tfn`, r.peek(0)) < 0 || r.next(r.value(0, 0)) != len(r.in) {
+		return false
+	}
+	r.flush(len(r.in))
+	return true
 }
 
 // invalid is a position beyond each input. No part of JSON begins there, so the next step fails as well.

@@ -121,6 +121,9 @@ func FuzzJSONIsAsReleased(f *testing.F) {
 		for _, input := range inputs {
 			want, before := string(released(input, strings.Fields(paths)...)), string(input)
 			require.Equal(t, want, string(canonical.JSON(input, strings.Fields(paths)...)), before)
+			borrowed, release := canonical.Borrow(input)
+			require.Equal(t, string(canonical.JSON(input)), string(borrowed), before)
+			release()
 			var members map[string]json.RawMessage
 			wantErr := json.Unmarshal(input, &members)
 			got, err := canonical.Members(input)

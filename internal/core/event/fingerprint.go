@@ -68,7 +68,8 @@ func (c *Comparison) Fingerprint(msg *message.Message) ([]byte, error) {
 	if c.Custom != nil {
 		return c.customFingerprint(msg)
 	}
-	whole := canonical.JSON(msg.Payload)
+	whole, release := canonical.Borrow(msg.Payload)
+	defer release()
 	relevant := c.applyOptions(msg, whole)
 	switch plain, isStructured := toBinaryMode(msg, relevant); {
 	case isStructured:
