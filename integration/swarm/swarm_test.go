@@ -34,12 +34,12 @@ var (
 	serverRuns = flag.Int("at-once", 12, "how many seeds run on real servers at once")
 )
 
-// fixedSeeds returns few seeds, because "make test" runs them. In 50 seeds, more than 90 % of the pairs of features meet.
+// fixedSeeds returns few seeds, because "make test" runs them. The part swarm of "make test-all" has the next ones.
 func fixedSeeds() uint64 {
 	if build, ok := debug.ReadBuildInfo(); ok && slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		return 10
 	}
-	return 50
+	return 25
 }
 
 // verdict matches the last line of a run that has passed all rules.

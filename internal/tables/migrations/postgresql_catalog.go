@@ -27,8 +27,9 @@ func (postgreSQL) locate(ctx context.Context, db *sql.DB, set Set, schema string
 	if err != nil {
 		return "", err
 	}
-	s, err := lookUp(ctx, db, p.name, set)
-	return s.schema, err
+	var quoted string
+	err = db.QueryRowContext(ctx, `select quote_ident($1) || '.'`, p.name).Scan(&quoted)
+	return quoted, err
 }
 
 func (postgreSQL) version(ctx context.Context, db queryer, set Set, quoted string) (int, error) {
