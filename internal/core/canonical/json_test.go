@@ -134,7 +134,7 @@ func FuzzJSONIsAsReleased(f *testing.F) {
 	})
 }
 
-// invent returns valid JSON whose names and numbers are hard to tell apart.
+// invent returns valid JSON with similar names, and with numbers in many spellings.
 func invent(choices *bytes.Buffer, depth int) string {
 	pick := func(options ...string) string {
 		choice, _ := choices.ReadByte()
