@@ -71,6 +71,12 @@ func newShare(s *slots, ticket chan struct{}) *share {
 
 // take waits for a slot. It returns nil if ctx ends before.
 func (s *share) take(ctx context.Context) (release func()) {
+	// A shared slot comes first, so that the reserved one is still free when other topics hold all shared slots.
+	select {
+	case s.slots.taken <- struct{}{}:
+		return s.holdShared()
+	default:
+	}
 	// The event may take a reserved slot only once it has the topic's ticket.
 	ticket, reserved := s.ticket, chan struct{}(nil)
 	defer func() {
