@@ -68,8 +68,11 @@ func newRewriter(in []byte, ignored []string) *rewriter {
 }
 
 func (r *rewriter) release() {
-	*r = rewriter{out: r.out[:0], members: r.members[:0]}
-	rewriters.Put(r)
+	// Steady traffic would keep the buffers of one huge payload alive.
+	if len(r.in) <= 1<<20 {
+		*r = rewriter{out: r.out[:0], members: r.members[:0]}
+		rewriters.Put(r)
+	}
 }
 
 // text rewrites the whole input, and reports whether it is valid JSON other than a number.
