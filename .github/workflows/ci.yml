@@ -19,6 +19,14 @@ jobs:
       target: test-all
       minutes: 30
 
+  # The other jobs test the SQL for MySQL on MariaDB.
+  mysql:
+    uses: ./.github/workflows/parts.yml
+    with:
+      target: test-long
+      only: '["mysql84"]'
+      minutes: 30
+
   check:
     name: ${{ matrix.name }}
     strategy:

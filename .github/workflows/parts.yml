@@ -6,6 +6,7 @@ on:
     inputs:
       target: { type: string, required: true }
       minutes: { type: number, required: true }
+      only: { type: string, description: a JSON array of parts to run in place of all }
 
 jobs:
   list:
@@ -30,7 +31,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON(needs.list.outputs.parts) }}
+        part: ${{ fromJSON(inputs.only || needs.list.outputs.parts) }}
     steps:
       - uses: actions/checkout@v4
         with:

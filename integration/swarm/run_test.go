@@ -74,7 +74,7 @@ func play(t *testing.T, seed uint64, s setup) {
 
 	r.note("run", "the repair begins", "", "")
 	r.isRepaired.Store(true)
-	// A handler looks for the messages that a crash has left behind only after its first event, as docs/limits.md says.
+	// A handler looks for the messages that a crash has left behind only after its first event, as the doc comment of Install says.
 	r.send(r.events[len(r.events)-1].message(original))
 	r.judge(r.person.repair)
 

@@ -56,7 +56,7 @@ func ShareClock(config *pgxpool.Config, schema string) *pgxpool.Config {
 }
 
 // OnLockTimeout is a tracer for pgx. It runs before a statement returns that has waited for a lock in vain, and can add the simulated
-// time that the wait stands for. If a transaction has a lock timeout, the tracer shortens it, because that wait takes real time.
+// time that the wait stands for. If a transaction has a lock timeout, the tracer sets it to 100 ms, because that wait takes real time.
 type OnLockTimeout func(ctx context.Context)
 
 // TraceQueryStart implements [pgx.QueryTracer].
