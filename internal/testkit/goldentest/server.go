@@ -47,6 +47,7 @@ func NewServer(t *testing.T, dialect string) *Server {
 		"show vschema keyspaces":     {"shop", dialect == "vitess_sharded", "", ""},
 		"'search_path'":              {"shop", true, false, true, false, true, true, true, ""},
 		"select pg_try_advisory":     {true},
+		"select quote_ident($1)":     {"shop."},
 		"to_regclass('pg_dist_parti": {true},
 		"from pg_dist_partition":     {false, true, true, true},
 		"from pg_dist_node":          {true},

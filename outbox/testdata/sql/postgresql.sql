@@ -22,6 +22,9 @@ with entry as (
 	where word <> '' and left(word, 3) <> 'pg_' order by position;
 
 -- Migrate
+select quote_ident($1) || '.';
+
+-- Migrate
 select quote_ident(n.name) || '.', to_regnamespace(quote_ident(n.name)) is not null, c.oid is not null,
 	coalesce(substring(obj_description(c.oid, 'pg_class') from 'schema version ([0-9]+)')::int, 0),
 	exists (select from pg_class p where p.relnamespace = c.relnamespace and p.relname like 'idempotency\_%' and p.relpersistence = 'u'),
