@@ -143,8 +143,9 @@ func testParked(t *testing.T, d dbtest.Driver) {
 			isFixed = true
 			return idempotency.Permanent(errors.New("broken"))
 		}
-		handled <- msg.Copy()
-		return nil
+		// SQLite refuses a COMMIT while parking polls, and the handler then runs again.
+		got := msg.Copy()
+		return idempotency.AfterCommit(msg.Context(), func(context.Context) error { handled <- got; return nil })
 	})
 	ended := make(chan error, 1)
 	go func() { ended <- router.Run(context.WithoutCancel(t.Context())) }()

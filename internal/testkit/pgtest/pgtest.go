@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
@@ -122,7 +123,12 @@ func connect(ctx context.Context, url string) (*pgconn.PgConn, error) {
 			return conn, nil
 		}
 	}
-	return pgconn.Connect(ctx, url)
+	// The URL may have parameters that only package pgx knows.
+	config, err := pgx.ParseConfig(url)
+	if err != nil {
+		return nil, err
+	}
+	return pgconn.ConnectConfig(ctx, &config.Config)
 }
 
 // shelf holds things that no test uses at present.
