@@ -160,8 +160,9 @@ func (t traffic) byHand(b *testing.B) contender {
 				rows, _ := tx.Query(b.Context(), "insert into "+db.schema+".processed (subscriber_id, message_id) "+
 					"select 'shipping', unnest($1::text[]) on conflict do nothing returning message_id", ids)
 				claimed, err := pgx.CollectRows(rows, pgx.RowTo[string])
+				require.NoError(b, err)
 				require.Len(b, claimed, len(batch))
-				return cmp.Or(err, db.insertEffects(b.Context(), tx.Exec, batch))
+				return db.insertEffects(b.Context(), tx.Exec, batch)
 			}))
 		}
 		took := time.Since(began())
