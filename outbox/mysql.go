@@ -84,7 +84,7 @@ func (m mySQL) insertWith(ctx context.Context, tx any, envelopes [][]byte, colum
 	}
 	query := m.text("insert into {table} (created_at, envelope%s) values %s", column, strings.Join(rows, ", "))
 	if len(query) > m.maxLength {
-		return nil, errors.New("the message takes more than half of max_allowed_packet of the server; raise it")
+		return nil, refusal{errors.New("the message takes more than half of max_allowed_packet of the server; raise it")}
 	}
 	return handlers, execute(ctx, handlers, query)
 }

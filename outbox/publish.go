@@ -13,6 +13,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
@@ -46,8 +48,8 @@ const (
 	maxInsertBytes = 1 << 20
 )
 
-// Publish stores the messages in the transaction that it finds in their context. Messages without a UUID get one. Return the
-// error from your handler, so that the transaction rolls back.
+// Publish stores the messages in the transaction that it finds in their context. Messages without a UUID get one. Like the
+// publisher of a broker, it works with a context that has ended. The insert then has 5 seconds.
 //
 // A CQRS bus gives the message the context that you pass to it. If you make the message yourself, call its SetContext with the
 // handler's context, or with that of [InTx]. If the context has no transaction, the error wraps [idempotency.ErrNoTx].
@@ -58,6 +60,16 @@ const (
 //
 // The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, so put the values that the
 // broker's marshaler needs into the metadata. It does not pass the router's publisher decorators.
+//
+// # Errors
+//
+// Return the error from your handler. If the handler ignores it, the event still never commits in silence without the message:
+//
+//   - If the insert has failed, the attempt fails, as with [idempotency.MarkRollback].
+//   - If Publish has refused the message itself, as for its size or encoding, the event commits. The middleware logs an error with
+//     the event's ID.
+//
+// The middleware also logs an error if two messages of one event have the same topic and event ID, because a consumer takes only one.
 //
 // # Several databases
 //
@@ -82,28 +94,57 @@ func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 // Close does nothing. A router closes its publishers while handlers still run.
 func (o *Outbox) Close() error { return nil }
 
-// publish needs a context in which txOf finds the transaction of the messages.
-//
+// publish needs a context in which txOf finds the transaction of the messages. Many handlers only log its error, so it also makes sure
+// that no event commits in silence without them.
+func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {
+	handler := handlerctx.From(ctx)
+	err := o.store(ctx, txOf, topic, messages)
+	if err == nil {
+		handler.NoteOutgoing(o.table, topic, messages)
+		return nil
+	}
+	err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
+	switch {
+	case handler == nil && errors.Is(err, errNoTx):
+		unjoined.NoteMessage(handlerctx.RefusedMessage)
+	// A transaction of the user may outlive the handler that has lent it its context.
+	case !failOrReport(ctx, err) && !handlerctx.HasScope(ctx, handlerctx.UserTx):
+		handler.NoteRefusal()
+	}
+	return err
+}
+
+// refusal is an error that would recur in each attempt. A released handler may rely on getting past it.
+type refusal struct{ error }
+
+func (r refusal) Unwrap() error { return r.error }
+
+// failOrReport fails the attempt, unless the outbox has refused the message itself. It reports whether a handler is running.
+func failOrReport(ctx context.Context, err error) (isRunning bool) {
+	if errors.As(err, new(refusal)) || errors.Is(err, idempotency.ErrNoTx) {
+		return handlerctx.Report(ctx, logs.RefusedMessage, "correct the message, and return the error of Publish", err) == nil
+	}
+	return handlerctx.MarkRollback(ctx, err) == nil
+}
+
 //nolint:contextcheck // Each message has its own context.
-func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) (err error) {
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
-		}
-	}()
+func (o *Outbox) store(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {
 	tx, err := txOf(ctx)
 	if err != nil {
 		return err
 	}
+	// The publishers of brokers ignore an ended context, and a transaction commits during a shutdown as well.
+	ctx, cancel := outlive(ctx)
+	defer cancel()
 	var envelopes [][]byte
 	size := 0
 	for _, msg := range messages {
 		if other, err := txOf(msg.Context()); err != nil || other != tx {
-			return errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)
+			return refusal{errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)}
 		}
 		envelope, err := wrap(topic, msg)
 		if err != nil {
-			return err
+			return refusal{err}
 		}
 		if size += len(envelope); len(envelopes) == maxInsert || size > maxInsertBytes && len(envelopes) > 0 {
 			if err := o.insert(ctx, tx, envelopes); err != nil {

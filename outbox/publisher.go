@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -88,7 +87,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 // Publish sends each message on one of two ways, which its context decides:
 //
 //   - With the context of a handler that has the middleware, or with that of [InTx], [Outbox.Publish] stores it in the transaction.
-//     If that fails, or the transaction has ended, Publish returns an error. So work that rolls back is never published.
+//     If that fails, or the transaction has ended, Publish returns an error. So work that rolls back is never published. The comment
+//     of that method says what happens if a handler ignores the error.
 //   - Other messages go straight to the broker. That includes returned messages, dead letters, and those that a function of
 //     [idempotency.AfterCommit] publishes.
 //
@@ -113,9 +113,6 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 		if err != nil && compat.IsDeadLetter(stored[0]) && !handlerctx.From(ctx).IsRunning() {
 			return p.broker.Publish(topic, messages...)
 		}
-		if errors.Is(err, idempotency.ErrTxEnded) {
-			handlerctx.From(ctx).NoteRefusal()
-		}
 		if err != nil {
 			return err
 		}
@@ -124,7 +121,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(direct) == 0 {
 		return nil
 	}
-	unjoined.NoteMessage()
+	unjoined.NoteMessage(handlerctx.NoMessageContext)
 	return p.broker.Publish(topic, direct...)
 }
 

@@ -75,7 +75,9 @@ func testPublisherStoresWhatCommits(t *testing.T, d dbtest.Driver) {
 		var all sync.WaitGroup
 		errs := make([]error, 8)
 		for i := range errs {
-			all.Go(func() { errs[i] = errors.Join(p.publish(ctx), p.db.write(ctx)) })
+			all.Go(func() {
+				errs[i] = errors.Join(p.publisher.Publish("labels", message.NewMessageWithContext(ctx, "", nil)), p.db.write(ctx))
+			})
 		}
 		all.Wait()
 		return errors.Join(errs...)

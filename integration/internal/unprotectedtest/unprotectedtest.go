@@ -48,6 +48,12 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
 		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
 		"PreservedContexts":                      testPreservedContexts,
+
+		"PublishWithAnEndedContext":         testPublishWithAnEndedContext,
+		"IgnoredInsertFailsTheAttempt":      testIgnoredInsertFailsTheAttempt,
+		"IgnoredRefusalIsReported":          testIgnoredRefusalIsReported,
+		"OutboxReportsMessagesOutsideTheTx": testOutboxReportsMessagesOutsideTheTx,
+		"SameOutgoingIDIsReported":          testSameOutgoingIDIsReported,
 	})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NoOutbox": testNoOutbox})
 }

@@ -245,6 +245,8 @@ func TestMySQLOutbox(t *testing.T) {
 			return box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit*3/5)))
 		}), "max_allowed_packet")
 		require.NoError(t, dbtest.Deliver(t, b, func(ctx context.Context, _ *sql.Tx) error {
+			// A handler may fall back to a smaller message.
+			require.Error(t, box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit*3/5))))
 			return box.Publish("labels", message.NewMessageWithContext(ctx, "1", make([]byte, limit/2)))
 		}))
 

@@ -72,6 +72,9 @@ func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 			return nil, err
 		}
 	}
+	for i := range w.events {
+		w.events[i].ctx.LogMistakes()
+	}
 	if w.beforeCommit != nil {
 		w.beforeCommit()
 	}

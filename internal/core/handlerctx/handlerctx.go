@@ -46,6 +46,9 @@ type Context struct {
 	cause       error
 	afterCommit []func(ctx context.Context) error
 	runs        []run
+	mistakes    []mistake
+	// outgoing has the outbox of each message that this run has sent.
+	outgoing map[address]string
 }
 
 // Tracer learns what a handler does with its transaction. It runs on the handler's goroutine.
@@ -70,6 +73,8 @@ const (
 	OtherStore
 	// NoMessageContext means that a message for the outbox did not get the handler's context.
 	NoMessageContext
+	// RefusedMessage means that such a message was refused, because the outbox has no other way for it.
+	RefusedMessage
 	// TooLate means that it was refused, because the handler had returned.
 	TooLate
 )

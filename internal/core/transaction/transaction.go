@@ -161,6 +161,8 @@ func handle(s *handlerctx.Context, work Work) (produced, stored []*message.Messa
 	if stored, err = work.Prepare(produced); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", fault.ErrRolledBack, err)
 	}
+	s.NoteOutgoing("", message.PublishTopicFromCtx(s), produced)
+	s.LogMistakes()
 	return produced, stored, nil
 }
 

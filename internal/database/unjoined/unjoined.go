@@ -35,10 +35,11 @@ type Pool interface {
 // places has the file and line of the first read and the first write on each pool.
 type places map[use]string
 
-// use has no pool if it stands for a published message.
+// use has no pool if it stands for a published message. It then has the miss instead.
 type use struct {
 	pool    Pool
 	isWrite bool
+	miss    handlerctx.Miss
 }
 
 var (
@@ -80,7 +81,7 @@ func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss
 		for use, place := range own {
 			switch {
 			case use.pool == nil:
-				report(handlerctx.NoMessageContext, place)
+				report(use.miss, place)
 			case use.pool.Owns(tx):
 				report(handlerctx.NoContext, place)
 			case use.isWrite:
@@ -96,7 +97,7 @@ func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss
 func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
 	switch {
 	case !handler.IsRunning():
-		return noteByStack(pool, text)
+		return noteByStack(use{pool: pool}, text)
 	case pool.Owns(handler.Tx):
 		handler.Tracer.TxMissed(handler, handlerctx.KeptConn)
 	case pool.Syntax().Effects(text).Writes:
@@ -105,10 +106,10 @@ func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool
 	return true
 }
 
-// NoteMessage checks a message that is about to go past the outbox, because its context leads to no transaction.
-func NoteMessage() { noteByStack(nil, "") }
+// NoteMessage checks a message that the outbox does not store, because its context leads to no transaction.
+func NoteMessage(miss handlerctx.Miss) { noteByStack(use{miss: miss}, "") }
 
-func noteByStack(pool Pool, text string) (isInHandler bool) {
+func noteByStack(u use, text string) (isInHandler bool) {
 	if watched.Load() == 0 || thorough.Load() == 0 && toSkip.Add(-1) >= 0 {
 		return false
 	}
@@ -123,9 +124,10 @@ func noteByStack(pool Pool, text string) (isInHandler bool) {
 	if own == nil {
 		own = places{}
 	}
-	if use := (use{pool, pool != nil && pool.Syntax().Effects(text).Writes}); own[use] == "" {
+	u.isWrite = u.pool != nil && u.pool.Syntax().Effects(text).Writes
+	if own[u] == "" {
 		// The copy keeps the buffer off the heap for all other statements.
-		own[use] = placeOf(slices.Clone(callers))
+		own[u] = placeOf(slices.Clone(callers))
 	}
 	put(own)
 	return true

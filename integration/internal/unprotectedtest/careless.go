@@ -1,0 +1,153 @@
+package unprotectedtest
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/outbox"
+)
+
+// This file has the scenarios of handlers that ignore the errors of the outbox, or give two messages one ID.
+
+// addCareless adds a handler and a batch handler for each of the outbox's two publishers. They write a row, and then call publish.
+func (p publishing) addCareless(publish func(ctx context.Context, to message.Publisher) error) (handlers int) {
+	for name, to := range map[string]message.Publisher{"publisher": p.publisher, "outbox": p.box} {
+		handle := func(ctx context.Context) error {
+			err := p.db.write(ctx)
+			_ = publish(ctx, to)
+			return err
+		}
+		p.add(name, handle)
+		idempotency.AddBatchHandler(p.Router, name+"-batches", name+"-batches", p.broker, func(msgs []*message.Message) error {
+			return handle(msgs[0].Context())
+		})
+	}
+	return len(p.Handlers())
+}
+
+func (p publishing) sendToEach() {
+	for handler := range p.Handlers() {
+		p.send(handler, 1)
+	}
+}
+
+func ended(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
+}
+
+func testPublishWithAnEndedContext(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d)
+	handlers := p.addCareless(func(ctx context.Context, to message.Publisher) error {
+		return to.Publish("labels", message.NewMessageWithContext(ended(ctx), "label", nil))
+	})
+	p.start()
+
+	p.sendToEach()
+	tx, err := p.db.Pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(p.publish(outbox.InTx(ended(t.Context()), tx)), tx.Commit()))
+
+	p.requireWays(handlers+1, 0)
+	require.Equal(t, handlers, dbtest.SelectInt(t, p.db.Pool, read))
+	require.Empty(t, p.log.With("level=ERROR"))
+}
+
+// A repository's transaction would hide the failed insert even on PostgreSQL.
+func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	handlers := p.addCareless(func(ctx context.Context, to message.Publisher) error {
+		return p.db.inTx(ctx, func(execFunc) error { return to.Publish("labels", message.NewMessageWithContext(ctx, "label", nil)) })
+	})
+	p.start()
+	dbtest.ExecuteAll(t, p.db.Pool, "alter table idempotency_outbox add constraint takes_nothing check (created_at is null)")
+
+	p.sendToEach()
+
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+	require.Len(t, p.out.Messages, handlers)
+	for range handlers {
+		require.Contains(t, (<-p.out.Messages).Metadata.Get(middleware.ReasonForPoisonedKey), "takes_nothing")
+	}
+}
+
+func testIgnoredRefusalIsReported(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	refused := func(ctx context.Context, to message.Publisher) error {
+		return to.Publish("labels", message.NewMessageWithContext(ctx, "\xff", nil))
+	}
+	handlers := p.addCareless(func(ctx context.Context, to message.Publisher) error {
+		return errors.Join(refused(ctx, to), refused(ctx, to))
+	})
+	p.add("careful", func(ctx context.Context) error { return refused(ctx, p.publisher) })
+	p.start()
+
+	p.sendToEach()
+	p.sendToEach()
+
+	require.Equal(t, 2*handlers, dbtest.SelectInt(t, p.db.Pool, read))
+	require.Len(t, p.log.With("level=ERROR", string(logs.RefusedMessage), "is not UTF-8", "event_id="), 2*handlers, "each event has one line")
+	require.Empty(t, p.log.With(string(logs.RefusedMessage), "handler=careful"), "its event has failed")
+	require.Contains(t, idempotency.WiringMistakes(), string(logs.RefusedMessage))
+}
+
+func testOutboxReportsMessagesOutsideTheTx(t *testing.T, d dbtest.Driver) {
+	p, kept := newPublishing(t, d), make(chan context.Context, 1)
+	p.add("label", func(ctx context.Context) error {
+		kept <- ctx
+		_ = p.box.Publish("labels", message.NewMessage("without a context", nil))
+		return nil
+	})
+	p.start()
+
+	p.send("label", 1)
+	_ = p.box.Publish("labels", message.NewMessageWithContext(<-kept, "too late", nil))
+
+	p.requireWays(0, 0)
+	for _, label := range []logs.Label{logs.RefusedWithoutContext, logs.TooLate} {
+		require.Len(t, p.log.With("level=ERROR", string(label), "event_id=1", "unprotectedtest/careless.go:"), 1, label)
+	}
+}
+
+func testSameOutgoingIDIsReported(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d)
+	mirror := outboxtest.Open(t, p.db.Pool, outbox.WithName("mirror"))
+	reserved := func(ctx context.Context, role string) *message.Message {
+		msg := message.NewMessageWithContext(ctx, "", nil)
+		msg.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, role))
+		return msg
+	}
+	p.addCareless(func(ctx context.Context, to message.Publisher) error {
+		return errors.Join(to.Publish("items", reserved(ctx, "bolt")), to.Publish("items", reserved(ctx, "bolt")))
+	})
+	p.AddHandler("returns", "returns", p.broker, "items", p.publisher, func(msg *message.Message) ([]*message.Message, error) {
+		return []*message.Message{reserved(msg.Context(), "bolt")}, p.publisher.Publish("items", reserved(msg.Context(), "bolt"))
+	})
+	attempts := 0
+	p.add("right", func(ctx context.Context) error {
+		err := errors.Join(
+			p.publisher.Publish("items", reserved(ctx, "bolt"), reserved(ctx, "nut")),
+			p.publisher.Publish("stock", reserved(ctx, "bolt")), mirror.Publish("items", reserved(ctx, "bolt")))
+		if attempts++; attempts == 1 {
+			return errPaper
+		}
+		return err
+	})
+	p.start()
+
+	p.sendToEach()
+
+	p.requireWays(4*2+1+3, 1)
+	require.Len(t, p.log.With("level=ERROR", string(logs.SameOutgoingID), "items", "event_id="), len(p.Handlers())-1)
+	require.Empty(t, p.log.With("level=ERROR", "handler=right"))
+}
