@@ -33,9 +33,6 @@ const (
 	// slow is the time for a message after which other instances go first. A healthy broker is much faster.
 	slow = time.Second
 
-	// logAfter is how long trouble lasts before it is logged.
-	logAfter = 10 * time.Second
-
 	// grace is how long the message on its way may take when the service stops. Docker kills it after 10 seconds.
 	grace = 5 * time.Second
 )
@@ -63,8 +60,8 @@ const (
 //
 // # Outages and refused messages
 //
-// While the broker or the database is down, Forward tries again every second. If that lasts for 10 seconds, it logs the reason
-// once, and logs again when it is over.
+// While the broker or the database is down, Forward tries again every second. If that lasts for 10 seconds, it logs the reason.
+// It logs again when the reason changes, and when the trouble is over.
 //
 // The same happens if the broker refuses one message, for example because it is too large. All topics of the outbox then wait
 // behind that message, which the operator page and the metrics show. To let them go on, discard it on the page, or with the command
@@ -99,11 +96,11 @@ func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger water
 		logger = watermill.NewSlogLogger(logs.To(o.logger))
 	}
 	ctx = outsideHandler(ctx)
+	log := &troubleLog{logger: logger, table: o.table}
 	f := &forwarder{
 		Outbox: o, to: to, logger: logger,
-		database: trouble{logger: logger, table: o.table, text: "outbox cannot use its table; repair the database"},
-		broker: trouble{logger: logger, table: o.table, text: "outbox cannot publish its next message, and all its topics wait until an instance can; " +
-			"repair the broker"},
+		database: trouble{troubleLog: log, text: "outbox cannot use its table; repair the database"},
+		broker:   trouble{troubleLog: log, text: "outbox cannot publish its next message, and all its topics wait until an instance can; repair the broker"},
 	}
 	defer f.register()()
 	if o.key != nil && *o.key != nil {
@@ -316,45 +313,4 @@ func (f *forwarder) isGone(ctx context.Context, s stored) bool {
 // outlive returns a context that ends some time after ctx.
 func outlive(ctx context.Context) (context.Context, context.CancelFunc) {
 	return wait.Outlast(ctx, ctx.Done(), grace)
-}
-
-// messageError lets the log name a message by its offset, which operators know as its number.
-type messageError struct {
-	offset int64
-	error
-}
-
-func (e messageError) Unwrap() error { return e.error }
-
-// trouble is logged once if it lasts, and once when it is over.
-type trouble struct {
-	logger watermill.LoggerAdapter
-	table  string
-	text   string
-	// since is zero while all is well.
-	since    time.Time
-	isLogged bool
-}
-
-func (t *trouble) note(err error) {
-	if t.since.IsZero() {
-		t.since = time.Now()
-	}
-	if !t.isLogged && time.Since(t.since) >= logAfter {
-		t.isLogged = true
-		name := outboxes.FullName(t.table)
-		text, fields := t.text, watermill.LogFields{"table": t.table, "outbox": name}
-		if m := (messageError{}); errors.As(err, &m) {
-			text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d", name, m.offset)
-			fields["number"] = m.offset
-		}
-		t.logger.Error("idempotency: "+text, err, fields)
-	}
-}
-
-func (t *trouble) end() {
-	if t.isLogged {
-		t.logger.Info("idempotency: outbox goes on", watermill.LogFields{"table": t.table, "after": time.Since(t.since).Round(time.Second)})
-	}
-	t.since, t.isLogged = time.Time{}, false
 }

@@ -521,6 +521,28 @@ func TestForwardLogsTrouble(t *testing.T) {
 	}
 }
 
+func TestForwardLogsThePresentReason(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker, log, began := setup(t), newBroker(), &logtest.Log{}, time.Now()
+		broker.refuse = func(*message.Message) error {
+			if lasted := time.Since(began); lasted < time.Minute {
+				return fmt.Errorf("connection refused after %s", lasted)
+			}
+			return errors.New("the ordering key is paused")
+		}
+		s.publish(t, "")
+		publisher := s.openPublisher(t, broker, outbox.WithLogger(log.Brief()))
+
+		publisher.Start(t.Context(), nil)
+		<-time.After(3 * time.Minute)
+
+		lines := log.With("error: ")
+		require.Len(t, lines, 4, "the pause doubles while the text varies, and a lasting reason has one line")
+		require.Contains(t, lines[3], "the ordering key is paused")
+	})
+}
+
 // The server lets go of a forwarder's locks when its host has vanished.
 func TestForwardSetsKeepalives(t *testing.T) {
 	t.Parallel()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
@@ -58,8 +59,9 @@ const (
 //
 // On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
 //
-// The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, so put the values that the
-// broker's marshaler needs into the metadata. It does not pass the router's publisher decorators.
+// The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, except for the delay of Watermill's
+// delay.WithContext, which moves into its metadata. So put a decorator that reads the context around the outbox, and the values that
+// the broker's marshaler needs into the metadata. The message does not pass the router's publisher decorators.
 //
 // # Errors
 //
@@ -176,13 +178,9 @@ func wrap(topic string, msg *message.Message) ([]byte, error) {
 	if !utf8.ValidString(fmt.Sprintln(topic, msg.UUID, msg.Metadata)) {
 		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
 	}
-	e := outboxes.Envelope{Topic: topic, UUID: msg.UUID, Payload: msg.Payload, Metadata: msg.Metadata}
+	e := outboxes.Envelope{Topic: topic, UUID: msg.UUID, Payload: msg.Payload, Metadata: compat.WithDelay(msg).Metadata}
 	if withTrace, ok := msg.Context().Value(contract.TraceKey{}).(contract.TraceFunc); ok {
 		e.Metadata = withTrace(msg.Context(), e.Metadata)
-	}
-	if e.Metadata == nil {
-		// Publishers may write to the metadata.
-		e.Metadata = message.Metadata{}
 	}
 	return json.Marshal(e)
 }

@@ -7,8 +7,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/components/cqrs"
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
@@ -160,6 +162,24 @@ func TestPublishDoesNotWriteToMetadata(t *testing.T) {
 		require.Equal(t, before, messages[0].Metadata)
 		require.NotEmpty(t, messages[0].UUID)
 		require.NotEqual(t, messages[0].UUID, messages[1].UUID)
+	})
+}
+
+func TestPublishKeepsTheDelay(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker, due := setup(t), newBroker(), delay.For(time.Hour)
+		want := message.NewMessage("", nil)
+		delay.Message(want, due)
+
+		require.NoError(t, s.handle(t, func(ctx context.Context) error {
+			return s.Publish("reminders", label(delay.WithContext(ctx, due), "later"), label(ctx, "now"))
+		}))
+
+		s.forward(t, broker)
+		messages := broker.receive(t, 2)
+		require.Equal(t, want.Metadata, messages[0].Metadata)
+		require.Empty(t, messages[1].Metadata)
 	})
 }
 

@@ -5,12 +5,14 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"reflect"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill/components/delay"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
@@ -27,14 +29,40 @@ const (
 	nilPublisher      = "<nil>"
 )
 
+// poisonedHandler is middleware.PoisonedHandlerKey, whose package would bring further dependencies.
+const poisonedHandler = "handler_poisoned"
+
 // IsRelay reports whether the messages of a handler must pass untouched.
 func IsRelay(handler string) bool { return slices.Contains(relays, handler) }
 
 // IsDeadLetter reports whether middleware.PoisonQueue has marked the message as failed, in the handler that its context names.
 func IsDeadLetter(msg *message.Message) bool {
-	handler := msg.Metadata.Get("handler_poisoned")
+	handler := msg.Metadata.Get(poisonedHandler)
 	return handler != "" && handler == message.HandlerNameFromCtx(msg.Context())
 }
+
+// ClearDeadLetter removes the mark of a dead letter that is replayed, so that [IsDeadLetter] reports only a new failure.
+func ClearDeadLetter(msg *message.Message) {
+	if IsDeadLetter(msg) {
+		msg.Metadata = maps.Clone(msg.Metadata)
+		delete(msg.Metadata, poisonedHandler)
+	}
+}
+
+// WithDelay returns a copy of msg whose metadata has the delay of delay.WithContext, if its context has one. A stored message loses its
+// context, and only Watermill's publisher can read that value.
+func WithDelay(msg *message.Message) *message.Message {
+	msg = msg.CopyWithContext()
+	// With AllowNoDelay, it cannot fail.
+	_ = delayWriter.Publish("", msg)
+	return msg
+}
+
+var delayWriter, _ = delay.NewPublisher(nowhere{}, delay.PublisherConfig{AllowNoDelay: true})
+
+type nowhere struct{ message.Publisher }
+
+func (nowhere) Publish(string, ...*message.Message) error { return nil }
 
 // IsDisabled reports whether pub is the publisher of a consumer handler.
 func IsDisabled(pub message.Publisher) bool { return fmt.Sprintf("%T", pub) == disabledPublisher }

@@ -32,7 +32,7 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 		committed.RunAfterCommit(d.Ctx, limits.CleanupTimeout, d.Info)
 	}
 	if len(messages) > 0 {
-		d.Produced.HandOver(d.source(), messages)
+		d.Produced.HandOver(d.source(), d.msg, messages)
 	} else {
 		d.Redeliveries.Forget(d.claim.Key)
 	}

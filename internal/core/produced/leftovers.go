@@ -121,7 +121,7 @@ func (r *recovery) publishLeftovers(ctx context.Context) error {
 			r.skipped++
 			continue
 		}
-		if r.publications.find(e.Key).acked != nil {
+		if r.publications.find(e.Key) != nil {
 			continue
 		}
 		var record *event.Record
@@ -157,7 +157,7 @@ func (r *recovery) publish(e *event.Record) error {
 	}
 	// The receipt stands for a consumed message. Duplicates wait for it, and its ack deletes the stored messages.
 	receipt := message.NewMessage("", nil)
-	if !r.publications.addFirst(e.Key, receipt) {
+	if !r.publications.addFirst(e.Key, newPublication(receipt)) {
 		return errOthers
 	}
 	defer r.scheduleDeletion()

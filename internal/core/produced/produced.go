@@ -1,11 +1,11 @@
 // Package produced follows the messages that a handler returned. Watermill's router publishes them after all middleware, so after the
-// commit, and then acks. Because publishing can fail, they are stored with the claim and deleted after the ack.
+// commit, and then acks. Because publishing can fail, they are stored with the claim and deleted when they are out.
 package produced
 
 import (
+	"bytes"
 	"context"
 	"fmt"
-	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,7 +35,9 @@ type Tracker struct {
 
 	publications publications
 	// unpublishable maps a key to the last error of a publisher that was given up.
-	unpublishable       sync.Map
+	unpublishable sync.Map
+	// intercepted has the names of the handlers that [Tracker.logIntercepted] has logged.
+	intercepted         sync.Map
 	isDeletionScheduled atomic.Bool
 	// lastDeleteFailed suppresses repeated log lines. Only the scheduled deletion uses it.
 	lastDeleteFailed bool
@@ -95,7 +97,7 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 	if size > limits.MaxProducedBytes {
 		return nil, fmt.Errorf("handler returned %d bytes; the limit is %d, so publish them through package outbox", size, limits.MaxProducedBytes)
 	}
-	return withTopic(produced, message.PublishTopicFromCtx(ctx)), nil
+	return toStore(produced, message.PublishTopicFromCtx(ctx)), nil
 }
 
 // Unpublished returns the stored messages of a duplicate that the router must publish. If that is impossible, a dead-letter
@@ -103,13 +105,13 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Record) ([]*message.Message, error) {
 	last := t.publications.find(from.Key)
 	switch {
-	case len(record.Produced) == 0, wait.IsClosed(last.acked):
-		// After an ack, the messages are published, although they may still be stored.
+	case len(record.Produced) == 0, t.publications.isOver(last):
+		// Published messages stay stored for a moment.
 		return nil, nil
 	case compat.HasNoPublisher(ctx):
 		return nil, fmt.Errorf("%w: the handler has no publisher any more; discard them with DeleteProduced of the store", fault.ErrUnpublishable)
 	// Another delivery or the recovery may be publishing the messages at this moment.
-	case last.acked != nil && from.Handler != "" && last.acked != from.Arrival.Msg.Acked():
+	case last != nil && from.Handler != "" && last.acked != from.Arrival.Msg.Acked():
 		var err error
 		from.Watch.Measure(ctx, fault.APublisher, nil, func() {
 			select {
@@ -119,7 +121,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 				err = ctx.Err()
 			}
 		})
-		if err != nil || wait.IsClosed(last.acked) {
+		if err != nil || t.publications.isOver(last) {
 			return nil, err
 		}
 	}
@@ -142,22 +144,40 @@ type returnedBy struct{}
 
 type returned struct {
 	Source
-	tracker *Tracker
+	tracker     *Tracker
+	publication *publication
 }
 
-// HandOver prepares messages for the router, which publishes them. Its ack then deletes the stored messages.
-func (t *Tracker) HandOver(from Source, produced []*message.Message) {
-	by := &returned{from, t}
+// HandOver prepares the messages that the middleware returns for consumed. The router publishes them, and then acks.
+func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*message.Message) {
+	by := &returned{from, t, newPublication(from.Arrival.Msg)}
 	for _, msg := range produced {
 		// The handler may have used its own context, which has ended.
 		ctx := handlerctx.WithScope(context.WithoutCancel(msg.Context()), handlerctx.Committed)
 		msg.SetContext(context.WithValue(ctx, returnedBy{}, by))
 	}
 	// An early ack does not show that the messages are published, so it must not delete them.
-	if !from.Arrival.IsAcked() {
-		inbound.KeepOnNack(from.Arrival.Ctx)
-		t.publications.add(from.Key, from.Arrival.Msg)
-		t.scheduleDeletion()
+	if from.Arrival.IsAcked() {
+		return
+	}
+	by.publication.consumed = []*message.Message{from.Arrival.Msg, consumed}
+	for _, msg := range by.publication.consumed {
+		compat.ClearDeadLetter(msg)
+	}
+	// Without Install, no publisher reports, so only the ack can show that the messages are out.
+	if info := from.Info; from.Arrival.Subscription != nil {
+		by.publication.onUnknown = func() { t.logIntercepted(info) }
+	}
+	inbound.KeepOnNack(from.Arrival.Ctx)
+	t.publications.add(from.Key, by.publication)
+	t.scheduleDeletion()
+}
+
+// logIntercepted logs once for each handler, and raises no alert, because correct programs filter or replace returned messages.
+func (t *Tracker) logIntercepted(info event.Info) {
+	if _, isLogged := t.intercepted.LoadOrStore(info.Handler, true); !isLogged {
+		t.Logger.Error("idempotency: other middleware has dropped or replaced returned messages, which now count as published; "+
+			"if it hides errors, replace it by middleware.PoisonQueue; if it copies messages, use CopyWithContext", nil, info.Fields())
 	}
 }
 
@@ -173,11 +193,26 @@ func (t *Tracker) Publish(pub message.Publisher, topic string, messages []*messa
 	if !isOurs || from.tracker != t || from.Handler != message.HandlerNameFromCtx(ctx) {
 		return pub.Publish(topic, messages...)
 	}
-	if err := t.publish(from.Source, func() error { return pub.Publish(topic, messages...) }); err != nil {
+	// Other middleware may have acked by now, and a decorator of the router may hide an error or a panic.
+	result := unpublished
+	t.publications.report(from.publication, underWay)
+	defer func() { t.publications.report(from.publication, result) }()
+	if err := t.publish(from.Source, func() error { return pub.Publish(topic, copies(messages)...) }); err != nil {
 		return err
 	}
+	result = published
 	from.Watch.Outages.CloseRecovered(true)
 	return nil
+}
+
+// copies gives each try its own messages, because a publisher may change them in place, for example to encrypt them.
+func copies(messages []*message.Message) []*message.Message {
+	own := make([]*message.Message, len(messages))
+	for i, msg := range messages {
+		own[i] = msg.CopyWithContext()
+		own[i].Payload = bytes.Clone(msg.Payload)
+	}
+	return own
 }
 
 // publish tries again until the router closes. It must not wait for Close, because the router may call that after all messages.
@@ -208,15 +243,14 @@ func (t *Tracker) publish(from Source, send func() error) (err error) {
 // topicMetadata says in stored messages where they go, so that another handler can publish them if theirs is gone.
 const topicMetadata = "idempotency_topic"
 
-func withTopic(produced []*message.Message, topic string) []*message.Message {
-	if topic == "" {
-		return produced
-	}
+// toStore returns copies whose metadata has what a later publication needs.
+func toStore(produced []*message.Message, topic string) []*message.Message {
 	stored := make([]*message.Message, len(produced))
 	for i, msg := range produced {
-		stored[i] = message.NewMessage(msg.UUID, msg.Payload)
-		maps.Copy(stored[i].Metadata, msg.Metadata)
-		stored[i].Metadata[topicMetadata] = topic
+		stored[i] = compat.WithDelay(msg)
+		if topic != "" {
+			stored[i].Metadata[topicMetadata] = topic
+		}
 	}
 	return stored
 }

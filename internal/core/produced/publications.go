@@ -10,6 +10,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -25,26 +26,66 @@ type publications struct {
 	events map[event.Key]*publication
 }
 
-// publication is one attempt to publish the stored messages of an event. An ack shows that it succeeded.
+// publication is one attempt to publish the stored messages of an event. The mutex of [publications] guards it.
 type publication struct {
 	acked, nacked <-chan struct{}
-	isDeleted     bool
+	// reported is what the publisher has reported so far.
+	reported fate
+	// consumed has the broker's message and the middleware's, which outer middleware may have copied.
+	consumed []*message.Message
+	// onUnknown is called if an ack deletes messages whose fate is unknown. It may be nil.
+	onUnknown func()
+	isDeleted bool
 	// isOverdue reports whether a deletion has been tried.
 	isOverdue bool
 }
 
-// add makes the ack of a message delete the stored messages of an event.
-func (p *publications) add(key event.Key, msg *message.Message) {
+// fate says what has become of the messages of a publication.
+type fate uint8
+
+const (
+	// unknown means that no publisher of Install has seen them. Other middleware may have replaced, dropped or published them on purpose.
+	unknown fate = iota
+	underWay
+	published
+	// unpublished messages stay stored, for a duplicate or for the recovery.
+	unpublished
+)
+
+// newPublication returns a publication that ends with the ack or nack of msg.
+func newPublication(msg *message.Message) *publication {
+	return &publication{acked: msg.Acked(), nacked: msg.Nacked()}
+}
+
+// fate reads the consumed messages only after the ack, because outer middleware writes to them until then.
+func (e *publication) fate() fate {
+	switch {
+	case wait.IsClosed(e.nacked):
+		return unpublished
+	case !wait.IsClosed(e.acked):
+		return underWay
+	// A dead-letter queue acks if other middleware has failed after the commit.
+	case e.reported == unknown && slices.ContainsFunc(e.consumed, compat.IsDeadLetter):
+		return unpublished
+	}
+	return e.reported
+}
+
+// isOver reports whether the messages need no further publication.
+func (f fate) isOver() bool { return f == published || f == unknown }
+
+// add replaces the publication of an event.
+func (p *publications) add(key event.Key, e *publication) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.events == nil || len(p.events) >= limits.MaxPublishing {
 		p.events = make(map[event.Key]*publication)
 	}
-	p.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
+	p.events[key] = e
 }
 
 // addFirst is [publications.add] for an event that has no publication yet. It reports whether it added one.
-func (p *publications) addFirst(key event.Key, msg *message.Message) bool {
+func (p *publications) addFirst(key event.Key, e *publication) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.events[key] != nil {
@@ -53,8 +94,22 @@ func (p *publications) addFirst(key event.Key, msg *message.Message) bool {
 	if p.events == nil {
 		p.events = make(map[event.Key]*publication)
 	}
-	p.events[key] = &publication{acked: msg.Acked(), nacked: msg.Nacked()}
+	p.events[key] = e
 	return true
+}
+
+// report notes how far the publisher has come.
+func (p *publications) report(e *publication, f fate) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e.reported = f
+}
+
+// isOver reports whether e is not nil and its messages need no further publication.
+func (p *publications) isOver(e *publication) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return e != nil && e.fate().isOver()
 }
 
 func (p *publications) isEmpty() bool {
@@ -63,37 +118,43 @@ func (p *publications) isEmpty() bool {
 	return len(p.events) == 0
 }
 
-// find returns the last publication of an event. Its channels are nil if none is known.
-func (p *publications) find(key event.Key) publication {
+// find returns the last publication of an event, or nil.
+func (p *publications) find(key event.Key) *publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if last := p.events[key]; last != nil {
-		return *last
-	}
-	return publication{}
+	return p.events[key]
 }
 
-// deletePublished deletes the stored messages of acked events. It reports whether the router publishes others, or soon may.
+// deletePublished deletes the stored messages that are out. It reports whether the router publishes others, or soon may.
 func (p *publications) deletePublished(ctx context.Context, remove func(context.Context, []event.Key) error) (areLeft bool, err error) {
-	var published, overdue []event.Key
+	var fresh, overdue []event.Key
+	var onUnknown []func()
 	areLeft = p.deliveries.Load() > 0
 	p.mu.Lock()
 	maps.DeleteFunc(p.events, func(key event.Key, e *publication) bool {
-		switch {
-		case e.isDeleted, wait.IsClosed(e.nacked):
+		switch fate := e.fate(); {
+		case e.isDeleted, fate == unpublished:
 			return true
 		case e.isOverdue:
 			overdue = append(overdue, key)
-		case wait.IsClosed(e.acked):
-			published, e.isOverdue = append(published, key), true
-		default:
+		case fate == underWay:
 			areLeft = true
+		default:
+			if fate == unknown && e.onUnknown != nil {
+				onUnknown = append(onUnknown, e.onUnknown)
+			}
+			fresh, e.isOverdue = append(fresh, key), true
+			// The payloads must not pile up while the database is away.
+			e.consumed = nil
 		}
 		return false
 	})
 	p.mu.Unlock()
+	for _, report := range onUnknown {
+		report()
+	}
 	// Overdue events come last, in batches of their own, because their shard may be the only one that is down.
-	batches := slices.Collect(slices.Chunk(published, limits.DeletionBatch))
+	batches := slices.Collect(slices.Chunk(fresh, limits.DeletionBatch))
 	for _, keys := range slices.AppendSeq(batches, slices.Chunk(overdue, limits.DeletionBatch)) {
 		if err := fault.Guard(func() error { return remove(ctx, keys) }); err != nil {
 			return areLeft, err
