@@ -7,7 +7,7 @@ import (
 )
 
 // AddBatchHandler is router.AddConsumerHandler for a function that writes several events with a few statements. You need it only if a
-// handler does so little for each event that transactions take most of its time, as in a counter. Call it before router.Run, on a
+// handler does so little for each event that transactions take most of its time, as in a counter. Call it on a
 // router that has [Middleware.Install]. The guide docs/guides/batches.md has a whole example.
 //
 // handle gets only new events, in one transaction with their claims. The context of each message leads to that transaction, and the
@@ -59,7 +59,7 @@ import (
 //
 //   - The subscriber delivers one message at a time. watermill-amqp does that, and watermill-kafka does it for each partition.
 //   - All events have the same ordering key, or none, and you do not use AddOrderedBatchHandler.
-//   - The handler was added after router.Run, or it has [Middleware.Middleware] in place of Install.
+//   - The handler has [Middleware.Middleware] in place of Install.
 //   - Your store wraps another and does not implement [BatchStore] itself.
 //   - The pool of package postgres has PrepareConn or BeforeAcquire, which may set the tenant of one event.
 //   - The store comes from package shards or has sqlstore.WithShardKey, so the events may belong to different databases.

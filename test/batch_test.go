@@ -189,6 +189,7 @@ func TestBatch(t *testing.T) {
 		b.together(orders("a", "b")...)
 
 		require.ElementsMatch(t, []string{"lone", "a", "b"}, b.mem.Effects())
+		require.Empty(t, b.logs.With("one by one"), "a handler that is added after Run gets batches")
 	})
 
 	inBubble(t, "IsBoundedInEventsAndBytes", func(t *testing.T) {

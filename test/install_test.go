@@ -221,6 +221,30 @@ func TestInstall(t *testing.T) {
 		require.Equal(t, []string{"label for 1"}, b.store.Effects())
 	})
 
+	// Many handlers start at once, and one right after another, so that the race detector sees each order.
+	inBubble(t, "RunsInsideTheMiddlewareOfLateHandlers", func(t *testing.T) {
+		b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
+		dead, poison := poisonQueue(t)
+		b.Install(r.Router)
+		failsHalfway := writeThen(func(*message.Message) ([]*message.Message, error) { return nil, errPaper })
+		const handlers = 30
+		for i := range handlers {
+			r.AddHandler(fmt.Sprint("transfer-", i), "orders", r.channel, "", nil, failsHalfway).AddMiddleware(poison)
+			if i == 5 {
+				r.start(t)
+			} else if i > 10 {
+				require.NoError(t, r.RunHandlers(t.Context()))
+			}
+		}
+
+		r.publish(t, "orders", order("1"))
+
+		require.Len(t, dead.uuids(), handlers)
+		require.Empty(t, b.store.Effects())
+		require.Len(t, b.observed(), handlers)
+		require.Empty(t, b.logs.With("installed twice"))
+	})
+
 	inBubble(t, "LogsThatItComesTooLate", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
 		r.addConsumer("create-label", "orders", createLabel)

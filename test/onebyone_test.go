@@ -128,13 +128,6 @@ func TestEventsOneByOne(t *testing.T) {
 	})
 
 	for name, wire := range map[string]func(t *testing.T, b *batching, handler string){
-		"AddedAfterRun": func(t *testing.T, b *batching, handler string) {
-			b.middleware(t, b.store).Install(b.Router)
-			b.addConsumer("first", "others", createLabel)
-			b.start(t)
-			b.add(handler)
-			require.NoError(t, b.RunHandlers(t.Context()))
-		},
 		"WithoutInstall": func(t *testing.T, b *batching, handler string) {
 			b.add(handler)
 			b.AddMiddleware(b.middleware(t, b.store).Middleware)

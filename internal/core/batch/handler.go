@@ -57,7 +57,7 @@ func (h *Handler) HandleAlone(msg *message.Message) error {
 
 func (h *Handler) logWrongWiring(ctx context.Context) {
 	if c := handlerctx.From(ctx); c.IsRunning() {
-		c.Logger.Error(logs.Mistake(logs.OneByOne, oneByOne+"add it before router.Run, and use Install in place of Middleware"), nil,
+		c.Logger.Error(logs.Mistake(logs.OneByOne, oneByOne+"use Install in place of Middleware"), nil,
 			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
 		return
 	}
@@ -68,8 +68,7 @@ func (h *Handler) logWrongWiring(ctx context.Context) {
 		"handler", h.name)
 }
 
-// Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does if the handler was
-// added before Install took effect.
+// Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does with Install.
 func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 	// The router keeps middleware under the handler's name, so it also applies this one to a successor with that name.
 	if h.hasStarted.Swap(true) {

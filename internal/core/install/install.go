@@ -166,18 +166,7 @@ func (m *Installer) install(router *message.Router, names []string) error {
 	}
 
 	own.selections = append(own.selections, isCovered)
-	router.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
-		idempotent := m.middleware(m.Runner, next)
-		return func(msg *message.Message) ([]*message.Message, error) {
-			switch handler := message.HandlerNameFromCtx(msg.Context()); {
-			case handler == "" && !own.leftOut.has(msg):
-				return nil, m.holdStray()
-			case handler != "" && isCovered(handler):
-				return idempotent(msg)
-			}
-			return next(msg)
-		}
-	})
+	own.innermost.add()
 	return nil
 }
 
@@ -187,6 +176,7 @@ type installation struct {
 	roster *roster
 	// selections has a function for each call of Install, which reports whether that call covers a handler.
 	selections []func(handler string) bool
+	innermost  *innermost
 	idle       produced.Idle
 	leftOut    leftOut
 	// parking holds the IDs of the running subscribers of parking.Subscriber.
@@ -203,8 +193,23 @@ type installation struct {
 
 func newInstallation(m *Installer, router *message.Router) *installation {
 	in := &installation{m: m, roster: newRoster(router)}
+	in.innermost = newInnermost(router, in.middleware)
 	in.decorate(router)
 	return in
+}
+
+// middleware delivers the messages of covered handlers, and lets the others pass.
+func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc {
+	idempotent := in.m.middleware(in.m.Runner, next)
+	return func(msg *message.Message) ([]*message.Message, error) {
+		switch handler := message.HandlerNameFromCtx(msg.Context()); {
+		case handler == "" && !in.leftOut.has(msg):
+			return nil, in.m.holdStray()
+		case handler != "" && in.covers(handler):
+			return idempotent(msg)
+		}
+		return next(msg)
+	}
 }
 
 func (in *installation) covers(handler string) bool {

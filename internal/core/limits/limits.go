@@ -54,6 +54,10 @@ const (
 	// NoProgress is how long one phase of an attempt takes before that is logged and counted. Few healthy ones take longer.
 	NoProgress = time.Minute
 
+	// HandlerStart bounds the wait until the router has started a handler's goroutine. That takes microseconds, but never happens if another
+	// decorator fails after the handler has subscribed.
+	HandlerStart = 5 * time.Second
+
 	// CleanupTimeout bounds ROLLBACK, because a session that ends rolls back as well. It also bounds the functions of
 	// AfterCommit, which the ack waits for. COMMIT has no limit: the next attempt would take as long.
 	CleanupTimeout = 10 * time.Second
