@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
 // Outbox is a [message.Publisher] that stores messages in the transaction of a handler. It is safe for concurrent use.
@@ -32,7 +33,7 @@ type Outbox struct {
 
 var _ message.Publisher = (*Outbox)(nil)
 
-// dialect holds the differences between PostgreSQL and MySQL.
+// dialect holds the differences between PostgreSQL, MySQL and SQLite.
 type dialect interface {
 	// insert stores messages in a transaction of the user, and returns where that is.
 	insert(ctx context.Context, tx any, envelopes [][]byte) (place, error)
@@ -66,14 +67,20 @@ type dialect interface {
 	load(ctx context.Context, on querier, offsets []int64) ([]stored, error)
 }
 
-// isMySQL reports whether the server is MySQL or MariaDB, whose versions begin with a number.
-func isMySQL(ctx context.Context, db *sql.DB) (bool, error) {
+// kindOf returns the kind of database behind a pool. The versions of MySQL and MariaDB begin with a number, and SQLite has a function
+// of another name.
+func kindOf(ctx context.Context, db *sql.DB) (tables.Dialect, error) {
 	var version string
 	err := db.QueryRowContext(ctx, "select version()").Scan(&version)
-	if err != nil && db.QueryRowContext(ctx, "select sqlite_version()").Scan(&version) == nil {
-		return false, fmt.Errorf("%w: SQLite has no outbox; return the messages from your handler, or leave the handler out of Install", idempotency.ErrSetup)
+	switch {
+	case err == nil && version != "" && version[0] <= '9':
+		return tables.MySQL{}, nil
+	case err == nil:
+		return tables.PostgreSQL{}, nil
+	case tables.UntilFree(ctx, func() error { return db.QueryRowContext(ctx, "select sqlite_version()").Scan(&version) }) == nil:
+		return tables.SQLite{}, nil
 	}
-	return version != "" && version[0] <= '9', err
+	return nil, err
 }
 
 // Migrate creates the table of the outbox, or brings it up to date. Call it at every start, in any number of instances. If the table
@@ -96,12 +103,9 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	if err != nil {
 		return fmt.Errorf("outbox: Migrate: %w", err)
 	}
-	migrate := migratePostgreSQL
-	is, err := isMySQL(ctx, db)
-	if is {
-		migrate = migrateMySQL
-	}
+	kind, err := kindOf(ctx, db)
 	if err == nil {
+		migrate := tables.Choose(kind, migratePostgreSQL, migrateMySQL, migrateSQLite)
 		err = migrate(ctx, db, c)
 	}
 	if err != nil {
@@ -110,8 +114,8 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	return nil
 }
 
-// New returns the outbox in db, which is a pool on PostgreSQL, MySQL or MariaDB. For a pgx pool, use stdlib.OpenDBFromPool. The
-// outbox never closes db.
+// New returns the outbox in db, which is a pool on PostgreSQL, MySQL, MariaDB or SQLite. For a pgx pool, use
+// stdlib.OpenDBFromPool. The outbox never closes db.
 //
 // The role needs to select, insert, update and delete. New stores a message and rolls it back, so that a mistake shows at the
 // start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if nobody has run [Migrate].
@@ -121,13 +125,10 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	if err != nil {
 		return nil, fmt.Errorf("outbox: New: %w", err)
 	}
-	open := openPostgreSQL
-	is, err := isMySQL(ctx, db)
-	if is {
-		open = openMySQL
-	}
 	o := &Outbox{checked: new(sync.Map), db: db, key: c.key, logger: c.logger}
+	kind, err := kindOf(ctx, db)
 	if err == nil {
+		open := tables.Choose(kind, openPostgreSQL, openMySQL, openSQLite)
 		o.dialect, o.table, err = open(ctx, db, c)
 	}
 	if err != nil {
@@ -147,7 +148,9 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 func (o *Outbox) rehearse(ctx context.Context) error {
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	var highest int64
-	switch o.dialect.(type) {
+	switch d := o.dialect.(type) {
+	case *sqlite:
+		return d.check(ctx, o.locate)
 	case *vitess:
 		// The level would stay in the session. All vindexes accept this key.
 		options, ctx = nil, OnShard(ctx, "0")

@@ -11,8 +11,11 @@ import (
 )
 
 // inTx runs do in a short transaction. If it fails, the pool replaces the session, which a handler may have left with another
-// role, for example.
+// role, for example. On SQLite, do may run more than once.
 func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error {
+	if s, ok := o.dialect.(*sqlite); ok {
+		return s.inTx(ctx, do)
+	}
 	conn, err := conns.Acquire(ctx, nil, o.connect)
 	if err != nil {
 		return err

@@ -242,6 +242,9 @@ func (c *conn) Raw(use func(driverConn any) error) (err error) {
 	return c.own.Raw(use)
 }
 
+// Pool returns the store's pool. Package outbox needs it to wait for SQLite's write lock in the same queue as events.
+func (c *conn) Pool() *sql.DB { return c.store.db }
+
 // Ping implements [driver.Pinger]. It takes no second connection, which the pool may not have.
 func (c *conn) Ping(ctx context.Context) error {
 	if c.join(ctx) == nil && c.eventTx != nil {

@@ -50,7 +50,7 @@ func TestParking(t *testing.T) {
 
 func TestOutbox(t *testing.T) {
 	t.Parallel()
-	outboxtest.Run(t, drivers.Only("PostgreSQL"))
+	outboxtest.Run(t, drivers)
 }
 
 func TestUnprotectedWrites(t *testing.T) {

@@ -60,7 +60,7 @@ func (d Driver) Empty(t *testing.T, size int) (db *sql.DB, schema string) {
 		config := MySQLConfig(t, d.options)
 		return OpenDB(t, d.SQLName, config.FormatDSN(), size), config.DBName
 	}
-	return OpenDB(t, d.SQLName, "file:"+filepath.Join(t.TempDir(), "test.db"), size), ""
+	return OpenDB(t, d.SQLName, "file:"+filepath.Join(t.TempDir(), "test.db")+"?"+d.options, size), ""
 }
 
 // Open opens a store without rows. On PostgreSQL, earlier tests may have used its schema.
@@ -84,11 +84,15 @@ func (d Driver) OpenSmall(t *testing.T, size int) Subject {
 	return s
 }
 
-// Simulate runs a test on a simulated clock, which stands still while PostgreSQL or MySQL works. The server's own clock is real.
+// Simulate runs a test on a simulated clock, which stands still while the database works. The database's own clock is real.
 func (d Driver) Simulate(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	if d.Is("PostgreSQL") {
 		pgtest.Simulate(t, test)
+		return
+	}
+	if d.Is("SQLite") {
+		synctest.Test(t, test)
 		return
 	}
 	// The resolver makes global channels at its first use, and those must not belong to one simulation.
@@ -108,6 +112,19 @@ type Scenarios map[string]func(t *testing.T, d Driver)
 // Only returns the drivers whose names contain one of the words.
 func (all Drivers) Only(words string) Drivers {
 	return slices.DeleteFunc(slices.Clone(all), func(d Driver) bool { return !d.Is(words) })
+}
+
+// WithWAL returns drivers that open SQLite as the manual says, with write-ahead logging and a busy timeout. A test needs that to
+// write beside a background job.
+func (all Drivers) WithWAL() Drivers {
+	all = slices.Clone(all)
+	for i, d := range all {
+		if d.Is("SQLite") {
+			// Mattn reads only the last option, and has a timeout by default.
+			all[i].options = "_pragma=busy_timeout(60000)&_pragma=journal_mode(WAL)&_journal=WAL"
+		}
+	}
+	return all
 }
 
 // Run runs each scenario with each driver, in parallel subtests such as "Invariants/PostgreSQL-pgx".

@@ -68,12 +68,9 @@ func ByName(all []idempotency.OutboxStats, err error) (map[string]idempotency.Ou
 }
 
 func testIsListed(t *testing.T, d dbtest.Driver) {
-	s, tenant := d.Open(t), d.Open(t)
-	_, apart := d.Empty(t, 1)
+	s := d.Open(t)
 	Publish(t, s.Pool, Open(t, s.Pool), "1", "2")
 	Open(t, s.Pool, outbox.WithName("empty"))
-	Publish(t, s.Pool, Open(t, s.Pool, outbox.WithSchema(apart)), "3")
-	Publish(t, tenant.Pool, Open(t, tenant.Pool), "4")
 	s.Exec(t, "update idempotency_outbox set created_at = '2020-01-02 03:04:05'")
 	s.Exec(t, "create table idempotency_notes_outbox (id integer primary key)")
 
@@ -83,13 +80,28 @@ func testIsListed(t *testing.T, d dbtest.Driver) {
 	require.EqualValues(t, 2, all[defaultTable].Messages)
 	require.Equal(t, time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC), all[defaultTable].Oldest.UTC())
 	require.Equal(t, idempotency.OutboxStats{Name: "idempotency_empty_outbox"}, all["idempotency_empty_outbox"])
-	require.EqualValues(t, 1, all[apart+"."+defaultTable].Messages)
-	require.Equal(t, "3", Head(t, s, apart+"."+defaultTable).UUID)
-	for _, name := range []string{tenant.Schema + "." + defaultTable, "idempotency_notes_outbox", "idempotency_claim", defaultTable + " --", ""} {
+	for _, name := range []string{"idempotency_notes_outbox", "idempotency_claim", defaultTable + " --", ""} {
 		require.NotContains(t, all, name)
 		require.Nil(t, Head(t, s, name), name)
-		require.False(t, Discard(t, s, name, Head(t, tenant, defaultTable).Number), name)
+		require.False(t, Discard(t, s, name, Head(t, s, defaultTable).Number), name)
 	}
+}
+
+func testIsListedInAnotherSchema(t *testing.T, d dbtest.Driver) {
+	s, tenant := d.Open(t), d.Open(t)
+	_, apart := d.Empty(t, 1)
+	Publish(t, s.Pool, Open(t, s.Pool, outbox.WithSchema(apart)), "1")
+	Publish(t, tenant.Pool, Open(t, tenant.Pool), "2")
+	own, foreign := apart+"."+defaultTable, tenant.Schema+"."+defaultTable
+
+	all, err := ByName(s.ListOutboxes(t.Context()))
+
+	require.NoError(t, err)
+	require.EqualValues(t, 1, all[own].Messages)
+	require.Equal(t, "1", Head(t, s, own).UUID)
+	require.NotContains(t, all, foreign)
+	require.Nil(t, Head(t, s, foreign))
+	require.False(t, Discard(t, s, foreign, Head(t, tenant, defaultTable).Number))
 }
 
 func testIsListedBesideALockedOne(t *testing.T, d dbtest.Driver) {
@@ -129,7 +141,7 @@ func testShowsMessages(t *testing.T, d dbtest.Driver) {
 	require.Equal(t, want, *head)
 
 	column := "payload"
-	if d.Is("MySQL") {
+	if d.Is("MySQL SQLite") {
 		column = "envelope"
 	}
 	s.Exec(t, "update idempotency_outbox set "+column+" = '{x'")
@@ -145,7 +157,7 @@ func testGoesOnAfterADiscard(key outbox.Option) func(t *testing.T, d dbtest.Driv
 	return func(t *testing.T, d dbtest.Driver) {
 		d.Simulate(t, func(t *testing.T) {
 			s, broker, log := d.Open(t), NewBroker(), &logtest.Log{}
-			box, name := Open(t, s.Pool, key), s.Schema+"."+defaultTable
+			box, name := Open(t, s.Pool, key), cmp.Or(s.Schema, "main")+"."+defaultTable
 			Publish(t, s.Pool, box, Numbered("a", 4)...)
 			broker.Refuse = func(msg *message.Message) error {
 				if msg.UUID == "a1" {
@@ -213,7 +225,7 @@ func testKeepsASuccessorWithTheSameNumber(key outbox.Option) func(t *testing.T, 
 			Forward(t, box, broker)
 			await.Receive(t, entered)
 			undone, column := Head(t, s, defaultTable), `"offset"`
-			if d.Is("MySQL") {
+			if d.Is("MySQL SQLite") {
 				column = "id"
 			}
 			s.Exec(t, "delete from "+defaultTable)

@@ -1,4 +1,4 @@
-// Package outboxtest has the scenarios of package outbox that hold on PostgreSQL and on MySQL.
+// Package outboxtest has the scenarios of package outbox that hold on several databases or drivers.
 package outboxtest
 
 import (
@@ -16,7 +16,7 @@ import (
 
 // Run runs all scenarios.
 func Run(t *testing.T, drivers dbtest.Drivers) {
-	drivers.Run(t, dbtest.Scenarios{
+	drivers.WithWAL().Run(t, dbtest.Scenarios{
 		"ForwardsOnlyItsOwnMessages":               simulated(testForwardsOnlyItsOwnMessages),
 		"RefusesNames":                             simulated(testRefusesNames),
 		"GoesOnBesideAFailingInstance":             simulated(testGoesOnBesideAFailingInstance),
@@ -24,7 +24,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"GoesOnBesideASlowInstance":                simulated(testGoesOnBesideASlowInstance),
 		"WaitsForASlowPublisher":                   simulated(testWaitsForASlowPublisher),
 		"KeyHoldsUpNoOther":                        simulated(testKeyHoldsUpNoOther),
-		"KeyKeepsItsOrderAfterALateCommit":         simulated(testKeyKeepsItsOrderAfterALateCommit),
 		"KeysShareTheLease":                        simulated(testKeysShareTheLease),
 		"KeyGoesOnAfterItsHangingMessageIsDeleted": simulated(testKeyGoesOnAfterItsHangingMessageIsDeleted),
 		"KeyMayPanic":                              simulated(testKeyMayPanic),
@@ -32,7 +31,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeyGoesToAHealthyInstance/fails":          simulated(testKeyGoesToAHealthyInstance("fails")),
 		"KeyGoesToAHealthyInstance/hangs":          simulated(testKeyGoesToAHealthyInstance("hangs")),
 		"IsListed":                                 testIsListed,
-		"IsListedBesideALockedOne":                 testIsListedBesideALockedOne,
 		"ShowsMessages":                            testShowsMessages,
 		"GoesOnAfterADiscard/total":                testGoesOnAfterADiscard(outbox.WithKey(nil)),
 		"GoesOnAfterADiscard/keyed":                testGoesOnAfterADiscard(ByLetter),
@@ -40,6 +38,12 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ForgetsADiscardedMessage/keyed":           testForgetsADiscardedMessage(ByLetter),
 		"KeepsASuccessorWithTheSameNumber/total":   testKeepsASuccessorWithTheSameNumber(outbox.WithKey(nil)),
 		"KeepsASuccessorWithTheSameNumber/keyed":   testKeepsASuccessorWithTheSameNumber(ByLetter),
+	})
+	// SQLite has one writer, one schema and no locks on tables.
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"KeyKeepsItsOrderAfterALateCommit": simulated(testKeyKeepsItsOrderAfterALateCommit),
+		"IsListedInAnotherSchema":          testIsListedInAnotherSchema,
+		"IsListedBesideALockedOne":         testIsListedBesideALockedOne,
 	})
 }
 

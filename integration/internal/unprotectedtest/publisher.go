@@ -233,15 +233,3 @@ func testPreservedContexts(t *testing.T, d dbtest.Driver) {
 	require.NoError(t, errors.Join(between.Publish("covered", message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "2", nil)), tx.Rollback()))
 	p.requireWays(1, 1)
 }
-
-func testNoOutbox(t *testing.T, d dbtest.Driver) {
-	db := open(t, d).Pool
-
-	_, opening := outbox.OpenPublisher(t.Context(), db, outboxtest.NewBroker())
-	_, creating := outbox.New(t.Context(), db)
-
-	for _, err := range []error{opening, creating} {
-		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, "SQLite has no outbox; return the messages")
-	}
-}

@@ -30,15 +30,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"TransactionThatOutlivesTheHandler": testTransactionThatOutlivesTheHandler,
 		"StatementAfterAFailedHandler":      testStatementAfterAFailedHandler,
 		"EmptyRetry":                        testEmptyRetry,
-	})
-	// SQLite has one writer, so a write beside the event's transaction waits for it. The outbox needs a server.
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
-		"NeverJoined":           testNeverJoined,
-		"UsesWithoutAStatement": testUsesWithoutAStatement,
-		"TransactionMiddleware": testTransactionMiddleware,
-		"TxOfAnotherMessage":    testTxOfAnotherMessage,
-		"TxWithoutContext":      testTxWithoutContext,
-		"OnPurpose":             testOnPurpose,
 
 		"PublisherStoresWhatCommits":             testPublisherStoresWhatCommits,
 		"PublisherSendsOtherMessagesStraight":    testPublisherSendsOtherMessagesStraight,
@@ -47,7 +38,6 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"PublisherReturnsAFailedInsert":          testPublisherReturnsAFailedInsert,
 		"PublisherReportsAMessageWithoutContext": testPublisherReportsAMessageWithoutContext,
 		"PublisherLosesNothingInASavepoint":      testPublisherLosesNothingInASavepoint,
-		"PreservedContexts":                      testPreservedContexts,
 
 		"PublishWithAnEndedContext":         testPublishWithAnEndedContext,
 		"IgnoredInsertFailsTheAttempt":      testIgnoredInsertFailsTheAttempt,
@@ -55,7 +45,16 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"OutboxReportsMessagesOutsideTheTx": testOutboxReportsMessagesOutsideTheTx,
 		"SameOutgoingIDIsReported":          testSameOutgoingIDIsReported,
 	})
-	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"NoOutbox": testNoOutbox})
+	// SQLite has one writer, so a write beside the event's transaction waits for it.
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"NeverJoined":           testNeverJoined,
+		"UsesWithoutAStatement": testUsesWithoutAStatement,
+		"TransactionMiddleware": testTransactionMiddleware,
+		"TxOfAnotherMessage":    testTxOfAnotherMessage,
+		"TxWithoutContext":      testTxWithoutContext,
+		"OnPurpose":             testOnPurpose,
+		"PreservedContexts":     testPreservedContexts,
+	})
 }
 
 const read = "select count(*) from effect"

@@ -23,6 +23,9 @@ const (
 	connectTimeout = 30 * time.Second
 )
 
+// OneWriter is the size for [LimitOf] that allows one transaction at a time, because the limit leaves one connection free.
+const OneWriter = 2
+
 // Limit bounds how many connections of a pool the transactions of events hold at once. A nil Limit sets no bound.
 type Limit chan struct{}
 

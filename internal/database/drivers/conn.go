@@ -21,6 +21,22 @@ func IsWrapper(conn *sql.Conn) (is bool) {
 	return is
 }
 
+// PoolOf returns the pool below the DB of a store, or else db itself.
+func PoolOf(ctx context.Context, db *sql.DB) (*sql.DB, error) {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close() }()
+	err = conn.Raw(func(driverConn any) error {
+		if upper, ok := driverConn.(interface{ Pool() *sql.DB }); ok {
+			db = upper.Pool()
+		}
+		return nil
+	})
+	return db, err
+}
+
 // Watch calls [WatchSocket] for a connection of pgx, pgdriver or go-sql-driver/mysql. It ignores other drivers.
 func Watch(conn *sql.Conn) {
 	onDriver(conn, func(driverConn any) error {

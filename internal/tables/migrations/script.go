@@ -24,9 +24,6 @@ func WriteAll(dir string, kind tables.Dialect, config tables.Config) error {
 	}
 	sets := []Set{Store, Parking}
 	for _, name := range config.Outboxes() {
-		if _, isSQLite := kind.(tables.SQLite); isSQLite {
-			return errors.New("the outbox does not work on SQLite; leave it out")
-		}
 		set, err := NamedOutbox(name)
 		if err != nil {
 			return err

@@ -3,6 +3,7 @@ package migrations
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"path/filepath"
 
@@ -31,6 +32,20 @@ func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (opened tables.
 	return tables.SQLite{}, "main.", file, nil
 }
 
+// FindOnSQLite returns the table of an outbox with its schema. Its error wraps [idempotency.ErrSetup] if not all connections of the
+// pool have that table.
+func FindOnSQLite(ctx context.Context, db *sql.DB, set Set) (table string, err error) {
+	_, quoted, _, err := sqlite{}.inspect(ctx, db, "")
+	if err != nil {
+		return "", err
+	}
+	version, err := sqlite{}.version(ctx, db, set, quoted)
+	if err == nil && version == 0 {
+		err = MissingOutbox(quoted + set.Table)
+	}
+	return quoted + set.Table, err
+}
+
 func (sqlite) locate(context.Context, *sql.DB, Set, string) (string, error) { return "main.", nil }
 
 // version implements [dialect]. The tables of a store that are older than versions have 0.
@@ -40,6 +55,10 @@ func (sqlite) version(ctx context.Context, db queryer, set Set, _ string) (versi
 		// SQLite reports a missing table with its generic code.
 		if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
 			return false, nil
+		}
+		// The lease of an outbox has no row while nobody holds it.
+		if errors.Is(err, sql.ErrNoRows) {
+			return true, nil
 		}
 		return err == nil, err
 	}

@@ -59,10 +59,7 @@ func (t *Tables) named(ctx context.Context, name string) (*outbox, error) {
 }
 
 func (t *Tables) find(ctx context.Context) ([]outbox, error) {
-	if t.tables.IsEmbedded() {
-		return nil, nil
-	}
-	found, err := tables.Choose(t.tables.Dialect, t.findOnPostgreSQL, t.findOnMySQL, nil)(ctx)
+	found, err := tables.Choose(t.tables.Dialect, t.findOnPostgreSQL, t.findOnMySQL, t.findOnSQLite)(ctx)
 	if err != nil {
 		return nil, tables.Describe("find the outboxes", err)
 	}
@@ -110,9 +107,21 @@ func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
 	return slices.DeleteFunc(found, func(o outbox) bool { return !o.isInOwnSchema && hasClaims[o.schema] }), err
 }
 
+func (t *Tables) findOnSQLite(ctx context.Context) (found []outbox, err error) {
+	names, err := t.tables.ReadTexts(ctx, t.findOutboxes)
+	for _, table := range names {
+		found = append(found, outbox{schema: t.tables.Schema, table: table, isInOwnSchema: true})
+	}
+	return found, err
+}
+
 // isMissing reports whether a table was dropped after it was found, or lacks the columns of an outbox.
 func isMissing(err error) bool {
 	const undefinedSchema, noColumn = "3F000", 1054
+	// SQLite has only its generic code for both.
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+		return true
+	}
 	number, _ := drivers.MySQLCode(err)
 	state := drivers.PostgreSQLState(err)
 	return state == sqlstate.UndefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn

@@ -30,7 +30,7 @@ type Tables struct {
 
 // New returns the outboxes beside the tables of a store.
 func New(t *tables.Tables) *Tables {
-	return &Tables{Statements: tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, Statements{}), tables: t}
+	return &Tables{Statements: tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements), tables: t}
 }
 
 // List describes each outbox, ordered by name. An outbox in another schema is somebody else's if that schema has claims, or if the

@@ -5,6 +5,7 @@ package outboxes
 const (
 	PostgreSQLStamp = `hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)`
 	MySQLStamp      = `coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)`
+	SQLiteStamp     = `coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)`
 )
 
 // Statements are the texts that differ between dialects. Each call fills in their marks, because outboxes come and go.
@@ -63,4 +64,12 @@ var mySQLStatements = Statements{
 	lastNumber:     selectBriefly + `id from {table} where envelope is not null order by id desc limit 1`,
 	readMessage:    selectBriefly + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
 	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
+}
+
+var sqliteStatements = Statements{
+	findOutboxes:   `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox'`,
+	firstMessages:  `select id, created_at from {table} order by id limit $1`,
+	lastNumber:     `select id from {table} where envelope is not null order by id desc limit 1`,
+	readMessage:    `select id, created_at, envelope, ` + SQLiteStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+	discardMessage: `delete from {table} where id = $1 and ` + SQLiteStamp + ` = $2`,
 }
