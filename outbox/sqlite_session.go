@@ -29,8 +29,8 @@ var (
 	errTakeover  = fmt.Errorf("%w to replace an expired lease", errNeedsLock)
 )
 
-// inTx runs do without a transaction, so that a forwarder with nothing to do only reads. If do asks for the write lock, it runs again
-// with that lock. SQLite would refuse to let a transaction that has read wait for it.
+// inTx runs do without the write lock, so that a forwarder with nothing to do only reads. If do asks for that lock, it runs again in
+// a transaction that begins with it. SQLite does not let a transaction wait for the lock once it has read.
 //
 // No error closes the connection, because the database may be in memory.
 func (s *sqlite) inTx(ctx context.Context, do func(conn *sql.Conn) error) error {
@@ -41,7 +41,7 @@ func (s *sqlite) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 	return err
 }
 
-// read repeats do while a writer keeps readers out, which happens without write-ahead logging.
+// read runs do and rolls back. It repeats that while a writer keeps readers out, which happens without write-ahead logging.
 func (s *sqlite) read(ctx context.Context, do func(conn *sql.Conn) error) error {
 	conn, err := conns.Acquire(ctx, nil, s.pool.Conn)
 	if err != nil {
@@ -50,7 +50,13 @@ func (s *sqlite) read(ctx context.Context, do func(conn *sql.Conn) error) error 
 	defer func() { _ = conn.Close() }()
 	ctx, cancel := context.WithTimeout(ctx, maxLockWait)
 	defer cancel()
-	return tables.UntilFree(ctx, func() error { return do(conn) })
+	return tables.UntilFree(ctx, func() error {
+		defer func() { _ = s.rollback(ctx, conn) }()
+		if err := s.exec(ctx, conn, "begin"); err != nil {
+			return err
+		}
+		return do(conn)
+	})
 }
 
 // write takes its turn among the pool's events. If it only tried the lock now and then, a busy consumer would starve it.
@@ -117,10 +123,6 @@ func (*sqlite) rollback(ctx context.Context, conn *sql.Conn) error {
 func (s *sqlite) check(ctx context.Context, locate func(context.Context, querier) error) error {
 	return s.read(ctx, func(conn *sql.Conn) error {
 		if err := locate(ctx, conn); err != nil {
-			return err
-		}
-		defer func() { _ = s.rollback(ctx, conn) }()
-		if err := s.exec(ctx, conn, "begin"); err != nil {
 			return err
 		}
 		if _, err := s.load(ctx, conn, []int64{0}); err != nil {
