@@ -17,6 +17,7 @@ func TestGolden(t *testing.T) {
 		"postgresql":          {"from pg_attribute": {"shop", "bytea", false}},
 		"postgresql_json":     {"from pg_attribute": {"shop", "json", false}},
 		"postgresql_unleased": {"from pg_attribute": {"shop", "bytea", true}},
+		"sqlite":              {"select version()": {goldentest.SQLiteError{Code: 1}}, "outbox_lease limit 1": {goldentest.SQLiteError{Code: 1}}},
 		"mysql":               nil,
 		"vitess":              nil,
 		"vitess_sharded":      nil,
@@ -49,6 +50,11 @@ var goldenAnswers = goldentest.Answers{
 	"select held_until":        {true},
 	"select message_id":        {true},
 	"select id, size":          {1, 1},
+	"select sqlite_version()":  {"3.35.0"},
+	"pragma_database_list":     {"shop.db"},
+	"select max(held_until":    {nil},
+	"select coalesce(max(id)":  {1},
+	"select id, length":        {1, 1},
 	`select (select "offset"`:  {1},
 	`select coalesce((select`:  {1},
 }
@@ -57,7 +63,7 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	t.Helper()
 	ctx, f, quiet := t.Context(), server.NewFile(), WithLogger(watermill.NopLogger{})
 	f.Add("Migrate")(Migrate(ctx, server.DB, quiet))
-	server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}})
+	server.Answer(goldentest.Answers{"select @@max_allowed_packet": {1 << 20}, "outbox_lease limit 1": {1}})
 	o, err := New(ctx, server.DB, quiet)
 	f.Add("New")(err)
 	conn, err := server.DB.Conn(ctx)
@@ -65,6 +71,14 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	defer func() { require.NoError(t, conn.Close()) }()
 
 	d := o.dialect
+	if s, ok := d.(*sqlite); ok {
+		// On the other databases, New has inserted a message.
+		tx, err := conn.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		f.Add("insert")(s.insert(ctx, tx, make([][]byte, 2)))
+		require.NoError(t, tx.Rollback())
+		s.writer.Store(conn)
+	}
 	f.Add("begin")(d.begin(ctx, conn))
 	f.Add("first")(d.first(ctx, conn))
 	f.Add("last")(d.last(ctx, conn))

@@ -81,7 +81,7 @@ func newSQLite(t *testing.T) database {
 	file := filepath.Join(t.TempDir(), "shop.db")
 	return database{
 		DB: commandtest.OpenDB(t, "sqlite", file), dialect: sqlstore.SQLite(), schema: "main",
-		driver: "sqlite3", source: file, url: "sqlite://" + file,
+		driver: "sqlite3", source: file, url: "sqlite://" + file, outboxes: []string{"", "mail"},
 		catalogue: []string{"select name || coalesce(sql, '') from sqlite_schema", "select 'idempotency_schema ' || version from idempotency_schema"},
 	}
 }

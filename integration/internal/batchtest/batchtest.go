@@ -46,18 +46,14 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	}
 	run := func(drivers dbtest.Drivers, name string, scenario func(t *testing.T, d dbtest.Driver)) {
 		drivers.Run(t, dbtest.Scenarios{name: func(t *testing.T, d dbtest.Driver) {
-			simulate := d.Simulate
-			if d.Is("SQLite") {
-				simulate = synctest.Test
-			}
-			simulate(t, func(t *testing.T) { scenario(t, d) })
+			d.Simulate(t, func(t *testing.T) { scenario(t, d) })
 		}})
 	}
 	for name, scenario := range everywhere {
 		run(drivers, name, func(t *testing.T, d dbtest.Driver) { scenario(t, open(t, d)) })
 	}
 	run(drivers, "HandlerCommitsAndFails", testHandlerCommitsAndFails)
-	run(drivers.Only("PostgreSQL MySQL"), "Outbox", testOutbox)
+	run(drivers, "Outbox", testOutbox)
 	run(drivers.Only("MySQL"), "ParkedKeysLeaveWithOneConnection", func(t *testing.T, d dbtest.Driver) {
 		testParkedKeysLeave(t, onSQL(d.OpenSmall(t, 1)))
 	})

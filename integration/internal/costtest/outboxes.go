@@ -1,6 +1,7 @@
 package costtest
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 
@@ -19,10 +20,12 @@ func (m *Meter) Outboxes(t *testing.T) {
 	// MySQL also counts the rows of its catalogue, which has the tables of other tests.
 	const name, messages, catalogue = "idempotency_outbox", 40_000, 15_000
 	ctx := t.Context()
-	require.NoError(t, outbox.Migrate(ctx, m.Others, outbox.WithSchema(m.Schema)))
+	require.NoError(t, outbox.Migrate(ctx, cmp.Or(m.Others, m.Pool), outbox.WithSchema(m.Schema)))
 	m.Load(t, m.Analyze+"{schema}."+name)
 	columns, values := ` ("offset", uuid, transaction_id)`, "3 * i + 1, '', '1'"
-	if m.Dialect != (tables.PostgreSQL{}) {
+	if m.Dialect.IsEmbedded() {
+		columns, values = " (id, envelope)", "3 * i + 1, ''"
+	} else if m.Dialect != (tables.PostgreSQL{}) {
 		columns, values = " (id, created_at, envelope)", "3 * i + 1, utc_timestamp(6), ''"
 	}
 	// The first message was refused long before the others came.

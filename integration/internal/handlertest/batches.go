@@ -32,8 +32,7 @@ const (
 type Shop struct {
 	*idempotencytest.Service
 	// DB joins the transaction of the batch.
-	DB *sql.DB
-	// Outbox is nil on SQLite.
+	DB     *sql.DB
 	Outbox *outbox.Outbox
 }
 
@@ -61,13 +60,10 @@ func (d Database) Shop(handle BatchHandler) Start {
 			"create table if not exists stock (sku varchar(10) primary key, n int, note varchar(50))",
 			"create table if not exists sale (id "+id+", sku varchar(10), event varchar(50), at varchar(50))",
 			"insert into stock (sku, n) select * from (select 'A', 100 union select 'B', 100) s where not exists (select 1 from stock)")
-		shop := Shop{Service: s, DB: store.DB()}
-		if d.Server != "sqlite" {
-			require.NoError(s, outbox.Migrate(s.Context(), shop.DB))
-			var err error
-			shop.Outbox, err = outbox.New(s.Context(), shop.DB)
-			require.NoError(s, err)
-		}
+		require.NoError(s, outbox.Migrate(s.Context(), store.DB()))
+		box, err := outbox.New(s.Context(), store.DB())
+		require.NoError(s, err)
+		shop := Shop{Service: s, DB: store.DB(), Outbox: box}
 		add := idempotency.AddBatchHandler
 		if d.isOrdered {
 			add = idempotency.AddOrderedBatchHandler

@@ -155,9 +155,7 @@ func (h habits) publish(t *testing.T) {
 			})
 		}), OrderPlaced("O-104"))
 	})
-	if !h.isSQLite() {
-		h.replacedPublisher(t)
-	}
+	h.replacedPublisher(t)
 }
 
 func (a App) publisher(broker message.Publisher) *outbox.Publisher {
@@ -193,7 +191,8 @@ func (h habits) replacedPublisher(t *testing.T) {
 				// The second handler keeps its transaction open until the message of the first has left the outbox.
 				if handlers.Add(1) == 2 {
 					release()
-					if isBaseline {
+					// On SQLite, the forwarder must wait for this handler.
+					if isBaseline && !h.isSQLite() {
 						a.awaitEmptyOutbox()
 					}
 				}

@@ -32,12 +32,10 @@ func Run(t *testing.T, d dbtest.Driver) {
 		"Parking":        func(t *testing.T, db *sql.DB, d sqlstore.Dialect) { Open(t, &migrations.Parking, db, d) },
 		"ParkingMigrate": testParkingMigrate,
 		"NewDatabase":    testNewDatabase,
-	}
-	if !d.Is("SQLite") {
-		tests["Outboxes"] = func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) {
+		"Outboxes": func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) {
 			Outbox(t, db, "idempotency_outbox")
 			Outbox(t, db, "idempotency_billing_outbox", outbox.WithName("billing"))
-		}
+		},
 	}
 	if d.Is("MySQL") {
 		tests["Sharded"] = func(t *testing.T, db *sql.DB, _ sqlstore.Dialect) { Sharded(t, db) }

@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/outbox"
 )
@@ -43,6 +44,12 @@ func Publish(t *testing.T, db *sql.DB, box *outbox.Outbox, payloads ...string) {
 		require.NoError(t, box.Publish("labels", msg))
 	}
 	require.NoError(t, tx.Commit())
+}
+
+// backdate makes the stored messages older than the next one, which SQLite might store in the same millisecond.
+func backdate(t *testing.T, db *sql.DB) {
+	t.Helper()
+	dbtest.ExecuteAll(t, db, "update idempotency_outbox set created_at = '1999-01-02 03:04:05'")
 }
 
 // Numbered returns n UUIDs for each letter.

@@ -115,6 +115,7 @@ func testKeyGoesToAHealthyInstance(fault string) func(t *testing.T, db *sql.DB) 
 func testKeyGoesOnAfterItsHangingMessageIsDeleted(t *testing.T, db *sql.DB) {
 	box := Open(t, db, ByLetter)
 	Publish(t, db, box, "a1")
+	backdate(t, db)
 	to := NewBroker()
 	to.Refuse = func(msg *message.Message) error {
 		if msg.UUID == "a1" {

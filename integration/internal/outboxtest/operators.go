@@ -214,6 +214,7 @@ func testKeepsASuccessorWithTheSameNumber(key outbox.Option) func(t *testing.T, 
 			s, broker := d.Open(t), NewBroker()
 			box := Open(t, s.Pool, key)
 			Publish(t, s.Pool, box, "a0")
+			backdate(t, s.Pool)
 			entered, confirmed := make(chan struct{}, 2), make(chan struct{})
 			broker.Refuse = func(*message.Message) error {
 				entered <- struct{}{}

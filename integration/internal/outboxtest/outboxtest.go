@@ -45,6 +45,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"IsListedInAnotherSchema":          testIsListedInAnotherSchema,
 		"IsListedBesideALockedOne":         testIsListedBesideALockedOne,
 	})
+	runOnSQLite(t, drivers.Only("SQLite"))
 }
 
 // simulated gives a scenario an empty schema and a simulated clock. Leases follow the server's clock, so a scenario must not wait

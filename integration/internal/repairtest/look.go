@@ -38,7 +38,11 @@ func blockedOutbox(t *testing.T, d dbtest.Driver) {
 	}))
 	s.requireShown("", "idempotency_outbox")
 	require.Contains(t, s.run("status"), "Nothing here needs you")
-	s.Exec(t, "update idempotency_outbox set created_at = created_at - interval '2' hour")
+	earlier := "created_at - interval '2' hour"
+	if d.Is("SQLite") {
+		earlier = "datetime(created_at, '-2 hours')"
+	}
+	s.Exec(t, "update idempotency_outbox set created_at = "+earlier)
 	s.requireShown("", "1 thing needs you", "2 hours ago", "large", "labels")
 	s.requireShown("1", "not being published")
 	require.Contains(t, s.run("outbox", "idempotency_outbox"), "secret")

@@ -45,12 +45,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"EachChangeIsRecorded":            eachChangeIsRecorded,
 		"RecordEndsWithTheRetention":      recordEndsWithTheRetention,
 		"RecordWithoutItsTable":           recordWithoutItsTable,
+		"BlockedOutbox":                   blockedOutbox,
 		"Erasure":                         erasure,
 		"SearchForAPart":                  searchForAPart,
 		"QuietHandlers":                   quietHandlers,
 		"DatabaseIsNamed":                 databaseIsNamed,
 	})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant, "BlockedOutbox": blockedOutbox})
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant})
 }
 
 // service has the handlers "label" and "batch", which refuse a payload with the word "bad", and "count", which takes all.

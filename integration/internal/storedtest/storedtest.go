@@ -40,7 +40,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"Returned": func(t *testing.T, d dbtest.Driver) { testReturned(t, storeOf(t, d, d.Open(t))) },
 		"Parked":   testParked,
 	})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"Outbox": testOutbox})
+	drivers.WithWAL().Run(t, dbtest.Scenarios{"Outbox": testOutbox})
 	t.Run("Returned/MemStore", func(t *testing.T) { testReturned(t, idempotencytest.NewMemStore()) })
 }
 

@@ -47,6 +47,11 @@ func TestOutboxOfABatchIsCompared(t *testing.T) {
 	handlertest.OutboxOfABatchIsCompared(t, database(t))
 }
 
+func TestOutboxOfABatchIsComparedOnSQLite(t *testing.T) {
+	t.Parallel()
+	handlertest.OutboxOfABatchIsCompared(t, inSQLite)
+}
+
 // withSKUs is a batch handler on pgx. Its statement gets the first word of each payload, in an array.
 func withSKUs(store *postgres.Store, statement string) func(msgs []*message.Message) error {
 	return func(msgs []*message.Message) error {

@@ -56,7 +56,7 @@ func TestParking(t *testing.T) {
 
 func TestOutbox(t *testing.T) {
 	t.Parallel()
-	outboxtest.Run(t, further.Only("PostgreSQL"))
+	outboxtest.Run(t, further)
 }
 
 func TestPool(t *testing.T) {

@@ -179,7 +179,7 @@ func TestEachIndexOnPostgreSQLHasACondition(t *testing.T) {
 func TestNoStepIsMistakenForAnother(t *testing.T) {
 	t.Parallel()
 	for kind, sets := range map[tables.Dialect][]Set{
-		tables.PostgreSQL{}: {Store, Parking, Outbox}, tables.MySQL{}: {Store, Parking, Outbox}, tables.SQLite{}: {Store, Parking},
+		tables.PostgreSQL{}: {Store, Parking, Outbox}, tables.MySQL{}: {Store, Parking, Outbox}, tables.SQLite{}: {Store, Parking, Outbox},
 	} {
 		var all []string
 		for _, set := range sets {
@@ -202,7 +202,6 @@ func TestWriteAllRefusesMistakes(t *testing.T) {
 	withOutbox.AddOutbox("Mail")
 
 	require.ErrorContains(t, WriteAll(dir, nil, tables.Config{}), "the dialect is not set")
-	require.ErrorContains(t, WriteAll(dir, tables.SQLite{}, withOutbox), "does not work on SQLite")
 	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, withOutbox), `invalid name "Mail"`)
 	require.ErrorContains(t, WriteAll(dir, tables.MySQL{}, tables.Config{ShardKey: new(func(*message.Message) string)}), "use Migrate")
 	require.NoDirExists(t, dir)

@@ -7,7 +7,7 @@
 //
 //   - On PostgreSQL, it is in the comment of the set's main table.
 //   - On MySQL, the store has it in idempotency_schema, and other sets in the comment of their main table.
-//   - On SQLite, which has no comments, the store has it in idempotency_schema, and parking in idempotency_parked_version.
+//   - On SQLite, which has no comments, the store has it in idempotency_schema, and other sets in a table such as idempotency_parked_version.
 //
 // Older releases must work on the new tables. The new code must work on the old ones, because a service may lack the privilege to change
 // them. [Set.Version] says which it has. In a sharded keyspace, vtgate refuses a new column for a few seconds after its step.

@@ -119,7 +119,7 @@ func (s Set) marks(concurrently string) tables.Marks {
 	return tables.Marks{"table": "{schema}" + s.Table, "name": s.Table, "concurrently": concurrently}
 }
 
-// Probe returns a query for MySQL or SQLite that returns a row if the tables of parking or of an outbox exist.
+// Probe returns a query for MySQL or SQLite that returns a row if the tables of parking exist. On MySQL, it also serves an outbox.
 func (s Set) Probe(quoted string) string { return s.query(s.probe, quoted) }
 
 // query returns a statement on the tables in a quoted schema.

@@ -45,10 +45,8 @@ func TestGolden(t *testing.T) {
 				start.Check(t, name+"/start")
 				recordEvents(t, server, parts).Check(t, name+"/events")
 				recordSearch(t, server, parts).Check(t, name+"/search")
-				if test.shardKey == nil && !test.dialect.IsEmbedded() {
-					recordOutboxes(t, server, parts).Check(t, name+"/outboxes")
-				}
 				if test.shardKey == nil {
+					recordOutboxes(t, server, parts).Check(t, name+"/outboxes")
 					recordParking(t, server, parts).Check(t, name+"/parking")
 				}
 			})
@@ -185,6 +183,7 @@ func recordOutboxes(t *testing.T, server *goldentest.Server, p stores.Parts) *go
 	const name, find = "idempotency_outbox", "select quote_ident(n.nspname) || '.', c.relname::text"
 	server.Answer(goldentest.Answers{
 		find:                         {p.Tables.Schema, name, false, true, true, false},
+		"from main.sqlite_master":    {name},
 		"show tables from":           {name},
 		`order by "offset" desc`:     {1},
 		"where envelope is not null": {1},

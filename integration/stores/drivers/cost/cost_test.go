@@ -45,6 +45,10 @@ func TestCost(t *testing.T) {
 		t.Parallel()
 		meterSQLite(t).Grow(t)
 	})
+	t.Run("SQLiteOutboxes", func(t *testing.T) {
+		t.Parallel()
+		meterSQLite(t).Outboxes(t)
+	})
 }
 
 func TestCostOfParking(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
@@ -32,6 +33,11 @@ func TestBatches(t *testing.T) {
 func TestParking(t *testing.T) {
 	t.Parallel()
 	parkingtest.Run(t, drivers)
+}
+
+func TestOutbox(t *testing.T) {
+	t.Parallel()
+	outboxtest.Run(t, drivers)
 }
 
 func TestStoredMessages(t *testing.T) {

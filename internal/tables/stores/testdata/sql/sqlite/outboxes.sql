@@ -1,0 +1,22 @@
+-- This command writes the file: UPDATE_GOLDEN=1 go test -run TestGolden ./...
+
+-- List
+select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox';
+
+-- List
+select id from main.idempotency_outbox where envelope is not null order by id desc limit 1;
+
+-- List
+select id, created_at from main.idempotency_outbox order by id limit $1;
+
+-- Message
+select id, created_at, envelope, coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) from main.idempotency_outbox where id >= $1 and id <= $2 order by id limit 1;
+
+-- Discard
+pragma main.synchronous = full; pragma query_only = off; begin immediate; savepoint idempotency_claim;
+
+-- Discard
+delete from main.idempotency_outbox where id = $1 and coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0) = $2;
+
+-- Discard
+commit;
