@@ -29,8 +29,7 @@ func (f *finding) String() string {
 const (
 	memory = "the handler did something else the second time, because only the database rolls back; if it has a throttle or a " +
 		`"seen" mark in memory, set it in idempotency.AfterCommit, or keep it in a table; do not let it decide by what it did outside`
-	publishCure = "publish through outbox.OpenPublisher and give the message the handler's context, " +
-		"or return the message from the handler, which is the only way on SQLite"
+	publishCure = "publish through outbox.OpenPublisher and give the message the handler's context, or return the message from the handler"
 )
 
 // judgeBaseline judges the first run. A test proves nothing if the service does not process the event by itself.
