@@ -27,6 +27,18 @@
 // at least once. A repeated message keeps its UUID, so a consumer with the middleware skips it. A message that the broker
 // refuses blocks all later ones. [Outbox.Forward] has the details, and [WithKey] forwards many messages at once.
 //
-// The outbox works on PostgreSQL, MySQL and MariaDB. It must be in the same database as the middleware's store, which comes
-// from package postgres or sqlstore. With package shards, call [New] and Forward for each database.
+// The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the middleware's store, which
+// comes from package postgres or sqlstore. With package shards, call [New] and Forward for each database.
+//
+// # SQLite
+//
+// Give the outbox the store's pool or its DB, with write-ahead logging and a busy timeout. A database in memory works if its pool
+// has one connection.
+//
+// Forward takes the write lock only while it has messages to publish, and never holds it while the broker works. It waits for that
+// lock in turn with the pool's events, so a slow handler delays the messages. If any other transaction keeps the lock for a minute,
+// Forward logs that.
+//
+// Forward sets synchronous to FULL before it writes, as the store does. So a power failure cannot undo a transaction whose message
+// was published.
 package outbox

@@ -27,7 +27,7 @@ type config struct {
 func WithLogger(l watermill.LoggerAdapter) Option { return func(c *config) { c.logger = l } }
 
 // WithSchema names the schema of the table on PostgreSQL, or its database on MySQL. The default is the first schema of the search
-// path at the time of the call, or the database in the pool's address.
+// path at the time of the call, or the database in the pool's address. SQLite has no schemas, and ignores the option.
 func WithSchema(name string) Option { return func(c *config) { c.schema = name } }
 
 // WithName gives the outbox a table of its own, idempotency_NAME_outbox. A name has up to 32 lowercase letters, digits and

@@ -118,7 +118,8 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 // stdlib.OpenDBFromPool. The outbox never closes db.
 //
 // The role needs to select, insert, update and delete. New stores a message and rolls it back, so that a mistake shows at the
-// start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if nobody has run [Migrate].
+// start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if nobody has run [Migrate]. On SQLite,
+// New only checks that the database is writable, so that it need not wait for a handler.
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)
@@ -144,7 +145,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	return o, nil
 }
 
-// rehearse stores a message and rolls back.
+// rehearse stores a message and rolls back, except on SQLite.
 func (o *Outbox) rehearse(ctx context.Context) error {
 	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	var highest int64
