@@ -9,6 +9,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/pgxpool"
+	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
@@ -60,6 +61,14 @@ type fakeParcels struct{ orders []string }
 func (f *fakeParcels) Create(_ context.Context, orderID string) error {
 	f.orders = append(f.orders, orderID)
 	return nil
+}
+
+type announcer struct{ publisher message.Publisher }
+
+func newAnnouncer(publisher message.Publisher) announcer { return announcer{publisher} }
+
+func (a announcer) Create(ctx context.Context, orderID string) error {
+	return a.publisher.Publish("parcels", message.NewMessageWithContext(ctx, idempotency.OutgoingID(ctx, "parcel-created"), []byte(orderID)))
 }
 
 type storedParcels struct{ db *postgres.DB }

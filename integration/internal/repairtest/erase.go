@@ -23,12 +23,10 @@ import (
 // erasure executes the statements of the manual.
 func erasure(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
-	publish := func(string, ...*message.Message) error { return nil }
+	require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
+	box, err := outbox.New(t.Context(), s.Pool)
+	require.NoError(t, err)
 	if !d.Is("SQLite") {
-		require.NoError(t, outbox.Migrate(t.Context(), s.Pool))
-		box, err := outbox.New(t.Context(), s.Pool)
-		require.NoError(t, err)
-		publish = box.Publish
 		s.park("corrected", "nobody")
 		require.NoError(t, s.correct("label", "corrected", "kari@example.com"))
 	}
@@ -36,7 +34,12 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	welcome := idempotency.Call[string, int]{Name: "welcome", Do: func(context.Context, string, string) (int, error) { calls++; return calls, nil }}
 	greet := func(address string) error {
 		return s.Subscribe(t, func(ctx context.Context, _ *sql.DB) error {
-			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), publish("mails", message.NewMessageWithContext(ctx, "1", []byte(address))))
+			mail := message.NewMessageWithContext(ctx, "1", []byte(address))
+			// SQLite cannot decode the payload.
+			if d.Is("SQLite") {
+				mail.Metadata.Set("to", address)
+			}
+			return cmp.Or(dbtest.ErrorOf(welcome.Once(ctx, address, address)), box.Publish("mails", mail))
 		})("signed-up/" + address)
 	}
 	for i, address := range []string{"kari@example.com", "ola@example.com"} {
@@ -55,10 +58,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 	}
 
 	dbtest.ExecuteAll(t, s.Pool, contents...)
-	requireOneRow("parked", "failure", "produced_message", "call where request like '%example%'")
-	if !d.Is("SQLite") {
-		requireOneRow("outbox")
-	}
+	requireOneRow("parked", "failure", "produced_message", "outbox", "call where request like '%example%'")
 	require.ErrorContains(t, greet("kari@example.com"), "with another request")
 	require.Equal(t, 2, calls)
 
@@ -80,7 +80,7 @@ func erasingStatements(t *testing.T, d dbtest.Driver) (contents, ids []string) {
 	case d.Is("MySQL"):
 		first, second = blocks[1][1], strings.Replace(second, " key ", " call_key ", 1)
 	case d.Is("SQLite"):
-		first = regexp.MustCompile(`delete from idempotency_outbox[^;]*;\n|,\s+from_base64.*'\)\)\)`).ReplaceAllString(blocks[1][1], "")
+		first = regexp.MustCompile(`,\s+from_base64.*'\)\)\)`).ReplaceAllString(blocks[1][1], "")
 	}
 	return strings.Split(first, ";\n"), strings.Split(second, ";\n")
 }
