@@ -81,12 +81,7 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 
 // Gate implements [parked.Ticket].
 func (t *ticket) Gate() *parked.Gate {
-	gate := &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key, Retry: t.retry}
-	// A lease can end early. The table may have saved a verdict although it reported an error, or the previous holder may save one.
-	if t.retry != nil && t.unsaved.Load() == nil && t.retry.Abandoned == 0 {
-		gate.LeasedUntil = t.retry.TakenAt.Add(lease / 2)
-	}
-	return gate
+	return &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key, Retry: t.retry}
 }
 
 // Park implements [parked.Ticket].

@@ -44,8 +44,6 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (areN
 	if gates := t.store.parked.GatesFrom(ctx); gates != nil {
 		statements.Queue(t.store.parked.Gates, tables.Portable(gates.Args())...).Query(func(rows pgx.Rows) error { return gates.Read(rows) })
 	}
-	if err = t.conn.SendBatch(ctx, statements).Close(); err == nil && areNew {
-		err = t.findCorrections(ctx)
-	}
+	err = t.conn.SendBatch(ctx, statements).Close()
 	return areNew, err
 }

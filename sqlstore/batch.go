@@ -51,8 +51,5 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (areN
 	if !areNew || err != nil {
 		return false, err
 	}
-	if err := t.store.parked.AnswerGates(ctx, t.conn); err != nil {
-		return false, err
-	}
-	return true, t.store.parked.FindCorrectionsOn(ctx, t.conn)
+	return true, t.store.parked.AnswerGates(ctx, t.conn)
 }

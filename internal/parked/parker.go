@@ -109,7 +109,7 @@ func (p *Parker) NewGate() *Gate {
 	return p.gate
 }
 
-// IsOutdated reports whether the last claim has found that a person has corrected the event since this retry began.
+// IsOutdated reports whether the last claim has found that the row of this retry has changed or is gone.
 func (p *Parker) IsOutdated() bool { return p.gate != nil && p.gate.IsOutdated }
 
 // Admit returns an error if the handler must not get the event, although its claim was free.

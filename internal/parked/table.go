@@ -67,7 +67,7 @@ type Table interface {
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 	// Content returns the stored message with at most maxBytes of each part, or nil if the event is gone.
 	Content(ctx context.Context, id int64, maxBytes int) (*Content, error)
-	// Reschedule saves another failure and ends the lease.
+	// Reschedule saves another failure and ends the lease. If a person has corrected the event since e was read, it only ends the lease.
 	Reschedule(ctx context.Context, e Leased, f Failure) error
 	// Finish deletes an event. The next one of its key becomes due. If lease is positive, Finish takes and returns it. Calls
 	// for one name may share a transaction.
@@ -167,8 +167,6 @@ type Leased struct {
 	Abandoned int
 	// Waited is the time since the event was parked. DueIn is positive if the event was taken before it was due.
 	Waited, DueIn time.Duration
-	// TakenAt is a time of this process at which the lease had not begun yet.
-	TakenAt time.Time
 }
 
 // MayCrash reports whether the event was under way in two crashes in a row. If others ran beside it again, they would share its blame.
@@ -184,12 +182,12 @@ type Gate struct {
 	// Table is where the event would be parked. A store on other tables does not answer.
 	Table     Table
 	Name, Key string
-	// Retry is nil if the message comes from the broker. If its claim comes after LeasedUntil, a person may have corrected it meanwhile.
-	Retry       *Leased
-	LeasedUntil time.Time
+	// Retry is nil if the message comes from the broker. A retry is the first of its key, so the store checks its row instead.
+	Retry *Leased
 
 	IsAnswered, IsClosed bool
-	// IsOutdated reports whether the table has another payload than Retry.
+	// IsOutdated reports whether the row of Retry is gone, or has another payload or event ID. A lease cannot rule that out, because it
+	// may end unnoticed. Corrections and discards wait for the claim, so the answer holds until the transaction ends.
 	IsOutdated bool
 }
 

@@ -1,10 +1,19 @@
 package parkingtest
 
 import (
+	"database/sql"
+	"errors"
+	"testing"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/sqltest"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // These tests have a retry that goes on after its lease has ended, as after a hang of the database.
@@ -53,27 +62,101 @@ func (y yard) awaitsRetryWithoutID() {
 }
 
 func (y yard) findsOutdatedRetries() {
+	withNotes := y.event("d1")
+	withNotes.Context = []byte(`{"it's":"\\"}`)
+	y.NoError(y.Park(y.ctx, withNotes, retrying, parked.Limits{}))
+	noted := &y.take("d1")[0]
 	unchanged, corrected, gone := y.lapse("a1"), y.lapse("b1"), y.lapse("c1")
 	y.NoError(y.correct(corrected))
 	_, err := y.Finish(y.ctx, *gone, 0)
 	y.NoError(err)
+	// After a failover, the number of a row may belong to another event.
+	replaced := *unchanged
+	replaced.EventID = "e1"
 
+	y.False(y.isOutdated(noted))
 	y.False(y.isOutdated(unchanged))
 	y.True(y.isOutdated(corrected))
-	y.False(y.isOutdated(gone))
+	y.True(y.isOutdated(gone))
+	y.True(y.isOutdated(&replaced))
 	y.False(y.isOutdated(&y.take("b1")[0]), "this retry has the correction")
+}
 
-	var batch []idempotency.Claim
-	gates := make(map[string]*parked.Gate)
-	for _, e := range []*parked.Leased{unchanged, corrected, gone} {
-		batch, gates[e.EventID] = append(batch, y.claimOf(e)), y.gateOf(e)
-	}
-	tx, _, err := y.store.(idempotency.BatchStore).ClaimBatch(parked.WithGates(y.ctx, gates), batch)
+// A batch does not check the row of a retry. Without an answer, the middleware does not admit the event.
+func (y yard) refusesRetryInABatch() {
+	e := y.lapse("a1")
+	gate := y.gateOf(e)
+	ctx := parked.WithGates(y.ctx, map[string]*parked.Gate{e.EventID: gate})
+
+	tx, _, err := y.store.(idempotency.BatchStore).ClaimBatch(ctx, []idempotency.Claim{y.claimOf(e)})
+
 	y.NoError(err)
 	y.NoError(tx.Rollback(y.ctx))
-	for id, gate := range gates {
-		y.Equal(id == "b1", gate.IsOutdated, id)
-	}
+	y.False(gate.IsAnswered)
+}
+
+func (y yard) keepsCorrectionDue() {
+	late := y.lapse("a1")
+	y.NoError(y.correct(late))
+
+	y.NoError(y.Reschedule(y.ctx, *late, stuck))
+
+	y.take("a1")
+}
+
+// The claim takes its snapshot before it waits for the correction, so a plain read would still see the old payload.
+func testRetryWithAnOldSnapshot(t *testing.T, d dbtest.Driver) {
+	db := dbtest.OpenDB(t, d.SQLName, dbtest.PostgreSQLAddress(t, "default_transaction_isolation=serializable"), 6)
+	b := sqltest.Open(t, db, sqlstore.PostgreSQL(), pgtest.Schema(t))
+	y := migratedYard(t, b.Store)
+	late := y.lapse("a1")
+	blocker, err := db.BeginTx(y.ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	y.NoError(err)
+	var pid int
+	y.NoError(blocker.QueryRowContext(y.ctx, "select pg_backend_pid() from "+b.Schema+".idempotency_parked_name for update").Scan(&pid))
+	corrected := y.beside(0, func() error { return y.correct(late) })
+	pid = y.awaitWaiter(db, pid)
+	gate := y.gateOf(late)
+	claimed := y.beside(0, func() error {
+		tx, _, err := y.store.Claim(parked.WithGate(y.ctx, gate), y.claimOf(late))
+		if err != nil {
+			return err
+		}
+		return tx.Rollback(y.ctx)
+	})
+	y.awaitWaiter(db, pid)
+
+	y.NoError(blocker.Rollback())
+
+	y.NoError(await.Receive(t, corrected))
+	y.Equal(sqlstate.SerializationFailure, sqlstate.Of(await.Receive(t, claimed)))
+	y.True(y.isOutdated(late))
+}
+
+// awaitWaiter returns the session of PostgreSQL that waits for a lock of another.
+func (y yard) awaitWaiter(db *sql.DB, holder int) (waiter int) {
+	y.t.Helper()
+	await.True(y.t, func() bool {
+		const query = "select coalesce(max(pid), 0) from pg_stat_activity where $1::int = any(pg_blocking_pids(pid))"
+		y.NoError(db.QueryRowContext(y.ctx, query, holder).Scan(&waiter))
+		return waiter != 0
+	})
+	return waiter
+}
+
+func testRunningRetryBlocksNoParking(t *testing.T, d dbtest.Driver) {
+	y := migratedYard(t, d.Open(t).Store)
+	y.park(retrying, "a1")
+	e := &y.take("a1")[0]
+	tx, _, err := y.store.Claim(parked.WithGate(y.ctx, y.gateOf(e)), y.claimOf(e))
+	y.NoError(err)
+	defer func() { y.NoError(tx.Rollback(y.ctx)) }()
+
+	done := y.beside(0, func() error {
+		return errors.Join(y.Hold(y.ctx, *e, time.Hour), y.Park(y.ctx, y.event("a2"), behind, parked.Limits{}))
+	})
+
+	y.NoError(await.Receive(t, done))
 }
 
 func (y yard) isOutdated(e *parked.Leased) bool {
@@ -82,6 +165,7 @@ func (y yard) isOutdated(e *parked.Leased) bool {
 	tx, _, err := y.store.Claim(parked.WithGate(y.ctx, gate), y.claimOf(e))
 	y.NoError(err)
 	y.NoError(tx.Rollback(y.ctx))
+	y.True(gate.IsAnswered)
 	return gate.IsOutdated
 }
 

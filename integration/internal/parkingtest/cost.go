@@ -41,7 +41,7 @@ func Cost(t *testing.T, m *costtest.Meter) {
 	}
 	statements := y.Table.(*parkedevents.Table).Statements
 	// With one connection, MySQL gets the forms that lock.
-	statements.Gate, statements.Notes = "", ""
+	statements.Gate, statements.Outdated = "", ""
 	y.Empty(costtest.Unsent(statements, m.Sent), "add an operation that executes these statements")
 
 	// This group takes several turns, and leaves the events of other groups alone.
@@ -82,7 +82,7 @@ func (y yard) measure(m *costtest.Meter, round string) {
 			return nil
 		}},
 		{Name: "Lease", Limit: few, Run: func() error { e = &y.take(a1)[0]; return y.Hold(y.ctx, *e, time.Hour) }},
-		{Name: "gate of a late retry", Limit: few, Run: func() error { y.False(y.isOutdated(e)); return nil }},
+		{Name: "gate of a retry", Limit: few, Run: func() error { y.False(y.isOutdated(e)); return nil }},
 		{Name: "Reschedule", Limit: few, Run: func() error { return y.Reschedule(y.ctx, *e, parked.Failure{State: parked.Unavailable, IsAside: true}) }},
 		{Name: "Probe", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Probe(y.ctx, y.name, "", 1, time.Hour)) }},
 		{Name: "ProbeRetrying", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ProbeRetrying(y.ctx, y.name, "", 16, time.Hour, -time.Hour)) }},

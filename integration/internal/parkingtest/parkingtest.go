@@ -12,12 +12,14 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{"Table": testTable})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{"MigrationFiles": testMigrationFiles})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
-		"GateBesideHandlers":         testGateBesideHandlers,
-		"SignsOfLifeSkipALockedName": testSignsOfLifeSkipALockedName,
+		"GateBesideHandlers":          testGateBesideHandlers,
+		"RunningRetryBlocksNoParking": testRunningRetryBlocksNoParking,
+		"SignsOfLifeSkipALockedName":  testSignsOfLifeSkipALockedName,
 	})
 	drivers.Only("SQLite MySQL-default").Run(t, dbtest.Scenarios{"EventsStayInOrderOnASmallPool": testEventsStayInOrderOnASmallPool})
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"TableBelongsToItsStore": testTableBelongsToItsStore})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
+		"RetryWithAnOldSnapshot":     testRetryWithAnOldSnapshot,
 		"TableFollowsGrants":         testTableFollowsGrants,
 		"OpenNeedsNoTablesOfParking": testOpenNeedsNoTablesOfParking,
 	})

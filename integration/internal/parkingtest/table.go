@@ -72,6 +72,8 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"KeepsCorrections":     yard.keepsCorrections,
 		"FindsOutdatedRetries": yard.findsOutdatedRetries,
 		"AwaitsRetryWithoutID": yard.awaitsRetryWithoutID,
+		"RefusesRetryInABatch": yard.refusesRetryInABatch,
+		"KeepsCorrectionDue":   yard.keepsCorrectionDue,
 		"GroupsByState":        yard.groupsByState,
 		"ShowsTooLarge":        yard.showsTooLarge,
 		"KeepsLimits":          yard.keepsLimits,

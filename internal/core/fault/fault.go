@@ -64,8 +64,8 @@ var ErrRepeated = errors.New("the handler failed and ran again in one transactio
 // ErrSharedName means that a parked event came back to another subscriber.
 var ErrSharedName = errors.New("a handler with another subscriber ID got its parked event; give each handler its own name in parking.Lot, or restore the old subscriber ID")
 
-// ErrCorrected sends a retry back to the table, where it is taken again with its new payload.
-var ErrCorrected = errors.New("a person has corrected the event since this retry began")
+// ErrCorrected sends a retry back to the table. If the event is still there, it is taken again with its new payload.
+var ErrCorrected = errors.New("the event was corrected or removed since this retry began")
 
 // shortError is an error with a long text.
 type shortError struct{ error }

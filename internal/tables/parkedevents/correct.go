@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -100,6 +99,11 @@ func (m storedMessage) check(c parked.Correction) error {
 
 // correct adds the payload to the notes of a row, and lets it count for the limits.
 func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error {
+	// Above Read Committed, a retry whose claim waits for this transaction has an older snapshot. After this lock, PostgreSQL refuses
+	// the weaker lock of [Statements.Outdated] to that retry, which then begins again.
+	if err := t.conn.Scan(ctx, t.expand("select id from {schema}idempotency_parked where id = ? limit 1 {forUpdate}"), []any{r.id}, new(int64)); err != nil {
+		return err
+	}
 	corrected := withCorrection(notes, payload)
 	growth := usage{bytes: int64(len(corrected) - len(notes))}
 	if err := t.exec(ctx, t.expand("update {schema}idempotency_parked set context = ?, bytes = bytes + ? where id = ?"), corrected, growth.bytes, r.id); err != nil {
@@ -118,33 +122,6 @@ func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error
 		return err
 	}
 	return t.exec(ctx, t.addUsage, 0, growth.bytes, t.name)
-}
-
-// FindCorrections sets IsOutdated in the answered gates of ctx. It reads only for retries that may have lost their lease, because
-// [Table.Correct] declines during a lease and waits for a claim. scan must run [Statements.Notes] for an ID, after the claims.
-func FindCorrections(ctx context.Context, scan func(id int64, notes sql.Scanner) error) error {
-	find := func(gate *parked.Gate) error {
-		if gate == nil || gate.Retry == nil || !gate.IsAnswered || time.Now().Before(gate.LeasedUntil) {
-			return nil
-		}
-		var notes []byte
-		err := scan(gate.Retry.ID, tables.Bytes{To: &notes})
-		gate.IsOutdated = notes != nil && !bytes.Equal(notes, gate.Retry.Context)
-		return err
-	}
-	for _, gate := range parked.GatesFrom(ctx) {
-		if err := find(gate); err != nil {
-			return err
-		}
-	}
-	return find(parked.GateFrom(ctx))
-}
-
-// FindCorrectionsOn calls [FindCorrections] for the claims that conn holds.
-func (p *Table) FindCorrectionsOn(ctx context.Context, conn tables.Conn) error {
-	return FindCorrections(ctx, func(id int64, notes sql.Scanner) error {
-		return p.askAfterClaim(ctx, conn, p.Notes, selectNotes+" lock in share mode)", []any{id}, notes)
-	})
 }
 
 // withCorrection sets [parked.Notes.Correction], and keeps the fields that only a later release knows.

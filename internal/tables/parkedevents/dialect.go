@@ -22,6 +22,8 @@ type dialect interface {
 	//   - bytes is a result for [tables.Bytes], and raw is a text as bytes. inBytes and inText search a column for an argument.
 	//   - ignore, orNothing and orUpdate handle a duplicate key, and ofName returns columns of the name that was inserted.
 	//   - inIndexOrder sorts by the next column of the index in a subquery. MySQL reads in that order anyway, but would sort all rows.
+	//   - isBytes compares a column with an argument.
+	//   - forKeyShare locks a row on PostgreSQL. It conflicts with forUpdate and with a deletion, but not with a plain update.
 	//   - skipLocked locks the rows that nobody else has locked.
 	//   - pairs makes a table of a [tables.KeyList], with the columns asked_line and asked_event.
 	marks() tables.Marks
@@ -52,12 +54,15 @@ func (postgreSQL) marks() tables.Marks {
 		"raw":          "convert_to({arg}, 'UTF8')",
 		"inBytes":      "position(?::bytea in {arg}) > 0",
 		"inText":       "position(?::bytea in convert_to({arg}, 'UTF8')) > 0",
+		"isBytes":      "{arg} = ?::bytea",
 		"orUpdate":     "on conflict (name) do update set",
 		"orNothing":    "on conflict do nothing",
 		"ignore":       "",
 		"ofName":       " returning {arg}",
 		"bounded":      "",
 		"inIndexOrder": "order by {arg}",
+		"forKeyShare":  "for key share",
+		"forUpdate":    "for update",
 		"skipLocked":   "for update skip locked",
 		"pairs":        "(select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements(?::text::json) k) pairs",
 	}
@@ -108,12 +113,15 @@ func (mySQL) marks() tables.Marks {
 		"raw":          "{arg}",
 		"inBytes":      "instr({arg}, ?) > 0",
 		"inText":       "instr({arg}, ?) > 0",
+		"isBytes":      "{arg} = ?",
 		"orUpdate":     "on duplicate key update",
 		"orNothing":    "",
 		"ignore":       "ignore",
 		"ofName":       ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
 		"bounded":      "limit 1000000000",
 		"inIndexOrder": "",
+		"forKeyShare":  "",
+		"forUpdate":    "",
 		"skipLocked":   "for update skip locked",
 		"pairs":        "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
 	}
@@ -145,12 +153,15 @@ func (sqlite) marks() tables.Marks {
 		"raw":          "cast({arg} as blob)",
 		"inBytes":      "instr({arg}, ?) > 0",
 		"inText":       "instr(cast({arg} as blob), ?) > 0",
+		"isBytes":      "cast({arg} as blob) = ?",
 		"orUpdate":     "on conflict (name) do update set",
 		"orNothing":    "on conflict do nothing",
 		"ignore":       "",
 		"ofName":       " returning {arg}",
 		"bounded":      "",
 		"inIndexOrder": "order by {arg}",
+		"forKeyShare":  "",
+		"forUpdate":    "",
 		"skipLocked":   "",
 		"pairs":        "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each(?))",
 	}

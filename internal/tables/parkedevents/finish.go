@@ -85,7 +85,6 @@ func (q queue) addWaiting(all []*finishing) []*finishing {
 // finishAtOnce is [nameTx.finishInSteps] in one statement.
 func (t nameTx) finishAtOnce(ctx context.Context, all []*finishing) error {
 	var ids, events, leases []string
-	takenAt := time.Now()
 	for _, f := range all {
 		id := strconv.FormatInt(f.ID, 10)
 		ids, events = append(ids, id), append(events, hashOf(f.Name, f.EventID)+id)
@@ -93,7 +92,7 @@ func (t nameTx) finishAtOnce(ctx context.Context, all []*finishing) error {
 	}
 	_, err := queryAll(ctx, t.conn, func(rows *sql.Rows, next *parked.Leased) error {
 		var position int
-		err := scanLeased(rows, next, takenAt, &position)
+		err := scanLeased(rows, next, &position)
 		if err == nil {
 			all[position-1].next = next
 		}

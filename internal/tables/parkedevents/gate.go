@@ -31,6 +31,18 @@ func GateArgs(gate *parked.Gate, eventID string) []any {
 	return []any{lineOf(gate.Name, gate.Key, eventID), hashOf(gate.Name, eventID)}
 }
 
+// Question returns the query that answers a gate after its claim, and the field for the result.
+func (p *Table) Question(gate *parked.Gate, eventID string) (query string, args []any, answer *bool) {
+	if gate.Retry != nil {
+		return p.Outdated, outdatedArgs(*gate.Retry), &gate.IsOutdated
+	}
+	return p.Gate, GateArgs(gate, eventID), &gate.IsClosed
+}
+
+func outdatedArgs(e parked.Leased) []any {
+	return []any{e.ID, hashOf(e.Name, e.EventID), blob(e.Context)}
+}
+
 // AnswerGate answers the gate of a claim that conn has just inserted, if it has one.
 func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string) error {
 	gate := p.GateFrom(ctx)
@@ -38,27 +50,26 @@ func (p *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string
 		return nil
 	}
 	gate.IsAnswered = true
-	return p.askAfterClaim(ctx, conn, p.Gate, "select {gate lock in share mode}", GateArgs(gate, eventID), &gate.IsClosed)
-}
-
-// askAfterClaim reads one value for the transaction of a claim. If MySQL has no second connection, it expands and sends locking in
-// place of query.
-func (p *Table) askAfterClaim(ctx context.Context, conn tables.Conn, query, locking string, args []any, answer any) error {
-	if p.hasSnapshots(conn) {
-		ask := func(beside tables.Conn, session ...any) error {
-			return beside.Scan(ctx, query+", "+sessionColumns+" limit 1", args, append([]any{answer}, session...)...)
-		}
-		if p.askBeside(ctx, ask) {
-			return nil
-		}
-		query = p.expand(locking + " limit 1")
+	query, args, answer := p.Question(gate, eventID)
+	if !p.hasSnapshots(conn) {
+		return conn.Scan(ctx, query, args, answer)
 	}
-	return conn.Scan(ctx, query, args, answer)
+	ask := func(beside tables.Conn, session ...any) error {
+		return beside.Scan(ctx, query+", "+sessionColumns+" limit 1", args, append([]any{answer}, session...)...)
+	}
+	if p.askBeside(ctx, ask) {
+		return nil
+	}
+	locking := "select {gate lock in share mode}"
+	if gate.Retry != nil {
+		locking = selectOutdated("lock in share mode")
+	}
+	return conn.Scan(ctx, p.expand(locking+" limit 1"), args, answer)
 }
 
 // AnswerGateAfter executes a statement on PostgreSQL and answers the gate, in one round trip. A text with two statements can have no
 // arguments, and drivers return only its number of rows. So a closed gate returns no row. The hashes have only hexadecimal digits, so
-// they are safe in the text.
+// they are safe in the text. The gate must not be that of a retry.
 func (p *Table) AnswerGateAfter(ctx context.Context, conn tables.Conn, statement string, gate *parked.Gate, eventID string) error {
 	query := fmt.Sprintf("select where not {schema}idempotency_parked_gate('%s', '%s')", GateArgs(gate, eventID)...)
 	rows, err := tables.Affected(conn.ExecContext(ctx, statement+";\n"+tables.In(p.tables.Schema)(query)))

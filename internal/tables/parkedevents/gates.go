@@ -19,7 +19,8 @@ func (p *Table) GatesFrom(ctx context.Context) *Gates {
 	all := parked.GatesFrom(ctx)
 	g := &Gates{byEvent: make(map[string]*parked.Gate, len(all))}
 	for eventID, gate := range all {
-		if p.mayAnswer(gate) {
+		// Retries never join a batch. If one did, it must not pass without the check of its row.
+		if gate.Retry == nil && p.mayAnswer(gate) {
 			event := hashOf(gate.Name, eventID)
 			g.pairs, g.byEvent[event] = append(g.pairs, [2]string{lineOf(gate.Name, gate.Key, eventID), event}), gate
 		}

@@ -79,7 +79,7 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 
 // lease takes events of which only the IDs are known, and reads the rest.
 func (t nameTx) lease(ctx context.Context, events []*parked.Leased, d time.Duration) error {
-	atOnce, takenAt := len(events), time.Now()
+	atOnce := len(events)
 	// Several messages together could exceed the size that a tablet allows for a result.
 	if t.conn.IsVitess() {
 		atOnce = 1
@@ -91,7 +91,7 @@ func (t nameTx) lease(ctx context.Context, events []*parked.Leased, d time.Durat
 		if err := t.exec(ctx, take, append([]any{d.Microseconds()}, ids...)...); err != nil {
 			return err
 		}
-		scan := func(rows *sql.Rows, e *parked.Leased) error { return scanLeased(rows, e, takenAt) }
+		scan := func(rows *sql.Rows, e *parked.Leased) error { return scanLeased(rows, e) }
 		found, err := queryAll(ctx, t.conn, scan, t.expand(selectLeased+" from {schema}idempotency_parked {byID}"+where), ids...)
 		if err != nil || len(found) < len(part) {
 			return cmp.Or(err, sql.ErrNoRows)
@@ -104,7 +104,7 @@ func (t nameTx) lease(ctx context.Context, events []*parked.Leased, d time.Durat
 }
 
 // scanLeased scans the columns of [selectLeased], and further ones into more.
-func scanLeased(rows *sql.Rows, e *parked.Leased, takenAt time.Time, more ...any) error {
+func scanLeased(rows *sql.Rows, e *parked.Leased, more ...any) error {
 	var uuid string
 	var metadata, payload []byte
 	var waited, dueIn int64
@@ -116,7 +116,7 @@ func scanLeased(rows *sql.Rows, e *parked.Leased, takenAt time.Time, more ...any
 	if err != nil {
 		return err
 	}
-	e.Message, e.TakenAt = message.NewMessage(uuid, payload), takenAt
+	e.Message = message.NewMessage(uuid, payload)
 	e.Waited, e.DueIn = time.Duration(waited)*time.Microsecond, time.Duration(dueIn)*time.Microsecond
 	return tables.DecodeMetadata(metadata, e.Message)
 }

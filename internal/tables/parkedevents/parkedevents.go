@@ -227,6 +227,14 @@ func (p *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failur
 		if !r.is(e) {
 			return err
 		}
+		var isCorrected bool
+		if err := t.conn.Scan(ctx, p.Outdated, outdatedArgs(e), &isCorrected); err != nil {
+			return err
+		}
+		// The failure of the old payload must not keep the correction from running.
+		if isCorrected {
+			return t.exec(ctx, p.hold, 0, true, e.ID)
+		}
 		if r.group != group {
 			r.joined = t.revision
 		}

@@ -7,8 +7,8 @@ type Statements struct {
 	Gate string
 	// Gates takes what [Gates.Args] returns, and returns rows for [Gates.Read].
 	Gates string
-	// Notes takes the ID of a row, for [FindCorrections].
-	Notes string
+	// Outdated is the query that [Table.Question] returns for a retry.
+	Outdated string
 
 	holdClaim, dropClaim, takeLock, addUsage, noteFull, noteServed string
 
@@ -26,9 +26,7 @@ type Statements struct {
 const (
 	gatesOfPairs = "asked_event, {gateOfPair} from {pairs} {bounded}"
 	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
-	// selectNotes lacks its closing parenthesis, so that a locking clause can follow. A missing row gives NULL.
-	selectNotes = "select (select {bytes context} from {schema}idempotency_parked where id = ?"
-	selectRows  = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
+	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
 		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
 	selectLeased = `select id, name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
 		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
@@ -71,9 +69,9 @@ const finishOnPostgreSQL = `with gone as (
 // statements orders a line by place. If it were ordered by ID, a planner might walk the primary key to find a line's first row.
 func statements(expand func(text string) string) Statements {
 	return Statements{
-		Gate:  expand("select {gate}"),
-		Gates: expand("select " + gatesOfPairs),
-		Notes: expand(selectNotes + ")"),
+		Gate:     expand("select {gate}"),
+		Gates:    expand("select " + gatesOfPairs),
+		Outdated: expand(selectOutdated("{forKeyShare}")),
 
 		holdClaim: expand(insertClaims + "(?, ?, '', null, {claimTime}) {orNothing}"),
 		dropClaim: expand("delete from {schema}idempotency_claim where subscriber_id = ? and event_id = ?"),
@@ -120,6 +118,12 @@ func statements(expand func(text string) string) Statements {
 				select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 			) > 0 {bounded}`),
 	}
+}
+
+// selectOutdated takes what [outdatedArgs] returns. A row without notes has no correction.
+func selectOutdated(lock string) string {
+	return `select (select 1 from {schema}idempotency_parked {byID}
+		where id = ? and event_hash = ? and (coalesce(length(context), 0) = 0 or {isBytes context}) limit 1 ` + lock + `) is null`
 }
 
 // isFirstDue is null if the name n has no event in the state.

@@ -140,6 +140,8 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 		"idempotency_parked_gate($1, $2)":  {false},
 		"select exists (select 1 from":     {false},
 		"select coalesce((select 1 from":   {false},
+		"select (select 1 from":            {false},
+		"select id from":                   {1},
 		"select name from":                 {"shipping"},
 		"select events <> (select":         {true},
 		"select count(*), coalesce(sum":    {1, 1},
@@ -157,6 +159,7 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 	f.AddFields(p.Statements)
 	f.Add("Check")(p.Check(ctx))
 	f.Add("AnswerGate")(p.AnswerGate(parked.WithGate(ctx, gate), conn, "1"))
+	f.Add("AnswerGate of a retry")(p.AnswerGate(parked.WithGate(ctx, &parked.Gate{Table: p, Retry: &parked.Leased{ID: 1}}), conn, "1"))
 	f.Add("AnswerGates")(p.AnswerGates(parked.WithGates(ctx, map[string]*parked.Gate{"1": gate}), conn))
 	if parts.Tables.Dialect == (tables.PostgreSQL{}) {
 		f.Add("AnswerGateAfter")(p.AnswerGateAfter(ctx, conn, "savepoint spare", gate, "1"))

@@ -10,8 +10,9 @@ select asked_event,
 	), array[asked_line, asked_event]) else shop.idempotency_parked_gate(asked_line, asked_event) end
 	from (select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements($1::text::json) k) pairs;
 
--- parkedevents.Statements.Notes
-select (select encode(context, 'base64') from shop.idempotency_parked where id = $1);
+-- parkedevents.Statements.Outdated
+select (select 1 from shop.idempotency_parked 
+	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3::bytea) limit 1 for key share) is null;
 
 -- parkedevents.Statements.holdClaim
 insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, now()) on conflict do nothing;
@@ -225,6 +226,9 @@ delete from shop.idempotency_parked where id in ($1);
 select held_until > (extract(epoch from statement_timestamp()) * 1000000)::bigint or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, encode(substr(context, 1, $1), 'base64'), encode(substr(payload, 1, $2), 'base64') from shop.idempotency_parked p where id = $3 limit 1;
+
+-- Correct
+select id from shop.idempotency_parked where id = $1 limit 1 for update;
 
 -- Correct
 update shop.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;

@@ -8,8 +8,9 @@ select exists (select 1 from main.idempotency_parked indexed by idempotency_park
 select asked_event, exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line where line = asked_line)
 	or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = asked_event and line is not null) from (select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each($1));
 
--- parkedevents.Statements.Notes
-select (select cast(context as blob) from main.idempotency_parked where id = $1);
+-- parkedevents.Statements.Outdated
+select (select 1 from main.idempotency_parked 
+	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or cast(context as blob) = $3) limit 1 ) is null;
 
 -- parkedevents.Statements.holdClaim
 insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, strftime('%Y-%m-%dT%H:%M:%fZ', 'now')) on conflict do nothing;
@@ -186,6 +187,9 @@ delete from main.idempotency_parked where id in ($1);
 select held_until > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, cast(substr(context, 1, $1) as blob), cast(substr(payload, 1, $2) as blob) from main.idempotency_parked p where id = $3 limit 1;
+
+-- Correct
+select id from main.idempotency_parked where id = $1 limit 1;
 
 -- Correct
 update main.idempotency_parked set context = $1, bytes = bytes + $2 where id = $3;

@@ -8,8 +8,9 @@ select coalesce((select 1 from `shop`.idempotency_parked force index (idempotenc
 select asked_event, coalesce((select 1 from `shop`.idempotency_parked force index (idempotency_parked_line) where line = asked_line limit 1 ),
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = asked_event and line is not null limit 1 ), 0) from (select null as asked_line, null as asked_event union all $1) pairs where asked_event is not null limit 1000000000;
 
--- parkedevents.Statements.Notes
-select (select context from `shop`.idempotency_parked where id = $1);
+-- parkedevents.Statements.Outdated
+select (select 1 from `shop`.idempotency_parked force index (primary)
+	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3) limit 1 ) is null;
 
 -- parkedevents.Statements.holdClaim
 insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, utc_timestamp(6));
@@ -136,6 +137,14 @@ select coalesce((select 1 from `shop`.idempotency_parked force index (idempotenc
 select coalesce((select 1 from `shop`.idempotency_parked force index (idempotency_parked_line) where line = _binary'3609480e085c8455b36694364395cc77' limit 1 lock in share mode),
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = _binary'3263b5fa8a82eee858628d7c5b25f644' and line is not null limit 1 lock in share mode), 0) limit 1;
 
+-- AnswerGate of a retry
+select (select 1 from `shop`.idempotency_parked force index (primary)
+	where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 ) is null, @@autocommit, @@read_only, @@innodb_read_only limit 1;
+
+-- AnswerGate of a retry
+select (select 1 from `shop`.idempotency_parked force index (primary)
+	where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 lock in share mode) is null limit 1;
+
 -- AnswerGates
 select @@autocommit, @@read_only, @@innodb_read_only, asked_event, coalesce((select 1 from `shop`.idempotency_parked force index (idempotency_parked_line) where line = asked_line limit 1 ),
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = asked_event and line is not null limit 1 ), 0) from (select null as asked_line, null as asked_event union all select _binary'3609480e085c8455b36694364395cc77',_binary'3263b5fa8a82eee858628d7c5b25f644') pairs where asked_event is not null limit 1000000000;
@@ -227,6 +236,9 @@ select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)) or ev
 select held_until > timestampdiff(microsecond, 19700101, utc_timestamp(6)) or event_id = '' and leases > 0, despite_claim or (
 	select count(*) from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, substr(context, 1, 134217728), substr(payload, 1, 134217728) from `shop`.idempotency_parked p where id = 1 limit 1;
+
+-- Correct
+select id from `shop`.idempotency_parked where id = 1 limit 1;
 
 -- Correct
 update `shop`.idempotency_parked set context = _binary'{"correction":"MQ=="}', bytes = bytes + 21 where id = 1;
