@@ -293,7 +293,9 @@ func (e parkedEvent) MayRetry() bool { return e.State != parking.Behind }
 
 // MayCorrect reports whether the page offers a correction. The table decides, because only it knows of all claims.
 func (e parkedEvent) MayCorrect() bool {
-	return (!e.IsAside || e.EventID == "") && !fault.IsHalfDone(e.Error)
+	// An earlier correction may have given the message its event ID.
+	isCorrected := e.Content != nil && e.Content.Correction != nil
+	return (!e.IsAside || e.EventID == "" || isCorrected) && !fault.IsHalfDone(e.Error)
 }
 
 // IsConflict reports whether the event was refused because another one has its ID.

@@ -71,7 +71,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 			if wantsNext && ctx.Err() == nil {
 				nextLease = lease
 			}
-			next, err = s.table.Finish(timed, *t.retry, nextLease)
+			next, err = s.table.Finish(timed, t.row(), nextLease)
 		// Without Install, an outer timeout can end the wait for a permit. That is not a failure of the event.
 		case ctx.Err() != nil, t.hasMissedPermit.Load():
 			err = s.table.Hold(timed, *t.retry, 0)

@@ -21,8 +21,10 @@ type ticket struct {
 	sub   *subscription
 	event parked.Event
 	notes parked.Notes
-	// retry is nil if the message comes from the broker.
-	retry   *parked.Leased
+	// retry is nil if the message comes from the broker. It never changes, because the middleware may outlast the worker that reads it.
+	retry *parked.Leased
+	// savedID is nil unless this retry has given its row another event ID.
+	savedID atomic.Pointer[string]
 	isProbe bool
 	// sameKeys counts the broker's messages in a row with this ordering key.
 	sameKeys   int
@@ -79,9 +81,29 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	return done, err
 }
 
+// Identify implements [parked.Ticket].
+func (t *ticket) Identify(ctx context.Context, eventID string, fingerprint []byte) error {
+	e := t.row()
+	if e.EventID == eventID {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+	if err := t.sub.table.Identify(ctx, e, eventID, fingerprint); err != nil {
+		return err
+	}
+	t.savedID.Store(&eventID)
+	return nil
+}
+
 // Gate implements [parked.Ticket].
 func (t *ticket) Gate() *parked.Gate {
-	return &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key, Retry: t.retry}
+	gate := &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key}
+	if t.retry != nil {
+		e := t.row()
+		gate.Retry = &e
+	}
+	return gate
 }
 
 // Park implements [parked.Ticket].
@@ -117,6 +139,15 @@ func (t *ticket) NotPublished(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.notPublished = err
+}
+
+// row returns the event of a retry with the ID by which the table recognises it now.
+func (t *ticket) row() parked.Leased {
+	e := *t.retry
+	if id := t.savedID.Load(); id != nil {
+		e.EventID = *id
+	}
+	return e
 }
 
 // outcome returns what the middleware has done so far.
@@ -156,7 +187,7 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 
 func (t *ticket) save(ctx context.Context, v parked.Verdict, f parked.Failure) (err error) {
 	if t.retry != nil {
-		return t.sub.table.Reschedule(ctx, *t.retry, f)
+		return t.sub.table.Reschedule(ctx, t.row(), f)
 	}
 	e := t.event
 	e.SubscriberID, e.EventID, e.Fingerprint = v.SubscriberID, v.EventID, v.Fingerprint

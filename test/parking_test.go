@@ -17,6 +17,7 @@ type retryTicket struct{ parked.Ticket }
 
 func (retryTicket) Begin(*message.Message) bool                         { return true }
 func (retryTicket) AwaitPermit(context.Context, string) (func(), error) { return func() {}, nil }
+func (retryTicket) Identify(context.Context, string, []byte) error      { return nil }
 func (retryTicket) Gate() *parked.Gate                                  { return &parked.Gate{IsAnswered: true} }
 func (retryTicket) NotPublished(error)                                  {}
 func (retryTicket) End(bool)                                            {}

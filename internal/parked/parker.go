@@ -85,12 +85,17 @@ func (p *Parker) NotPublished() func(err error) {
 // NewAttempt forgets how far the last attempt got.
 func (p *Parker) NewAttempt() { p.isAdmitted = false }
 
-// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
-func (p *Parker) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
+// AwaitPermit waits until an attempt may take its claim. The caller must call done, even after an error.
+func (p *Parker) AwaitPermit(ctx context.Context, c event.Claim) (done func(), err error) {
 	if !p.CanPark() {
 		return func() {}, nil
 	}
-	return p.ticket.AwaitPermit(ctx, subscriberID)
+	done, err = p.ticket.AwaitPermit(ctx, c.SubscriberID)
+	// A conflict never reaches the handler, and a person needs the ID under which it was refused.
+	if err != nil || !p.IsRetry() || p.ticket.Retry().isConflict() {
+		return done, err
+	}
+	return done, p.ticket.Identify(ctx, c.EventID, c.Fingerprint)
 }
 
 // WithGate lets the claim ask whether the key has parked events.
@@ -122,7 +127,7 @@ func (p *Parker) Admit(retention *time.Duration) error {
 	case !p.gate.IsAnswered:
 		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
 	// A conflict must not run as a new event after the retention.
-	case retry != nil && retry.IsAside && retry.DespiteClaim:
+	case retry != nil && retry.isConflict():
 		return fmt.Errorf("%w: the first event's claim is gone; look up this one on the operator page for the next steps", fault.ErrConflict)
 	// Within the retention, a missing claim means that a person wants the event processed again.
 	case retry != nil && retry.DespiteClaim && retention != nil && retry.Waited >= *retention:

@@ -63,6 +63,9 @@ type Table interface {
 	Probe(ctx context.Context, name, afterGroup string, limit int, lease time.Duration) ([]Leased, error)
 	// ProbeRetrying is Probe for events that are [Retrying], are not due yet, and have not failed within d.
 	ProbeRetrying(ctx context.Context, name, afterGroup string, limit int, d, lease time.Duration) ([]Leased, error)
+	// Identify saves the event ID that a retry is about to claim, so that corrections and discards wait for that claim. A correction or a
+	// new release can give a message another ID than its row has. If the row has changed or is gone, Identify returns fault.ErrCorrected.
+	Identify(ctx context.Context, e Leased, eventID string, fingerprint []byte) error
 	// Hold lets a lease end after d, so 0 releases the event. It does nothing after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 	// Content returns the stored message with at most maxBytes of each part, or nil if the event is gone.
@@ -171,6 +174,8 @@ type Leased struct {
 
 // MayCrash reports whether the event was under way in two crashes in a row. If others ran beside it again, they would share its blame.
 func (e Leased) MayCrash() bool { return e.Abandoned >= 2 }
+
+func (e Leased) isConflict() bool { return e.IsAside && e.DespiteClaim }
 
 // Limits bound the events of one name, and of each of its keys. Zero sets no bound.
 type Limits struct {

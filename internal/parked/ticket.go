@@ -14,10 +14,12 @@ type TicketKey struct{}
 type Ticket interface {
 	// Begin reports whether the ticket belongs to msg, which must be the first to ask. Contexts can reach other handlers.
 	Begin(msg *message.Message) bool
-	// Retry returns the stored event, or nil if the message comes from the broker.
+	// Retry returns the event as it was leased, or nil if the message comes from the broker.
 	Retry() *Leased
 	// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
 	AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error)
+	// Identify calls [Table.Identify] unless the row of the retry has this event ID.
+	Identify(ctx context.Context, eventID string, fingerprint []byte) error
 	// Gate returns a new gate for a claim.
 	Gate() *Gate
 	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.

@@ -47,7 +47,7 @@ func (y yard) correctsOnlyIfRetryFails() {
 	y.Nil(record, "the correction must leave no claim")
 }
 
-// A second correction could give the message a second event ID, although the retry may have committed under the first.
+// The retry of an older release saves no event ID. It may have committed under one, and a correction could give the message another.
 func (y yard) awaitsRetryWithoutID() {
 	nameless := y.event("a1")
 	nameless.EventID = ""
@@ -133,15 +133,22 @@ func testRetryWithAnOldSnapshot(t *testing.T, d dbtest.Driver) {
 	y.True(y.isOutdated(late))
 }
 
-// awaitWaiter returns the session of PostgreSQL that waits for a lock of another.
-func (y yard) awaitWaiter(db *sql.DB, holder int) (waiter int) {
+// awaitWaiter returns the first result of [yard.waiter] that is not 0.
+func (y yard) awaitWaiter(db *sql.DB, holder int) (pid int) {
 	y.t.Helper()
 	await.True(y.t, func() bool {
-		const query = "select coalesce(max(pid), 0) from pg_stat_activity where $1::int = any(pg_blocking_pids(pid))"
-		y.NoError(db.QueryRowContext(y.ctx, query, holder).Scan(&waiter))
-		return waiter != 0
+		pid = y.waiter(db, holder)
+		return pid != 0
 	})
-	return waiter
+	return pid
+}
+
+// waiter returns the session of PostgreSQL that waits for a lock of another, or 0.
+func (y yard) waiter(db *sql.DB, holder int) (pid int) {
+	y.t.Helper()
+	const query = "select coalesce(max(pid), 0) from pg_stat_activity where $1::int = any(pg_blocking_pids(pid))"
+	y.NoError(db.QueryRowContext(y.ctx, query, holder).Scan(&pid))
+	return pid
 }
 
 func testRunningRetryBlocksNoParking(t *testing.T, d dbtest.Driver) {

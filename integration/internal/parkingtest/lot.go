@@ -16,6 +16,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -88,6 +89,8 @@ func testIDThatTheDatabaseCannotStoreIsSetAside(t *testing.T, d dbtest.Driver) {
 	events := newYard(t, store, "shipping").list(parking.Query{})
 	require.Len(t, events, 1)
 	require.Equal(t, []any{parking.Stuck, true, ""}, []any{events[0].State, events[0].IsAside, events[0].EventID})
+	err = parked.Store(store).ParkingTable().Identify(t.Context(), parked.Leased{ID: events[0].ID, Event: parked.Event{Name: "shipping"}}, "Łódź", nil)
+	require.ErrorIs(t, err, idempotency.ErrInvalidKey, "a retry must be refused in the same way")
 }
 
 // startWithParking returns a publisher that waits for each ack. Each handler has the topic of its name.

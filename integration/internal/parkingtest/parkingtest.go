@@ -20,6 +20,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"TableBelongsToItsStore": testTableBelongsToItsStore})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"RetryWithAnOldSnapshot":     testRetryWithAnOldSnapshot,
+		"ActionsWaitForTheClaim":     testActionsWaitForTheRightClaim,
 		"TableFollowsGrants":         testTableFollowsGrants,
 		"OpenNeedsNoTablesOfParking": testOpenNeedsNoTablesOfParking,
 	})

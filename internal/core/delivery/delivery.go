@@ -194,7 +194,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		return nil, fault.Handler, err
 	}
 	d.watch.Resume()
-	done, err := d.parker.AwaitPermit(d.Ctx, d.claim.SubscriberID)
+	done, err := d.parker.AwaitPermit(d.Ctx, d.claim)
 	defer done()
 	if err != nil {
 		return nil, fault.Database, err

@@ -157,7 +157,7 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audi
 	}
 	last, err := p.lastOfTheirIDs(ctx, conn, before)
 	if err == nil {
-		err = p.claimDiscarded(ctx, conn, last)
+		err = p.claimDiscarded(ctx, conn, before, last)
 	}
 	if err != nil {
 		return nil, err
@@ -167,7 +167,8 @@ func (p *Table) discard(ctx context.Context, conn tables.Conn, c choice) ([]audi
 		return nil, err
 	}
 	rows, err := p.chosen(ctx, conn, c)
-	if err != nil || len(rows) != len(before) {
+	// A retry may have saved another event ID meanwhile, and hold that claim.
+	if err != nil || !slices.EqualFunc(rows, before, func(a, b row) bool { return a.claim.Key == b.claim.Key }) {
 		return nil, cmp.Or(err, errChanged)
 	}
 	// A message with the same event ID may have been parked while the claims waited.
@@ -205,10 +206,29 @@ func (p *Table) lastOfTheirIDs(ctx context.Context, conn tables.Conn, rows []row
 	return last, err
 }
 
-// claimDiscarded waits for running attempts.
-func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows []row) (err error) {
+// claimDiscarded waits for the running attempts of all rows, and leaves a claim for those in last.
+func (p *Table) claimDiscarded(ctx context.Context, conn tables.Conn, rows, last []row) error {
 	// Two discards that took their claims in different orders would deadlock.
-	slices.SortFunc(rows, func(a, b row) int { return cmp.Compare(a.claim.EventID, b.claim.EventID) })
+	rows = slices.SortedFunc(slices.Values(rows), func(a, b row) int { return cmp.Compare(a.claim.EventID, b.claim.EventID) })
+	var unclaimed []row
+	for _, r := range rows {
+		if slices.ContainsFunc(last, func(l row) bool { return l.id == r.id }) {
+			unclaimed = append(unclaimed, r)
+			continue
+		}
+		if err := p.insertDiscarded(ctx, conn, unclaimed); err != nil {
+			return err
+		}
+		unclaimed = nil
+		if _, err := p.awaitClaim(ctx, conn, r.claim.Key); err != nil {
+			return err
+		}
+	}
+	return p.insertDiscarded(ctx, conn, unclaimed)
+}
+
+// insertDiscarded inserts the claims of rows in one statement.
+func (p *Table) insertDiscarded(ctx context.Context, conn tables.Conn, rows []row) (err error) {
 	var values []string
 	var args []any
 	for _, r := range rows {

@@ -26,7 +26,8 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 		if declined = m.check(c); err != nil || declined != nil {
 			return nil, err
 		}
-		if _, err := p.awaitClaim(ctx, conn, m.claim.Key); err != nil {
+		awaited := m.claim.Key
+		if _, err := p.awaitClaim(ctx, conn, awaited); err != nil {
 			return nil, err
 		}
 		t, err := p.lockName(ctx, conn, c.Name)
@@ -39,6 +40,10 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 		}
 		if err != nil || declined != nil {
 			return nil, err
+		}
+		// A retry has saved another event ID meanwhile, and may hold that claim.
+		if m.claim.Key != awaited {
+			return nil, errChanged
 		}
 		// The record needs the notes, which are smaller before the correction.
 		subjects, err := t.subjects(ctx, []row{m.row})
@@ -53,8 +58,8 @@ func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
 	return cmp.Or(tables.Describe("correct a parked event", err), declined)
 }
 
-// selectMessage cannot find the claim of a message that gets its event ID from a correction. So the retry of such a message counts as
-// running until its end is saved.
+// selectMessage counts the retry of a message without an event ID as running until its end is saved. An older release does not save the
+// ID that it claims, so that claim cannot be found.
 const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
@@ -91,7 +96,7 @@ func (m storedMessage) check(c parked.Correction) error {
 	case m.hasClaim:
 		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; look it up, and follow the advice there", parked.ErrDeclined)
 	// A new time in the payload could take an old event past the replay horizon.
-	case m.line == "" && m.claim.EventID != "":
+	case m.line == "" && m.claim.EventID != "" && !m.hadNoID:
 		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; check its effects by hand", parked.ErrDeclined)
 	}
 	return nil
@@ -108,6 +113,12 @@ func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error
 	growth := usage{bytes: int64(len(corrected) - len(notes))}
 	if err := t.exec(ctx, t.expand("update {schema}idempotency_parked set context = ?, bytes = bytes + ? where id = ?"), corrected, growth.bytes, r.id); err != nil {
 		return err
+	}
+	// The ID may have come from the payload that is replaced. Nothing has committed under it, so the next retry may find another.
+	if r.hadNoID {
+		if err := t.exec(ctx, t.forgetID, hashOf(t.name, ""), r.id); err != nil {
+			return err
+		}
 	}
 	first, err := &r, error(nil)
 	if r.state == parked.Behind {

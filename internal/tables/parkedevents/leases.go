@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
@@ -119,6 +122,32 @@ func scanLeased(rows *sql.Rows, e *parked.Leased, more ...any) error {
 	e.Message = message.NewMessage(uuid, payload)
 	e.Waited, e.DueIn = time.Duration(waited)*time.Microsecond, time.Duration(dueIn)*time.Microsecond
 	return tables.DecodeMetadata(metadata, e.Message)
+}
+
+// Identify implements [parked.Table]. It can be repeated after a lost answer.
+func (p *Table) Identify(ctx context.Context, e parked.Leased, eventID string, fingerprint []byte) error {
+	identified := e
+	identified.EventID = eventID
+	var isOutdated bool
+	err := p.transact(ctx, p.tables.Writers, durable, func(conn tables.Conn) error {
+		t, err := p.lockName(ctx, conn, e.Name)
+		if err != nil {
+			return err
+		}
+		identity := []any{eventID, hashOf(e.Name, eventID), blob(fingerprint)}
+		if err := t.exec(ctx, p.identify, append(identity, outdatedArgs(e)...)...); err != nil {
+			return err
+		}
+		return conn.Scan(ctx, p.Outdated, outdatedArgs(identified), &isOutdated)
+	})
+	switch {
+	// The claim would be refused for the same reason, so the event must not wait as if the database were away.
+	case sqlstate.IsDataException(err):
+		return fmt.Errorf("%w: the database cannot store it: %w", fault.ErrInvalidKey, err)
+	case err == nil && isOutdated:
+		return fault.ErrCorrected
+	}
+	return tables.Describe("save the ID of a parked event", err)
 }
 
 // Hold implements [parked.Table].

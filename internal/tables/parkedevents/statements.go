@@ -14,6 +14,8 @@ type Statements struct {
 
 	countCopies, insert, readRow, readFirst, setTotals, promote, setAside, reschedule string
 
+	identify, forgetID string
+
 	poll, due, probe, probeRetrying, hold string
 
 	// These are empty unless the database can change several tables in one statement.
@@ -26,8 +28,10 @@ type Statements struct {
 const (
 	gatesOfPairs = "asked_event, {gateOfPair} from {pairs} {bounded}"
 	insertClaims = "insert {ignore} into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values "
-	selectRows   = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-		subscriber_id, event_id, {bytes topic}, {bytes fingerprint} from {schema}idempotency_parked `
+	// isUnchanged takes what [outdatedArgs] returns. A row without notes has no correction.
+	isUnchanged = "id = ? and event_hash = ? and (coalesce(length(context), 0) = 0 or {isBytes context})"
+	selectRows  = `select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
+		subscriber_id, event_id, {bytes topic}, {bytes fingerprint}, content_hash = '' from {schema}idempotency_parked `
 	selectLeased = `select id, name, subscriber_id, event_id, error_group, attempts, failures, leases - 1, line is null, despite_claim, {now} - parked_at,
 		due_at - {now}, {bytes fingerprint}, {bytes topic}, {bytes event_key}, {bytes uuid}, {bytes context}, {bytes metadata}, {bytes payload}`
 )
@@ -95,6 +99,11 @@ func statements(expand func(text string) string) Statements {
 		reschedule: expand(`update {schema}idempotency_parked set state = ?, error = ?, error_group = ?, joined = ?, attempts = ?, failures = ?,
 			despite_claim = ?, failed_at = {now}, due_at = {now} + ?, held_until = 0, leases = 0 where id = ?`),
 
+		// The empty content_hash is a stored format, for [row.hadNoID]. It is set first, because MySQL would read the new event_id.
+		identify: expand(`update {schema}idempotency_parked {byID} set content_hash = case when event_id = '' then '' else content_hash end,
+			event_id = ?, event_hash = ?, fingerprint = ? where ` + isUnchanged),
+		forgetID: expand("update {schema}idempotency_parked set event_id = '', event_hash = ?, fingerprint = null where id = ?"),
+
 		poll: expand(`select name, events, served_at > {now} - ?, ` + isFirstDue("retrying") + `, ` + isFirstDue("unavailable") + `
 			from {schema}idempotency_parked_name n {bounded}`),
 		due: expand(`select id, leases, '' from {schema}idempotency_parked {by due}
@@ -120,10 +129,9 @@ func statements(expand func(text string) string) Statements {
 	}
 }
 
-// selectOutdated takes what [outdatedArgs] returns. A row without notes has no correction.
+// selectOutdated takes the arguments of [isUnchanged].
 func selectOutdated(lock string) string {
-	return `select (select 1 from {schema}idempotency_parked {byID}
-		where id = ? and event_hash = ? and (coalesce(length(context), 0) = 0 or {isBytes context}) limit 1 ` + lock + `) is null`
+	return "select (select 1 from {schema}idempotency_parked {byID} where " + isUnchanged + " limit 1 " + lock + ") is null"
 }
 
 // isFirstDue is null if the name n has no event in the state.

@@ -61,13 +61,15 @@ type row struct {
 	name, line, eventHash, group string
 	state                        parked.State
 	claim                        idempotency.Claim
+	// hadNoID reports whether the event was parked without an ID, and a retry has saved one since.
+	hadNoID bool
 	// lineTotal is zero for a row that is behind another.
 	lineTotal usage
 }
 
 func scanRow(rows *sql.Rows, r *row) error {
 	return rows.Scan(&r.id, &r.name, &r.line, &r.place, &r.lineTotal.events, &r.lineTotal.bytes, &r.bytes, &r.eventHash, &r.state, &r.group, &r.joined,
-		&r.claim.SubscriberID, &r.claim.EventID, encodedText{&r.claim.Topic}, tables.Bytes{To: &r.claim.Fingerprint})
+		&r.claim.SubscriberID, &r.claim.EventID, encodedText{&r.claim.Topic}, tables.Bytes{To: &r.claim.Fingerprint}, &r.hadNoID)
 }
 
 // withLock runs do in a new transaction that has locked the name. Its work must be [repeatable].

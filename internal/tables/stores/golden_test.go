@@ -150,7 +150,7 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 		", despite_claim or (\n\t\tselect": {false, false, nil, nil},
 		"select subscriber_id, event_id, ": {"shipping", "1", nil, nil, nil},
 		"select event_hash from":           {"hash"},
-		"select id, name, coalesce(line":   {1, "shipping", "line", 1, 1, 1, 1, "hash", "stuck", "", 1, "shipping", "1", nil, nil},
+		"select id, name, coalesce(line":   {1, "shipping", "line", 1, 1, 1, 1, "hash", "stuck", "", 1, "shipping", "1", nil, nil, false},
 		"leases - 1":                       {1, "shipping", "shipping", "1", "", 1, 1, 0, false, false, 0, 0, nil, nil, nil, nil, nil, []byte("{}"), nil},
 	})
 	ctx, f, conn, p := t.Context(), server.NewFile(), connect(t, server, parts), parts.Parked

@@ -9,8 +9,7 @@ select asked_event, coalesce((select 1 from `shop`.idempotency_parked force inde
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = asked_event and line is not null limit 1 ), 0) from (select null as asked_line, null as asked_event union all $1) pairs where asked_event is not null limit 1000000000;
 
 -- parkedevents.Statements.Outdated
-select (select 1 from `shop`.idempotency_parked force index (primary)
-	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3) limit 1 ) is null;
+select (select 1 from `shop`.idempotency_parked force index (primary) where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3) limit 1 ) is null;
 
 -- parkedevents.Statements.holdClaim
 insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, utc_timestamp(6));
@@ -43,11 +42,11 @@ insert into `shop`.idempotency_parked (name, line, place, line_events, line_byte
 
 -- parkedevents.Statements.readRow
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, topic, fingerprint from `shop`.idempotency_parked where id = $1 limit 1;
+	subscriber_id, event_id, topic, fingerprint, content_hash = '' from `shop`.idempotency_parked where id = $1 limit 1;
 
 -- parkedevents.Statements.readFirst
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, topic, fingerprint from `shop`.idempotency_parked force index (idempotency_parked_line) where line = $1 and place > $2 order by place limit 1;
+	subscriber_id, event_id, topic, fingerprint, content_hash = '' from `shop`.idempotency_parked force index (idempotency_parked_line) where line = $1 and place > $2 order by place limit 1;
 
 -- parkedevents.Statements.setTotals
 update `shop`.idempotency_parked set line_events = $1, line_bytes = $2 where id = $3;
@@ -61,6 +60,13 @@ update `shop`.idempotency_parked set line = null, line_events = 1, line_bytes = 
 -- parkedevents.Statements.reschedule
 update `shop`.idempotency_parked set state = $1, error = $2, error_group = $3, joined = $4, attempts = $5, failures = $6,
 	despite_claim = $7, failed_at = timestampdiff(microsecond, 19700101, utc_timestamp(6)), due_at = timestampdiff(microsecond, 19700101, utc_timestamp(6)) + $8, held_until = 0, leases = 0 where id = $9;
+
+-- parkedevents.Statements.identify
+update `shop`.idempotency_parked force index (primary) set content_hash = case when event_id = '' then '' else content_hash end,
+	event_id = $1, event_hash = $2, fingerprint = $3 where id = $4 and event_hash = $5 and (coalesce(length(context), 0) = 0 or context = $6);
+
+-- parkedevents.Statements.forgetID
+update `shop`.idempotency_parked set event_id = '', event_hash = $1, fingerprint = null where id = $2;
 
 -- parkedevents.Statements.poll
 select name, events, served_at > timestampdiff(microsecond, 19700101, utc_timestamp(6)) - $1, (select due_at <= timestampdiff(microsecond, 19700101, utc_timestamp(6)) from `shop`.idempotency_parked p force index (idempotency_parked_due)
@@ -132,12 +138,10 @@ select coalesce((select 1 from `shop`.idempotency_parked force index (idempotenc
 	(select 1 from `shop`.idempotency_parked force index (idempotency_parked_event) where event_hash = _binary'3263b5fa8a82eee858628d7c5b25f644' and line is not null limit 1 lock in share mode), 0) limit 1;
 
 -- AnswerGate of a retry
-select (select 1 from `shop`.idempotency_parked force index (primary)
-	where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 ) is null, @@autocommit, @@read_only, @@innodb_read_only limit 1;
+select (select 1 from `shop`.idempotency_parked force index (primary) where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 ) is null, @@autocommit, @@read_only, @@innodb_read_only limit 1;
 
 -- AnswerGate of a retry
-select (select 1 from `shop`.idempotency_parked force index (primary)
-	where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 lock in share mode) is null limit 1;
+select (select 1 from `shop`.idempotency_parked force index (primary) where id = 1 and event_hash = _binary'6e340b9cffb37a989ca544e6bb780a2c' and (coalesce(length(context), 0) = 0 or context = null) limit 1 lock in share mode) is null limit 1;
 
 -- AnswerGates
 select @@autocommit, @@read_only, @@innodb_read_only, asked_event, coalesce((select 1 from `shop`.idempotency_parked force index (idempotency_parked_line) where line = asked_line limit 1 ),
@@ -158,7 +162,7 @@ commit;
 
 -- Serve
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, topic, fingerprint from `shop`.idempotency_parked force index (primary) where id in (0) order by id limit 1000000000;
+	subscriber_id, event_id, topic, fingerprint, content_hash = '' from `shop`.idempotency_parked force index (primary) where id in (0) order by id limit 1000000000;
 
 -- Serve
 update `shop`.idempotency_parked force index (primary) set state = 'retrying', due_at = timestampdiff(microsecond, 19700101, utc_timestamp(6)) where id in (1) limit 1000000000;
@@ -192,7 +196,7 @@ select id, name from `shop`.idempotency_parked force index (primary) where id in
 
 -- Retry
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, topic, fingerprint from `shop`.idempotency_parked force index (primary) where id in (1) order by id limit 1000000000;
+	subscriber_id, event_id, topic, fingerprint, content_hash = '' from `shop`.idempotency_parked force index (primary) where id in (1) order by id limit 1000000000;
 
 -- Retry a name
 select id from `shop`.idempotency_parked force index (idempotency_parked_group) where name = _binary'shipping' and state in ('retrying', 'unavailable', 'stuck') and not (despite_claim and instr(error, _binary'the handler committed part of its work') > 0) limit 1000000000;

@@ -11,8 +11,7 @@ select asked_event,
 	from (select k ->> 0 as asked_line, k ->> 1 as asked_event from json_array_elements($1::text::json) k) pairs;
 
 -- parkedevents.Statements.Outdated
-select (select 1 from shop.idempotency_parked 
-	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3::bytea) limit 1 for key share) is null;
+select (select 1 from shop.idempotency_parked  where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or context = $3::bytea) limit 1 for key share) is null;
 
 -- parkedevents.Statements.holdClaim
 insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, now()) on conflict do nothing;
@@ -44,11 +43,11 @@ insert into shop.idempotency_parked (name, line, place, line_events, line_bytes,
 
 -- parkedevents.Statements.readRow
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64') from shop.idempotency_parked where id = $1 limit 1;
+	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64'), content_hash = '' from shop.idempotency_parked where id = $1 limit 1;
 
 -- parkedevents.Statements.readFirst
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64') from shop.idempotency_parked  where line = $1 and place > $2 order by place limit 1;
+	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64'), content_hash = '' from shop.idempotency_parked  where line = $1 and place > $2 order by place limit 1;
 
 -- parkedevents.Statements.setTotals
 update shop.idempotency_parked set line_events = $1, line_bytes = $2 where id = $3;
@@ -62,6 +61,13 @@ update shop.idempotency_parked set line = null, line_events = 1, line_bytes = by
 -- parkedevents.Statements.reschedule
 update shop.idempotency_parked set state = $1, error = $2, error_group = $3, joined = $4, attempts = $5, failures = $6,
 	despite_claim = $7, failed_at = (extract(epoch from statement_timestamp()) * 1000000)::bigint, due_at = (extract(epoch from statement_timestamp()) * 1000000)::bigint + $8, held_until = 0, leases = 0 where id = $9;
+
+-- parkedevents.Statements.identify
+update shop.idempotency_parked  set content_hash = case when event_id = '' then '' else content_hash end,
+	event_id = $1, event_hash = $2, fingerprint = $3 where id = $4 and event_hash = $5 and (coalesce(length(context), 0) = 0 or context = $6::bytea);
+
+-- parkedevents.Statements.forgetID
+update shop.idempotency_parked set event_id = '', event_hash = $1, fingerprint = null where id = $2;
 
 -- parkedevents.Statements.poll
 select name, events, served_at > (extract(epoch from statement_timestamp()) * 1000000)::bigint - $1, (select due_at <= (extract(epoch from statement_timestamp()) * 1000000)::bigint from shop.idempotency_parked p 
@@ -169,7 +175,7 @@ begin read write, isolation level read committed; set local enable_sort = off; s
 
 -- Serve
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64') from shop.idempotency_parked  where id in ($1) order by id;
+	subscriber_id, event_id, encode(topic, 'base64'), encode(fingerprint, 'base64'), content_hash = '' from shop.idempotency_parked  where id in ($1) order by id;
 
 -- Serve
 update shop.idempotency_parked  set state = 'retrying', due_at = (extract(epoch from statement_timestamp()) * 1000000)::bigint where id in ($1);

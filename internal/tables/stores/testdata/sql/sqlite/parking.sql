@@ -9,8 +9,7 @@ select asked_event, exists (select 1 from main.idempotency_parked indexed by ide
 	or exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event where event_hash = asked_event and line is not null) from (select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event from json_each($1));
 
 -- parkedevents.Statements.Outdated
-select (select 1 from main.idempotency_parked 
-	where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or cast(context as blob) = $3) limit 1 ) is null;
+select (select 1 from main.idempotency_parked  where id = $1 and event_hash = $2 and (coalesce(length(context), 0) = 0 or cast(context as blob) = $3) limit 1 ) is null;
 
 -- parkedevents.Statements.holdClaim
 insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, '', null, strftime('%Y-%m-%dT%H:%M:%fZ', 'now')) on conflict do nothing;
@@ -42,11 +41,11 @@ insert into main.idempotency_parked (name, line, place, line_events, line_bytes,
 
 -- parkedevents.Statements.readRow
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob) from main.idempotency_parked where id = $1 limit 1;
+	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob), content_hash = '' from main.idempotency_parked where id = $1 limit 1;
 
 -- parkedevents.Statements.readFirst
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob) from main.idempotency_parked indexed by idempotency_parked_line where line = $1 and place > $2 order by place limit 1;
+	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob), content_hash = '' from main.idempotency_parked indexed by idempotency_parked_line where line = $1 and place > $2 order by place limit 1;
 
 -- parkedevents.Statements.setTotals
 update main.idempotency_parked set line_events = $1, line_bytes = $2 where id = $3;
@@ -60,6 +59,13 @@ update main.idempotency_parked set line = null, line_events = 1, line_bytes = by
 -- parkedevents.Statements.reschedule
 update main.idempotency_parked set state = $1, error = $2, error_group = $3, joined = $4, attempts = $5, failures = $6,
 	despite_claim = $7, failed_at = cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000, due_at = cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 + $8, held_until = 0, leases = 0 where id = $9;
+
+-- parkedevents.Statements.identify
+update main.idempotency_parked  set content_hash = case when event_id = '' then '' else content_hash end,
+	event_id = $1, event_hash = $2, fingerprint = $3 where id = $4 and event_hash = $5 and (coalesce(length(context), 0) = 0 or cast(context as blob) = $6);
+
+-- parkedevents.Statements.forgetID
+update main.idempotency_parked set event_id = '', event_hash = $1, fingerprint = null where id = $2;
 
 -- parkedevents.Statements.poll
 select name, events, served_at > cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 - $1, (select due_at <= cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 from main.idempotency_parked p indexed by idempotency_parked_due
@@ -130,7 +136,7 @@ commit;
 
 -- Serve
 select id, name, coalesce(line, ''), place, line_events, line_bytes, bytes, event_hash, state, error_group, joined,
-	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob) from main.idempotency_parked  where id in ($1) order by id;
+	subscriber_id, event_id, cast(topic as blob), cast(fingerprint as blob), content_hash = '' from main.idempotency_parked  where id in ($1) order by id;
 
 -- Serve
 update main.idempotency_parked  set state = 'retrying', due_at = cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000 where id in ($1);
