@@ -23,7 +23,8 @@ var (
 	errBypassed = errors.New("the message was acked or nacked before it reached the idempotency middleware; " +
 		"install that on the handler, and check outer middleware")
 	errReturned  = errors.New("the retry was not completed; see the log for errors of outer middleware, the publisher or the database")
-	errAbandoned = errors.New("several retries in a row never ended, so this event may crash the process; look for fatal errors or a lack of memory")
+	errAbandoned = errors.New("several retries in a row never ended, so this event may crash the process, or the database did not save their results; " +
+		"look for fatal errors, a lack of memory, or errors of the database")
 )
 
 // drain retries an event and those behind it, until one fails.

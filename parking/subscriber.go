@@ -86,10 +86,12 @@ import (
 //
 // Any instance may retry a parked event. It takes a lease on the event, which keeps other instances away for 10 seconds, and
 // renews it while the handler runs. If the instance dies, another one takes the event when the lease has expired. If a lease
-// expires too early, the claim still keeps the event from taking effect twice.
+// expires too early, the claim still keeps the event from taking effect twice. Corrections and discards wait for that claim, and each
+// retry checks after its claim that the event is still parked and unchanged.
 //
 // A parked event may be the cause of the crashes. After two expired leases in a row, it is retried without other retries beside
-// it, so that those do not share the blame. After five, it is stuck.
+// it, so that those do not share the blame. After five, it is stuck. A lease also expires if the database cannot save the result
+// of a retry.
 //
 // An event that kills the process at its first delivery is not parked, because parking happens after the handler has returned.
 // The broker redelivers it to each new process until you fix the handler.

@@ -7,10 +7,12 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -42,7 +44,7 @@ func TestEventThatKeepsKillingItsProcessWaitsForAPerson(t *testing.T) {
 
 		s.start(s.failing("", nil))
 
-		s.log.Await(t, "level=ERROR", "may crash the process", "event_id=a1")
+		s.log.Await(t, "level=ERROR", "may crash the process", "or the database", "event_id=a1")
 		s.retry(s.awaitParked(parking.Stuck, parking.Behind)[0])
 		s.awaitEffects("ship", "a1 a2")
 	})
@@ -59,6 +61,61 @@ func TestShutdownsAndAFewCrashesNeedNobody(t *testing.T) {
 		s.start(s.failing("", nil))
 
 		s.awaitEffects("ship", "a1 a2")
+	})
+}
+
+// onLease is a tracer that calls its function before each statement that takes a lease.
+type onLease func()
+
+func (f onLease) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	if strings.Contains(data.SQL, "leases = leases + 1") {
+		f()
+	}
+	return ctx
+}
+
+func (onLease) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+func TestLeasesWithoutAnAnswerAreNotCrashes(t *testing.T) {
+	t.Parallel()
+	for name, isApplied := range map[string]bool{"the answer is lost": true, "the COMMIT is lost": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				var wire pgtest.Wire
+				var cuts atomic.Int64
+				config := wire.Config(t, 3)
+				config.ConnConfig.Tracer = onLease(func() {
+					cuts.Add(1)
+					wire.CutCommit(isApplied)
+				})
+				s := newShopOn(t, config)
+				s.leaveDue("a1", "a2")
+				s.exec("update %s.idempotency_parked set state = 'behind' where event_id = 'a2'")
+
+				s.start(s.failing("", nil))
+
+				s.awaitParked()
+				s.awaitEffects("ship", "a1 a2")
+				require.Positive(t, cuts.Load())
+			})
+		})
+	}
+}
+
+// If the database refuses each COMMIT, no failure could be saved either, so the handler would run without a pause.
+func TestRefusedLeaseStartsNoRetry(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveDue("a1", "b1")
+		s.exec("update %s.idempotency_parked set leases = id - (select min(id) from idempotency_parked)")
+		s.exec("alter table %s.idempotency_parked add unique (leases) deferrable initially deferred")
+
+		events, err := parked.Store(s.store).ParkingTable().Lease(t.Context(), "ship", 1, time.Hour)
+
+		require.ErrorContains(t, err, "duplicate key")
+		require.Empty(t, events)
 	})
 }
 

@@ -56,7 +56,7 @@ type Table interface {
 	// roll back first. If the key has rows, the event is [Behind] them, whatever its failure says.
 	Park(ctx context.Context, e Event, f Failure, limits Limits) error
 	// Lease takes up to limit events that are [Retrying] and due, the longest due first. Each is the first of its key. An event
-	// that [Leased.MayCrash] is only taken alone.
+	// that [Leased.MayCrash] is only taken alone. If the answer to COMMIT is lost, Lease returns the events, which may have no lease.
 	Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]Leased, error)
 	// Probe takes events of one group that are [Unavailable] and due, as Lease does. Groups take turns if afterGroup is the group of
 	// the last probe.

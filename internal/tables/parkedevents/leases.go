@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
@@ -55,10 +56,12 @@ func (p *Table) leaseFromNextGroup(ctx context.Context, name, afterGroup string,
 // leaseFound takes the events that a query finds. It looks first, so that it writes nothing if there are none.
 func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration, query string, args ...any) (events []parked.Leased, err error) {
 	scan := func(rows *sql.Rows, e *parked.Leased) error { return rows.Scan(&e.ID, &e.Abandoned, &e.Group) }
+	var isCommitting bool
 	if events, err = readAll(ctx, p, scan, query, args...); len(events) > 0 {
 		// The last argument is the limit. A search for more events than are due would read on while others wait for the lock.
 		args = append(slices.Clone(args[:len(args)-1]), len(events))
 		err = p.withLock(ctx, name, func(t nameTx) (err error) {
+			isCommitting = false
 			if events, err = queryAll(ctx, t.conn, scan, query, args...); err != nil || len(events) == 0 {
 				return err
 			}
@@ -71,14 +74,21 @@ func (p *Table) leaseFound(ctx context.Context, name string, lease time.Duration
 			for i := range events {
 				taken[i] = &events[i]
 			}
-			return t.lease(ctx, taken, lease)
+			err = t.lease(ctx, taken, lease)
+			isCommitting = err == nil
+			return err
 		})
 	}
-	if err != nil {
-		return nil, tables.Describe("take parked events", err)
+	// If COMMIT got no answer, the lease may exist, and would count as a crash unless a retry ends it. If it does not exist, the claim
+	// still keeps the retry safe.
+	if err == nil || isCommitting && !isAnswer(err) {
+		return events, nil
 	}
-	return events, nil
+	return nil, tables.Describe("take parked events", err)
 }
+
+// isAnswer reports whether an error comes from the database itself.
+func isAnswer(err error) bool { return sqlstate.Of(err) != "" || drivers.SQLiteCode(err) != 0 }
 
 // lease takes events of which only the IDs are known, and reads the rest.
 func (t nameTx) lease(ctx context.Context, events []*parked.Leased, d time.Duration) error {
