@@ -115,6 +115,7 @@ func TestSecondCorrectionReplacesAnIDThatHadNoEffect(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s, e := newShopWithoutID(t)
 		require.NoError(t, s.correct(e, "id=typo"))
+		began := time.Now()
 		s.start(s.failing("a1", errBroken))
 		require.Equal(t, "typo", s.awaitParked(parking.Stuck)[0].EventID)
 		s.isFixed.Store(true)
@@ -130,10 +131,8 @@ func TestSecondCorrectionReplacesAnIDThatHadNoEffect(t *testing.T) {
 			return err == nil && record != nil
 		})
 		s.awaitEffects("ship", "a1")
-		// The retry must delete its row at once, although the row has another ID by now.
-		began := time.Now()
 		s.awaitParked()
-		require.Less(t, time.Since(began), 5*time.Second)
+		require.Less(t, time.Since(began), 10*time.Second, "each retry must find its row by the new ID, and leave no lease to expire")
 	})
 }
 

@@ -53,6 +53,13 @@ func testGateIsAnswered(t *testing.T, d dbtest.Driver) {
 	}
 
 	dbtest.RequireEffects(t, s.Backend, map[string]int{"label": 4})
+
+	// A retry cannot share the text, and must still learn that its row is gone.
+	gate := &parked.Gate{Table: table, Name: "shipping", Retry: &parked.Leased{ID: -1}}
+	tx, _, err := s.Claim(parked.WithGate(t.Context(), gate), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "gone"}})
+	require.NoError(t, err)
+	require.NoError(t, tx.Rollback(t.Context()))
+	require.True(t, gate.IsOutdated)
 }
 
 func testCommitReportsALostSavepoint(t *testing.T, d dbtest.Driver) {
