@@ -33,8 +33,12 @@ func (r *run) newBroker() broker {
 		require.NotNil(r.t, connectToServer, "this seed needs a real broker; pass -tags brokers to go test")
 		return connectToServer(r)
 	}
-	b := &simulatedBroker{run: r, partitions: map[string][2]*partition{}}
-	for _, handler := range r.allHandlers {
+	return r.newSimulatedBroker(r.allHandlers...)
+}
+
+func (r *run) newSimulatedBroker(handlers ...string) *simulatedBroker {
+	b := &simulatedBroker{run: r, consumers: handlers, partitions: map[string][2]*partition{}}
+	for _, handler := range handlers {
 		b.partitions[handler] = [2]*partition{newPartition(), newPartition()}
 	}
 	return b
@@ -49,6 +53,8 @@ type record struct {
 	msg     *message.Message
 	subject string
 	isAcked atomic.Bool
+	// isDelivered reports whether a subscriber has had the message.
+	isDelivered atomic.Bool
 }
 
 // records is a list that only grows. It is safe for concurrent use.
@@ -81,6 +87,7 @@ func (rs *records) unacked() (subjects []string) {
 
 type simulatedBroker struct {
 	*run
+	consumers  []string
 	partitions map[string][2]*partition
 }
 
@@ -105,7 +112,7 @@ type tenure struct {
 func (b *simulatedBroker) send(handler string, msg *message.Message) {
 	p := b.partitions[handler][keyOf(msg)[0]%2]
 	if b.setup[delivery] == "competing" {
-		p = b.partitions[handler][b.below(2)]
+		p = b.partitions[handler][b.below(delivery, 2)]
 	}
 	p.append(handler, msg)
 	p.grown.send()
@@ -123,7 +130,7 @@ func (b *simulatedBroker) unacked() (subjects []string) {
 }
 
 func (b *simulatedBroker) rebalance() {
-	if t := b.anyTenure(); t != nil {
+	if t := b.anyTenure(rebalances); t != nil {
 		b.note("broker", "rebalances", "", "")
 		b.use(rebalances)
 		t.revoke()
@@ -132,15 +139,15 @@ func (b *simulatedBroker) rebalance() {
 
 // loseAcks ignores the acks of a consumer for a while, and then redelivers their messages.
 func (b *simulatedBroker) loseAcks() {
-	if t := b.anyTenure(); t != nil {
+	if t := b.anyTenure(lostAcks); t != nil {
 		t.losesAcks.Store(true)
-		<-time.After(b.upTo(5 * b.unit))
+		<-time.After(b.upTo(lostAcks, 5*b.unit))
 		t.revoke()
 	}
 }
 
-func (b *simulatedBroker) anyTenure() *tenure {
-	return b.partitions[b.allHandlers[b.below(len(b.allHandlers))]][b.below(2)].tenure.Load()
+func (b *simulatedBroker) anyTenure(fault *feature) *tenure {
+	return b.partitions[b.consumers[b.below(fault, len(b.consumers))]][b.below(fault, 2)].tenure.Load()
 }
 
 func (t *tenure) revoke() {
@@ -175,7 +182,7 @@ func (s *subscriber) Subscribe(ctx context.Context, _ string) (<-chan *message.M
 	}
 	for _, p := range s.partitions {
 		s.running.Go(func() {
-			for sleep(ctx, s.upTo(20*time.Millisecond)) == nil && put(ctx, p.lease, struct{}{}) {
+			for sleep(ctx, s.upTo(delivery, 20*time.Millisecond)) == nil && put(ctx, p.lease, struct{}{}) {
 				s.own(ctx, p)
 				<-p.lease
 			}
@@ -229,6 +236,9 @@ func (s *subscriber) deliverUntilAcked(ctx context.Context, t *tenure, own *turn
 			case h.token = <-own.earlier.invitation:
 			}
 		}
+		if s.drops(own.record) {
+			break
+		}
 		if s.deliver(ctx, t, h) {
 			switch {
 			case t.Err() != nil:
@@ -249,6 +259,17 @@ func (s *subscriber) deliverUntilAcked(ctx context.Context, t *tenure, own *turn
 	if own.earlier != nil {
 		<-own.earlier.finished
 	}
+}
+
+// drops reports whether the broker gives up on an event that has committed, in place of a redelivery.
+func (s *subscriber) drops(r *record) bool {
+	if !s.has(dropsEvents) || !s.isStormy.Load() || !r.isDelivered.Load() || !s.saw(processed, r.subject) || s.eventOf(r.subject).hasTwin() {
+		return false
+	}
+	s.use(dropsEvents)
+	s.note("broker", "drops the message", r.subject, "")
+	r.isAcked.Store(true)
+	return true
 }
 
 // deliver reports whether the message was acked.
@@ -284,6 +305,7 @@ func (s *subscriber) deliver(ctx context.Context, t *tenure, h *handover) bool {
 	if t.Err() != nil || !put(t, s.out, h.msg) {
 		return false
 	}
+	h.isDelivered.Store(true)
 	s.note(s.name, "receives", h.subject, string(h.record.msg.Payload))
 	select {
 	case <-h.msg.Acked():

@@ -4,14 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
-
-// stuck is the kind of the entry that the checker adds when it sees an event wait for a person.
-const stuck kind = "is stuck"
 
 // violation is a broken rule.
 type violation struct {
@@ -30,7 +28,9 @@ func (r *run) judge(help func()) {
 	}) {
 		return
 	}
-	for _, v := range violations[:min(3, len(violations))] {
+	// One example of each rule is enough.
+	slices.SortStableFunc(violations, func(a, b violation) int { return strings.Compare(a.rule, b.rule) })
+	for _, v := range slices.CompactFunc(violations, func(a, b violation) bool { return a.rule == b.rule }) {
 		r.breakRule(v.rule, v.problem, v.subjects...)
 	}
 	r.t.FailNow()
@@ -56,6 +56,8 @@ type course struct {
 	subject string
 	effects []effect
 	parked  []parking.Event
+	// stock has the role of each message that has taken effect in the next handler.
+	stock []string
 	// isDropped reports whether a person's discard or skip has taken the place of the claim.
 	isClaimed, isDropped           bool
 	hasStoredMessages, hasOpenCall bool
@@ -63,11 +65,6 @@ type course struct {
 
 func (r *run) look() *snapshot {
 	s := &snapshot{run: r, parked: r.person.parkedEvents(), courses: map[string]*course{}}
-	for _, e := range s.parked {
-		if subject := e.SubscriberID + "/" + e.EventID; e.State == parking.Stuck && !r.saw(stuck, subject) {
-			r.note("checker", stuck, subject, e.Error)
-		}
-	}
 	openCalls := r.person.openCalls()
 	for _, handler := range r.handlers {
 		for _, e := range r.events {
@@ -81,9 +78,13 @@ func (r *run) look() *snapshot {
 			c.parked = append(c.parked, e)
 		}
 	}
-	for _, row := range r.person.query("select subject, run, payload, receipt from effect order by n") {
+	for _, row := range r.person.query("select subject, run, payload, receipt, line, earlier from effect order by n") {
 		c := s.courses[row[0]]
-		s.committed, c.effects = append(s.committed, c.subject), append(c.effects, effect{row[0], row[1], row[2], row[3]})
+		s.committed = append(s.committed, c.subject)
+		c.effects = append(c.effects, effect{row[0], row[1], row[2], row[3], row[4], must(strconv.Atoi(row[5]))})
+	}
+	for _, row := range r.person.query("select subject, role from stock") {
+		s.courses[row[0]].stock = append(s.courses[row[0]].stock, row[1])
 	}
 	for _, row := range r.person.query("select " + subjectColumn + ", topic from idempotency_claim") {
 		if c := s.courses[row[0]]; c != nil {
@@ -128,9 +129,19 @@ func (c *course) isDone() bool { return len(c.effects) > 0 }
 // isNewlyDone leaves out the events from before the run.
 func (c *course) isNewlyDone() bool { return c.isDone() && c.age == 0 }
 
-func (c *course) hasTwin() bool { return slices.Contains(c.copies, twin) }
+// hasPublished reports whether all messages that the committed run has sent on one way have reached the broker.
+func (c *course) hasPublished(way kind) bool {
+	return !slices.ContainsFunc(c.roles(c.event, way), func(role string) bool {
+		return !slices.ContainsFunc(c.find(way, c.subject), func(e entry) bool { return e.role == role })
+	})
+}
 
 func (c *course) isOfCommittedRun(e entry) bool { return c.isDone() && e.detail == c.effects[0].run }
+
+func (c *course) startOfCommittedRun() entry {
+	starts := c.find(started, c.subject)
+	return starts[slices.IndexFunc(starts, c.isOfCommittedRun)]
+}
 
 func (c *course) hasFailedWith(cause error) bool {
 	// The observer does not learn of a parked event whose messages are refused, so the error in the table counts as well.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -44,8 +45,9 @@ type process struct {
 		operator.Store
 	}
 	db *sql.DB
-	// exec and execInTx use store.DB(), as a repository would.
+	// exec, execInTx and count use store.DB(), as a repository would.
 	exec, execInTx   func(ctx context.Context, statement string) error
+	count            func(ctx context.Context, query string) (int, error)
 	connectionsInUse func() int
 	close            func()
 }
@@ -117,6 +119,10 @@ func (p *process) openPgx(config *pgxpool.Config) {
 	p.execInTx = func(ctx context.Context, statement string) error {
 		return pgx.BeginFunc(ctx, store.DB(), func(tx pgx.Tx) error { return errorOf(tx.Exec(ctx, statement)) })
 	}
+	p.count = func(ctx context.Context, query string) (n int, err error) {
+		err = store.DB().QueryRow(ctx, query).Scan(&n)
+		return n, err
+	}
 	p.connectionsInUse = func() int { return int(pool.Stat().AcquiredConns()) }
 	p.close = func() { _ = p.db.Close(); pool.Close(); p.kill() }
 }
@@ -140,6 +146,10 @@ func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, option
 		}
 		return tx.Commit()
 	}
+	p.count = func(ctx context.Context, query string) (n int, err error) {
+		err = store.DB().QueryRowContext(ctx, query).Scan(&n)
+		return n, err
+	}
 	p.connectionsInUse = func() int { return db.Stats().InUse }
 	p.close = func() { _, _ = store.DB().Close(), db.Close(); p.kill() }
 }
@@ -155,19 +165,23 @@ func (p *process) dial(ctx context.Context, network, address string) (net.Conn, 
 		return nil, err
 	}
 	context.AfterFunc(p.alive, func() { _ = conn.Close() })
-	return &wire{Conn: conn, process: p}, nil
+	return &wire{Conn: conn, session: session{process: p}}, nil
 }
 
 // wire is a connection to a server, on which each write meets its fate.
 type wire struct {
 	net.Conn
-	process  *process
+	// The driver may close the connection with a write of its own, beside a statement.
+	writing  sync.Mutex
+	session  session
 	isBroken atomic.Bool
 }
 
 // Write reports no loss, because a network does not.
 func (w *wire) Write(data []byte) (int, error) {
-	f := w.process.fateOf(w.process.alive, data)
+	w.writing.Lock()
+	f := w.session.fateOf(w.session.alive, data)
+	w.writing.Unlock()
 	if f != arrives {
 		w.isBroken.Store(true)
 	}
@@ -175,7 +189,7 @@ func (w *wire) Write(data []byte) (int, error) {
 		_ = w.Close()
 		return len(data), nil
 	}
-	defer w.process.delay(w.process.alive)
+	defer w.session.delay(w.session.alive)
 	return w.Conn.Write(data)
 }
 

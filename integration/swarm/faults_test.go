@@ -3,17 +3,19 @@ package swarm
 import (
 	"bytes"
 	"context"
-	"errors"
+	"encoding/hex"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
-
-	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 )
 
-// stormUnits is the length of the storm.
-const stormUnits = 40
+const (
+	// stormUnits is the length of the storm.
+	stormUnits = 40
+	// hangTime is longer than the leases of parking and of the outbox.
+	hangTime = 12 * time.Second
+)
 
 // storm sends the traffic while faults strike and the person acts.
 func (r *run) storm() {
@@ -35,6 +37,7 @@ func (r *run) storm() {
 	every(4, r.replaceInstance, restarts, restarts, crashes)
 	every(3, func(*feature) { r.broker.rebalance() }, rebalances)
 	every(8, func(*feature) { r.broker.loseAcks() }, lostAcks)
+	every(6, func(*feature) { r.onward.rebalance() }, nextHandler)
 	every(6, r.beginOutage, databaseOutage, badPublisher, badProvider)
 	every(1, r.person.act, retryByHand, retryByHand, discard, correct, skip, settle, purge)
 	r.sendTraffic()
@@ -44,22 +47,26 @@ func (r *run) storm() {
 
 // replaceInstance starts a new instance while the old one stops. A crash cuts the old one off from all other systems first.
 func (r *run) replaceInstance(how *feature) {
-	i := r.below(len(r.instances))
+	i := r.below(how, len(r.instances))
 	old := r.instances[i]
 	r.use(how)
-	r.note(old.name, kind(how.name), "", "")
 	if how == crashes {
+		r.note(old.name, crashed, "", "")
 		old.kill()
 		r.note(old.name, disconnected, old.name, "")
+	} else {
+		r.note(old.name, "restarts", "", "")
 	}
 	r.stopping.Go(old.stop)
 	r.instances[i] = r.start()
 }
 
-// beginOutage takes a system down. A few simulated outages outlast the longest hold of a message.
+// beginOutage takes a system down.
 func (r *run) beginOutage(f *feature) {
-	length := r.unit * []time.Duration{1, 1, 1, 1, 2, 2, 2, 5, 12, 30}[r.below(10)]
-	if !r.hasRealClock() && r.below(100) == 0 {
+	length := r.unit * []time.Duration{1, 1, 1, 1, 2, 2, 2, 5, 12, 30}[r.below(f, 10)]
+	// The storm ends during this outage, so it comes only once.
+	if r.has(longOutage) {
+		r.use(longOutage)
 		length = 16 * time.Minute
 	}
 	r.takeDown(f, length)
@@ -67,7 +74,11 @@ func (r *run) beginOutage(f *feature) {
 }
 
 func (r *run) takeDown(f *feature, length time.Duration) {
-	r.note("storm", kind(f.name), "", fmt.Sprint("down for ", length))
+	e := entry{actor: "storm", kind: kind(f.name), detail: fmt.Sprint("for ", length)}
+	if f == databaseOutage {
+		e.kind = outage
+	}
+	r.addSpan(e, 0, length)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.downUntil[f] = time.Now().Add(length)
@@ -86,7 +97,7 @@ func (r *run) isDown(f *feature) bool {
 
 // strikes reports true once in so many calls during the storm, if the feature is on.
 func (r *run) strikes(f *feature, oneIn int) bool {
-	strikes := r.has(f) && r.isStormy.Load() && r.below(oneIn) == 0
+	strikes := r.has(f) && r.isStormy.Load() && r.below(f, oneIn) == 0
 	if strikes {
 		r.useFault(f)
 	}
@@ -109,66 +120,85 @@ const (
 	losesAnswer
 )
 
-// fateOf delays a statement, and decides whether its connection breaks.
-func (p *process) fateOf(ctx context.Context, statement []byte) (f fate) {
-	if !p.isExposed.Load() {
+// session is a connection to the database. It knows whom it serves, so that its faults excuse nobody else.
+type session struct {
+	*process
+	// subjects has the events and payments of the last transaction that had any.
+	subjects []string
+	hasEnded bool
+}
+
+// fateOf delays a statement, and decides whether its connection breaks. statement includes its arguments.
+func (s *session) fateOf(ctx context.Context, statement []byte) (f fate) {
+	if !s.isExposed.Load() {
 		return arrives
 	}
 	statement = bytes.ToLower(statement)
 	isCommit := bytes.Count(statement, []byte("commit")) > bytes.Count(statement, []byte("committed"))
-	switch p.delay(ctx); {
-	case p.strikes(freezes, 300):
-		// The time is longer than the leases of parking and of the outbox.
-		p.note(p.name, "freezes", "", "")
-		_ = sleep(ctx, 12*time.Second)
-	case isCommit && p.strikes(lostCommits, 4):
+	s.follow(statement, isCommit)
+	switch s.delay(ctx); {
+	case s.strikes(freezes, 300):
+		s.stall(ctx, hangTime)
+	case isCommit && s.strikes(lostCommits, 4):
 		// The delay lets others rely on the COMMIT that is under way.
-		_ = sleep(ctx, p.upTo(p.unit/5))
-		f = losesRequest + fate(p.below(2))
-	case p.strikes(cuts, 40):
-		f = losesRequest + fate(p.below(2))
+		_ = sleep(ctx, s.upTo(lostCommits, s.unit/5))
+		f = losesRequest + fate(s.below(lostCommits, 2))
+	case s.strikes(cuts, 40):
+		f = losesRequest + fate(s.below(cuts, 2))
 	}
-	if p.isCutOff() {
-		return losesRequest
+	if s.isCutOff() {
+		f = losesRequest
 	}
 	if f != arrives {
-		p.note(p.name, "loses a connection", "", fmt.Sprintf("in a COMMIT: %t, executed: %t", isCommit, f == losesAnswer))
+		for _, subject := range s.subjects {
+			s.note(s.name, cut, subject, fmt.Sprintf("in a COMMIT: %t, executed: %t", isCommit, f == losesAnswer))
+		}
 	}
 	return f
+}
+
+// follow notes whom a statement serves.
+func (s *session) follow(statement []byte, isCommit bool) {
+	if found := findSubject(statement); found != "" {
+		if s.hasEnded {
+			s.subjects, s.hasEnded = nil, false
+		}
+		if !slices.Contains(s.subjects, found) {
+			s.subjects = append(s.subjects, found)
+		}
+	}
+	isRollback := bytes.Count(statement, []byte("rollback")) > bytes.Count(statement, []byte("rollback to"))
+	s.hasEnded = s.hasEnded || isCommit || isRollback
+}
+
+// findSubject returns the subject of an effect, or the operation key of a call. The store for MySQL sends that in hexadecimal.
+func findSubject(statement []byte) string {
+	if _, row, ok := bytes.Cut(statement, []byte("into effect ")); ok {
+		return string(bytes.SplitN(row, []byte("'"), 3)[1])
+	}
+	if _, number, ok := bytes.Cut(statement, []byte(paymentPrefix)); ok {
+		return paymentPrefix + string(number[:2])
+	}
+	if _, number, ok := bytes.Cut(statement, hex.AppendEncode(nil, []byte(paymentPrefix))); ok {
+		return paymentPrefix + string(must(hex.AppendDecode(nil, number[:4])))
+	}
+	return ""
 }
 
 // delay is the lag of the network in one direction.
 func (p *process) delay(ctx context.Context) {
 	if p.strikes(lag, 6) {
-		_ = sleep(ctx, p.upTo(p.unit/10))
+		_ = sleep(ctx, p.upTo(lag, p.unit/10))
 	} else if p.strikes(lag, 200) {
-		_ = sleep(ctx, p.upTo(2*p.unit))
+		p.stall(ctx, p.upTo(lag, 2*p.unit))
 	}
+}
+
+func (p *process) stall(ctx context.Context, length time.Duration) {
+	p.addSpan(entry{actor: p.name, kind: stall, detail: fmt.Sprint("for ", length)}, 0, length)
+	_ = sleep(ctx, length)
 }
 
 func (p *process) isCutOff() bool {
 	return p.alive.Err() != nil || p.isExposed.Load() && p.isDown(databaseOutage)
-}
-
-// publisher adds messages to the history, with their topic as the kind. It can fail before or after that.
-type publisher struct{ *process }
-
-func (publisher) Close() error { return nil }
-
-func (p publisher) Publish(topic string, msgs ...*message.Message) error {
-	for _, msg := range msgs {
-		if p.alive.Err() != nil || p.isDown(badPublisher) || p.strikes(badPublisher, 8) {
-			return errors.New("the broker is away")
-		}
-		if k := kind(topic); k == deadLetter {
-			p.note(p.name, k, msg.Metadata[middleware.PoisonedHandlerKey]+"/"+msg.UUID, msg.Metadata[middleware.ReasonForPoisonedKey])
-		} else {
-			p.note(p.name, k, string(msg.Payload), msg.UUID)
-		}
-		p.use(map[kind]*feature{deadLetter: poisonQueue, returned: returns, forwarded: usesOutbox, audited: leftOut}[kind(topic)], onePublisher)
-		if p.strikes(badPublisher, 12) {
-			return errors.New("the broker did not answer")
-		}
-	}
-	return nil
 }

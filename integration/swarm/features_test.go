@@ -29,6 +29,8 @@ var (
 	retries      = choice("retries", off, "0", "1")
 	shortHold    = choice("short-hold", off, off, "on")
 	retention    = choice("retention", off, off, "on").onlyIf(setup.takesFailures)
+	// A long run goes on until each instance has purged, and then gets old events again.
+	longRun = choice("long-run", off, off, "on").onlyIf(func(s setup) bool { return s.has(retention) && !s.hasRealClock() })
 
 	outerRetry   = choice("outer-retry", off, off, "on")
 	timeout      = choice("timeout", off, off, "first", "last", "inside")
@@ -36,15 +38,35 @@ var (
 
 	savepoints  = toggle("savepoints")
 	hotRows     = toggle("hot-rows")
+	deadlocks   = toggle("deadlocks").onlyIf(func(s setup) bool { return s.has(hotRows) && s.hasRealClock() && !s.has(timeout) })
 	returns     = toggle("returns").onlyIf(func(s setup) bool { return s[handlerKind] == "plain" })
-	usesOutbox  = choice("outbox", off, "plain", "keyed").onlyIf(setup.hasRealClock)
+	usesOutbox  = choice("outbox", off, "plain", "keyed")
 	afterCommit = toggle("after-commit")
 	call        = choice("call", off, off, "plain", "plain", "repeat", "find")
+	breaker     = toggle("breaker").onlyIf(having(unavailable))
 
 	// An outbox.Publisher takes the place of both the outbox and the broker's publisher.
 	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
 	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.
 	leftOut = choice("left-out", off, off, "on")
+)
+
+// These features make the service as careless as real code.
+var (
+	// The handler goes on after an error of Publish, Call.Once or AfterCommit, and sometimes publishes with a context that has ended.
+	ignoresErrors = toggle("ignores-errors")
+	// The handler counts the earlier effects of its ordering key.
+	reads = toggle("reads")
+	// An event has up to three messages, which differ only in their metadata and in the ID from OutgoingID.
+	severalMessages = toggle("several-messages").onlyIf(setup.sendsMessages)
+	// A further handler consumes the messages.
+	nextHandler = toggle("next-handler").onlyIf(setup.sendsMessages)
+	// The broker's publisher encrypts each message in place.
+	encrypts = toggle("encrypting-publisher").onlyIf(setup.sendsMessages)
+	// Other middleware fails after the handler has committed and returned its messages.
+	failingMiddleware = choice("failing-middleware", off, "on", "on").onlyIf(having(returns))
+	// The handlers are added after router.Run, each with middleware of its own.
+	lateHandlers = choice("late-handlers", off, off, "on")
 )
 
 // These features make up the traffic.
@@ -63,13 +85,17 @@ var (
 	hiddenErrors = toggle("hidden-sql-errors")
 	unavailable  = toggle("unavailable")
 	hangs        = toggle("hangs").onlyIf(having(timeout))
+	// The handler executes COMMIT, and then fails. docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
+	earlyCommits = toggle("early-commits").onlyIf(func(s setup) bool {
+		return s[handlerKind] == "plain" && s.takesFailures() && !slices.ContainsFunc([]*feature{badDatabase, crashes, restarts, rebalances, lostAcks}, s.has)
+	})
 	// An event with one of these flaws fails until the repair. A premature one also succeeds after a later one of its ordering key.
 	badEvents       = toggle("bad-events")
 	permanentErrors = toggle("permanent-errors")
 	prematureEvents = toggle("premature-events")
 )
 
-// These features are faults. Half of all runs have none of the database, because some rules hold only then.
+// These features are faults. Half of all runs have none of the database.
 var (
 	badDatabase    = toggle("bad-database")
 	cuts           = toggle("cuts").onlyIf(having(badDatabase))
@@ -77,12 +103,18 @@ var (
 	freezes        = choice("freezes", off, off, "on").onlyIf(having(badDatabase))
 	databaseOutage = toggle("database-outages").onlyIf(having(badDatabase))
 	lag            = toggle("lag")
-	badPublisher   = toggle("bad-publisher").onlyIf(func(s setup) bool { return s.has(returns) || s.has(usesOutbox) || s.has(poisonQueue) && !s.has(parks) })
+	badPublisher   = toggle("bad-publisher").onlyIf(func(s setup) bool { return s.sendsMessages() || s.has(poisonQueue) && !s.has(parks) })
 	badProvider    = choice("bad-provider", off, "on", "on").onlyIf(having(call))
 	lostAcks       = choice("lost-acks", off, off, "on")
 	rebalances     = toggle("rebalances")
 	restarts       = toggle("restarts")
 	crashes        = choice("crashes", off, off, "on")
+
+	hangingPublisher = choice("hanging-publisher", off, off, "on").onlyIf(setup.sendsMessages)
+	// The first outage outlasts the longest hold of a message.
+	longOutage = choice("long-outage", append(make([]string, 29), "on")...).onlyIf(func(s setup) bool { return !s.hasRealClock() })
+	// The broker does not redeliver an event that has committed, so only the recovery can publish its returned messages.
+	dropsEvents = choice("broker-drops", off, off, "on").onlyIf(func(s setup) bool { return s.has(returns) && !s.hasRealClock() })
 )
 
 // These features are what a person does while the faults go on.
@@ -161,6 +193,8 @@ func (s setup) number(f *feature, ifOff int) int {
 }
 
 func (s setup) hasRealClock() bool { return s[store] != "sqlite" }
+
+func (s setup) sendsMessages() bool { return s.has(returns) || s.has(usesOutbox) }
 
 // takesFailures reports whether an event that can never succeed has a place to go.
 func (s setup) takesFailures() bool { return s.has(parks) || s.has(poisonQueue) }

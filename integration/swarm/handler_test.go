@@ -15,10 +15,16 @@ import (
 )
 
 // effect is the row that a run of the handler writes. The number of the run shows whose row and messages have survived.
-type effect struct{ subject, run, payload, receipt string }
+type effect struct {
+	subject, run, payload, receipt string
+	// line is the handler and the ordering key. earlier counts the effects of that line which the handler has seen.
+	line    string
+	earlier int
+}
 
 func insertEffect(e effect) string {
-	return fmt.Sprintf("insert into effect (subject, run, payload, receipt) values ('%s', '%s', '%s', '%s')", e.subject, e.run, e.payload, e.receipt)
+	return fmt.Sprintf("insert into effect (subject, run, payload, receipt, line, earlier) values ('%s', '%s', '%s', '%s', '%s', %d)",
+		e.subject, e.run, e.payload, e.receipt, e.line, e.earlier)
 }
 
 // handleAll is the handler, for one message or a batch.
@@ -35,61 +41,80 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 			ctx, cancel = context.WithTimeout(ctx, timeLimit)
 			defer cancel()
 		}
-		e, row := in.eventOf(subject), effect{subject: subject, run: strconv.FormatInt(in.handlerRuns.Add(1), 10), payload: string(msg.Payload)}
+		e := in.eventOf(subject)
+		row := effect{subject: subject, run: strconv.FormatInt(in.handlerRuns.Add(1), 10), payload: string(msg.Payload), line: handler + "/" + e.key}
 		in.note(in.name, started, subject, row.run)
+		// This flaw shows first, because no rollback could undo the work before its COMMIT.
+		if e.flaw == earlyCommits && in.showsFlaw(e, row) {
+			return nil, errors.Join(errFlaw, in.exec(ctx, "commit"))
+		}
 		if err = in.work(ctx, e, row); err != nil {
 			return nil, err
 		}
-		// A flaw shows last, so that the rollback has all the work to undo.
-		if err = in.fail(ctx, e, row); err != nil {
+		// The other flaws show last, so that the rollback has all the work to undo.
+		if err = in.failBehindBreaker(ctx, e, row); err != nil {
 			in.add(entry{actor: in.name, kind: spoilt, subject: subject, detail: row.run, err: err})
 			return nil, err
 		}
-		if in.has(returns) {
-			produced = append(produced, row.message(ctx, e))
-		}
+		produced = append(produced, in.messages(ctx, e, row, returned)...)
 	}
 	return produced, nil
 }
 
-func (row effect) message(ctx context.Context, e *event) *message.Message {
-	msg := message.NewMessageWithContext(ctx, row.run, []byte(row.subject))
-	msg.Metadata["key"] = e.key
-	return msg
-}
-
 func (in *instance) work(ctx context.Context, e *event, row effect) (err error) {
 	if e.payment != "" {
-		if row.receipt, err = in.payment().Once(ctx, e.payment, e.payment); err != nil {
+		if row.receipt, err = in.payment().Once(ctx, e.payment, e.payment); !in.goesOnAfter(err) {
+			return err
+		}
+	}
+	if in.has(reads) {
+		if row.earlier, err = in.count(ctx, "select count(*) from effect where line = '"+row.line+"'"); err != nil {
 			return err
 		}
 	}
 	if err := in.write(ctx, insertEffect(row)); err != nil {
 		return err
 	}
-	// Two batches that update these rows in another order deadlock.
-	if in.has(hotRows) {
-		if err := in.exec(ctx, fmt.Sprint("update total set n = n + 1 where id = ", e.id[len(e.id)-1]%3)); err != nil {
-			return err
-		}
+	if err := in.updateHotRows(ctx, e); err != nil {
+		return err
 	}
-	if in.has(usesOutbox) {
-		if err := in.outbox.Publish(string(forwarded), row.message(ctx, e)); err != nil {
-			return err
-		}
+	if err := in.publish(ctx, e, row); err != nil {
+		return err
 	}
 	if in.has(afterCommit) {
-		err = idempotency.AfterCommit(ctx, func(context.Context) error {
+		err := idempotency.AfterCommit(ctx, func(context.Context) error {
 			in.use(afterCommit)
 			in.note(in.name, ranAfterCommit, row.subject, row.run)
 			return nil
 		})
+		if !in.goesOnAfter(err) {
+			return err
+		}
 	}
-	if err == nil && e.takes > 0 {
-		in.use(slowEvents)
-		err = sleep(ctx, e.takes)
+	if e.takes == 0 {
+		return nil
 	}
-	return err
+	in.use(slowEvents)
+	return sleep(ctx, e.takes)
+}
+
+// goesOnAfter reports whether the handler goes on after a call of the library.
+func (in *instance) goesOnAfter(err error) bool {
+	in.use(ignoresErrors)
+	return err == nil || in.has(ignoresErrors)
+}
+
+// updateHotRows makes two batches deadlock if they update the rows in another order. With the feature deadlocks, so do two events.
+func (in *instance) updateHotRows(ctx context.Context, e *event) error {
+	if !in.has(hotRows) {
+		return nil
+	}
+	id := e.id[len(e.id)-1] % 3
+	if err := in.exec(ctx, fmt.Sprint("update total set n = n + 1 where id = ", id)); err != nil || !in.has(deadlocks) || id == 2 {
+		return err
+	}
+	<-time.After(in.unit / 10)
+	return in.exec(ctx, fmt.Sprint("update total set n = n where id = ", 1-id))
 }
 
 func (in *instance) write(ctx context.Context, statement string) error {
@@ -99,34 +124,50 @@ func (in *instance) write(ctx context.Context, statement string) error {
 	return in.exec(ctx, statement)
 }
 
-// fail shows the flaw of an event, unless that has passed.
-func (in *instance) fail(ctx context.Context, e *event, row effect) error {
-	const shown kind = "flaw shows"
+var errFlaw = errors.New("the event has a flaw")
+
+// showsFlaw reports whether the event has a flaw that has not passed, and counts that.
+func (in *instance) showsFlaw(e *event, row effect) bool {
 	if e.flaw == nil || in.isRepaired.Load() || row.payload == correction || len(in.find(shown, row.subject)) >= e.failures ||
 		e.flaw == prematureEvents && in.isOvertaken(row.subject) {
-		return nil
+		return false
 	}
 	in.use(e.flaw)
 	in.note(in.name, shown, row.subject, e.flaw.name)
+	return true
+}
+
+// failBehindBreaker lets the events that need the unavailable service share a breaker.
+func (in *instance) failBehindBreaker(ctx context.Context, e *event, row effect) error {
+	if !in.has(breaker) || e.flaw != unavailable {
+		return in.fail(ctx, e, row)
+	}
+	in.use(breaker)
+	return in.breaker.Do(ctx, func() error { return in.fail(ctx, e, row) })
+}
+
+func (in *instance) fail(ctx context.Context, e *event, row effect) error {
+	if !in.showsFlaw(e, row) {
+		return nil
+	}
 	const violation = "insert into total values (0, 0)"
-	err := errors.New("the event has a flaw")
 	switch e.flaw {
 	case panics:
 		in.note(in.name, spoilt, row.subject, row.run)
-		panic(err)
+		panic(errFlaw)
 	case sqlErrors:
 		return in.write(ctx, violation)
 	case hiddenErrors:
 		_ = in.write(ctx, violation)
 		return nil
 	case unavailable:
-		return idempotency.Unavailable(err)
+		return idempotency.Unavailable(errFlaw)
 	case hangs:
-		return errors.Join(err, sleep(ctx, 2*timeLimit))
+		return errors.Join(errFlaw, sleep(ctx, 2*timeLimit))
 	case permanentErrors:
-		return idempotency.Permanent(err)
+		return idempotency.Permanent(errFlaw)
 	}
-	return err
+	return errFlaw
 }
 
 // isOvertaken reports whether the handler has processed a later event with the same ordering key.
@@ -143,7 +184,7 @@ func (in *instance) audit(msg *message.Message) error {
 	subject := leftOutHandler + "/" + msg.UUID
 	if e := in.eventOf(subject); e != nil && e.flaw != nil && !in.saw(spoilt, subject) {
 		in.note(in.name, spoilt, subject, "")
-		return errors.New("the event has a flaw")
+		return errFlaw
 	}
 	if err := in.write(msg.Context(), "insert into audit values ('"+subject+"')"); err != nil {
 		return err
@@ -161,8 +202,8 @@ func (in *instance) payment() idempotency.Call[string, string] {
 	case "repeat":
 		pay.Repeat = 24 * time.Hour
 	case "find":
-		pay.Find = func(_ context.Context, _, payment string) (string, error) {
-			if !in.saw(charged, payment) {
+		pay.Find = func(_ context.Context, key, payment string) (string, error) {
+			if !in.knowsKey(key, payment) {
 				return "", idempotency.ErrUncertain
 			}
 			return payment, nil
@@ -172,19 +213,16 @@ func (in *instance) payment() idempotency.Call[string, string] {
 }
 
 // charge is a request to the provider, which takes a moment to execute it even if the caller has given up.
-func (in *instance) charge(ctx context.Context, _, payment string) (receipt string, err error) {
+func (in *instance) charge(ctx context.Context, key, payment string) (receipt string, err error) {
 	if in.isDown(badProvider) {
 		return "", idempotency.Unavailable(idempotency.ErrNotExecuted)
 	}
 	in.use(call)
 	executed := make(chan struct{})
 	if in.alive.Err() == nil && !in.strikes(badProvider, 10) {
-		time.AfterFunc(in.upTo(in.unit/2), func() {
+		time.AfterFunc(in.upTo(call, in.unit/2), func() {
 			defer close(executed)
-			// Only the provider for which Repeat is set remembers idempotency keys.
-			if in.setup[call] != "repeat" || !in.saw(charged, payment) {
-				in.note("provider", charged, payment, "")
-			}
+			in.book(key, payment)
 		})
 		if !in.strikes(badProvider, 4) {
 			select {
@@ -200,4 +238,17 @@ func (in *instance) charge(ctx context.Context, _, payment string) (receipt stri
 		in.takeDown(databaseOutage, in.unit)
 	}
 	return "", errors.New("the provider did not answer")
+}
+
+// book executes a payment. Only the provider for which Repeat is set skips a repeat, and knows that by its idempotency key alone.
+func (r *run) book(key, payment string) {
+	r.provider.Lock()
+	defer r.provider.Unlock()
+	if r.setup[call] != "repeat" || !r.knowsKey(key, payment) {
+		r.note("provider", charged, payment, key)
+	}
+}
+
+func (r *run) knowsKey(key, payment string) bool {
+	return slices.ContainsFunc(r.find(charged, payment), func(e entry) bool { return e.detail == key })
 }

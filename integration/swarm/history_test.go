@@ -2,10 +2,10 @@ package swarm
 
 import (
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -25,34 +25,57 @@ const (
 	forwarded      kind = "outbox message published"
 	audited        kind = "left-out handler published"
 	deadLetter     kind = "dead letter published"
+	refused        kind = "returned message not published"
+	garbled        kind = "message arrived changed"
 	ackLost        kind = "ack lost"
+	shown          kind = "flaw shows"
+	notUploaded    kind = "other middleware failed"
+	sentWithoutID  kind = "message without an ID sent"
+	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
+	answered kind = "router answered with"
 	// disconnected has the name of an instance as its subject.
 	disconnected kind = "lost its broker"
+
+	// These faults can excuse the events that they strike. A cut has the event or the payment that its connection served as its subject.
+	cut     kind = "lost its connection"
+	crashed kind = "crashes"
+	outage  kind = "database is down"
+	stall   kind = "connection stalls"
 
 	// These kinds have a payment as their subject.
 	charged    kind = "charged"
 	unanswered kind = "call got no answer"
 
-	dropping  kind = "person tries to discard or skip"
+	stuck     kind = "person sees it stuck"
 	dropped   kind = "person has discarded or skipped"
 	corrected kind = "person has corrected"
 	replayed  kind = "person replays the dead letter"
 )
 
+// andParked is the detail of an outcome after which the event is in the table.
+const andParked = "and parked"
+
 // entry is something that has happened outside the database.
 type entry struct {
-	at    time.Duration
-	actor string
-	kind  kind
+	// number is the place in the history, because simulated time stands still between many entries.
+	number int
+	// The entry was added at a time between from and until. They are equal unless it stands for something that lasts.
+	at, from, until time.Duration
+	actor           string
+	kind            kind
 	// subject is mostly a handler and an event ID, as in "ship/e07". It is empty if the entry concerns all events.
 	subject string
 	// detail is the number of the handler's run if the entry stems from one.
 	detail string
-	err    error
+	// role differs between the messages of one run.
+	role string
+	err  error
 }
 
+func (e entry) overlaps(other entry) bool { return e.from <= other.until && other.from <= e.until }
+
 func (e entry) String() string {
-	text := fmt.Sprintf("%9.3f %-7s %-9s %s %s", e.at.Seconds(), e.actor, e.subject, e.kind, e.detail)
+	text := fmt.Sprintf("%9.3f %-7s %-9s %s %s %s", e.at.Seconds(), e.actor, e.subject, e.kind, e.detail, e.role)
 	if e.err != nil {
 		text += fmt.Sprintf(" %.300q", e.err)
 	}
@@ -62,20 +85,24 @@ func (e entry) String() string {
 // history is safe for concurrent use.
 type history struct {
 	began time.Time
+	// out gets each entry at once, so that a panic or a hang loses none.
+	out io.Writer
 
 	mu        sync.Mutex
 	entries   []entry
 	bySubject map[string][]entry
 }
 
-func (h *history) add(e entry) {
+func (h *history) add(e entry) { h.addSpan(e, 0, 0) }
+
+// addSpan adds something that has lasted for before, and goes on for after.
+func (h *history) addSpan(e entry, before, after time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	e.at = time.Since(h.began)
+	e.number, e.at = len(h.entries), time.Since(h.began)
+	e.from, e.until = e.at-before, e.at+after
 	h.entries, h.bySubject[e.subject] = append(h.entries, e), append(h.bySubject[e.subject], e)
-	if testing.Verbose() {
-		fmt.Println(e)
-	}
+	_, _ = fmt.Fprintln(h.out, e)
 }
 
 func (h *history) note(actor string, k kind, subject, detail string) {
@@ -90,6 +117,13 @@ func (h *history) find(k kind, subject string) []entry {
 }
 
 func (h *history) saw(k kind, subject string) bool { return len(h.find(k, subject)) > 0 }
+
+// bySubjectSince returns the later entries of an entry's subject.
+func (h *history) bySubjectSince(first entry) []entry {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(h.bySubject[first.subject]), func(e entry) bool { return e.number <= first.number })
+}
 
 // all returns the entries of one kind.
 func (h *history) all(k kind) []entry {

@@ -25,7 +25,9 @@ func (r *run) newPerson() *person {
 		serial = "integer"
 	}
 	for _, statement := range []string{
-		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text)",
+		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text, line varchar(20), earlier int)",
+		"create index effect_line on effect (line)",
+		"create table stock (subject text, role text)",
 		"create table audit (subject text)",
 		"create table total (id int primary key, n int)",
 		"insert into total values (0, 0), (1, 0), (2, 0)",
@@ -37,10 +39,12 @@ func (r *run) newPerson() *person {
 
 // act takes an action in the middle of the storm, mostly on a parked event.
 func (p *person) act(action *feature) {
-	handler, eventID, number := p.handlers[p.below(len(p.handlers))], p.events[p.below(len(p.events))].id, ""
-	if parked := p.parkedEvents(); len(parked) > 0 && (action != skip || p.below(2) == 0) {
-		e := parked[p.below(1+p.below(len(parked)))]
-		handler, eventID, number = e.SubscriberID, e.EventID, fmt.Sprint("+", e.ID)
+	below := func(n int) int { return p.below(action, n) }
+	handler, eventID, number := p.handlers[below(len(p.handlers))], p.events[below(len(p.events))].id, ""
+	var group string
+	if parked := p.parkedEvents(); len(parked) > 0 && (action != skip || below(2) == 0) {
+		e := parked[below(1+below(len(parked)))]
+		handler, eventID, number, group = e.SubscriberID, e.EventID, fmt.Sprint("+", e.ID), e.Group
 	}
 	subject, hasActed := handler+"/"+eventID, false
 	switch {
@@ -58,8 +62,10 @@ func (p *person) act(action *feature) {
 		if hasActed = p.command(subject, "correct", handler, number, "-"); hasActed {
 			p.note(p.name, corrected, subject, "")
 		}
-	case p.below(2) == 0:
+	case below(2) == 0:
 		hasActed = p.command(subject, "retry", handler, number)
+	case below(2) == 0:
+		hasActed = p.command(subject, "retry-group", handler, group)
 	default:
 		hasActed = p.command("", "retry-all", handler)
 	}
@@ -70,7 +76,6 @@ func (p *person) act(action *feature) {
 
 // drop notes how many effects the event had when the command reported its success.
 func (p *person) drop(subject, command string, args ...string) (hasSucceeded bool) {
-	p.note(p.name, dropping, subject, "")
 	if hasSucceeded = p.command(subject, command, args...); hasSucceeded {
 		p.note(p.name, dropped, subject, p.query("select count(*) from effect where subject = '" + subject + "'")[0][0])
 	}
@@ -98,7 +103,10 @@ func (p *person) repair() {
 		subject, number := e.SubscriberID+"/"+e.EventID, fmt.Sprint("+", e.ID)
 		switch {
 		case e.State != parking.Stuck:
-		case e.EventID == "", p.eventOf(subject).age > 0, strings.Contains(e.Error, idempotency.ErrConflict.Error()):
+		case e.EventID == "":
+			// All these messages have one error, so the first command discards them all.
+			p.command(subject, "discard-group", e.SubscriberID, e.Group)
+		case p.eventOf(subject).age > 0, strings.Contains(e.Error, idempotency.ErrConflict.Error()):
 			p.command(subject, "discard-parked", e.SubscriberID, number)
 		default:
 			p.command(subject, "retry", e.SubscriberID, number)
@@ -107,8 +115,13 @@ func (p *person) repair() {
 	for _, letter := range p.all(deadLetter)[p.deadLetters:] {
 		p.deadLetters++
 		handler, _, _ := strings.Cut(letter.subject, "/")
-		if e := p.eventOf(letter.subject); e != nil && len(p.query("select 1 from idempotency_claim where "+subjectColumn+" = '"+letter.subject+"'")) == 0 && e.age == 0 {
+		switch e := p.eventOf(letter.subject); {
+		case e == nil, e.age > 0:
+		case len(p.query("select 1 from idempotency_claim where "+subjectColumn+" = '"+letter.subject+"'")) == 0:
 			p.note(p.name, replayed, letter.subject, "")
+			p.broker.send(handler, e.message(original))
+		// The event has committed. Without the replay, the recovery publishes its messages.
+		case letter.detail == errUpload.Error() && !e.hasTwin() && p.below(failingMiddleware, 4) > 0:
 			p.broker.send(handler, e.message(original))
 		}
 	}
@@ -122,8 +135,15 @@ func (p *person) command(subject, name string, args ...string) bool {
 	return err == nil
 }
 
+// parkedEvents notes those that wait for a person, because the repair leaves no trace of them.
 func (p *person) parkedEvents() []parking.Event {
-	return must(must(parking.TableOf(p.store)).List(p.t.Context(), parking.Query{Limit: 1000}))
+	events := must(must(parking.TableOf(p.store)).List(p.t.Context(), parking.Query{Limit: 1000}))
+	for _, e := range events {
+		if subject := e.SubscriberID + "/" + e.EventID; e.State == parking.Stuck && !p.saw(stuck, subject) {
+			p.note(p.name, stuck, subject, e.Error)
+		}
+	}
+	return events
 }
 
 func (p *person) openCalls() []idempotency.CallRecord {

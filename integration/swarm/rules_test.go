@@ -1,13 +1,11 @@
 package swarm
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -43,30 +41,44 @@ var eventRules = map[string]func(c *course) bool{
 	// After a crash, returned messages can stay stored for 16 minutes. Only a simulated run waits for that.
 	"No returned message is lost": func(c *course) bool {
 		mayWait := c.hasStoredMessages && (c.hasRealClock() || !c.isRepaired.Load())
-		return !c.has(returns) || !c.isNewlyDone() || c.saw(returned, c.subject) || mayWait || c.saw(dropping, c.subject)
+		return !c.isNewlyDone() || c.hasPublished(returned) || mayWait || c.wasDroppedAfterCommit()
 	},
-	"No message of the outbox is lost": func(c *course) bool {
-		return !c.has(usesOutbox) || !c.isNewlyDone() || c.saw(forwarded, c.subject)
+	"No message of the outbox is lost":        func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
+	"No returned message stays stored":        func(c *course) bool { return !c.hasStoredMessages || c.hasRealClock() || !c.isRepaired.Load() },
+	"A message leaves as the handler made it": func(c *course) bool { return !c.saw(garbled, c.subject) },
+	"Each message takes effect once in the next handler": func(c *course) bool {
+		var roles []string
+		for _, e := range slices.Concat(c.find(returned, c.subject), c.find(forwarded, c.subject)) {
+			roles = append(roles, e.role)
+		}
+		slices.Sort(roles)
+		return !c.has(nextHandler) || slices.Equal(slices.Compact(roles), slices.Sorted(slices.Values(c.stock)))
 	},
-	// The doc comment of AfterCommit admits that a crash or a COMMIT without an answer can skip it.
 	"AfterCommit and the observer learn of a commit once": func(c *course) bool {
 		isOnce := func(k kind) bool {
 			n := len(c.find(k, c.subject))
-			return n == 1 && c.isNewlyDone() || n == 0 && (!c.isNewlyDone() || c.hasUsed(crashes, badDatabase))
+			return n == 1 && c.isNewlyDone() || n == 0 && (!c.isNewlyDone() || c.mayHaveMissedItsCommit())
 		}
 		return isOnce(processed) && (!c.has(afterCommit) || isOnce(ranAfterCommit))
 	},
 
-	"With parking, no event becomes a dead letter": func(c *course) bool { return !c.has(parks) || !c.saw(deadLetter, c.subject) },
+	// docs/limits.md says that the errors of other middleware are not parked.
+	"With parking, no event becomes a dead letter": func(c *course) bool {
+		return !c.has(parks) || !slices.ContainsFunc(c.find(deadLetter, c.subject), func(e entry) bool { return e.detail != errUpload.Error() })
+	},
 	"A healthy event needs no person": func(c *course) bool {
 		return !c.saw(deadLetter, c.subject) && !c.saw(stuck, c.subject) || c.mayFail()
 	},
+	// If one of the two messages has left in another way, the other one meets no conflict.
+	"A twin is noticed": func(c *course) bool {
+		return !c.hasTwin() || !c.isRepaired.Load() || c.hasFailedWith(idempotency.ErrConflict) || c.saw(deadLetter, c.subject) || c.saw(dropped, c.subject)
+	},
 	"Only a twin is a conflict": func(c *course) bool { return c.hasTwin() || !c.hasFailedWith(idempotency.ErrConflict) },
 	"A twin does not overtake its parked original": func(c *course) bool {
-		return !c.isDone() || c.effects[0].payload != twin || !c.has(parks) || !c.keepsOrder() || c.saw(dropping, c.subject)
+		return !c.isDone() || c.effects[0].payload != twin || !c.has(parks) || !c.keepsOrder() || c.saw(dropped, c.subject)
 	},
 
-	"Only a person drops an event": func(c *course) bool { return !c.isDropped || c.saw(dropping, c.subject) || c.age > retentionPeriod },
+	"Only a person drops an event": func(c *course) bool { return !c.isDropped || c.saw(dropped, c.subject) || c.age > retentionPeriod },
 	// A person may also discard a twin, or the messages of an event that has committed.
 	"A dropped event takes no effect": func(c *course) bool {
 		return !c.isNewlyDone() || c.hasTwin() || !slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool {
@@ -87,6 +99,38 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 			sent = append(sent, e.subject)
 		}
 		return s.findOvertaking(sent)
+	},
+	"The outbox keeps the order of commits": (*snapshot).findEarlyMessage,
+	"Nothing is left in the outbox": func(s *snapshot) (string, []string) {
+		if !s.has(usesOutbox) {
+			return "", nil
+		}
+		left := s.person.query("select count(*) from idempotency_outbox")[0][0]
+		return unless(left == "0", left, " messages are left"), nil
+	},
+	"A handler sees the earlier events of its ordering key": func(s *snapshot) (string, []string) {
+		earlier := map[string]int{}
+		for _, subject := range s.committed {
+			row := s.courses[subject].effects[0]
+			if !s.has(reads) || !s.isInOrder(subject) || row.line == "" {
+				continue
+			}
+			if row.earlier < earlier[row.line] {
+				return fmt.Sprintf("%s has seen %d of %d earlier effects", subject, row.earlier, earlier[row.line]), []string{subject}
+			}
+			earlier[row.line]++
+		}
+		return "", nil
+	},
+	"A message without an ID reaches a person": func(s *snapshot) (string, []string) {
+		for _, handler := range s.handlers {
+			subject, sent := handler+"/", len(s.all(sentWithoutID))
+			parked := slices.DeleteFunc(s.find(failed, subject), func(e entry) bool { return e.detail != andParked })
+			if seen := len(s.find(deadLetter, subject)) + len(parked); seen < sent {
+				return fmt.Sprint(handler, " has shown ", seen, " of ", sent), []string{subject}
+			}
+		}
+		return "", nil
 	},
 	"Hot rows count each effect once": func(s *snapshot) (string, []string) {
 		if want := len(slices.DeleteFunc(slices.Clone(s.committed), func(subject string) bool { return s.eventOf(subject).age > 0 })); s.has(hotRows) {
@@ -143,28 +187,12 @@ func unless(holds bool, problem ...any) string {
 	return fmt.Sprint(problem...)
 }
 
-// mayBeUncertain reports whether something has happened after which docs/guides/payments.md leaves a call to a person.
-func (c *course) mayBeUncertain() bool {
-	return c.saw(unanswered, c.payment) || c.hasUsed(crashes, badDatabase)
-}
-
-// mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
-func (c *course) mayFail() bool {
-	isAtFault := c.flaw != nil && c.flaw != unavailable || c.hasTwin() || c.age > replayHorizon
-	// These three cases are in payments.md, produced-messages.md and production.md.
-	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
-	isRefusedByBroker := c.hasUsed(badPublisher) && c.hasFailedWith(idempotency.ErrUnpublishable)
-	hasHung := c.hasUsed(freezes, lag) && c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded)
-	return isAtFault || hasNoAnswer || isRefusedByBroker || hasHung
-}
-
 // findOvertaking looks for an event that comes after a later one with its handler and ordering key.
 func (s *snapshot) findOvertaking(subjects []string) (string, []string) {
 	latest := map[string]string{}
 	for i, subject := range subjects {
-		// The outbox may repeat a message. A twin was sent later than its ID says.
-		isTwin := slices.ContainsFunc(s.courses[subject].effects, func(e effect) bool { return e.payload != original && s.courses[subject].hasTwin() })
-		if !s.keepsOrder() || slices.Index(subjects, subject) < i || isTwin || s.mayBeLate(subject) {
+		// The outbox may repeat a message.
+		if slices.Index(subjects, subject) < i || !s.isInOrder(subject) {
 			continue
 		}
 		handler, _, _ := strings.Cut(subject, "/")
@@ -177,20 +205,34 @@ func (s *snapshot) findOvertaking(subjects []string) (string, []string) {
 	return "", nil
 }
 
-// mayBeLate reports whether the event was a dead letter, and was then sent again or had its ack lost. A dead letter leaves no claim,
-// as docs/limits.md says. A rebalance or a disconnection before the dead letter is not an excuse.
-func (s *snapshot) mayBeLate(subject string) bool {
-	return slices.ContainsFunc(s.find(deadLetter, subject), func(letter entry) bool {
-		// Kafka gets acks once a second.
-		wasAckUnderWay := func(e entry) bool { return e.at >= letter.at && e.at < letter.at+3*time.Second }
-		return len(s.eventOf(subject).copies) > 0 || s.saw(replayed, subject) || s.saw(ackLost, subject) ||
-			s.has(server) && slices.ContainsFunc(s.find(disconnected, letter.actor), wasAckUnderWay)
-	})
+// findEarlyMessage looks for a message that has overtaken one which had committed before its own run started. With WithKey, only the
+// messages of one ordering key have an order.
+func (s *snapshot) findEarlyMessage() (string, []string) {
+	// latest has the last start of a run whose message has arrived, for each ordering key.
+	latest, hasArrived := map[string]entry{}, map[string]bool{}
+	for _, sent := range s.all(forwarded) {
+		c, key := s.courses[sent.subject], ""
+		if hasArrived[sent.subject+sent.role] || !c.isOfCommittedRun(sent) {
+			continue
+		}
+		hasArrived[sent.subject+sent.role] = true
+		if s.setup[usesOutbox] == "keyed" {
+			key = c.key
+		}
+		later, commits := latest[key], c.find(processed, c.subject)
+		if len(commits) > 0 && commits[0].number < later.number {
+			return later.subject + " has overtaken " + c.subject, []string{later.subject, c.subject}
+		}
+		if start := c.startOfCommittedRun(); start.number > later.number {
+			latest[key] = start
+		}
+	}
+	return "", nil
 }
 
 // unfinished returns the subjects that the service must still finish by itself.
 func (s *snapshot) unfinished() []string {
-	subjects := s.broker.unacked()
+	subjects := append(s.broker.unacked(), s.onward.unacked()...)
 	for _, e := range s.parked {
 		// A stuck event and those behind it wait for the repair.
 		if s.isRepaired.Load() || e.State != parking.Stuck && (e.State != parking.Behind || !s.isBlocked(e)) {

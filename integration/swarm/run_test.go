@@ -36,7 +36,9 @@ type run struct {
 	events   []*event
 	database database
 	broker   broker
-	person   *person
+	// onward carries the messages of the handlers to the next one. It is always simulated.
+	onward *simulatedBroker
+	person *person
 	// instances change only during the storm, in the goroutine that deploys.
 	instances []*instance
 	stopping  sync.WaitGroup
@@ -44,8 +46,11 @@ type run struct {
 	isStormy, isRepaired       atomic.Bool
 	instanceCount, handlerRuns atomic.Int64
 
+	// provider makes the payment provider book one request at a time.
+	provider sync.Mutex
+
 	mu        sync.Mutex
-	random    *rand.Rand
+	random    map[*feature]*rand.Rand
 	used      setup
 	downUntil map[*feature]time.Time
 }
@@ -78,6 +83,17 @@ func play(t *testing.T, seed uint64, s setup) {
 	r.send(r.events[len(r.events)-1].message(original))
 	r.judge(r.person.repair)
 
+	if r.has(longRun) {
+		// A handler that parks purges only after the broker has worked for 10 minutes, and looks every 10 minutes.
+		<-time.After(21 * time.Minute)
+		r.use(longRun)
+		r.note("run", "old events are sent again", "", "")
+		for _, e := range r.events[:2] {
+			r.send(e.message(original))
+		}
+		r.judge(r.person.repair)
+	}
+
 	r.note("run", "the shutdown begins", "", "")
 	r.shutDown()
 	r.judge(func() {})
@@ -86,9 +102,9 @@ func play(t *testing.T, seed uint64, s setup) {
 func newRun(t *testing.T, seed uint64, s setup) *run {
 	t.Helper()
 	r := &run{
-		setup: s, t: t, seed: seed, history: history{began: time.Now(), bySubject: map[string][]entry{}},
+		setup: s, t: t, seed: seed, history: history{began: time.Now(), out: historyOutput(t), bySubject: map[string][]entry{}},
 		unit: time.Second, patience: time.Hour, handlers: []string{"ship"}, atOnce: pick(dice(seed, "at once"), []int{2, 4, 16}),
-		random: dice(seed), used: setup{}, downUntil: map[*feature]time.Time{},
+		random: map[*feature]*rand.Rand{}, used: setup{}, downUntil: map[*feature]time.Time{},
 	}
 	if s.hasRealClock() {
 		r.unit, r.patience = 150*time.Millisecond, 2*time.Minute
@@ -103,7 +119,7 @@ func newRun(t *testing.T, seed uint64, s setup) *run {
 	// This function runs last, when all else is closed.
 	t.Cleanup(func() { r.finish(running) })
 	r.events, r.database, r.broker = r.drawEvents(), r.newDatabase(), r.newBroker()
-	r.person = r.newPerson()
+	r.onward, r.person = r.newSimulatedBroker(stockHandler), r.newPerson()
 	t.Cleanup(r.shutDown)
 	return r
 }
@@ -142,15 +158,19 @@ func (r *run) usedSoFar() setup {
 	return maps.Clone(r.used)
 }
 
-func (r *run) hasUsed(anyOf ...*feature) bool { return slices.ContainsFunc(anyOf, r.usedSoFar().has) }
+// upTo returns a random duration for a feature.
+func (r *run) upTo(f *feature, limit time.Duration) time.Duration {
+	return time.Duration(r.below(f, int(limit)))
+}
 
-// upTo returns a random duration.
-func (r *run) upTo(limit time.Duration) time.Duration { return time.Duration(r.below(int(limit))) }
-
-func (r *run) below(n int) int {
+// below gives each feature its own random numbers, so that the timing of one kind of fault does not change the others.
+func (r *run) below(f *feature, n int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.random.IntN(n)
+	if r.random[f] == nil {
+		r.random[f] = dice(r.seed, "during the run", f.name)
+	}
+	return r.random[f].IntN(n)
 }
 
 // await reports whether the condition came to hold within the limit.

@@ -129,7 +129,7 @@ func (b *realBroker) rebalance() {
 	}
 	guest := b.start()
 	b.note(guest.name, "joins for a while", "", "")
-	<-time.After(b.upTo(15 * b.unit))
+	<-time.After(b.upTo(rebalances, 15*b.unit))
 	guest.stop()
 }
 

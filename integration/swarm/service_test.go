@@ -19,12 +19,15 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+const parkedRetries = 4
+
 // instance is one process of the service.
 type instance struct {
 	*process
 	idem *idempotency.Middleware
 	// Handlers publish their own messages to outbox. All other messages go to publisher.
 	outbox, publisher message.Publisher
+	breaker           parking.Breaker
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -38,30 +41,58 @@ func (r *run) start() *instance {
 	ctx, cancel := context.WithCancel(in.alive)
 	in.cancel, in.idem = cancel, must(idempotency.New(in.store, in.options()...))
 	router := must(message.NewRouter(message.RouterConfig{}, watermill.NopLogger{}))
-	if r.has(leftOut) {
+	if in.choosesHandlers() {
 		in.idem.Install(router)
 	} else {
-		in.idem.Install(router, r.handlers...)
+		in.idem.Install(router, in.covered()...)
 	}
-	shutDown := in.openPublishers(ctx, router)
-	router.AddMiddleware(in.middleware()...)
-	for _, handler := range r.allHandlers {
-		in.addHandler(router, handler)
-	}
+	forward, shutDown := in.openPublishers(ctx, router)
+	router.AddMiddleware(in.countOpen)
 	router.AddConsumerHandler("idle", "idle", lastToStop{in}, func(*message.Message) error { return nil })
-	in.running.Go(func() {
-		check(router.Run(ctx))
-		check(shutDown())
-	})
-	<-router.Running()
+	if r.has(nextHandler) {
+		router.AddConsumerHandler(stockHandler, stockHandler, r.onward.subscriber(in.process, stockHandler), in.stock)
+	}
+	run := func() {
+		in.running.Go(func() {
+			check(router.Run(ctx))
+			check(shutDown())
+		})
+		<-router.Running()
+	}
+	if r.has(lateHandlers) {
+		run()
+		for _, handler := range r.allHandlers {
+			in.addHandler(router, handler).AddMiddleware(in.middleware()...)
+			check(router.RunHandlers(ctx))
+		}
+		forward()
+	} else {
+		router.AddMiddleware(in.besideStock)
+		for _, handler := range r.allHandlers {
+			in.addHandler(router, handler)
+		}
+		forward()
+		run()
+	}
 	in.isExposed.Store(true)
 	return in
 }
 
+// choosesHandlers reports whether the service uses WithHandlers in place of the names in Install.
+func (in *instance) choosesHandlers() bool { return in.has(leftOut) || in.has(lateHandlers) }
+
+// covered returns the handlers that have the middleware.
+func (in *instance) covered() []string {
+	if in.has(nextHandler) {
+		return append(slices.Clone(in.handlers), stockHandler)
+	}
+	return in.handlers
+}
+
 func (in *instance) options() []idempotency.Option {
 	options := []idempotency.Option{idempotency.WithLogger(in.logger), idempotency.WithObserver(in.observe), idempotency.WithRetries(in.number(retries, 3))}
-	if in.has(leftOut) {
-		options = append(options, idempotency.WithHandlers(func(name string) bool { return slices.Contains(in.handlers, name) }))
+	if in.choosesHandlers() {
+		options = append(options, idempotency.WithHandlers(func(name string) bool { return slices.Contains(in.covered(), name) }))
 	}
 	if in.has(shortHold) {
 		options = append(options, idempotency.WithMaxHold(2*in.unit))
@@ -73,8 +104,7 @@ func (in *instance) options() []idempotency.Option {
 }
 
 // middleware returns the service's other middleware, outermost first.
-func (in *instance) middleware() []message.HandlerMiddleware {
-	all := []message.HandlerMiddleware{in.countOpen}
+func (in *instance) middleware() (all []message.HandlerMiddleware) {
 	if in.setup[timeout] == "first" {
 		all = append(all, middleware.Timeout(timeLimit))
 	}
@@ -90,6 +120,9 @@ func (in *instance) middleware() []message.HandlerMiddleware {
 	if in.setup[timeout] == "last" {
 		all = append(all, middleware.Timeout(timeLimit))
 	}
+	if in.has(failingMiddleware) {
+		all = append(all, in.failAfterCommit)
+	}
 	if in.has(copiesEvents) {
 		all = append(all, func(next message.HandlerFunc) message.HandlerFunc {
 			return func(msg *message.Message) ([]*message.Message, error) { return next(msg.CopyWithContext()) }
@@ -98,10 +131,38 @@ func (in *instance) middleware() []message.HandlerMiddleware {
 	return all
 }
 
-func (in *instance) addHandler(router *message.Router, name string) {
+// besideStock applies the other middleware to all handlers but the next one, so that nobody has to replay its dead letters.
+func (in *instance) besideStock(next message.HandlerFunc) message.HandlerFunc {
+	wrapped := next
+	for _, wrap := range slices.Backward(in.middleware()) {
+		wrapped = wrap(wrapped)
+	}
+	return func(msg *message.Message) ([]*message.Message, error) {
+		if message.HandlerNameFromCtx(msg.Context()) == stockHandler {
+			return next(msg)
+		}
+		return wrapped(msg)
+	}
+}
+
+var errUpload = errors.New("cannot upload the returned payloads")
+
+// failAfterCommit is middleware that works on the returned messages.
+func (in *instance) failAfterCommit(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		produced, err := next(msg)
+		if len(produced) > 0 && in.strikes(failingMiddleware, 6) {
+			in.note(in.name, notUploaded, produced[0].Metadata["subject"], "")
+			return nil, errUpload
+		}
+		return produced, err
+	}
+}
+
+func (in *instance) addHandler(router *message.Router, name string) *message.Handler {
 	subscriber := in.broker.subscriber(in.process, name)
 	if in.has(parks) {
-		options := []parking.Option{parking.WithKey(keyOf), parking.WithRetries(4), parking.WithBackoff(in.unit, 4*in.unit)}
+		options := []parking.Option{parking.WithKey(keyOf), parking.WithRetries(parkedRetries), parking.WithBackoff(in.unit, 4*in.unit)}
 		if in.setup[parks] == "unordered" {
 			options[0] = parking.WithoutOrder()
 		}
@@ -116,20 +177,20 @@ func (in *instance) addHandler(router *message.Router, name string) {
 	}
 	switch topic := in.topic(name); {
 	case name == leftOutHandler:
-		router.AddConsumerHandler(name, topic, subscriber, in.audit)
+		return router.AddConsumerHandler(name, topic, subscriber, in.audit)
 	case in.setup[handlerKind] == "batch":
-		idempotency.AddBatchHandler(router, name, topic, subscriber, handleBatch)
+		return idempotency.AddBatchHandler(router, name, topic, subscriber, handleBatch)
 	case in.setup[handlerKind] == "ordered":
-		idempotency.AddOrderedBatchHandler(router, name, topic, subscriber, handleBatch)
+		return idempotency.AddOrderedBatchHandler(router, name, topic, subscriber, handleBatch)
 	default:
-		router.AddHandler(name, topic, subscriber, string(returned), in.publisher, func(msg *message.Message) ([]*message.Message, error) {
+		return router.AddHandler(name, topic, subscriber, string(returned), in.publisher, func(msg *message.Message) ([]*message.Message, error) {
 			return in.handleAll(name, msg)
 		})
 	}
 }
 
-// openPublishers starts the forwarding, and returns what the service calls after router.Run.
-func (in *instance) openPublishers(ctx context.Context, router *message.Router) (shutDown func() error) {
+// openPublishers returns what the service calls to start the forwarding, and what it calls when router.Run has returned.
+func (in *instance) openPublishers(ctx context.Context, router *message.Router) (forward func(), shutDown func() error) {
 	toBroker := publisher{in.process}
 	in.publisher = toBroker
 	options := []outbox.Option{outbox.WithLogger(in.logger)}
@@ -139,25 +200,30 @@ func (in *instance) openPublishers(ctx context.Context, router *message.Router) 
 	switch {
 	case in.has(onePublisher):
 		one := must(outbox.OpenPublisher(ctx, in.db, toBroker, options...))
-		one.Start(ctx, router)
 		in.outbox, in.publisher = one, one
-		return one.Shutdown
+		return func() { one.Start(ctx, router) }, one.Shutdown
 	case in.has(usesOutbox):
 		check(outbox.Migrate(ctx, in.db, options...))
 		box := must(outbox.New(ctx, in.db, options...))
-		in.running.Go(func() { check(box.Forward(ctx, toBroker, in.logger)) })
 		in.outbox = box
+		return func() { in.running.Go(func() { check(box.Forward(ctx, toBroker, in.logger)) }) }, toBroker.Close
 	}
-	return toBroker.Close
+	return func() {}, toBroker.Close
 }
 
 // observe adds each attempt to the history, and notes the features that it has used.
 func (in *instance) observe(_ context.Context, result idempotency.Result) {
+	if result.Key.SubscriberID == stockHandler {
+		return
+	}
+	if result.IsDeadlock {
+		in.use(deadlocks)
+	}
 	e := entry{actor: in.name, kind: kind(result.Outcome.String()), subject: result.Key.SubscriberID + "/" + result.Key.EventID, err: result.Err}
 	switch result.Outcome {
 	case idempotency.Processed:
 		e.kind = processed
-		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows)
+		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows, reads, lateHandlers)
 		if result.BatchSize != 1 || in.setup[delivery] == "serial" {
 			in.use(handlerKind)
 		}
@@ -178,7 +244,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 		}
 	}
 	if result.IsParked {
-		e.detail = "and parked"
+		e.detail = andParked
 		// The PoisonQueue has its part in this, because it must not get the event.
 		in.use(parks, poisonQueue, outerRetry)
 	}
@@ -206,17 +272,21 @@ func (in *instance) stop() {
 	in.close()
 }
 
-// countOpen counts a message until the middleware has returned and the router has answered the broker.
+// countOpen follows a message until the middleware has returned and the router has answered the broker.
 func (in *instance) countOpen(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		in.open.Add(1)
+		e, began := entry{actor: in.name, kind: answered, subject: message.HandlerNameFromCtx(msg.Context()) + "/" + msg.UUID}, time.Now()
 		defer func() {
 			go func() {
 				defer in.open.Add(-1)
 				select {
 				case <-msg.Acked():
+					e.detail = "ack"
 				case <-msg.Nacked():
+					e.detail = "nack"
 				}
+				in.addSpan(e, time.Since(began), 0)
 			}()
 		}()
 		return next(msg)

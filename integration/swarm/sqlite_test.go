@@ -58,7 +58,7 @@ func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &sqliteConn{sqliteConnector: c, Conn: conn}, nil
+	return &sqliteConn{sqliteConnector: c, Conn: conn, session: session{process: c.process}}, nil
 }
 
 // diskError is SQLite's counterpart of a broken connection.
@@ -71,6 +71,7 @@ func (diskError) Code() int     { return 10 }
 type sqliteConn struct {
 	sqliteConnector
 	driver.Conn
+	session  session
 	isBroken bool
 }
 
@@ -116,7 +117,13 @@ func execute[T any](
 	if strings.Contains(text, "insert into main.idempotency_claim") {
 		<-time.After(time.Millisecond)
 	}
-	f := c.process.fateOf(delays, []byte(text))
+	statement := []byte(text)
+	for _, arg := range args {
+		if value, ok := arg.Value.(string); ok {
+			statement = append(statement, value...)
+		}
+	}
+	f := c.session.fateOf(delays, statement)
 	if f != losesRequest {
 		err = c.untilUnlocked(ctx, func() (err error) {
 			result, err = do(context.WithoutCancel(ctx), simulate.Replace(text), args)

@@ -3,10 +3,12 @@ package swarm
 import (
 	"flag"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"runtime/debug"
@@ -28,6 +30,8 @@ var (
 	wanted         = flag.String("with", "", "values that replace those of features, as in 'parking= call=plain|find'")
 	reportsPairs   = flag.Bool("pairs", true, "log the pairs of features that have not met")
 	replay         = flag.Uint64("replay", 0, "a single seed to run in this process")
+	failures       = flag.String("failures", filepath.Join(os.TempDir(), "swarm-failures"), "the folder that keeps the report and the history of each failed seed")
+	historyFile    = flag.String("history", "", "the file for the history of -replay")
 	// A goroutine that waits for a mutex stops the simulated clock, so only the real one can end such a run.
 	seedTimeout = flag.Duration("seed-timeout", 10*time.Minute, "the real time after which a seed fails without a verdict")
 	// Runs on real servers mostly wait, but share the connections of the servers.
@@ -78,31 +82,59 @@ func TestSwarm(t *testing.T) {
 // playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.
 func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *pairs) {
 	t.Helper()
-	args := []string{"-test.run=^TestSwarm$", "-test.timeout=" + seedTimeout.String(), "-with=" + wanted, "-replay"}
+	_, err := draw(first, wanted)
+	require.NoError(t, err)
 	failFast := flag.Lookup("test.failfast").Value.String() == "true"
 	slots := make(chan struct{}, atOnce)
 	var running sync.WaitGroup
 	defer running.Wait()
 	for seed := first; seed < first+seeds && (!failFast || !t.Failed()); seed++ {
-		s, err := draw(seed, wanted)
-		require.NoError(t, err)
 		slots <- struct{}{}
 		running.Go(func() {
 			defer func() { <-slots }()
-			child := exec.CommandContext(t.Context(), os.Args[0], append(slices.Clip(args), strconv.FormatUint(seed, 10))...)
-			child.Env = append(os.Environ(), "GOGC=400")
-			if !s.hasRealClock() {
-				child.Env = append(child.Env, "GOMAXPROCS=1")
-			}
-			output, err := child.CombinedOutput()
-			if found := verdict.FindSubmatch(output); err == nil && found != nil {
-				met.add(strings.Fields(string(found[1])))
-				return
-			}
-			t.Errorf("seed %d did not pass (%v)\nset-up: %s\nreplay: go test -tags brokers ./integration/swarm -replay %[1]d -with '%[4]s'\n%[5]s",
-				seed, err, strings.Join(s.words(), " "), wanted, output)
+			met.add(playInChild(t, seed, wanted))
 		})
 	}
+}
+
+// playInChild returns the features that a seed has used. If the seed fails, its report and its whole history stay in a file, because
+// the failure may never come again.
+func playInChild(t *testing.T, seed uint64, wanted string) (used []string) {
+	t.Helper()
+	s := must(draw(seed, wanted))
+	check(os.MkdirAll(*failures, 0o750))
+	file := must(os.CreateTemp(*failures, fmt.Sprintf("seed-%d-*.txt", seed)))
+	check(file.Close())
+	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestSwarm$", "-test.timeout="+seedTimeout.String(),
+		"-test.gocoverdir="+flag.Lookup("test.gocoverdir").Value.String(), "-with="+wanted, "-history="+file.Name(), "-replay", strconv.FormatUint(seed, 10))
+	child.Env = append(os.Environ(), "GOGC=400")
+	command := fmt.Sprintf("go test -tags brokers ./integration/swarm -replay %d -with '%s'", seed, wanted)
+	if !s.hasRealClock() {
+		child.Env, command = append(child.Env, "GOMAXPROCS=1"), "GOMAXPROCS=1 "+command
+	}
+	output, err := child.CombinedOutput()
+	if found := verdict.FindSubmatch(output); err == nil && found != nil {
+		check(os.Remove(file.Name()))
+		return strings.Fields(string(found[1]))
+	}
+	report := fmt.Sprintf("seed %d did not pass (%v)\nset-up: %s\nreplay: %s\nhistory: %s\n%s", seed, err, strings.Join(s.words(), " "), command, file.Name(), output)
+	check(os.WriteFile(file.Name(), append([]byte(report+"\n"), must(os.ReadFile(file.Name()))...), 0o600))
+	t.Error(report)
+	return nil
+}
+
+// historyOutput returns where a run writes all that happens.
+func historyOutput(t *testing.T) io.Writer {
+	t.Helper()
+	switch {
+	case *historyFile != "":
+		file := must(os.Create(*historyFile))
+		t.Cleanup(func() { check(file.Close()) })
+		return file
+	case testing.Verbose():
+		return os.Stdout
+	}
+	return io.Discard
 }
 
 func playHere(t *testing.T, seed uint64) {

@@ -3,6 +3,7 @@ package swarm
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -24,6 +25,9 @@ const (
 	replayHorizon   = 40 * time.Hour
 )
 
+// paymentPrefix and two digits are an operation key.
+const paymentPrefix = "pay-"
+
 // event is what each handler must process once. Its ID sorts by the order in which it is sent.
 type event struct {
 	id, key string
@@ -33,6 +37,8 @@ type event struct {
 	flaw     *feature
 	failures int
 	takes    time.Duration
+	// lines is the number of messages that a handler sends for the event, on each way.
+	lines int
 	// age is 0 unless the event was processed before the run. It is then sent again.
 	age time.Duration
 
@@ -46,6 +52,8 @@ func (e *event) message(payload string) *message.Message {
 	msg.Metadata = message.Metadata{"key": e.key, "time": time.Now().Add(-e.age).Format(time.RFC3339)}
 	return msg
 }
+
+func (e *event) hasTwin() bool { return slices.Contains(e.copies, twin) }
 
 func keyOf(msg *message.Message) string { return msg.Metadata["key"] }
 
@@ -72,7 +80,7 @@ func (r *run) drawEvents() (events []*event) {
 		// The claim of the first event has expired. That of the second has not, and shows the retention that events were flowing.
 		events = []*event{{id: "a1", key: "past", age: 2 * retentionPeriod}, {id: "a2", key: "past", age: retentionPeriod / 2}}
 	}
-	flaws := []*feature{plainErrors, panics, sqlErrors, hiddenErrors, unavailable, hangs, badEvents, permanentErrors, prematureEvents, prematureEvents}
+	flaws := []*feature{plainErrors, panics, sqlErrors, hiddenErrors, unavailable, hangs, badEvents, permanentErrors, prematureEvents, prematureEvents, earlyCommits}
 	for i := range count {
 		random := dice(r.seed, "event", i)
 		e := &event{id: fmt.Sprintf("e%02d", i), key: strconv.Itoa(int(random.Float64() * random.Float64() * keys)), failures: 1 + random.IntN(7)}
@@ -82,7 +90,7 @@ func (r *run) drawEvents() (events []*event) {
 		switch e.flaw {
 		case badEvents, permanentErrors, prematureEvents:
 			e.failures = math.MaxInt
-		case hangs:
+		case hangs, earlyCommits:
 			e.failures = 1 + e.failures%2
 		}
 		if takes := time.Duration(random.Int64N(int64(2 * r.unit))); random.IntN(4*rarer) == 0 && r.has(slowEvents) {
@@ -90,7 +98,7 @@ func (r *run) drawEvents() (events []*event) {
 		}
 		// Neighbouring events may ask for the same payment.
 		if random.IntN(2*rarer) == 0 && r.has(call) {
-			e.payment = fmt.Sprint("p", i/2)
+			e.payment = fmt.Sprintf("%s%02d", paymentPrefix, i/2)
 		}
 		if random.IntN(2*rarer) == 0 && r.has(duplicates) {
 			e.copies = append(e.copies, original)
@@ -99,9 +107,12 @@ func (r *run) drawEvents() (events []*event) {
 			e.copies = append(e.copies, twin)
 		}
 		e.copiesAfter = pick(random, []int{0, 0, 0, 1, 4})
+		if e.lines = 1; r.has(severalMessages) {
+			e.lines += random.IntN(3)
+		}
 		events = append(events, e)
 	}
-	return append(events, &event{id: "last", key: "last"})
+	return append(events, &event{id: "last", key: "last", lines: 1})
 }
 
 // sendTraffic sends the events in bursts, over most of the storm.
@@ -122,6 +133,7 @@ func (r *run) sendTraffic() {
 		}
 		r.send(later[i]...)
 		if random.IntN(len(r.events)) < 3 && r.has(missingIDs) {
+			r.note("traffic", sentWithoutID, "", "")
 			r.send((&event{key: e.key}).message(fmt.Sprint("no ID ", i)))
 		}
 		if past := r.events[random.IntN(2)]; random.IntN(len(r.events)) < 4 && past.age > 0 {

@@ -3,6 +3,7 @@ package unprotectedtest
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -70,7 +71,11 @@ func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 		return p.db.inTx(ctx, func(execFunc) error { return to.Publish("labels", message.NewMessageWithContext(ctx, "label", nil)) })
 	})
 	p.start()
-	dbtest.ExecuteAll(t, p.db.Pool, "alter table idempotency_outbox add constraint takes_nothing check (created_at is null)")
+	obstacle := "alter table idempotency_outbox add constraint takes_nothing check (created_at is null)"
+	if strings.HasPrefix(d.Name, "SQLite") {
+		obstacle = "create trigger obstacle before insert on idempotency_outbox begin select raise(abort, 'takes_nothing'); end"
+	}
+	dbtest.ExecuteAll(t, p.db.Pool, obstacle)
 
 	p.sendToEach()
 

@@ -1,0 +1,98 @@
+package swarm
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// Each excuse is something that the manual admits, and applies only to the event that a fault has struck.
+
+// wasOpenDuring reports whether an instance had a message of the subject during one of the faults. A crash and a cut strike only their own
+// instance. A stall strikes all, because they wait for its locks.
+func (r *run) wasOpenDuring(subject string, faults ...entry) bool {
+	return slices.ContainsFunc(r.find(answered, subject), func(open entry) bool {
+		return slices.ContainsFunc(faults, func(fault entry) bool {
+			return open.overlaps(fault) && (fault.actor == open.actor || fault.kind == outage || fault.kind == stall)
+		})
+	})
+}
+
+// mayHaveMissedItsCommit reports whether the COMMIT may have got no answer, and the delivery ended before another claim could settle that.
+// The doc comment of AfterCommit admits this.
+func (c *course) mayHaveMissedItsCommit() bool {
+	start := c.startOfCommittedRun()
+	hasGivenUp := slices.ContainsFunc(c.bySubjectSince(start), func(e entry) bool {
+		return e.actor == start.actor && (e.detail == andParked || e.kind == answered && e.detail == "nack" && e.overlaps(start))
+	})
+	return hasGivenUp && c.wasOpenDuring(c.subject, slices.Concat(c.find(cut, c.subject), c.all(crashed))...)
+}
+
+// mayBeUncertain reports whether something has happened to the event's call after which docs/guides/payments.md leaves it to a person.
+func (c *course) mayBeUncertain() bool {
+	if c.payment == "" {
+		return false
+	}
+	faults := slices.Concat(c.find(cut, c.payment), c.all(crashed), c.all(outage), c.all(stall))
+	for _, handler := range c.handlers {
+		for _, e := range c.events {
+			if e.payment == c.payment && c.wasOpenDuring(handler+"/"+e.id, faults...) {
+				return true
+			}
+		}
+	}
+	return c.saw(unanswered, c.payment)
+}
+
+// mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
+func (c *course) mayFail() bool {
+	isAtFault := c.hasUsedItsRetries() || c.hasTwin() || c.age > replayHorizon
+	// These cases are in payments.md, produced-messages.md, production.md and limits.md.
+	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
+	isRefusedByBroker := c.saw(refused, c.subject) && c.hasFailedWith(idempotency.ErrUnpublishable)
+	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.wasOpenDuring(c.subject, c.all(stall)...)
+	return isAtFault || hasNoAnswer || isRefusedByBroker || hasHung || c.saw(notUploaded, c.subject)
+}
+
+// hasUsedItsRetries reports whether the event's flaw has shown in as many attempts as the event gets.
+func (c *course) hasUsedItsRetries() bool {
+	attempts := 1 + c.number(retries, 3)
+	switch {
+	case c.flaw == unavailable:
+		return false
+	case c.flaw == permanentErrors, c.flaw == earlyCommits:
+		attempts = 1
+	// Parking does not retry a hidden error.
+	case c.has(parks) && c.flaw == hiddenErrors:
+		attempts = min(attempts, 2)
+	// An event that was parked behind another has had no attempt in place.
+	case c.has(parks):
+		attempts = 1 + parkedRetries
+	}
+	return len(c.find(shown, c.subject)) >= attempts
+}
+
+// wasDroppedAfterCommit reports whether a person has discarded the parked event of a handler that had committed, with its messages.
+func (c *course) wasDroppedAfterCommit() bool {
+	return slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool { return e.detail != "0" })
+}
+
+// isInOrder reports whether the manual promises that the event takes effect in the order of its ID. A twin was sent later than that.
+func (s *snapshot) isInOrder(subject string) bool {
+	c := s.courses[subject]
+	isTwin := c.hasTwin() && slices.ContainsFunc(c.effects, func(e effect) bool { return e.payload != original })
+	return s.keepsOrder() && !isTwin && !s.mayBeLate(subject)
+}
+
+// mayBeLate reports whether the event was a dead letter, and was then sent again or had its ack lost. A dead letter leaves no claim,
+// as docs/limits.md says. A rebalance or a disconnection before the dead letter is not an excuse.
+func (s *snapshot) mayBeLate(subject string) bool {
+	return slices.ContainsFunc(s.find(deadLetter, subject), func(letter entry) bool {
+		// Kafka gets acks once a second.
+		wasAckUnderWay := func(e entry) bool { return e.at >= letter.at && e.at < letter.at+3*time.Second }
+		return len(s.eventOf(subject).copies) > 0 || s.saw(replayed, subject) || s.saw(ackLost, subject) ||
+			s.has(server) && slices.ContainsFunc(s.find(disconnected, letter.actor), wasAckUnderWay)
+	})
+}
