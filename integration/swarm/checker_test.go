@@ -100,7 +100,7 @@ func (r *run) look() *snapshot {
 
 func (s *snapshot) violations() (found []violation) {
 	if subjects := s.unfinished(); len(subjects) > 0 {
-		return []violation{{"The service comes to rest", fmt.Sprint("unfinished: ", subjects), subjects[:1]}}
+		return []violation{{comesToRest, fmt.Sprint("unfinished: ", subjects), subjects[:1]}}
 	}
 	for rule, holds := range eventRules {
 		for _, c := range s.courses {

@@ -229,6 +229,8 @@ func (in *instance) charge(ctx context.Context, key, payment string) (receipt st
 			case <-executed:
 				return payment, nil
 			case <-ctx.Done():
+				// The provider is not at fault, so this excuses nothing.
+				return "", ctx.Err()
 			}
 		}
 	}

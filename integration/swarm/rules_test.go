@@ -11,6 +11,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
+// These rules are checked on the way, and not on a snapshot.
+const (
+	comesToRest       = "The service comes to rest"
+	shutsDownInTime   = "A shutdown ends in time"
+	keepsNoConnection = "A stopped instance keeps no connection"
+)
+
 // eventRules hold for each event and handler whenever the service is at rest.
 var eventRules = map[string]func(c *course) bool{
 	"No event takes effect twice": func(c *course) bool { return len(c.effects) <= 1 },

@@ -260,13 +260,13 @@ func (in *instance) stop() {
 	in.cancel()
 	late := time.AfterFunc(closeTimeout, func() {
 		if in.alive.Err() == nil {
-			in.breakRule("A shutdown ends in time", fmt.Sprint(in.name, " has ", in.open.Load(), " open messages"))
+			in.breakRule(shutsDownInTime, fmt.Sprint(in.name, " has ", in.open.Load(), " open messages"))
 		}
 	})
 	in.running.Wait()
 	late.Stop()
 	if !in.await(time.Minute, func() bool { return in.connectionsInUse() == 0 }) {
-		in.breakRule("A stopped instance keeps no connection", in.name)
+		in.breakRule(keepsNoConnection, in.name)
 		return
 	}
 	in.close()
