@@ -27,6 +27,8 @@ type Breaker struct {
 // After five errors of [idempotency.Unavailable] in a row, Do skips call and returns an error that wraps the last one. The
 // event is then parked at once. Do still lets one call a second through, and the retries with which parking probes the service.
 // When one of these calls has another result, Do runs all calls again.
+//
+// If the handler ignores that error, the event commits without the call, as it does if the handler ignores the service's own error.
 func (b *Breaker) Do(ctx context.Context, call func() error) error {
 	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
 	isProbe := ok && t.isProbe

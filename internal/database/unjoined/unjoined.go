@@ -164,7 +164,7 @@ var libraries = []string{
 	"/idempotency/postgres.", "/idempotency/sqlstore.", "database/sql.", "/jackc/pgx/", "gorm.io/", "/jmoiron/sqlx.", "/uptrace/bun", "entgo.io/",
 	"/idempotency/outbox.", "/idempotency/internal/database/unjoined.", "/idempotency/internal/core/warnings.",
 	"/idempotency/internal/core/handlerctx.", "/idempotency/internal/database/handlertx.", "/watermill/components/cqrs.",
-	"/idempotency/idempotencytest.",
+	"/idempotency/idempotencytest.", "/watermill-idempotency/idempotency.",
 }
 
 // Place returns the file and line of the user's code that has led to this call.
