@@ -43,6 +43,7 @@ func (c *conn) join(ctx context.Context) error {
 		c.eventTx = eventTx
 		return err
 	case eventTx != nil && c.eventTx != nil && eventTx != c.eventTx:
+		_ = handlertx.Report(ctx, errOtherEvent)
 		return errOtherEvent
 	}
 	return nil

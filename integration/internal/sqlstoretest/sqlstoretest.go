@@ -23,6 +23,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"DroppedTables":             testDroppedTables,
 		"DumpWithoutTheVersion":     testDumpWithoutTheVersion,
 		"RenamedHandler":            testRenamedHandler,
+		"IgnoredErrors":             testIgnoredErrors,
 	})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{
 		"SavepointsAsSQL": testSavepointsAsSQL,
@@ -52,7 +53,11 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"InvariantsAtTheirLevels":     testInvariantsAtTheirLevels,
 		"RetryLoopEndsAfterADeadlock": testRetryLoopEndsAfterADeadlock,
 	})
-	drivers.Only("pgx MySQL-default").Run(t, dbtest.Scenarios{"LostConnections": testLostConnections})
+	drivers.Only("pgx MySQL-default").Run(t, dbtest.Scenarios{
+		"LostConnections":            testLostConnections,
+		"IgnoredErrorOfAKeptConn":    testIgnoredErrorOfAKeptConn,
+		"IgnoredRollbackAtAShutdown": testIgnoredRollbackAtAShutdown,
+	})
 	drivers.Only("PostgreSQL").Run(t, dbtest.Scenarios{
 		"ReadCommittedAfterSerializable":          testReadCommittedAfterSerializable,
 		"RetryLoopEndsAfterASerializationFailure": testRetryLoopEndsAfterASerializationFailure,

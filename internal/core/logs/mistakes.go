@@ -29,6 +29,7 @@ const (
 	RefusedWithoutContext  Label = "outbox refused a message without the handler's context"
 	TooLate                Label = "statement or message was refused, because its handler had returned, and the event counts as processed"
 	RefusedMessage         Label = "outbox refused a message, and its handler went on without it"
+	RefusedStatement       Label = "statement or transaction was refused, and its handler went on without it"
 	SameOutgoingID         Label = "two messages of one event have the same topic and event ID, so a consumer takes only one"
 	OverlappingTx          Label = "a rollback also undid a committed transaction inside it"
 	GuessedSerializable    Label = "events now run as Serializable, which can repeat and deadlock their handler"

@@ -30,6 +30,7 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.RefusedMessage:                  "outbox refused a message, and its handler went on without it",
 		logs.SameOutgoingID:                  "two messages of one event have the same topic and event ID, so a consumer takes only one",
 		logs.RefusedWithoutContext:           "outbox refused a message without the handler's context",
+		logs.RefusedStatement:                "statement or transaction was refused, and its handler went on without it",
 		logs.OverlappingTx:                   "a rollback also undid a committed transaction inside it",
 		logs.GuessedSerializable:             "events now run as Serializable, which can repeat and deadlock their handler",
 		logs.NoIsolation:                     "no default isolation level is named, so handlers may run again as Serializable and deadlock",

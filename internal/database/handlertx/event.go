@@ -17,7 +17,6 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
@@ -78,6 +77,13 @@ type Event struct {
 	hasDropped bool
 	// broken keeps the handler from going on, and the event from committing.
 	broken error
+
+	// refused is the first error that a pool would not have returned.
+	refused error
+	// isInterrupted says that the end of the message's context has cut off work of the handler.
+	isInterrupted bool
+	// handler is nil until a call has had a handler's context.
+	handler *handlerctx.Context
 }
 
 // Source says which handle a handler has used for a statement.
@@ -97,7 +103,7 @@ var errGone = errors.New("a failed statement has rolled back the transaction; re
 
 // Run runs a statement of the handler. execute reports whether it found or changed no row, which only matters on MySQL.
 func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute func() (isEmpty bool, err error)) error {
-	err := e.do(ctx, func() error {
+	err := e.do(ctx, from, func() error {
 		effects := e.levels.Syntax.Effects(text)
 		e.hasSent.Store(true)
 		e.hasWritten.CompareAndSwap(false, effects.Writes)
@@ -117,6 +123,9 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 
 		isEmpty, err := execute()
 		err = sqlstate.Explain(err)
+		if effects.NeedsNoTx {
+			e.refused = cmp.Or(e.refused, err)
+		}
 
 		// A single statement that fails leaves nothing behind.
 		if len(e.open) > 0 && (err == nil || effects.Verb == "" || effects.MayEnd) {
@@ -142,9 +151,7 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 		}
 		return err
 	})
-	if errors.Is(err, errOver) {
-		handlerctx.From(ctx).NoteRefusal()
-	}
+	e.noteLate(ctx, err)
 	return err
 }
 
@@ -188,12 +195,19 @@ func (e *Event) EndSpares() {
 }
 
 // do runs a call of the handler, unless the transaction can no longer commit.
-func (e *Event) do(ctx context.Context, call func() error) error {
+func (e *Event) do(ctx context.Context, from Source, call func() error) error {
 	return e.Do(ctx, func() error {
+		if e.handler == nil {
+			e.handler = handlerctx.From(ctx)
+		}
 		if err := e.undoCancelled(ctx); err != nil {
 			return err
 		}
-		return call()
+		err := call()
+		if err != nil {
+			e.noteError(ctx, from, err)
+		}
+		return err
 	})
 }
 
@@ -206,7 +220,7 @@ func (e *Event) admit(ctx context.Context, in *Savepoint, effects sqltext.Effect
 		e.broken = errOverlap
 		return e.broken
 	case effects.Commits != "":
-		return fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)
+		return refusal{fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", effects.Commits)}
 	case e.hasSnapshot() && effects.MayRead && !e.snapshot.use(in):
 		return e.restartAt(sql.LevelSerializable)
 	case in != nil && in.options.ReadOnly && effects.MayWrite && e.levels.Syntax == sqltext.PostgreSQL:
@@ -241,6 +255,9 @@ func (e *Event) Settle(ctx context.Context) error {
 	if err := e.undoCancelled(ctx); err != nil {
 		return err
 	}
+	if e.isInterrupted {
+		return errInterrupted
+	}
 	for _, s := range e.open {
 		if slices.Contains(e.writes[s.since:], Source{Savepoint: s}) {
 			return errForgotten
@@ -255,10 +272,7 @@ func (e *Event) Settle(ctx context.Context) error {
 	e.noteBeginning()
 	// The handler has succeeded, so a claim that it has committed must stay.
 	e.mayHaveEnded.Store(false)
-	if e.hasDropped {
-		logs.To(e.logger).ErrorContext(ctx, logs.Mistake(logs.OverlappingTx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins"),
-			"subscriber", e.key.SubscriberID, "event_id", e.key.EventID)
-	}
+	e.logMistakes(ctx)
 	return nil
 }
 

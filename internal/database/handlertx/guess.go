@@ -73,7 +73,7 @@ func (g *Guesser) guess(key idempotency.Key) sql.IsolationLevel {
 
 var (
 	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
-	errTwoLevels = errors.New("BeginTx: one event cannot have two isolation levels; name the higher one with WithIsolation")
+	errTwoLevels = refusal{errors.New("BeginTx: one event cannot have two isolation levels; name the higher one with WithIsolation")}
 )
 
 // isRaised reports whether the attempt runs as Serializable because of a guess.

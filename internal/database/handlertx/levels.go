@@ -53,7 +53,8 @@ func (e *Event) grant(asked sql.IsolationLevel) (sql.IsolationLevel, error) {
 		asked = cmp.Or(asked, e.levels.Default)
 		return asked, e.adapt(asked)
 	case asked > e.Level:
-		return asked, fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation", asked, e.key.SubscriberID, e.Level)
+		err := fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation", asked, e.key.SubscriberID, e.Level)
+		return asked, refusal{err}
 	}
 	return cmp.Or(asked, e.Level), nil
 }

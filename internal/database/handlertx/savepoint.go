@@ -27,6 +27,8 @@ type Savepoint struct {
 	// hasCalled says that a statement may have called a function, which may have written.
 	hasCalled bool
 	isUndone  bool
+	// isBystander says that the last statement that failed on PostgreSQL was not one of this savepoint.
+	isBystander bool
 	// hazards is the count of the session when the savepoint began.
 	hazards int
 	// err is what later statements and Commit return.
@@ -40,7 +42,7 @@ type mark struct {
 }
 
 var (
-	errOverlap   = errors.New("two transactions of one event got in each other's way; run them one after the other")
+	errOverlap   = refusal{errors.New("two transactions of one event got in each other's way; run them one after the other")}
 	errDropped   = errors.New("a rollback undid writes or messages that were made beside its transaction; end the transaction before them")
 	errForgotten = errors.New("the handler left a transaction open; call Commit or Rollback")
 )
@@ -48,7 +50,7 @@ var (
 // Begin begins a repository's transaction. It is rolled back when ctx ends.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
 	s := &Savepoint{event: e, ctx: ctx, options: options}
-	return s, e.do(ctx, func() (err error) {
+	err := e.do(ctx, Source{}, func() (err error) {
 		if s.options.Isolation, err = e.grant(options.Isolation); err != nil {
 			return err
 		}
@@ -63,6 +65,8 @@ func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, e
 		e.open = append(e.open, s)
 		return nil
 	})
+	e.noteLate(ctx, err)
+	return s, err
 }
 
 // Commit keeps the writes of the savepoint. If it cannot, it undoes them, as COMMIT does.
@@ -84,7 +88,7 @@ func (s *Savepoint) Rollback() error { return s.end(s.undo) }
 
 func (s *Savepoint) end(how func(ctx context.Context) error) error {
 	ctx := context.WithoutCancel(s.ctx)
-	return s.event.do(ctx, func() error {
+	return s.event.do(ctx, Source{Savepoint: s}, func() error {
 		if !slices.Contains(s.event.open, s) {
 			return s.err
 		}
@@ -202,6 +206,7 @@ func (s *Savepoint) close() {
 func (e *Event) undoCancelled(ctx context.Context) error {
 	for _, s := range slices.Backward(e.open) {
 		if e.broken == nil && s.ctx.Err() != nil {
+			e.noteCancelled(s.ctx) //nolint:contextcheck // The savepoint's own context has ended.
 			e.broken = s.undo(context.WithoutCancel(ctx))
 		}
 	}

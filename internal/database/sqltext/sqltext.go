@@ -22,6 +22,8 @@ type Effects struct {
 	Verb string
 	// Commits is the first word of a statement that certainly commits the transaction on MySQL.
 	Commits string
+	// NeedsNoTx says that SQLite refuses a statement inside a transaction, which then goes on.
+	NeedsNoTx bool
 	// MayEnd says that only the database knows whether the transaction goes on.
 	MayEnd bool
 	// MayWrite is false for queries and settings. MayCall says that they may call a function, which may still write.
@@ -70,6 +72,7 @@ func (s Syntax) effects(text string, backslashEscapes bool) (e Effects) {
 		if s == MySQL && words.commitsOnMySQL() {
 			e.Commits = strings.ToUpper(words[0])
 		}
+		e.NeedsNoTx = e.NeedsNoTx || s == SQLite && words.is("begin", "vacuum")
 		isOpaque := s == MySQL && !words.isPlain()
 		e.MayEnd = e.MayEnd || isOpaque || words.ends()
 		e.MayRead = e.MayRead || isOpaque || words.reads()
