@@ -15,6 +15,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
@@ -69,7 +70,7 @@ const (
 //
 //   - If the insert has failed, the attempt fails, as with [idempotency.MarkRollback].
 //   - If Publish has refused the message itself, as for its size or encoding, the event commits. The middleware logs an error with
-//     the event's ID.
+//     the event's ID. The same holds if the insert has failed in a transaction that the handler has begun on the plain pool.
 //
 // The middleware also logs an error if two messages of one event have the same topic and event ID, because a consumer takes only one.
 //
@@ -99,18 +100,28 @@ func (o *Outbox) Close() error { return nil }
 // publish needs a context in which txOf finds the transaction of the messages. Many handlers only log its error, so it also makes sure
 // that no event commits in silence without them.
 func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {
-	handler := handlerctx.From(ctx)
+	handler, isUserTx := handlerctx.From(ctx), handlerctx.HasScope(ctx, handlerctx.UserTx)
+	ctx, hasJoined := handlertx.WatchJoining(ctx)
 	err := o.store(ctx, txOf, topic, messages)
 	if err == nil {
 		handler.NoteOutgoing(o.table, topic, messages)
 		return nil
 	}
 	err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
+	isRefused := errors.As(err, new(refusal)) || errors.Is(err, idempotency.ErrNoTx)
+	// Another attempt would repeat what the handler has committed in transactions of its own.
+	isBesideEvent := isUserTx && !hasJoined()
+	var tooLate error
 	switch {
 	case handler == nil && errors.Is(err, errNoTx):
 		unjoined.NoteMessage(handlerctx.RefusedMessage)
+	case isRefused, isBesideEvent:
+		tooLate = handlerctx.Report(ctx, logs.RefusedMessage, "fix what the error names, and return the error of Publish", err)
+	default:
+		tooLate = handlerctx.MarkRollback(ctx, err)
+	}
 	// A transaction of the user may outlive the handler that has lent it its context.
-	case !failOrReport(ctx, err) && !handlerctx.HasScope(ctx, handlerctx.UserTx):
+	if tooLate != nil && !isUserTx {
 		handler.NoteRefusal()
 	}
 	return err
@@ -120,14 +131,6 @@ func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, e
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
-
-// failOrReport fails the attempt, unless the outbox has refused the message itself. It reports whether a handler is running.
-func failOrReport(ctx context.Context, err error) (isRunning bool) {
-	if errors.As(err, new(refusal)) || errors.Is(err, idempotency.ErrNoTx) {
-		return handlerctx.Report(ctx, logs.RefusedMessage, "correct the message, and return the error of Publish", err) == nil
-	}
-	return handlerctx.MarkRollback(ctx, err) == nil
-}
 
 //nolint:contextcheck // Each message has its own context.
 func (o *Outbox) store(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {

@@ -106,14 +106,14 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 		}
 	}
 	if len(stored) > 0 {
-		ctx := stored[0].Context()
 		// The service's code does not expect that the rollback of a repository's transaction undoes a message.
-		err := p.box.publish(handlertx.Beside(ctx), innermostTx, topic, stored)
+		ctx := handlertx.Beside(stored[0].Context())
 		// The user's transaction middleware may have left its transaction in the message that has failed.
-		if err != nil && compat.IsDeadLetter(stored[0]) && !handlerctx.From(ctx).IsRunning() {
-			return p.broker.Publish(topic, messages...)
-		}
-		if err != nil {
+		if compat.IsDeadLetter(stored[0]) && !handlerctx.From(ctx).IsRunning() {
+			if p.box.store(ctx, innermostTx, topic, stored) != nil {
+				return p.broker.Publish(topic, messages...)
+			}
+		} else if err := p.box.publish(ctx, innermostTx, topic, stored); err != nil {
 			return err
 		}
 		p.checkForwarding()

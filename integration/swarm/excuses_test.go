@@ -10,6 +10,11 @@ import (
 
 // Each excuse is something that the manual admits, and applies only to the event that a fault has struck.
 
+// faultsOn returns the faults that can strike an event or a payment.
+func (r *run) faultsOn(subject string) []entry {
+	return slices.Concat(r.find(cut, subject), r.all(crashed), r.all(outage), r.all(stall))
+}
+
 // wasOpenDuring reports whether an instance had a message of the subject during one of the faults. A crash and a cut strike only their own
 // instance. A stall strikes all, because they wait for its locks.
 func (r *run) wasOpenDuring(subject string, faults ...entry) bool {
@@ -35,7 +40,7 @@ func (c *course) mayBeUncertain() bool {
 	if c.payment == "" {
 		return false
 	}
-	faults := slices.Concat(c.find(cut, c.payment), c.all(crashed), c.all(outage), c.all(stall))
+	faults := c.faultsOn(c.payment)
 	for _, handler := range c.handlers {
 		for _, e := range c.events {
 			if e.payment == c.payment && c.wasOpenDuring(handler+"/"+e.id, faults...) {
@@ -63,6 +68,9 @@ func (c *course) hasUsedItsRetries() bool {
 	case c.flaw == unavailable:
 		return false
 	case c.flaw == permanentErrors, c.flaw == earlyCommits:
+		attempts = 1
+	// Parking also counts a retry that the database or a crash has ended.
+	case c.has(parks) && c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...):
 		attempts = 1
 	// Parking does not retry a hidden error.
 	case c.has(parks) && c.flaw == hiddenErrors:

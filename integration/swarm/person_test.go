@@ -121,7 +121,7 @@ func (p *person) repair() {
 			p.note(p.name, replayed, letter.subject, "")
 			p.broker.send(handler, e.message(original))
 		// The event has committed. Without the replay, the recovery publishes its messages.
-		case letter.detail == errUpload.Error() && !e.hasTwin() && p.below(failingMiddleware, 4) > 0:
+		case p.saw(notUploaded, letter.subject) && !e.hasTwin() && p.below(failingMiddleware, 4) > 0:
 			p.broker.send(handler, e.message(original))
 		}
 	}

@@ -71,7 +71,7 @@ var eventRules = map[string]func(c *course) bool{
 
 	// docs/limits.md says that the errors of other middleware are not parked.
 	"With parking, no event becomes a dead letter": func(c *course) bool {
-		return !c.has(parks) || !slices.ContainsFunc(c.find(deadLetter, c.subject), func(e entry) bool { return e.detail != errUpload.Error() })
+		return !c.has(parks) || !c.saw(deadLetter, c.subject) || c.saw(notUploaded, c.subject)
 	},
 	"A healthy event needs no person": func(c *course) bool {
 		return !c.saw(deadLetter, c.subject) && !c.saw(stuck, c.subject) || c.mayFail()
@@ -239,7 +239,11 @@ func (s *snapshot) findEarlyMessage() (string, []string) {
 
 // unfinished returns the subjects that the service must still finish by itself.
 func (s *snapshot) unfinished() []string {
-	subjects := append(s.broker.unacked(), s.onward.unacked()...)
+	subjects := s.broker.unacked()
+	// A publisher that hangs may repeat a message after the shutdown.
+	if len(s.instances) > 0 {
+		subjects = append(subjects, s.onward.unacked()...)
+	}
 	for _, e := range s.parked {
 		// A stuck event and those behind it wait for the repair.
 		if s.isRepaired.Load() || e.State != parking.Stuck && (e.State != parking.Behind || !s.isBlocked(e)) {

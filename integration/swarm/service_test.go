@@ -145,15 +145,13 @@ func (in *instance) besideStock(next message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
-var errUpload = errors.New("cannot upload the returned payloads")
-
 // failAfterCommit is middleware that works on the returned messages.
 func (in *instance) failAfterCommit(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		produced, err := next(msg)
 		if len(produced) > 0 && in.strikes(failingMiddleware, 6) {
 			in.note(in.name, notUploaded, produced[0].Metadata["subject"], "")
-			return nil, errUpload
+			return nil, errors.New("cannot upload the returned payloads")
 		}
 		return produced, err
 	}

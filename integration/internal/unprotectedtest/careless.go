@@ -64,6 +64,13 @@ func testPublishWithAnEndedContext(t *testing.T, d dbtest.Driver) {
 	require.Empty(t, p.log.With("level=ERROR"))
 }
 
+func failInserts(d dbtest.Driver) string {
+	if strings.HasPrefix(d.Name, "SQLite") {
+		return "create trigger obstacle before insert on idempotency_outbox begin select raise(abort, 'takes_nothing'); end"
+	}
+	return "alter table idempotency_outbox add constraint takes_nothing check (created_at is null)"
+}
+
 // A repository's transaction would hide the failed insert even on PostgreSQL.
 func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 	p := newPublishing(t, d, idempotency.WithRetries(0))
@@ -71,11 +78,7 @@ func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 		return p.db.inTx(ctx, func(execFunc) error { return to.Publish("labels", message.NewMessageWithContext(ctx, "label", nil)) })
 	})
 	p.start()
-	obstacle := "alter table idempotency_outbox add constraint takes_nothing check (created_at is null)"
-	if strings.HasPrefix(d.Name, "SQLite") {
-		obstacle = "create trigger obstacle before insert on idempotency_outbox begin select raise(abort, 'takes_nothing'); end"
-	}
-	dbtest.ExecuteAll(t, p.db.Pool, obstacle)
+	dbtest.ExecuteAll(t, p.db.Pool, failInserts(d))
 
 	p.sendToEach()
 
@@ -84,6 +87,31 @@ func testIgnoredInsertFailsTheAttempt(t *testing.T, d dbtest.Driver) {
 	for range handlers {
 		require.Contains(t, (<-p.out.Messages).Metadata.Get(middleware.ReasonForPoisonedKey), "takes_nothing")
 	}
+}
+
+// A savepoint is part of the attempt. A transaction on the pool is not, so another attempt would repeat what the handler has committed there.
+func testIgnoredInsertWithInTx(t *testing.T, d dbtest.Driver) {
+	p := newPublishing(t, d, idempotency.WithRetries(0))
+	p.add("savepoint", func(ctx context.Context) error {
+		err := p.db.write(ctx)
+		_ = p.db.inRawTx(ctx, func(tx any) error { return p.publish(outbox.InTx(ctx, tx)) })
+		return err
+	})
+	p.add("pool", func(ctx context.Context) error {
+		tx, err := p.db.Pool.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		_ = p.publish(outbox.InTx(ctx, tx))
+		return errors.Join(tx.Rollback(), p.db.write(ctx))
+	})
+	p.start()
+	dbtest.ExecuteAll(t, p.db.Pool, failInserts(d))
+
+	p.send("savepoint", 1)
+	require.Zero(t, dbtest.SelectInt(t, p.db.Pool, read))
+
+	p.send("pool", 1)
+	require.Equal(t, 1, dbtest.SelectInt(t, p.db.Pool, read))
+	require.Len(t, p.log.With("level=ERROR", string(logs.RefusedMessage), "handler=pool"), 1)
 }
 
 func testIgnoredRefusalIsReported(t *testing.T, d dbtest.Driver) {

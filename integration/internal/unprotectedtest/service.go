@@ -2,6 +2,7 @@ package unprotectedtest
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -33,9 +34,20 @@ type (
 type database struct {
 	dbtest.Subject
 	store shards.Shard
-	// exec and inTx use store.DB().
-	exec execFunc
-	inTx func(ctx context.Context, do func(exec execFunc) error) error
+	// exec and inRawTx use store.DB().
+	exec    execFunc
+	inRawTx func(ctx context.Context, do func(tx any) error) error
+}
+
+func (db database) inTx(ctx context.Context, do func(exec execFunc) error) error {
+	return db.inRawTx(ctx, func(tx any) error {
+		return do(func(ctx context.Context, text string) error {
+			if tx, ok := tx.(pgx.Tx); ok {
+				return dbtest.ErrorOf(tx.Exec(ctx, text))
+			}
+			return dbtest.ErrorOf(tx.(*sql.Tx).ExecContext(ctx, text))
+		})
+	})
 }
 
 func open(t *testing.T, d dbtest.Driver) database {
@@ -46,12 +58,12 @@ func open(t *testing.T, d dbtest.Driver) database {
 	return database{
 		Subject: s, store: s.Store,
 		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(s.DB().ExecContext(ctx, text)) },
-		inTx: func(ctx context.Context, do func(execFunc) error) error {
+		inRawTx: func(ctx context.Context, do func(tx any) error) error {
 			tx, err := s.DB().BeginTx(ctx, nil)
 			if err != nil {
 				return err
 			}
-			if err := do(func(ctx context.Context, text string) error { return dbtest.ErrorOf(tx.ExecContext(ctx, text)) }); err != nil {
+			if err := do(tx); err != nil {
 				return errors.Join(err, tx.Rollback())
 			}
 			return tx.Commit()
@@ -67,10 +79,8 @@ func onPgxpool(t *testing.T, s dbtest.Subject) database {
 	return database{
 		Subject: s, store: store,
 		exec: func(ctx context.Context, text string) error { return dbtest.ErrorOf(store.DB().Exec(ctx, text)) },
-		inTx: func(ctx context.Context, do func(execFunc) error) error {
-			return pgx.BeginFunc(ctx, store.DB(), func(tx pgx.Tx) error {
-				return do(func(ctx context.Context, text string) error { return dbtest.ErrorOf(tx.Exec(ctx, text)) })
-			})
+		inRawTx: func(ctx context.Context, do func(tx any) error) error {
+			return pgx.BeginFunc(ctx, store.DB(), func(tx pgx.Tx) error { return do(tx) })
 		},
 	}
 }

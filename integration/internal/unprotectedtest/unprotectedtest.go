@@ -47,6 +47,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 	})
 	// SQLite has one writer, so a write beside the event's transaction waits for it.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{
+		"IgnoredInsertWithInTx": testIgnoredInsertWithInTx,
 		"NeverJoined":           testNeverJoined,
 		"UsesWithoutAStatement": testUsesWithoutAStatement,
 		"TransactionMiddleware": testTransactionMiddleware,

@@ -211,6 +211,10 @@ func (d *delivery) nack(err error) {
 	if d.IsRecalled() && d.arrival.HasRetried.Swap(false) {
 		d.Redeliveries.SpendRetry(d.claim.Key)
 	}
+	// Nobody redelivers the message of a nested handler, so its caller must fail.
+	if d.caller != nil {
+		_ = handlerctx.MarkRollback(d.caller, err)
+	}
 	// Without a pause, the event would spin on brokers that redeliver at once.
 	wait.Backoff(context.Background(), limits.FirstHandlerPause, 1)
 	if !wait.IsClosed(d.msg.Nacked()) {

@@ -47,8 +47,7 @@ type Context struct {
 	afterCommit []func(ctx context.Context) error
 	runs        []run
 	mistakes    []mistake
-	// outgoing has the outbox of each message that this run has sent.
-	outgoing map[address]string
+	outgoing    map[address]bool
 }
 
 // Tracer learns what a handler does with its transaction. It runs on the handler's goroutine.

@@ -32,11 +32,11 @@ func (c *Context) note(m mistake) {
 	}
 }
 
-// address is what a consumer knows a message by.
-type address struct{ topic, eventID string }
+// address is what a consumer knows a message by. Two outboxes may lead to two brokers, so each may get the same message.
+type address struct{ outbox, topic, eventID string }
 
 // NoteOutgoing reports messages that have the topic and the event ID of an earlier one in this run. outbox is empty for returned
-// messages. Two outboxes may lead to two brokers, so each may get the same message. c may be nil.
+// messages, which are compared with those of all outboxes. c may be nil.
 func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message) {
 	if c == nil || len(messages) == 0 {
 		return
@@ -44,19 +44,16 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.outgoing == nil {
-		c.outgoing = make(map[address]string, len(messages))
+		c.outgoing = make(map[address]bool)
 	}
 	for _, msg := range messages {
 		id, _ := event.DefaultKey(msg)
-		switch first, isKnown := c.outgoing[address{topic, id}]; {
-		case !isKnown:
-			c.outgoing[address{topic, id}] = outbox
-		case first == outbox, outbox == "":
-			c.note(mistake{
-				logs.SameOutgoingID, "give each message its own role in OutgoingID, for example with a line number",
-				fmt.Errorf("topic %q has event ID %q twice", topic, id),
-			})
+		if c.outgoing[address{outbox, topic, id}] {
+			const advice = "give each message its own role in OutgoingID, for example with a line number"
+			c.note(mistake{logs.SameOutgoingID, advice, fmt.Errorf("topic %q has event ID %q twice", topic, id)})
 		}
+		c.outgoing[address{outbox, topic, id}] = true
+		c.outgoing[address{"", topic, id}] = true
 	}
 }
 

@@ -99,10 +99,22 @@ type besideKey struct{}
 // Beside returns a context whose direct statements count as those of a pool. A savepoint then never undoes them in silence.
 func Beside(ctx context.Context) context.Context { return context.WithValue(ctx, besideKey{}, true) }
 
+type joinedKey struct{}
+
+// WatchJoining returns a context for statements on a transaction of the user, which may be a savepoint. hasJoined reports whether one
+// of them has reached the transaction of an event.
+func WatchJoining(ctx context.Context) (_ context.Context, hasJoined func() bool) {
+	joined := new(atomic.Bool)
+	return context.WithValue(ctx, joinedKey{}, joined), joined.Load
+}
+
 var errGone = errors.New("a failed statement has rolled back the transaction; return its error")
 
 // Run runs a statement of the handler. execute reports whether it found or changed no row, which only matters on MySQL.
 func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute func() (isEmpty bool, err error)) error {
+	if joined, ok := ctx.Value(joinedKey{}).(*atomic.Bool); ok {
+		joined.Store(true)
+	}
 	err := e.do(ctx, from, func() error {
 		effects := e.levels.Syntax.Effects(text)
 		e.hasSent.Store(true)
