@@ -55,7 +55,7 @@ func TestOutbox(t *testing.T) {
 
 func TestUnprotectedWrites(t *testing.T) {
 	t.Parallel()
-	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+	unprotectedtest.Run(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc}.WithWAL())
 }
 
 func TestRepairs(t *testing.T) {
