@@ -114,7 +114,7 @@ func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, e
 	var tooLate error
 	switch {
 	case handler == nil && errors.Is(err, errNoTx):
-		unjoined.NoteMessage(handlerctx.RefusedMessage)
+		unjoined.NoteMessage(handlerctx.RefusedWithoutContext)
 	case isRefused, isBesideEvent:
 		tooLate = handlerctx.Report(ctx, logs.RefusedMessage, "fix what the error names, and return the error of Publish", err)
 	default:
@@ -138,7 +138,7 @@ func (o *Outbox) store(ctx context.Context, txOf func(context.Context) (any, err
 	if err != nil {
 		return err
 	}
-	// The publishers of brokers ignore an ended context, and a transaction commits during a shutdown as well.
+	// The publishers of brokers ignore an ended context, and a shutdown does not stop the commit.
 	ctx, cancel := outlive(ctx)
 	defer cancel()
 	var envelopes [][]byte

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -117,6 +118,18 @@ func poisonQueue(t *testing.T) (*topic, message.HandlerMiddleware) {
 	poison, err := middleware.PoisonQueue(dead, "dead")
 	require.NoError(t, err)
 	return dead, poison
+}
+
+// slowStart is a logger that blocks the first handler after it has read the router's middleware, as a full pipe would.
+type slowStart struct {
+	watermill.NopLogger
+	hasBlocked atomic.Bool
+}
+
+func (l *slowStart) Info(text string, _ watermill.LogFields) {
+	if text == "Starting handler" && !l.hasBlocked.Swap(true) {
+		<-time.After(time.Minute)
+	}
 }
 
 func TestInstall(t *testing.T) {
@@ -243,6 +256,34 @@ func TestInstall(t *testing.T) {
 		require.Empty(t, b.store.Effects())
 		require.Len(t, b.observed(), handlers)
 		require.Empty(t, b.logs.With("installed twice"))
+	})
+
+	inBubble(t, "RunsInsideTheMiddlewareOfALaterPlugin", func(t *testing.T) {
+		b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
+		dead, poison := poisonQueue(t)
+		b.Install(r.Router)
+		r.AddPlugin(func(router *message.Router) error { router.AddMiddleware(poison); return nil })
+		r.addConsumer("transfer", "orders", writeThen(func(*message.Message) ([]*message.Message, error) { return nil, errPaper }))
+		r.start(t)
+
+		r.publish(t, "orders", order("1"))
+
+		require.Len(t, dead.uuids(), 1)
+		require.Empty(t, b.store.Effects())
+	})
+
+	inBubble(t, "CoversAHandlerThatIsSlowToStart", func(t *testing.T) {
+		b, r := setup(t), newRouter(t)
+		r.Router = message.NewDefaultRouter(&slowStart{})
+		b.Install(r.Router)
+		r.addConsumer("first", "orders", createLabel)
+		r.addConsumer("second", "orders", createLabel)
+		r.start(t)
+		wait(time.Hour)
+
+		r.publish(t, "orders", order("1"), order("1"))
+
+		require.Len(t, b.store.Effects(), 2)
 	})
 
 	inBubble(t, "LogsThatItComesTooLate", func(t *testing.T) {

@@ -1,6 +1,7 @@
 package idempotency_test
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -57,6 +58,13 @@ func TestDeadLetterKeepsReturnedMessages(t *testing.T) {
 		"CopyInsideTheQueue": func(b *bundle, r *router, poison, fails message.HandlerMiddleware) {
 			b.Install(r.Router)
 			r.AddMiddleware(poison, passesACopy, fails)
+		},
+		"ReplacedContext": func(b *bundle, r *router, poison, fails message.HandlerMiddleware) {
+			b.Install(r.Router)
+			r.AddMiddleware(poison, fails, afterHandler(func(msg *message.Message, produced []*message.Message) ([]*message.Message, error) {
+				msg.SetContext(context.Background())
+				return produced, nil
+			}))
 		},
 		"WithoutInstall": func(b *bundle, r *router, poison, fails message.HandlerMiddleware) {
 			r.AddMiddleware(poison, fails, b.Middleware.Middleware)

@@ -45,3 +45,9 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
       - run: make ${{ inputs.target }} PARTS=${{ matrix.part }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: swarm-failures-${{ strategy.job-index }}
+          path: /tmp/swarm-failures
+          if-no-files-found: ignore

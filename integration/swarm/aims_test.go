@@ -14,16 +14,18 @@ import (
 
 var aimedSeeds = flag.Uint64("aimed", 0, "the number of seeds that are aimed at each rule")
 
+const noFaults = "bad-database= crashes= restarts= rebalances= lost-acks="
+
 // aims has the features with which a few seeds put each rule to the test. Chance alone would take hundreds of seeds for some.
 var aims = map[string]string{
 	"No event takes effect twice":                                 "parking=ordered retention=on long-run=on",
 	"No event is lost":                                            "parking= short-hold=on bad-database=on database-outages=on unavailable=on",
-	"Claim and effect commit together":                            "handler=plain poison-queue=on early-commits=on backlog= bad-database= crashes= restarts= rebalances= lost-acks=",
+	"Claim and effect commit together":                            "handler=plain poison-queue=on early-commits=on backlog= " + noFaults,
 	"A failed run commits nothing":                                "handler=plain late-handlers=on poison-queue=on errors=on backlog=",
 	"An instance starts no event that it can no longer ack":       "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
 	"No payment is made twice":                                    "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                    "call=plain backlog=",
-	"A deployment leaves no uncertain call":                       "call=plain bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
+	"A deployment leaves no uncertain call":                       "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
 	"Only the committed run publishes and runs AfterCommit":       "outbox=plain one-publisher=on errors=on backlog=",
 	"No returned message is lost":                                 "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
 	"No message of the outbox is lost":                            "outbox=plain one-publisher=on ignores-errors=on restarts=on",
@@ -33,9 +35,9 @@ var aims = map[string]string{
 	"AfterCommit and the observer learn of a commit once":         "handler=plain after-commit=on bad-database=on lost-commits=on",
 	"With parking, no event becomes a dead letter":                "parking=ordered poison-queue=on bad-events=on permanent-errors=on backlog=",
 	"A healthy event needs no person":                             "handler=plain parking= poison-queue=on retries= outer-retry= errors=on panics=on sql-errors=on backlog=",
-	"A twin is noticed":                                           "handler=ordered delivery=keyed poison-queue=on conflicts=on slow-events=on backlog=",
+	"A twin is noticed":                                           "handler=batch delivery=competing parking= poison-queue=on conflicts=on backlog= " + noFaults,
 	"Only a twin is a conflict":                                   "parking= poison-queue=on duplicates=on",
-	"A twin does not overtake its parked original":                "delivery=serial parking=ordered retries=0 conflicts=on errors=on panics=on sql-errors=on unavailable=on two-handlers=on backlog=",
+	"A twin does not overtake its parked original":                "delivery=serial parking=ordered retries=0 conflicts=on errors=on panics=on sql-errors=on unavailable=on bad-events=on permanent-errors=on premature-events=on backlog=",
 	"Only a person drops an event":                                "parking=ordered permanent-errors=on bad-events=on backlog=",
 	"A dropped event takes no effect":                             "parking=ordered discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
 	"A corrected event takes effect as corrected":                 "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",

@@ -126,9 +126,9 @@ func (in *instance) write(ctx context.Context, statement string) error {
 
 var errFlaw = errors.New("the event has a flaw")
 
-// showsFlaw reports whether the event has a flaw that has not passed, and counts that.
+// showsFlaw reports whether the event has a flaw that has not passed, and counts that. A twin and a correction have none.
 func (in *instance) showsFlaw(e *event, row effect) bool {
-	if e.flaw == nil || in.isRepaired.Load() || row.payload == correction || len(in.find(shown, row.subject)) >= e.failures ||
+	if e.flaw == nil || in.isRepaired.Load() || row.payload != original || len(in.find(shown, row.subject)) >= e.failures ||
 		e.flaw == prematureEvents && in.isOvertaken(row.subject) {
 		return false
 	}

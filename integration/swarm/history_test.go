@@ -30,6 +30,7 @@ const (
 	ackLost        kind = "ack lost"
 	shown          kind = "flaw shows"
 	notUploaded    kind = "other middleware failed"
+	miscounted     kind = "parking counts too many"
 	sentWithoutID  kind = "message without an ID sent"
 	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
 	answered kind = "router answered with"

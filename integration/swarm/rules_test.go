@@ -146,8 +146,12 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		return "", nil
 	},
 	"Parking counts its events": func(s *snapshot) (string, []string) {
-		counted := s.person.query("select coalesce(sum(events), 0) from idempotency_parked_name")[0][0]
-		return unless(counted == strconv.Itoa(len(s.parked)), "it counts ", counted, " of ", len(s.parked)), nil
+		// Parking corrects a wrong count after a while, so the history must remember it.
+		const surplus = "select coalesce(sum(events), 0) - (select count(*) from idempotency_parked) from idempotency_parked_name"
+		if found := s.person.query(surplus)[0][0]; found != "0" {
+			s.note("checker", miscounted, "", found)
+		}
+		return unless(!s.saw(miscounted, ""), "its count has differed from its rows"), nil
 	},
 	"A handler that is left out gets each event at least once": func(s *snapshot) (string, []string) {
 		written := slices.Concat(s.person.query("select subject from audit")...)

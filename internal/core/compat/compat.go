@@ -41,9 +41,16 @@ func IsDeadLetter(msg *message.Message) bool {
 	return handler != "" && handler == message.HandlerNameFromCtx(msg.Context())
 }
 
-// ClearDeadLetter removes the mark of a dead letter that is replayed, so that [IsDeadLetter] reports only a new failure.
-func ClearDeadLetter(msg *message.Message) {
-	if IsDeadLetter(msg) {
+// HasFailedIn reports whether middleware.PoisonQueue has marked the message as failed in a handler. The mark is empty if other middleware
+// has replaced the message's context.
+func HasFailedIn(msg *message.Message, handler string) bool {
+	marked, ok := msg.Metadata[poisonedHandler]
+	return ok && (marked == handler || marked == "")
+}
+
+// ClearFailure removes the mark of a dead letter that is replayed, so that [HasFailedIn] reports only a new failure.
+func ClearFailure(msg *message.Message, handler string) {
+	if HasFailedIn(msg, handler) {
 		msg.Metadata = maps.Clone(msg.Metadata)
 		delete(msg.Metadata, poisonedHandler)
 	}

@@ -72,8 +72,8 @@ const (
 	OtherStore
 	// NoMessageContext means that a message for the outbox did not get the handler's context.
 	NoMessageContext
-	// RefusedMessage means that such a message was refused, because the outbox has no other way for it.
-	RefusedMessage
+	// RefusedWithoutContext means that an Outbox has refused such a message, because it has no broker's publisher to pass it to.
+	RefusedWithoutContext
 	// TooLate means that it was refused, because the handler had returned.
 	TooLate
 )

@@ -35,7 +35,7 @@ func (in *installation) decorate(router *message.Router) {
 	// Decorators run after all plugins, and under the lock of the router's handlers.
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
-		in.innermost.beforeSubscribe()
+		in.innermost.add()
 		in.logUnmatched(router, handlers)
 		in.leftOut.isEveryHandler.Store(!slices.ContainsFunc(slices.Collect(maps.Keys(router.Handlers())), in.covers))
 		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}
@@ -67,7 +67,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		end()
 		return nil, err
 	}
-	s.installation.innermost.afterSubscribe()
+	s.installation.innermost.subscribed(ctx)
 	s.checkHistory(ctx, topic)
 	s.closing = ctx.Done()
 	context.AfterFunc(ctx, end)

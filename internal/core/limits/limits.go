@@ -54,8 +54,8 @@ const (
 	// NoProgress is how long one phase of an attempt takes before that is logged and counted. Few healthy ones take longer.
 	NoProgress = time.Minute
 
-	// HandlerStart bounds the wait until the router has started a handler's goroutine. That takes microseconds, but never happens if another
-	// decorator fails after the handler has subscribed.
+	// HandlerStart bounds the wait for the goroutine of a handler that was stopped right after it had subscribed. The router starts none if
+	// another decorator has failed.
 	HandlerStart = 5 * time.Second
 
 	// CleanupTimeout bounds ROLLBACK, because a session that ends rolls back as well. It also bounds the functions of

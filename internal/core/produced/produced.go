@@ -160,12 +160,15 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	if from.Arrival.IsAcked() {
 		return
 	}
-	by.publication.consumed = []*message.Message{from.Arrival.Msg, consumed}
-	for _, msg := range by.publication.consumed {
-		compat.ClearDeadLetter(msg)
+	// A PoisonQueue has the broker's message, or the copy that outer middleware has passed on.
+	info, received := from.Info, from.Arrival.Msg
+	compat.ClearFailure(received, info.Handler)
+	compat.ClearFailure(consumed, info.Handler)
+	by.publication.isDeadLetter = func() bool {
+		return compat.HasFailedIn(received, info.Handler) || compat.HasFailedIn(consumed, info.Handler)
 	}
 	// Without Install, no publisher reports, so only the ack can show that the messages are out.
-	if info := from.Info; from.Arrival.Subscription != nil {
+	if from.Arrival.Subscription != nil {
 		by.publication.onUnknown = func() { t.logIntercepted(info) }
 	}
 	inbound.KeepOnNack(from.Arrival.Ctx)
@@ -177,7 +180,7 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 func (t *Tracker) logIntercepted(info event.Info) {
 	if _, isLogged := t.intercepted.LoadOrStore(info.Handler, true); !isLogged {
 		t.Logger.Error("idempotency: other middleware has dropped or replaced returned messages, which now count as published; "+
-			"if it hides errors, replace it by middleware.PoisonQueue; if it copies messages, use CopyWithContext", nil, info.Fields())
+			"unless that is intended, see docs/troubleshooting.md", nil, info.Fields())
 	}
 }
 

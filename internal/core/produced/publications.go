@@ -10,7 +10,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -31,8 +30,8 @@ type publication struct {
 	acked, nacked <-chan struct{}
 	// reported is what the publisher has reported so far.
 	reported fate
-	// consumed has the broker's message and the middleware's, which outer middleware may have copied.
-	consumed []*message.Message
+	// isDeadLetter may be called only after the ack, because outer middleware writes to the message until then. It may be nil.
+	isDeadLetter func() bool
 	// onUnknown is called if an ack deletes messages whose fate is unknown. It may be nil.
 	onUnknown func()
 	isDeleted bool
@@ -57,7 +56,6 @@ func newPublication(msg *message.Message) *publication {
 	return &publication{acked: msg.Acked(), nacked: msg.Nacked()}
 }
 
-// fate reads the consumed messages only after the ack, because outer middleware writes to them until then.
 func (e *publication) fate() fate {
 	switch {
 	case wait.IsClosed(e.nacked):
@@ -65,7 +63,7 @@ func (e *publication) fate() fate {
 	case !wait.IsClosed(e.acked):
 		return underWay
 	// A dead-letter queue acks if other middleware has failed after the commit.
-	case e.reported == unknown && slices.ContainsFunc(e.consumed, compat.IsDeadLetter):
+	case e.reported == unknown && e.isDeadLetter != nil && e.isDeadLetter():
 		return unpublished
 	}
 	return e.reported
@@ -144,8 +142,8 @@ func (p *publications) deletePublished(ctx context.Context, remove func(context.
 				onUnknown = append(onUnknown, e.onUnknown)
 			}
 			fresh, e.isOverdue = append(fresh, key), true
-			// The payloads must not pile up while the database is away.
-			e.consumed = nil
+			// The consumed messages must not pile up while the database is away.
+			e.isDeadLetter = nil
 		}
 		return false
 	})

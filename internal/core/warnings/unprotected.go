@@ -39,7 +39,7 @@ var misses = [...]struct {
 		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows"},
 	handlerctx.NoMessageContext: {logs.NoMessageContext, "idempotency: message was published without the handler's context, so it leaves before the commit; " +
 		"pass msg.Context() to its SetContext, or to your bus"},
-	handlerctx.RefusedMessage: {logs.RefusedWithoutContext, "idempotency: outbox refused a message without the handler's context; " +
+	handlerctx.RefusedWithoutContext: {logs.RefusedWithoutContext, "idempotency: outbox refused a message without the handler's context; " +
 		"pass msg.Context() to its SetContext, or to your bus"},
 	handlerctx.TooLate: {logs.TooLate, "idempotency: statement or message was refused, because its handler had returned, and the event counts as processed; " +
 		"wait for the goroutine in the handler, or leave the handler out of Install"},
@@ -103,7 +103,7 @@ func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.
 	switch miss { //nolint:exhaustive // The others may be intended.
 	case handlerctx.TooLate:
 		cause = fault.ErrTxEnded
-	case handlerctx.RefusedMessage:
+	case handlerctx.RefusedWithoutContext:
 		cause = fault.ErrNoTx
 	}
 	l.Logger.Error(logs.Mistake(misses[miss].label, misses[miss].line), cause, fields.Add(watermill.LogFields{"statement_at": place}))

@@ -13,7 +13,7 @@ import (
 )
 
 // This file has the errors that lose work which a pool would have done, and that leave the transaction able to commit. Handlers may
-// ignore them, so the event does not.
+// ignore them, so the event fails or logs them before its commit.
 
 // refusal is an error that a pool would not have returned. A released handler may rely on getting past it, so the event still commits.
 type refusal struct{ error }
@@ -54,7 +54,7 @@ func (e *Event) isBystander(from Source) bool {
 }
 
 // noteCancelled fails the attempt if ctx has ended because the broker wants the message back. The subscriber drops the ack then, and
-// a commit would turn the redelivery into a duplicate. After a timeout, the ack counts, so the work is lost on a pool as well.
+// a commit would turn the redelivery into a duplicate. After a timeout, the ack counts, so a pool would also lose the work.
 func (e *Event) noteCancelled(ctx context.Context) {
 	if handler := handlerctx.From(ctx); handler != nil && errors.Is(handler.Err(), context.Canceled) {
 		e.isInterrupted = true
