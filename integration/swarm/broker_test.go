@@ -306,7 +306,7 @@ func (s *subscriber) deliver(ctx context.Context, t *tenure, h *handover) bool {
 		return false
 	}
 	h.isDelivered.Store(true)
-	s.note(s.name, "receives", h.subject, string(h.record.msg.Payload))
+	s.note(s.name, received, h.subject, string(h.record.msg.Payload))
 	select {
 	case <-h.msg.Acked():
 		return true

@@ -16,7 +16,7 @@
 //
 //   - features_test.go lists what a seed draws from.
 //   - run_test.go has the phases of a run, and history_test.go records what happens outside the database.
-//   - service_test.go, handler_test.go, messages_test.go and traffic_test.go are the service and its events.
+//   - service_test.go, handler_test.go, messages_test.go, unnamed_test.go and traffic_test.go are the service and its events.
 //   - faults_test.go and person_test.go disturb it.
 //   - broker_test.go, servers_test.go, database_test.go and sqlite_test.go are its surroundings.
 //   - rules_test.go has the rules, excuses_test.go their exceptions, and checker_test.go applies them.
@@ -24,5 +24,5 @@
 //
 // To add a feature, declare it, act on it where it belongs, and call run.use when it has had an effect. The report then shows whether it
 // has met each other feature. To add a rule, also add its aim and its mutant. Give a rule an exception only if the manual admits that
-// behaviour, name the page, and let it excuse only the event that the fault has struck.
+// behaviour, and name the page. Let it excuse only the event that the fault has struck.
 package swarm

@@ -15,10 +15,12 @@ import (
 type kind string
 
 const (
+	received       kind = "receives"
 	started        kind = "handler started"
 	startedLate    kind = "handler started for a lost message"
 	spoilt         kind = "handler failed"
 	processed      kind = "processed"
+	retried        kind = "retried"
 	failed         kind = "failed"
 	ranAfterCommit kind = "AfterCommit ran"
 	returned       kind = "returned message published"

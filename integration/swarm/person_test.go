@@ -27,6 +27,7 @@ func (r *run) newPerson() *person {
 	for _, statement := range []string{
 		"create table effect (n " + serial + " primary key, subject text, run text, payload text, receipt text, line varchar(20), earlier int)",
 		"create index effect_line on effect (line)",
+		"create table unnamed (subject text)",
 		"create table stock (subject text, role text)",
 		"create table audit (subject text)",
 		"create table total (id int primary key, n int)",
@@ -59,8 +60,12 @@ func (p *person) act(action *feature) {
 	case action == discard:
 		hasActed = p.drop(subject, "discard-parked", handler, number)
 	case action == correct:
-		if hasActed = p.command(subject, "correct", handler, number, "-"); hasActed {
-			p.note(p.name, corrected, subject, "")
+		payload := correction
+		if wasUnnamed(eventID) {
+			payload = fmt.Sprint(givenPrefix, below(1e9))
+		}
+		if hasActed = p.commandWith(payload, subject, "correct", handler, number, "-"); hasActed {
+			p.note(p.name, corrected, subject, payload)
 		}
 	case below(2) == 0:
 		hasActed = p.command(subject, "retry", handler, number)
@@ -106,7 +111,7 @@ func (p *person) repair() {
 		case e.EventID == "":
 			// All these messages have one error, so the first command discards them all.
 			p.command(subject, "discard-group", e.SubscriberID, e.Group)
-		case p.eventOf(subject).age > 0, strings.Contains(e.Error, idempotency.ErrConflict.Error()):
+		case !wasUnnamed(e.EventID) && p.eventOf(subject).age > 0, strings.Contains(e.Error, idempotency.ErrConflict.Error()):
 			p.command(subject, "discard-parked", e.SubscriberID, number)
 		default:
 			p.command(subject, "retry", e.SubscriberID, number)
@@ -129,8 +134,12 @@ func (p *person) repair() {
 
 // command reports whether the command has succeeded. It may refuse, because the service goes on meanwhile.
 func (p *person) command(subject, name string, args ...string) bool {
+	return p.commandWith("", subject, name, args...)
+}
+
+func (p *person) commandWith(input, subject, name string, args ...string) bool {
 	var output strings.Builder
-	err := operator.Run(p.t.Context(), p.store, append([]string{name, "--yes"}, args...), strings.NewReader(correction), &output)
+	err := operator.Run(p.t.Context(), p.store, append([]string{name, "--yes"}, args...), strings.NewReader(input), &output)
 	p.add(entry{actor: p.name, kind: kind("ran " + name), subject: subject, detail: strings.Join(args, " "), err: err})
 	return err == nil
 }

@@ -129,16 +129,8 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		}
 		return "", nil
 	},
-	"A message without an ID reaches a person": func(s *snapshot) (string, []string) {
-		for _, handler := range s.handlers {
-			subject, sent := handler+"/", len(s.all(sentWithoutID))
-			parked := slices.DeleteFunc(s.find(failed, subject), func(e entry) bool { return e.detail != andParked })
-			if seen := len(s.find(deadLetter, subject)) + len(parked); seen < sent {
-				return fmt.Sprint(handler, " has shown ", seen, " of ", sent), []string{subject}
-			}
-		}
-		return "", nil
-	},
+	"A message without an ID reaches a person":                       (*snapshot).findIgnoredUnnamed,
+	"A message that gets its ID from a correction takes effect once": (*snapshot).findDoubledUnnamed,
 	"Hot rows count each effect once": func(s *snapshot) (string, []string) {
 		if want := len(slices.DeleteFunc(slices.Clone(s.committed), func(subject string) bool { return s.eventOf(subject).age > 0 })); s.has(hotRows) {
 			return unless(s.person.query("select sum(n) from total")[0][0] == strconv.Itoa(want), "the total is not ", want), nil

@@ -105,7 +105,7 @@ func (b *realBroker) subscriber(p *process, handler string) message.Subscriber {
 	})
 	return must(message.MessageTransformSubscriberDecorator(func(msg *message.Message) {
 		r := b.from(must(strconv.Atoi(msg.Metadata["record"])))[0]
-		b.note(p.name, "receives", r.subject, string(msg.Payload))
+		b.note(p.name, received, r.subject, string(msg.Payload))
 		go func() {
 			// An ack can still reach the broker in the moment of a crash.
 			ctx, cancel := wait.Outlast(p.alive, p.alive.Done(), 5*time.Second)

@@ -94,6 +94,9 @@ func (in *instance) options() []idempotency.Option {
 	if in.choosesHandlers() {
 		options = append(options, idempotency.WithHandlers(func(name string) bool { return slices.Contains(in.covered(), name) }))
 	}
+	if in.has(missingIDs) {
+		options = append(options, idempotency.WithKey(eventID))
+	}
 	if in.has(shortHold) {
 		options = append(options, idempotency.WithMaxHold(2*in.unit))
 	}
@@ -274,7 +277,7 @@ func (in *instance) stop() {
 func (in *instance) countOpen(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
 		in.open.Add(1)
-		e, began := entry{actor: in.name, kind: answered, subject: message.HandlerNameFromCtx(msg.Context()) + "/" + msg.UUID}, time.Now()
+		e, began := entry{actor: in.name, kind: answered, subject: message.HandlerNameFromCtx(msg.Context()) + "/" + nameOf(msg)}, time.Now()
 		defer func() {
 			go func() {
 				defer in.open.Add(-1)

@@ -98,7 +98,7 @@ func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *
 }
 
 // playInChild returns the features that a seed has used. If the seed fails, its report and its whole history stay in a file, because
-// the failure may never come again.
+// the failure may never recur.
 func playInChild(t *testing.T, seed uint64, wanted string) (used []string) {
 	t.Helper()
 	s := must(draw(seed, wanted))

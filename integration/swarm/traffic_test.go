@@ -103,7 +103,7 @@ func (r *run) drawEvents() (events []*event) {
 		if random.IntN(2*rarer) == 0 && r.has(duplicates) {
 			e.copies = append(e.copies, original)
 		}
-		if random.IntN(8*rarer) == 0 && r.has(conflicts) {
+		if random.IntN(5*rarer) == 0 && r.has(conflicts) {
 			e.copies = append(e.copies, twin)
 		}
 		e.copiesAfter = pick(random, []int{0, 0, 0, 1, 4})
@@ -134,7 +134,9 @@ func (r *run) sendTraffic() {
 		r.send(later[i]...)
 		if random.IntN(len(r.events)) < 3 && r.has(missingIDs) {
 			r.note("traffic", sentWithoutID, "", "")
-			r.send((&event{key: e.key}).message(fmt.Sprint("no ID ", i)))
+			msg := (&event{key: e.key}).message(fmt.Sprint("no ID ", i))
+			msg.Metadata["original"] = string(msg.Payload)
+			r.send(msg)
 		}
 		if past := r.events[random.IntN(2)]; random.IntN(len(r.events)) < 4 && past.age > 0 {
 			r.send(past.message(original))

@@ -81,7 +81,7 @@ func testActionsWaitForTheRightClaim(t *testing.T, d dbtest.Driver) {
 		n, _ := y.operator.Discard(y.ctx, e.ID)
 		return n > 0
 	}
-	// hold takes a claim, and returns its session too.
+	// hold takes a claim, and also returns its session.
 	hold := func(y yard, id string) (tx idempotency.Tx, pid int) {
 		tx, _, _ = y.claim("", id)
 		y.NoError(tx.Raw().(*sql.Tx).QueryRowContext(y.ctx, "select pg_backend_pid()").Scan(&pid))
