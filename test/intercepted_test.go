@@ -121,7 +121,10 @@ func TestReturnedMessages(t *testing.T) {
 	})
 
 	inBubble(t, "StayStoredAfterAnAckThatOvertakesThePublisher", func(t *testing.T) {
-		labels := &topic{publish: func(*message.Message) error { return errDown }}
+		labels := &topic{publish: func(*message.Message) error {
+			<-time.After(time.Second)
+			return errDown
+		}}
 
 		b, _ := start(t, labels, createLabelFor, afterHandler(func(msg *message.Message, produced []*message.Message) ([]*message.Message, error) {
 			msg.Ack()
