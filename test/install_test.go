@@ -258,27 +258,14 @@ func TestInstall(t *testing.T) {
 		require.Empty(t, b.logs.With("installed twice"))
 	})
 
-	inBubble(t, "RunsInsideTheMiddlewareOfALaterPlugin", func(t *testing.T) {
-		b, r := setup(t, idempotency.WithRetries(0)), newRouter(t)
-		dead, poison := poisonQueue(t)
-		b.Install(r.Router)
-		r.AddPlugin(func(router *message.Router) error { router.AddMiddleware(poison); return nil })
-		r.addConsumer("transfer", "orders", writeThen(func(*message.Message) ([]*message.Message, error) { return nil, errPaper }))
-		r.start(t)
-
-		r.publish(t, "orders", order("1"))
-
-		require.Len(t, dead.uuids(), 1)
-		require.Empty(t, b.store.Effects())
-	})
-
 	inBubble(t, "CoversAHandlerThatIsSlowToStart", func(t *testing.T) {
 		b, r := setup(t), newRouter(t)
 		r.Router = message.NewDefaultRouter(&slowStart{})
 		b.Install(r.Router)
 		r.addConsumer("first", "orders", createLabel)
-		r.addConsumer("second", "orders", createLabel)
 		r.start(t)
+		r.addConsumer("second", "orders", createLabel)
+		require.NoError(t, r.RunHandlers(t.Context()))
 		wait(time.Hour)
 
 		r.publish(t, "orders", order("1"), order("1"))

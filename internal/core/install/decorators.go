@@ -35,7 +35,7 @@ func (in *installation) decorate(router *message.Router) {
 	// Decorators run after all plugins, and under the lock of the router's handlers.
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
-		in.innermost.add()
+		in.innermost.beforeSubscribe()
 		in.logUnmatched(router, handlers)
 		in.leftOut.isEveryHandler.Store(!slices.ContainsFunc(slices.Collect(maps.Keys(router.Handlers())), in.covers))
 		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}

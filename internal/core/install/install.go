@@ -166,6 +166,7 @@ func (m *Installer) install(router *message.Router, names []string) error {
 	}
 
 	own.selections = append(own.selections, isCovered)
+	own.innermost.add()
 	return nil
 }
 
@@ -192,7 +193,7 @@ type installation struct {
 
 func newInstallation(m *Installer, router *message.Router) *installation {
 	in := &installation{m: m, roster: newRoster(router)}
-	in.innermost = &innermost{router: router, middleware: in.middleware}
+	in.innermost = newInnermost(router, in.middleware)
 	in.decorate(router)
 	return in
 }
