@@ -78,7 +78,7 @@ func (r *run) takeDown(f *feature, length time.Duration) {
 	if f == databaseOutage {
 		e.kind = outage
 	}
-	r.addSpan(e, 0, length)
+	r.addSpan(e, time.Now(), length)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.downUntil[f] = time.Now().Add(length)
@@ -195,7 +195,7 @@ func (p *process) delay(ctx context.Context) {
 }
 
 func (p *process) stall(ctx context.Context, length time.Duration) {
-	p.addSpan(entry{actor: p.name, kind: stall, detail: fmt.Sprint("for ", length)}, 0, length)
+	p.addSpan(entry{actor: p.name, kind: stall, detail: fmt.Sprint("for ", length)}, time.Now(), length)
 	_ = sleep(ctx, length)
 }
 

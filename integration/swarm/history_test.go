@@ -62,7 +62,7 @@ const andParked = "and parked"
 type entry struct {
 	// number is the place in the history, because simulated time stands still between many entries.
 	number int
-	// The entry was added at a time between from and until. They are equal unless it stands for something that lasts.
+	// The entry was added at a time between from and until. They differ if it stands for something that lasts.
 	at, from, until time.Duration
 	actor           string
 	kind            kind
@@ -96,14 +96,14 @@ type history struct {
 	bySubject map[string][]entry
 }
 
-func (h *history) add(e entry) { h.addSpan(e, 0, 0) }
+func (h *history) add(e entry) { h.addSpan(e, time.Now(), 0) }
 
-// addSpan adds something that has lasted for before, and goes on for after.
-func (h *history) addSpan(e entry, before, after time.Duration) {
+// addSpan adds something that began at from, and goes on for the time that is left.
+func (h *history) addSpan(e entry, from time.Time, left time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	e.number, e.at = len(h.entries), time.Since(h.began)
-	e.from, e.until = e.at-before, e.at+after
+	e.from, e.until = from.Sub(h.began), e.at+left
 	h.entries, h.bySubject[e.subject] = append(h.entries, e), append(h.bySubject[e.subject], e)
 	_, _ = fmt.Fprintln(h.out, e)
 }

@@ -287,7 +287,7 @@ func (in *instance) countOpen(next message.HandlerFunc) message.HandlerFunc {
 				case <-msg.Nacked():
 					e.detail = "nack"
 				}
-				in.addSpan(e, time.Since(began), 0)
+				in.addSpan(e, began, 0)
 			}()
 		}()
 		return next(msg)
