@@ -72,6 +72,9 @@ func (c *course) hasUsedItsRetries() bool {
 	// Parking also counts a retry that the database or a crash has ended.
 	case c.has(parks) && c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...):
 		attempts = 1
+	// A stall can make an attempt time out, which uses up a retry.
+	case c.has(timeout) && c.wasOpenDuring(c.subject, c.all(stall)...):
+		attempts = 1
 	// Parking does not retry a hidden error.
 	case c.has(parks) && c.flaw == hiddenErrors:
 		attempts = min(attempts, 2)
