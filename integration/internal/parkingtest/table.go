@@ -91,6 +91,7 @@ func conform(t *testing.T, store idempotency.Store, exec func(*testing.T, string
 		"CountsProgress":       yard.countsProgress,
 		"FindsByPrintedIDs":    yard.findsByPrintedIDs,
 		"Discards":             yard.discards,
+		"CountsDiscardedTwin":  yard.countsDiscardedTwin,
 		"Searches":             yard.searches,
 		"DrainsWhileItFills":   yard.drainsWhileItFills,
 		"FinishesTogether":     yard.finishesTogether,
@@ -461,6 +462,20 @@ func (y yard) discards() {
 	y.WithinDuration(time.Now(), record.ClaimedAt, 20*time.Minute)
 	_, record, _ = y.claim("b", "b1")
 	y.Nil(record, "the correction must run")
+}
+
+// Both messages still wait for the retry that would find the claim. Only the one with the claim's content has had its effect.
+func (y yard) countsDiscardedTwin() {
+	processed, twin := y.event("a1"), y.event("a1")
+	processed.Fingerprint, twin.Fingerprint = []byte("content\xff"), []byte("Content\xff")
+	y.NoError(y.Park(y.ctx, processed, retrying, parked.Limits{}))
+	y.NoError(y.Park(y.ctx, twin, behind, parked.Limits{}))
+	tx, _, err := y.store.Claim(y.ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: y.name, EventID: "a1"}, Fingerprint: processed.Fingerprint})
+	y.NoError(err)
+	y.NoError(tx.Commit(y.ctx, nil))
+
+	y.Zero(y.count(y.operator.Discard(y.ctx, y.take("a1")[0].ID)))
+	y.Equal(1, y.count(y.operator.Discard(y.ctx, y.take("a1")[0].ID)))
 }
 
 // yieldsToHandler holds whether the commit comes before or during the other call. The pause makes the latter likely.

@@ -241,10 +241,11 @@ func (p *Table) insertDiscarded(ctx context.Context, conn tables.Conn, rows []ro
 	return err
 }
 
-// isUnprocessed is false for an event whose handler was faster than its discard.
+// isUnprocessed is false for an event whose handler was faster than its discard. A claim with other content belongs to another message.
 const isUnprocessed = `(despite_claim or coalesce((
-		select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) like ?, true))`
+		select c.topic like ? or coalesce(c.fingerprint <> p.fingerprint, false)
+		from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	), true))`
 
 // removeAll returns the first row that is left of each line.
 func (t nameTx) removeAll(ctx context.Context, rows []row) (firsts map[string]*row, err error) {

@@ -213,8 +213,9 @@ insert ignore into `shop`.idempotency_claim (subscriber_id, event_id, topic, fin
 -- Discard
 select subscriber_id, event_id, uuid, topic, context
 	from `shop`.idempotency_parked p force index (primary) where id in (1) and (despite_claim or coalesce((
-	select c.topic from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) like _binary'(discarded) %', true)) limit 1000000000;
+	select c.topic like _binary'(discarded) %' or coalesce(c.fingerprint <> p.fingerprint, false)
+	from `shop`.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	), true)) limit 1000000000;
 
 -- Discard
 /*M! set statement sql_safe_updates = 0 for */ delete from `shop`.idempotency_parked where id in (1) limit 1000000000;

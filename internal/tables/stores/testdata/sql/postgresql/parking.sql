@@ -222,8 +222,9 @@ insert  into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint
 -- Discard
 select subscriber_id, event_id, encode(uuid, 'base64'), encode(topic, 'base64'), encode(context, 'base64')
 	from shop.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
-	select c.topic from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) like $2, true));
+	select c.topic like $2 or coalesce(c.fingerprint <> p.fingerprint, false)
+	from shop.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	), true));
 
 -- Discard
 delete from shop.idempotency_parked where id in ($1);

@@ -183,8 +183,9 @@ insert  into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint
 -- Discard
 select subscriber_id, event_id, cast(uuid as blob), cast(topic as blob), cast(context as blob)
 	from main.idempotency_parked p  where id in ($1) and (despite_claim or coalesce((
-	select c.topic from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
-	) like $2, true));
+	select c.topic like $2 or coalesce(c.fingerprint <> p.fingerprint, false)
+	from main.idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
+	), true));
 
 -- Discard
 delete from main.idempotency_parked where id in ($1);
