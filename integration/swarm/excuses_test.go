@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 // Each excuse is something that the manual admits, and applies only to the event that a fault has struck.
@@ -19,8 +20,8 @@ func (r *run) faultsOn(subject string) []entry {
 // instance. A stall strikes all, because they wait for its locks.
 func (r *run) wasOpenDuring(subject string, faults ...entry) bool {
 	return slices.ContainsFunc(r.find(answered, subject), func(open entry) bool {
-		return slices.ContainsFunc(faults, func(fault entry) bool {
-			return open.overlaps(fault) && (fault.actor == open.actor || fault.kind == outage || fault.kind == stall)
+		return slices.ContainsFunc(faults, func(f entry) bool {
+			return open.overlaps(f) && (f.actor == open.actor || f.kind == outage || f.kind == stall)
 		})
 	})
 }
@@ -83,6 +84,13 @@ func (c *course) hasUsedItsRetries() bool {
 		attempts = 1 + parkedRetries
 	}
 	return len(c.find(shown, c.subject)) >= attempts
+}
+
+// wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would
+// hide that event as a duplicate, so docs/troubleshooting.md leaves it to the dead-letter queue.
+func (c *course) wasHalfDoneAndNotParked() bool {
+	mayBeRefused := c.has(parkingLimit) || c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...)
+	return mayBeRefused && c.hasFailedWith(fault.ErrHalfDone)
 }
 
 // wasDroppedAfterCommit reports whether a person has discarded the parked event of a handler that had committed, with its messages.

@@ -71,7 +71,7 @@ var eventRules = map[string]func(c *course) bool{
 
 	// docs/limits.md says that the errors of other middleware are not parked.
 	"With parking, no event becomes a dead letter": func(c *course) bool {
-		return !c.has(parks) || !c.saw(deadLetter, c.subject) || c.saw(notUploaded, c.subject)
+		return !c.has(parks) || !c.saw(deadLetter, c.subject) || c.saw(notUploaded, c.subject) || c.wasHalfDoneAndNotParked()
 	},
 	"A healthy event needs no person": func(c *course) bool {
 		return !c.saw(deadLetter, c.subject) && !c.saw(stuck, c.subject) || c.mayFail()
