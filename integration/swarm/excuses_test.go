@@ -42,6 +42,10 @@ func (c *course) mayBeUncertain() bool {
 		return false
 	}
 	faults := c.faultsOn(c.payment)
+	// The answer waits for the only connection, as docs/limits.md says. Only with the real clock is a call's Timeout as short as a hang.
+	if c.setup[smallPool] == "1" && c.hasRealClock() {
+		faults = append(faults, c.all(hung)...)
+	}
 	for _, handler := range c.handlers {
 		for _, e := range c.events {
 			if e.payment == c.payment && c.wasOpenDuring(handler+"/"+e.id, faults...) {

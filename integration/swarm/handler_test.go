@@ -166,6 +166,7 @@ func (in *instance) fail(ctx context.Context, e *event, row effect) error {
 	case unavailable:
 		return idempotency.Unavailable(errFlaw)
 	case hangs:
+		defer in.addSpan(entry{actor: in.name, kind: hung, subject: row.subject}, time.Now(), 0)
 		return errors.Join(errFlaw, sleep(ctx, 2*timeLimit))
 	case permanentErrors:
 		return idempotency.Permanent(errFlaw)

@@ -44,6 +44,7 @@ const (
 	crashed kind = "crashes"
 	outage  kind = "database is down"
 	stall   kind = "connection stalls"
+	hung    kind = "handler has hung"
 
 	// These kinds have a payment as their subject.
 	charged    kind = "charged"
