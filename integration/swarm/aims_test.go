@@ -50,7 +50,7 @@ var aims = map[string]string{
 	"Nothing is left in the outbox":                                  "outbox=plain next-handler= several-messages= backlog=",
 	"A handler sees the earlier events of its ordering key":          "store=pgx server= isolation= pool= handler=ordered delivery=keyed parking= reads=on backlog=on lag=on hot-rows= call= duplicates= bad-database=",
 	"A message without an ID reaches a person":                       "poison-queue=on missing-ids=on",
-	"A message that gets its ID from a correction takes effect once": "parking=unordered parking-limit= missing-ids=on correct=on discard= skip= two-handlers=on two-instances=on restarts=on bad-database=on lost-commits=on cuts=on database-outages=on " + noFlaws,
+	"A message that gets its ID from a correction takes effect once": "handler=plain returns=on parking=unordered parking-limit= missing-ids=on correct=on discard= skip= two-handlers= conflicts= call= retention= bad-publisher= hanging-publisher=on crashes=on restarts=on two-instances= rebalances= lost-acks= bad-database= " + noFlaws,
 	"Hot rows count each effect once":                                "hot-rows=on savepoints=on",
 	"Parking counts its events":                                      "parking=ordered parking-limit= errors=on bad-events=on backlog=",
 	"A handler that is left out gets each event at least once":       "left-out=on errors=on panics=on backlog=",

@@ -93,7 +93,9 @@ func (r *run) look() *snapshot {
 		}
 	}
 	for _, row := range r.person.query("select " + subjectColumn + " from idempotency_produced_message") {
-		s.courses[row[0]].hasStoredMessages = true
+		if c := s.courses[row[0]]; c != nil {
+			c.hasStoredMessages = true
+		}
 	}
 	return s
 }

@@ -36,7 +36,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 	}
 	for _, msg := range msgs {
 		if msg.UUID == "" {
-			return nil, in.handleUnnamed(handler, msg)
+			return in.handleUnnamed(handler, msg)
 		}
 		ctx, subject := msg.Context(), handler+"/"+msg.UUID
 		if in.setup[timeout] == "inside" {

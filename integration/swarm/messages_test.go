@@ -68,6 +68,9 @@ type publisher struct{ *process }
 func (publisher) Close() error { return nil }
 
 func (p publisher) Publish(topic string, msgs ...*message.Message) error {
+	if len(msgs) > 0 && msgs[0].UUID == unnamedReply {
+		return p.publishUnnamedReply()
+	}
 	way := kind(topic)
 	if p.has(encrypts) && (way == returned || way == forwarded) {
 		for _, msg := range msgs {

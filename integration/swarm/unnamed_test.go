@@ -3,6 +3,7 @@ package swarm
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -31,14 +32,31 @@ func nameOf(msg *message.Message) string { return cmp.Or(msg.UUID, string(msg.Pa
 func wasUnnamed(eventID string) bool { return eventID == "" || strings.HasPrefix(eventID, givenPrefix) }
 
 // handleUnnamed is slow and often fails, so that the person can act again while it runs, or afterwards.
-func (in *instance) handleUnnamed(handler string, msg *message.Message) error {
+func (in *instance) handleUnnamed(handler string, msg *message.Message) (produced []*message.Message, err error) {
 	if err := in.write(msg.Context(), fmt.Sprintf("insert into unnamed values ('%s/%s')", handler, msg.Metadata["original"])); err != nil {
-		return err
+		return nil, err
 	}
 	if in.strikes(missingIDs, 2) {
-		return errFlaw
+		return nil, errFlaw
 	}
-	return sleep(msg.Context(), in.upTo(missingIDs, in.unit))
+	if in.has(returns) {
+		produced = append(produced, message.NewMessage(unnamedReply, nil))
+	}
+	return produced, sleep(msg.Context(), in.upTo(missingIDs, in.unit))
+}
+
+// unnamedReply is the UUID of the message that handleUnnamed returns.
+const unnamedReply = "reply"
+
+// publishUnnamedReply fails throughout the storm. So the row stays parked after its commit, and meets crashes and further corrections.
+func (p publisher) publishUnnamedReply() error {
+	if !p.isStormy.Load() {
+		return nil
+	}
+	if p.has(hangingPublisher) {
+		_ = sleep(p.alive, hangTime)
+	}
+	return errors.New("the broker has no queue for replies yet")
 }
 
 func (s *snapshot) findIgnoredUnnamed() (string, []string) {
