@@ -195,6 +195,47 @@ func TestRenamedHandlerPublishesBeforeItsEventIsDeleted(t *testing.T) {
 	})
 }
 
+// Other middleware fails after the commit, and an outer Retry passes the message on again. That pass fails before its claim, so the
+// event is parked again, and acked.
+func TestAckOfAnEventThatIsParkedAgainKeepsItsReturnedMessages(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, published := newShop(t), make(chan string, 2)
+		s.leaveParked()
+		var passes atomic.Int64
+		s.middleware = append(s.middleware, idempotency.WithKey(func(msg *message.Message) (string, error) {
+			if passes.Load() == 2 {
+				return "", errBroken
+			}
+			return msg.UUID, nil
+		}))
+		s.outer = []message.HandlerMiddleware{func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				if passes.Add(1) == 1 {
+					_, _ = next(msg)
+					passes.Add(1)
+				}
+				return next(msg)
+			}
+		}}
+		publisher := publisherFunc(func(msg *message.Message) error { published <- msg.UUID; return nil })
+
+		s.run(func(router *message.Router) {
+			router.AddHandler("ship", "to-ship", s.subscriber("ship", newFeed(t)), "labels", publisher, func(msg *message.Message) ([]*message.Message, error) {
+				return []*message.Message{message.NewMessage("label-"+msg.UUID, nil)}, s.write("ship", msg)
+			})
+		})
+
+		require.Equal(t, "label-a2", await.Receive(t, published))
+		s.retry(s.awaitParked(parking.Stuck)[0])
+
+		s.awaitParked()
+		s.awaitEffects("ship", "a1 a2")
+		require.Len(t, published, 1)
+		require.Equal(t, "label-a1", <-published)
+	})
+}
+
 func TestRetriesRunBesideOtherEventsOnlyIfTheSubscriberIsParallel(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {

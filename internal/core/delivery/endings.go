@@ -122,6 +122,7 @@ func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error)
 	for n := d.result.Attempt; ; n++ {
 		state, err := d.parker.Park(d.Ctx, d.claim, kind, cause, d.Logger.With(d.Info().Fields()))
 		if err == nil {
+			d.Produced.TakeBack(d.arrival.Msg)
 			d.reportParked(state, kind, cause)
 			return false, nil
 		}

@@ -123,6 +123,18 @@ func (p *publications) find(key event.Key) *publication {
 	return p.events[key]
 }
 
+// TakeBack keeps the messages stored that were handed over for a consumed message which is now parked. An outer Retry has dropped them
+// and passed that message on again, so its ack does not show that they are out. The failed pass may not know the event's key.
+func (t *Tracker) TakeBack(consumed *message.Message) {
+	t.publications.mu.Lock()
+	defer t.publications.mu.Unlock()
+	for _, e := range t.publications.events {
+		if e.acked == consumed.Acked() {
+			e.reported = unpublished
+		}
+	}
+}
+
 // deletePublished deletes the stored messages that are out. It reports whether the router publishes others, or soon may.
 func (p *publications) deletePublished(ctx context.Context, remove func(context.Context, []event.Key) error) (areLeft bool, err error) {
 	var fresh, overdue []event.Key
