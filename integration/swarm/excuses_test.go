@@ -17,11 +17,11 @@ func (r *run) faultsOn(subject string) []entry {
 }
 
 // wasOpenDuring reports whether an instance had a message of the subject during one of the faults. A crash and a cut strike only their own
-// instance. A stall strikes all, because they wait for its locks.
+// instance. A stall and a hang strike all, because locks are held meanwhile.
 func (r *run) wasOpenDuring(subject string, faults ...entry) bool {
 	return slices.ContainsFunc(r.find(answered, subject), func(open entry) bool {
 		return slices.ContainsFunc(faults, func(f entry) bool {
-			return open.overlaps(f) && (f.actor == open.actor || f.kind == outage || f.kind == stall)
+			return open.overlaps(f) && (f.actor == open.actor || f.kind == outage || f.kind == stall || f.kind == hung)
 		})
 	})
 }
@@ -62,8 +62,15 @@ func (c *course) mayFail() bool {
 	// These cases are in payments.md, produced-messages.md, production.md and limits.md.
 	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
 	isRefusedByBroker := c.saw(refused, c.subject) && c.hasFailedWith(idempotency.ErrUnpublishable)
-	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.wasOpenDuring(c.subject, c.all(stall)...)
+	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.mayHaveBeenHeldUp()
 	return isAtFault || hasNoAnswer || isRefusedByBroker || hasHung || c.saw(notUploaded, c.subject)
+}
+
+// mayHaveBeenHeldUp reports whether the event was open during a stall, or while another event hung with its locks. On SQLite, a handler
+// begins only when it has the only lock.
+func (c *course) mayHaveBeenHeldUp() bool {
+	others := slices.DeleteFunc(c.all(hung), func(e entry) bool { return e.subject == c.subject || !c.hasRealClock() })
+	return c.wasOpenDuring(c.subject, slices.Concat(c.all(stall), others)...)
 }
 
 // hasUsedItsRetries reports whether the event's flaw has shown in as many attempts as the event gets.
@@ -77,8 +84,8 @@ func (c *course) hasUsedItsRetries() bool {
 	// Parking also counts a retry that the database or a crash has ended.
 	case c.has(parks) && c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...):
 		attempts = 1
-	// A stall can make an attempt time out, which uses up a retry.
-	case c.has(timeout) && c.wasOpenDuring(c.subject, c.all(stall)...):
+	// An attempt that times out uses up a retry.
+	case c.has(timeout) && c.mayHaveBeenHeldUp():
 		attempts = 1
 	// Parking does not retry a hidden error.
 	case c.has(parks) && c.flaw == hiddenErrors:
