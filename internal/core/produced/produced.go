@@ -176,6 +176,12 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	t.scheduleDeletion()
 }
 
+// TakeBack keeps the messages stored that were handed over for a consumed message which is now parked. An outer Retry has dropped them
+// and passed that message on again, so its ack does not show that they are out. The failed pass may not know the event's key.
+func (t *Tracker) TakeBack(consumed *message.Message) {
+	t.publications.reportAll(consumed, unpublished)
+}
+
 // logIntercepted logs once for each handler, and raises no alert, because correct programs filter or replace returned messages.
 func (t *Tracker) logIntercepted(info event.Info) {
 	if _, isLogged := t.intercepted.LoadOrStore(info.Handler, true); !isLogged {

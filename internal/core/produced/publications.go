@@ -103,6 +103,17 @@ func (p *publications) report(e *publication, f fate) {
 	e.reported = f
 }
 
+// reportAll is [publications.report] for each publication that ends with the ack of msg.
+func (p *publications) reportAll(msg *message.Message, f fate) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, e := range p.events {
+		if e.acked == msg.Acked() {
+			e.reported = f
+		}
+	}
+}
+
 // isOver reports whether e is not nil and its messages need no further publication.
 func (p *publications) isOver(e *publication) bool {
 	p.mu.Lock()
@@ -121,18 +132,6 @@ func (p *publications) find(key event.Key) *publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.events[key]
-}
-
-// TakeBack keeps the messages stored that were handed over for a consumed message which is now parked. An outer Retry has dropped them
-// and passed that message on again, so its ack does not show that they are out. The failed pass may not know the event's key.
-func (t *Tracker) TakeBack(consumed *message.Message) {
-	t.publications.mu.Lock()
-	defer t.publications.mu.Unlock()
-	for _, e := range t.publications.events {
-		if e.acked == consumed.Acked() {
-			e.reported = unpublished
-		}
-	}
 }
 
 // deletePublished deletes the stored messages that are out. It reports whether the router publishes others, or soon may.
