@@ -1,7 +1,6 @@
 package swarm
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -147,7 +146,9 @@ func (c *course) startOfCommittedRun() entry {
 
 func (c *course) hasFailedWith(cause error) bool {
 	// The observer does not learn of a parked event whose messages are refused, so the error in the table counts as well.
-	return slices.ContainsFunc(slices.Concat(c.find(failed, c.subject), c.find(stuck, c.subject)), func(e entry) bool {
-		return errors.Is(e.err, cause) || strings.Contains(e.detail, cause.Error())
-	})
+	return slices.ContainsFunc(slices.Concat(c.find(failed, c.subject), c.find(stuck, c.subject)), func(e entry) bool { return e.blames(cause) })
+}
+
+func (c *course) wasRetriedFor(cause error) bool {
+	return slices.ContainsFunc(c.find(retried, c.subject), func(e entry) bool { return e.blames(cause) })
 }

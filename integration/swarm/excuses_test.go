@@ -7,6 +7,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // Each excuse is something that the manual admits, and applies only to the event that a fault has struck.
@@ -85,7 +86,7 @@ func (c *course) hasUsedItsRetries() bool {
 	case c.has(parks) && c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...):
 		attempts = 1
 	// An attempt that times out uses up a retry.
-	case c.has(timeout) && c.mayHaveBeenHeldUp():
+	case c.has(timeout) && c.mayHaveBeenHeldUp() && (c.wasRetriedFor(context.DeadlineExceeded) || c.hasFailedWith(context.DeadlineExceeded)):
 		attempts = 1
 	// Parking does not retry a hidden error.
 	case c.has(parks) && c.flaw == hiddenErrors:
@@ -100,8 +101,19 @@ func (c *course) hasUsedItsRetries() bool {
 // wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would
 // hide that event as a duplicate, so docs/troubleshooting.md leaves it to the dead-letter queue.
 func (c *course) wasHalfDoneAndNotParked() bool {
-	mayBeRefused := c.has(parkingLimit) || c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...)
+	mayBeRefused := c.wasRetriedFor(parked.ErrFull) || c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...)
 	return mayBeRefused && c.hasFailedWith(fault.ErrHalfDone)
+}
+
+// wasDroppedWhileHalfDone reports whether a person has discarded the event during a retry whose handler committed part of its work.
+// The discard may meet a claim that the library deletes a moment later, as docs/limits.md says.
+func (c *course) wasDroppedWhileHalfDone() bool {
+	commands := slices.Concat(c.find("ran discard-parked", c.subject), c.find("ran skip", c.subject))
+	return slices.ContainsFunc(c.find(answered, c.subject), func(open entry) bool {
+		return slices.ContainsFunc(commands, open.overlaps) && slices.ContainsFunc(c.find(failed, c.subject), func(e entry) bool {
+			return e.overlaps(open) && e.blames(fault.ErrHalfDone)
+		})
+	})
 }
 
 // wasDroppedAfterCommit reports whether a person has discarded the parked event of a handler that had committed, with its messages.

@@ -1,6 +1,7 @@
 package swarm
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -77,6 +78,10 @@ type entry struct {
 }
 
 func (e entry) overlaps(other entry) bool { return e.from <= other.until && other.from <= e.until }
+
+func (e entry) blames(cause error) bool {
+	return errors.Is(e.err, cause) || strings.Contains(e.detail, cause.Error())
+}
 
 func (e entry) String() string {
 	text := fmt.Sprintf("%9.3f %-7s %-9s %s %s %s", e.at.Seconds(), e.actor, e.subject, e.kind, e.detail, e.role)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/operator"
@@ -139,8 +140,9 @@ func (p *person) command(subject, name string, args ...string) bool {
 
 func (p *person) commandWith(input, subject, name string, args ...string) bool {
 	var output strings.Builder
+	began := time.Now()
 	err := operator.Run(p.t.Context(), p.store, append([]string{name, "--yes"}, args...), strings.NewReader(input), &output)
-	p.add(entry{actor: p.name, kind: kind("ran " + name), subject: subject, detail: strings.Join(args, " "), err: err})
+	p.addSpan(entry{actor: p.name, kind: kind("ran " + name), subject: subject, detail: strings.Join(args, " "), err: err}, began, 0)
 	return err == nil
 }
 

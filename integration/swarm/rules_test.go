@@ -23,7 +23,7 @@ var eventRules = map[string]func(c *course) bool{
 	"No event takes effect twice": func(c *course) bool { return len(c.effects) <= 1 },
 	"No event is lost": func(c *course) bool {
 		waitsForAPerson := len(c.parked) > 0 || c.saw(deadLetter, c.subject)
-		return c.isDone() || c.isDropped || waitsForAPerson && !c.isRepaired.Load()
+		return c.isDone() || c.isDropped || waitsForAPerson && !c.isRepaired.Load() || c.wasDroppedWhileHalfDone()
 	},
 	"Claim and effect commit together": func(c *course) bool {
 		return c.isDone() == c.isClaimed || c.age > retentionPeriod
@@ -88,7 +88,7 @@ var eventRules = map[string]func(c *course) bool{
 	"Only a person drops an event": func(c *course) bool { return !c.isDropped || c.saw(dropped, c.subject) || c.age > retentionPeriod },
 	// A person may also discard a twin, or the messages of an event that has committed.
 	"A dropped event takes no effect": func(c *course) bool {
-		return !c.isNewlyDone() || c.hasTwin() || !slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool {
+		return !c.isNewlyDone() || c.hasTwin() || c.wasDroppedWhileHalfDone() || !slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool {
 			return e.detail == "0" || !c.has(returns)
 		})
 	},
