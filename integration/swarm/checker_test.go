@@ -44,8 +44,10 @@ type snapshot struct {
 	*run
 	// committed has the subjects of the effects, in their order.
 	committed []string
-	parked    []parking.Event
-	courses   map[string]*course
+	// unacked has the subjects that the broker still had when the snapshot began.
+	unacked []string
+	parked  []parking.Event
+	courses map[string]*course
 }
 
 // course is what has become of an event in one handler.
@@ -63,7 +65,8 @@ type course struct {
 }
 
 func (r *run) look() *snapshot {
-	s := &snapshot{run: r, parked: r.person.parkedEvents(), courses: map[string]*course{}}
+	// The broker comes first, or an event that is parked and acked in between would be seen in neither place.
+	s := &snapshot{run: r, unacked: r.broker.unacked(), parked: r.person.parkedEvents(), courses: map[string]*course{}}
 	openCalls := r.person.openCalls()
 	for _, handler := range r.handlers {
 		for _, e := range r.events {

@@ -235,7 +235,7 @@ func (s *snapshot) findEarlyMessage() (string, []string) {
 
 // unfinished returns the subjects that the service must still finish by itself.
 func (s *snapshot) unfinished() []string {
-	subjects := s.broker.unacked()
+	subjects := slices.Concat(s.unacked, s.broker.unacked())
 	// A publisher that hangs may repeat a message after the shutdown.
 	if len(s.instances) > 0 {
 		subjects = append(subjects, s.onward.unacked()...)
