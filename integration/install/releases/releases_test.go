@@ -31,6 +31,7 @@ var releases = []string{
 	"e45498e965776d6b2c2d0225cb4354e8d29d35fa",
 	parkingRelease,
 	debeziumRelease,
+	"b38fb6cc86f9e13efebf7887e859515ca67bebe2",
 	"e914bbd52c624af5c5ae3487998bd708200979c8",
 }
 
