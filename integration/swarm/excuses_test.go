@@ -2,9 +2,7 @@ package swarm
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -51,20 +49,12 @@ func (c *course) mayBeUncertain() bool {
 	}
 	for _, handler := range c.handlers {
 		for _, e := range c.events {
-			if subject := handler + "/" + e.id; e.payment == c.payment && (c.wasOpenDuring(subject, faults...) || c.wasCutInACall(subject)) {
+			if e.payment == c.payment && c.wasOpenDuring(handler+"/"+e.id, faults...) {
 				return true
 			}
 		}
 	}
 	return c.saw(unanswered, c.payment)
-}
-
-// wasCutInACall reports whether a connection has broken as the event began its call. A cut in BEGIN comes before any statement has
-// named the payment, so only the event's own error shows it.
-func (r *run) wasCutInACall(subject string) bool {
-	return r.has(cuts) && slices.ContainsFunc(slices.Concat(r.find(retried, subject), r.find(handedBack, subject)), func(e entry) bool {
-		return strings.Contains(fmt.Sprint(e.err), "begin a call") && !e.blames(context.Canceled) && !e.blames(context.DeadlineExceeded)
-	})
 }
 
 // mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.

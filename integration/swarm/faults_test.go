@@ -3,11 +3,20 @@ package swarm
 import (
 	"bytes"
 	"context"
+	"database/sql/driver"
 	"encoding/hex"
+	"errors"
 	"fmt"
+	"io"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/go-sql-driver/mysql"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
 const (
@@ -183,6 +192,21 @@ func findSubject(statement []byte) string {
 		return paymentPrefix + string(must(hex.AppendDecode(nil, number[:4])))
 	}
 	return ""
+}
+
+// noteCut notes a broken connection that an attempt has reported. Its [session] does not know whom it serves until a statement names
+// an effect or a payment. So it misses a cut in BEGIN or in the claim.
+func (in *instance) noteCut(subject string, err error) {
+	isCut := errors.As(err, new(*net.OpError)) ||
+		slices.ContainsFunc([]error{diskError{}, io.ErrUnexpectedEOF, driver.ErrBadConn, mysql.ErrInvalidConn}, entry{err: err}.blames)
+	if !isCut {
+		return
+	}
+	const detail = "as its error shows"
+	in.note(in.name, cut, subject, detail)
+	if _, payment, ok := strings.Cut(fault.CallIn(err.Error()), "/"); ok {
+		in.note(in.name, cut, payment, detail)
+	}
 }
 
 // delay is the lag of the network in one direction.

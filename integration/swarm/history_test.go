@@ -22,7 +22,6 @@ const (
 	spoilt         kind = "handler failed"
 	processed      kind = "processed"
 	retried        kind = "retried"
-	handedBack     kind = "returned"
 	failed         kind = "failed"
 	ranAfterCommit kind = "AfterCommit ran"
 	returned       kind = "returned message published"

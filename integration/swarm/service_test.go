@@ -221,6 +221,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 		in.use(deadlocks)
 	}
 	e := entry{actor: in.name, kind: kind(result.Outcome.String()), subject: result.Key.SubscriberID + "/" + result.Key.EventID, err: result.Err}
+	in.noteCut(e.subject, result.Err)
 	switch result.Outcome {
 	case idempotency.Processed:
 		e.kind = processed
