@@ -42,7 +42,7 @@ var aims = map[string]string{
 	"Only a twin is a conflict":                                      "parking= poison-queue=on duplicates=on",
 	"A twin does not overtake its parked original":                   "delivery=serial parking=ordered retries=0 conflicts=on errors=on panics=on sql-errors=on unavailable=on bad-events=on permanent-errors=on premature-events=on backlog=",
 	"Only a person drops an event":                                   "parking=ordered permanent-errors=on bad-events=on backlog=",
-	"A dropped event takes no effect":                                "parking=ordered discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
+	"A dropped event takes no effect":                                "parking=ordered parking-limit=on discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
 	"A corrected event takes effect as corrected":                    "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",
 	"The events of an ordering key take effect in order":             "handler=ordered delivery=keyed parking=ordered bad-events=on permanent-errors=on backlog=",
 	"The outbox keeps the order of an ordering key":                  "outbox=keyed delivery=keyed parking= bad-publisher=on",
