@@ -197,8 +197,8 @@ func findSubject(statement []byte) string {
 // noteCut notes a broken connection that an attempt has reported. Its [session] does not know whom it serves until a statement names
 // an effect or a payment. So it misses a cut in BEGIN or in the claim.
 func (in *instance) noteCut(subject string, err error) {
-	isCut := errors.As(err, new(*net.OpError)) ||
-		slices.ContainsFunc([]error{diskError{}, io.ErrUnexpectedEOF, driver.ErrBadConn, mysql.ErrInvalidConn}, entry{err: err}.blames)
+	isCut := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, driver.ErrBadConn) || errors.Is(err, mysql.ErrInvalidConn) || errors.Is(err, diskError{})
 	if !isCut {
 		return
 	}
