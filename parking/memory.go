@@ -5,6 +5,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
@@ -18,7 +19,7 @@ func isInMemory(store parked.Identified) bool {
 // subscribeInMemory is [subscription.subscribe] without a table.
 func (s *subscription) subscribeInMemory(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
 	s.log.logger.Info("parking: MemStore parks nothing, so events fail as they would without parking; test parking on a database", nil)
-	return inner.Subscribe(ctx, s.topic)
+	return pause.Subscribe(ctx, inner, s.topic)
 }
 
 // passThrough is [subscription.run] without a table. Messages get no ticket, so the middleware does not try to park them.

@@ -69,7 +69,7 @@ func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (
 		// The ack shows that the handler's messages are published. It is not enough, because outer middleware may ack as well.
 		case isProcessed && isAcked:
 			var nextLease time.Duration
-			if wantsNext && ctx.Err() == nil {
+			if wantsNext && ctx.Err() == nil && !s.pause.IsOn() {
 				nextLease = lease
 			}
 			next, err = s.table.Finish(timed, t.row(), nextLease)

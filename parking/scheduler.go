@@ -118,7 +118,7 @@ func (s *scheduler) noteOthers() {
 
 // room returns how many more events may be taken.
 func (s *scheduler) room() int {
-	if s.isSuspectRunning {
+	if s.isSuspectRunning || s.sub.pause.IsOn() {
 		return 0
 	}
 	return min(s.sub.pace.workers(s.sub.share.atOnce(), s.sub.table.Pool().Size)-s.running, maxLeased)

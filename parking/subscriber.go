@@ -9,7 +9,9 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -151,6 +153,7 @@ var errNoHost = errors.New("the idempotency middleware does not cover its handle
 	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
 
 type subscriber struct {
+	_     compat.Boundary
 	name  string
 	inner message.Subscriber
 	// tag is zero unless the name is the subscriber ID.
@@ -167,7 +170,7 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		}
 		return nil, fmt.Errorf("parking: subscriber %q: %w", s.name, err)
 	}
-	sub := newSubscription(lot, s, topic)
+	sub := newSubscription(lot, s, topic, pause.From(ctx))
 	subscribe, run := sub.subscribe, sub.run
 	if lot.table == nil {
 		subscribe, run = sub.subscribeInMemory, sub.passThrough

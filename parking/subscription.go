@@ -13,6 +13,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -28,6 +29,8 @@ type subscription struct {
 	isNameID bool
 	out      chan *message.Message
 	log      *sparseLog
+	// pause is nil unless a person can pause the handler.
+	pause *pause.Switch
 
 	share       *share
 	pace        *pace
@@ -38,9 +41,9 @@ type subscription struct {
 	sameKeys int
 }
 
-func newSubscription(l *Lot, s *subscriber, topic string) *subscription {
+func newSubscription(l *Lot, s *subscriber, topic string, p *pause.Switch) *subscription {
 	return &subscription{
-		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message), pace: newPace(),
+		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message), pace: newPace(), pause: p,
 		log: newSparseLog(l.logger.With(watermill.LogFields{"subscriber": s.name, "name": s.name, "topic": topic})),
 	}
 }
@@ -51,7 +54,7 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 	var once sync.Once
 	//nolint:unconvert // The compiler checks the contract.
 	announce := contract.CapacityFunc(func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) })
-	received, err := inner.Subscribe(context.WithValue(ctx, contract.CapacityKey{}, announce), s.topic)
+	received, err := pause.Subscribe(context.WithValue(ctx, contract.CapacityKey{}, announce), inner, s.topic)
 	announce(nil, 0)
 	if err != nil {
 		s.share.leave()

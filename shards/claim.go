@@ -6,6 +6,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
 // slowClaim is how long a claim keeps its slot. A healthy database answers sooner.
@@ -14,6 +15,9 @@ const slowClaim = time.Second
 // Claim implements [idempotency.Store]. If the claim fails or takes a second, a parallel subscriber may run another message in the
 // meantime.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	if pause.Owns(c.SubscriberID) {
+		return s.claimEverywhere(ctx, c)
+	}
 	needSlot, hasSlots := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
 	// A parallel subscriber has a slot for each message that it runs at once. If another handler has called this one, the slot is not
 	// given away. The next message might take it and then wait for the locks of that handler, which could never get its slot back.

@@ -5,12 +5,16 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/queries"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
 // Lookup implements [idempotency.Operator].
 func (s *Store) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
+	if pause.Owns(key.SubscriberID) {
+		return s.lookupAnywhere(ctx, key)
+	}
 	shard, err := s.ifKnown(ctx, key.EventID)
 	if shard == nil {
 		return nil, err
@@ -29,6 +33,9 @@ func (s *Store) Find(ctx context.Context, eventID string) ([]*idempotency.Record
 
 // Forget implements [idempotency.Operator].
 func (s *Store) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
+	if pause.Owns(key.SubscriberID) {
+		return s.forgetEverywhere(ctx, key)
+	}
 	shard, err := s.of(ctx, key.EventID)
 	if err != nil {
 		return false, err

@@ -8,6 +8,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
 // Deadlines decides when the contexts of a delivery end. The broker, the router and outer middleware each have a deadline.
@@ -137,7 +138,9 @@ func (d *Deadlines) outlastBroker(handling context.Context, subscriberID string)
 	for {
 		select {
 		case <-grace:
-			d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
+			if !pause.From(d.arrival.Ctx).IsOn() { //nolint:contextcheck // Only the broker's context has the switch.
+				d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
+			}
 		case <-handling.Done():
 			return
 		case <-d.arrival.Closing:

@@ -1,9 +1,11 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -46,6 +49,7 @@ func (in *installation) decorate(router *message.Router) {
 
 // subscription decorates the subscriber of one handler. It sees each message before all middleware does.
 type subscription struct {
+	_ compat.Boundary
 	message.Subscriber
 	installation *installation
 	router       *message.Router
@@ -53,6 +57,8 @@ type subscription struct {
 	publisher  *publisher
 	firstEvent sync.Once
 	closing    <-chan struct{}
+	// pause is nil unless the handler is covered and the middleware has WithPause.
+	pause *pause.Switch
 }
 
 // Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
@@ -60,8 +66,8 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
-	hosting, stopHosting := parked.WithHost(ctx, s.host)
-	received, err := s.Subscriber.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), topic)
+	hosting, stopHosting := parked.WithHost(s.watchPause(ctx), s.host)
+	received, err := pause.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), s.Subscriber, topic)
 	stopHosting()
 	if err != nil {
 		end()
@@ -86,6 +92,23 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		close(noted)
 	}()
 	return noted, nil
+}
+
+// watchPause returns a context in which the subscription obeys the pause of its handler.
+func (s *subscription) watchPause(ctx context.Context) context.Context {
+	in, m := s.installation, s.installation.m
+	if m.Pauses == nil {
+		return ctx
+	}
+	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		// A handler that was added after router.Run may have its ID only in its tag so far.
+		if id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler)); id != "" && in.covers(handler) {
+			watching := pause.Watch(ctx, m.Pauses, id, m.Logger)
+			s.pause = pause.From(watching)
+			return watching
+		}
+	}
+	return ctx
 }
 
 // SubscriberID implements [inbound.Subscription].

@@ -21,6 +21,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -54,6 +55,8 @@ type Config struct {
 	CheckParkingID func(handler, id string) error
 	// IsolatedIDs are the subscriber IDs for which the store has an isolation level.
 	IsolatedIDs []string
+	// Pauses is nil without WithPause.
+	Pauses pause.Store
 
 	MaxHold time.Duration
 	Outages *progress.Outages
@@ -97,6 +100,8 @@ func (m *Installer) middleware(runner *delivery.Runner, next message.HandlerFunc
 		var from inbound.Subscription = direct{m}
 		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
 			from = s
+			s.pause.Count(1)
+			defer s.pause.Count(-1)
 		}
 		return runner.Deliver(msg, arrival, from, next)
 	}

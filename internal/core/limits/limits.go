@@ -204,6 +204,16 @@ const PredecessorSearch = 3 * time.Second
 // PredecessorPause is the time without a search after which handlers that were added later get a new [PredecessorSearch].
 const PredecessorPause = time.Minute
 
+// These limits concern a handler that a person has paused.
+const (
+	// PauseInterval is how often each instance asks whether a handler is paused. A person waits that long without doubting the command.
+	PauseInterval = 2 * time.Second
+	// PauseSilence is how long a paused handler must show no sign of work before it counts as stopped. Each instance asks twice in that time.
+	PauseSilence = 2*PauseInterval + time.Second
+	// PauseGrace is how long after a pause an event may still begin, because the instance's question may wait for a connection.
+	PauseGrace = 10 * time.Second
+)
+
 // MaxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
 const MaxWrappers = 100
 

@@ -1,0 +1,56 @@
+package compat
+
+import (
+	"reflect"
+	"strings"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// offsetOldest is the constant of Sarama, whose package would bring further dependencies.
+const offsetOldest = -2
+
+// Boundary is the type of a subscriber's first field if [KeepsEvents] must not look at the subscriber inside of it.
+type Boundary struct{}
+
+// KeepsEvents reports whether the broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
+// that, so it reads their private configuration. If a later version has other fields, the answer is false, which loses nothing.
+func KeepsEvents(sub message.Subscriber) bool {
+	visitsLeft := limits.MaxWrappers
+	config, ok := findField(reflect.ValueOf(sub), func(field reflect.Value) bool {
+		return field.Type() == reflect.TypeFor[Boundary]() || adapterOf(field) != ""
+	}, &visitsLeft)
+	switch {
+	case !ok:
+		return false
+	case adapterOf(config) == "kafka":
+		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
+		return has(config, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(config, "ConsumerGroup", "")
+	case adapterOf(config) == "amqp":
+		return has(config, "Queue.AutoDelete", false) && has(config, "Queue.Exclusive", false)
+	}
+	return adapterOf(config) == "sql"
+}
+
+// adapterOf returns a name such as "kafka" if v is the configuration of a subscriber of Watermill, or else "".
+func adapterOf(v reflect.Value) string {
+	path, ok := strings.CutPrefix(v.Type().PkgPath(), "github.com/ThreeDotsLabs/watermill-")
+	if name := v.Type().Name(); !ok || name != "Config" && name != "SubscriberConfig" {
+		return ""
+	}
+	adapter, _, _ := strings.Cut(path, "/")
+	return adapter
+}
+
+// has reports whether a nested field exists and has the value.
+func has[T comparable](v reflect.Value, path string, value T) bool {
+	for name := range strings.SplitSeq(path, ".") {
+		if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+			return false
+		}
+		v = v.FieldByName(name)
+	}
+	return v.Equal(reflect.ValueOf(value))
+}

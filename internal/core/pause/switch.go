@@ -1,0 +1,143 @@
+package pause
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Switch follows the stored pause of one handler. It is safe for concurrent use.
+type Switch struct {
+	subscriberID string
+	store        Store
+	logger       watermill.LoggerAdapter
+
+	phase   atomic.Pointer[phase]
+	running atomic.Int64
+	// isApplied reports whether a call of [Subscribe] obeys the switch.
+	isApplied atomic.Bool
+}
+
+// phase is the time between two changes of a switch.
+type phase struct {
+	state state
+	ctx   context.Context //nolint:containedctx // It ends with the phase.
+	end   context.CancelFunc
+}
+
+type state uint8
+
+const (
+	// A handler waits while its state is unknown, because a restart during an outage must not end a pause.
+	unknown state = iota
+	paused
+	active
+)
+
+type switchKey struct{}
+
+// Watch follows the pause of a handler until ctx ends, and returns a context for [Subscribe]. It waits a moment for the first answer,
+// so that a handler that is not paused subscribes before its router reports that it runs.
+func Watch(ctx context.Context, store Store, subscriberID string, logger watermill.LoggerAdapter) context.Context {
+	s := &Switch{subscriberID: subscriberID, store: store, logger: logger.With(watermill.LogFields{"subscriber": subscriberID})}
+	first := s.begin(ctx, unknown)
+	go s.watch(ctx)
+	wait.ClosesWithin(first.ctx.Done(), limits.PauseInterval)
+	return context.WithValue(ctx, switchKey{}, s)
+}
+
+// From returns the switch in a context of [Watch], or nil. The exported methods of a nil Switch are those of a handler that is active.
+func From(ctx context.Context) *Switch {
+	s, _ := ctx.Value(switchKey{}).(*Switch)
+	return s
+}
+
+// IsOn reports whether the handler must begin no event.
+func (s *Switch) IsOn() bool { return s != nil && s.phase.Load().state != active }
+
+// Count adds to the number of the handler's running events.
+func (s *Switch) Count(change int64) {
+	if s != nil {
+		s.running.Add(change)
+	}
+}
+
+// begin ends the current phase.
+func (s *Switch) begin(ctx context.Context, state state) *phase {
+	next := &phase{state: state}
+	next.ctx, next.end = context.WithCancel(ctx) //nolint:fatcontext,gosec // The next call ends it.
+	if last := s.phase.Swap(next); last != nil {
+		last.end()
+	}
+	return next
+}
+
+func (s *Switch) watch(ctx context.Context) {
+	var mark event.Key
+	for isLogged := false; ctx.Err() == nil; wait.Sleep(ctx, limits.PauseInterval) {
+		err := s.check(ctx)
+		if err == nil {
+			mark, err = s.renew(ctx, mark)
+		}
+		// The events of an active handler report the trouble of the database.
+		isNews := err != nil && s.IsOn() && ctx.Err() == nil
+		if isNews && !isLogged {
+			s.logger.Error("idempotency: cannot read or update the state of a pause, so the handler waits; check the database", err, nil)
+		}
+		isLogged = isNews
+	}
+}
+
+func (s *Switch) check(ctx context.Context) error {
+	is, err := isPaused(ctx, s.store, s.subscriberID)
+	switch before := s.phase.Load().state; {
+	case err != nil:
+	case is && before != paused:
+		s.begin(ctx, paused)
+		s.logger.Info("idempotency: the handler is paused; to start it, run idempotency resume", nil)
+	case !is && before != active:
+		s.begin(ctx, active)
+		if before == paused {
+			s.logger.Info("idempotency: the handler is resumed", nil)
+		}
+	}
+	return err
+}
+
+// renew replaces the instance's mark, or deletes it if no event runs any more. A person must not undo the handler's work before then,
+// but cannot see its open transactions. The mark of an instance that has died only grows old.
+func (s *Switch) renew(ctx context.Context, old event.Key) (mark event.Key, err error) {
+	if s.IsOn() && s.running.Load() > 0 {
+		mark = newMark(s.subscriberID)
+		if err := use(ctx, func(ctx context.Context) error { return s.store.Save(ctx, mark) }); err != nil {
+			return old, err
+		}
+	}
+	if old != (event.Key{}) {
+		err = use(ctx, func(ctx context.Context) error { return s.store.Delete(ctx, old) })
+	}
+	return mark, err
+}
+
+// awaitActive returns nil if ctx ends while the handler is paused.
+func (s *Switch) awaitActive(ctx context.Context) *phase {
+	for {
+		current := s.phase.Load()
+		if current.state == active {
+			return current
+		}
+		select {
+		case <-current.ctx.Done():
+		case <-ctx.Done():
+		}
+		// A phase that has no successor has ended with the context of Watch.
+		if s.phase.Load() == current {
+			return nil
+		}
+	}
+}
