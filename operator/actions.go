@@ -37,7 +37,9 @@ const (
 	kindEvent      kind = iota
 	kindParked          // The ID is the number of a parked event.
 	kindGroup           // A token limits the action to the events that the person saw.
-	kindSubscriber      // The action needs no ID.
+	kindKey             // The action has both the number of a parked event and a token.
+	kindSubscriber      // The action needs no ID, and changes all parked events.
+	kindHandler         // The action needs no ID, and changes no event.
 	kindCall
 	kindOutbox
 )
@@ -46,15 +48,16 @@ const (
 type applyFunc func(ctx context.Context, s Store, c *change) (bool, error)
 
 const (
-	takesParked = "a subscriber ID and the event ID, number or group of a parked event"
-	takesGroup  = "a subscriber ID and a group of parked events"
-	takesCall   = "the name and the operation key of a call"
+	takesParked    = "a subscriber ID and the event ID, number or group of a parked event"
+	takesOneParked = "a subscriber ID and the event ID or number of a parked event"
+	takesGroup     = "a subscriber ID and a group of parked events"
+	takesCall      = "the name and the operation key of a call"
 )
 
 var actions = map[string]action{
 	"forget": {
 		Question:    "Process this event again?",
-		Consequence: "The next delivery runs the handler once more. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
+		Consequence: "The next delivery runs the handler once more. The event then runs after those that have come since, so it may overwrite newer data. To keep the order, use the command forget --since. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
 		done:        "The claim was deleted, so the next delivery runs the handler. To get the event delivered, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
 		did:         "chose to process the event again",
@@ -184,6 +187,17 @@ var actions = map[string]action{
 		read:        readParkedGroup,
 		apply:       applyToGroup((*parking.Table).DiscardGroup),
 	},
+	"discard-key": {
+		Consequence: "The messages of all these events are deleted and never processed. Those behind the first were never tried, and may be healthy. Events that are parked from now on stay. You cannot undo this. To keep a copy, first run the command export.",
+		Button:      "Discard them",
+		done:        "Discarded:",
+		did:         "discarded the event with the others of its ordering key",
+		IsDiscard:   true,
+		kind:        kindKey,
+		takes:       takesOneParked,
+		read:        readKey,
+		apply:       discardKey,
+	},
 	"correct": {
 		Question:    "Correct this event and retry it?",
 		Consequence: "Only this handler gets the new payload. The event keeps its ID and its place in the order. If the handler has already made a call, keep the fields that went into it, or the call may be made twice.",
@@ -191,7 +205,7 @@ var actions = map[string]action{
 		done:        "The correction was saved. The event runs as soon as no earlier one with its ordering key is parked.",
 		did:         "corrected the payload",
 		kind:        kindParked,
-		takes:       "a subscriber ID and the event ID or number of a parked event",
+		takes:       takesOneParked,
 		read:        readCorrection,
 		apply:       applyCorrection,
 	},
@@ -205,6 +219,28 @@ var actions = map[string]action{
 		takes:       "a subscriber ID and a whole event ID",
 		read:        readSkip,
 		apply:       applySkip,
+	},
+	"pause": {
+		Question:    "Pause this handler?",
+		Consequence: "Each instance with the option WithPause stops it within seconds, and keeps it stopped through restarts. Running events finish, and the outbox goes on. Other events wait, so resume the handler before the broker deletes them.",
+		Button:      "Pause it",
+		done:        "The pause is stored, and takes hold within seconds.",
+		did:         "paused the handler",
+		kind:        kindHandler,
+		takes:       "a subscriber ID",
+		read:        readPause,
+		apply:       recorded(applyPause),
+	},
+	"resume": {
+		Question:    "Resume this handler?",
+		Consequence: "All instances start it within seconds. If somebody is repairing its data, let them finish first.",
+		Button:      "Resume it",
+		done:        "The handler is resumed, and starts within seconds.",
+		did:         "resumed the handler",
+		kind:        kindHandler,
+		takes:       "the subscriber ID of a paused handler",
+		read:        readResume,
+		apply:       recorded(applyResume),
 	},
 	"discard-outbox": {
 		Question:    "Discard this message?",
@@ -247,7 +283,11 @@ var actions = map[string]action{
 	},
 }
 
-func (a action) isForMany() bool { return a.kind == kindGroup || a.kind == kindSubscriber }
+func (a action) isForMany() bool { return a.hasToken() || a.kind == kindSubscriber }
+
+func (a action) hasToken() bool { return a.kind == kindGroup || a.kind == kindKey }
+
+func (a action) needsID() bool { return a.kind != kindSubscriber && a.kind != kindHandler }
 
 // notice says what the action did to a number of events.
 func (a action) notice(events int64) string {

@@ -35,6 +35,7 @@ var (
 	errChanged  = parked.ErrChanged
 	errNothing  = fmt.Errorf("%w: there is nothing to change; somebody may have settled it before", errRefused)
 	errAnswer   = fmt.Errorf("%w, because the answer", errRefused)
+	errNoClaims = fmt.Errorf("%w: this store cannot write claims; give its wrapper the method Unwrap", errRefused)
 	errAnswered = fmt.Errorf("%w: the call already has", errRefused)
 )
 
@@ -50,6 +51,8 @@ type change struct {
 	Answer string
 	// IsRefused says that the change was refused because of Answer.
 	IsRefused bool
+	// Caution is empty unless the person may have made a mistake.
+	Caution string
 
 	// One of these is set. An interface would not help, because the template and the actions need the fields of each type.
 	Record        *idempotency.Record
@@ -61,9 +64,13 @@ type change struct {
 	Parking       *parking.Stats
 	Skip          *skip
 	OutboxMessage *outboxMessage
+	isOfHandler   bool
 
-	// Correction comes with Parked. So does Skip if its event is parked.
+	// Correction and key come with Parked. So does Skip if its event is parked.
 	Correction *correction
+	key        *keyEvents
+	// pausedAt is when the pause began that the person ends.
+	pausedAt time.Time
 
 	// token stands for the events of the group that the person saw, and events counts those that were changed.
 	token  string
@@ -82,7 +89,7 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 	}
 	switch {
 	case c.Record == nil && c.Failure == nil && c.Call == nil && c.Parked == nil && c.ParkedGroup == nil && len(c.FailedGroup) == 0 &&
-		c.Parking == nil && c.Skip == nil && c.OutboxMessage == nil:
+		c.Parking == nil && c.Skip == nil && c.OutboxMessage == nil && !c.isOfHandler:
 		return nil, errNothing
 	case c.Failure != nil && c.Failure.IsOverflow():
 		c.Question, c.Consequence = "Have you checked the dead-letter queue?", "This note is the page's only trace of the dropped events."
@@ -123,8 +130,8 @@ func (c *change) result() url.Values {
 		query.Set("events", strconv.FormatInt(c.events, 10))
 	case c.Failure != nil && c.Failure.IsOverflow():
 		return nil
-	case c.OutboxMessage != nil:
-		// The overview shows whether the outbox moves again.
+	case c.OutboxMessage != nil, c.isOfHandler:
+		// The overview shows whether the outbox or the handler moves.
 	case c.Call != nil:
 		query.Set("event", c.Call.String())
 	case c.Parked == nil:
@@ -145,6 +152,10 @@ func (c *change) Seen() string {
 		return c.ParkedGroup.Token
 	case len(c.FailedGroup) > 0:
 		return c.FailedGroup.token()
+	case c.key != nil:
+		return c.key.token
+	case c.isOfHandler:
+		state = fmt.Sprint(c.pausedAt.UnixNano())
 	case c.Record != nil:
 		state = fmt.Sprint(c.Record.ClaimedAt.UnixNano())
 	case c.Failure != nil:
@@ -153,9 +164,8 @@ func (c *change) Seen() string {
 		state = fmt.Sprint(c.Call.BegunAt.UnixNano(), c.Call.Attempts, string(c.Call.Answer))
 	case c.Correction != nil:
 		return digest(c.Correction.before)
-	// After a failover, the number may belong to another message.
 	case c.Parked != nil:
-		state = fmt.Sprint(c.Parked.ID, c.Parked.ParkedAt.UnixNano())
+		return c.Parked.digest()
 	case c.OutboxMessage != nil:
 		state = fmt.Sprint(c.OutboxMessage.Stamp)
 	}
@@ -202,11 +212,11 @@ func (c *change) run(ctx context.Context, s Store, user, seen string, isSure boo
 		timeout = c.Skip.maxWait
 	}
 	switch {
-	case c.kind == kindGroup && seen == "":
+	case c.hasToken() && seen == "":
 		return errChanged
-	case c.kind == kindGroup && !isSameGroup(seen, c.Seen()):
-		return fmt.Errorf("%w: the token is not from this group; look at the group again", errRefused)
-	case c.kind == kindGroup:
+	case c.hasToken() && !isSameGroup(seen, c.Seen()):
+		return fmt.Errorf("%w: the token is not from this group or ordering key; look at it again", errRefused)
+	case c.hasToken():
 		c.token, timeout = seen, groupTimeout
 	case c.kind == kindSubscriber:
 		timeout = groupTimeout

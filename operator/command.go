@@ -44,8 +44,14 @@ const help = legend + `  Look:
   parked ID                       the message of a parked event with this ID or number, and what waits behind it
   group SUBSCRIBER GROUP          the events of a group that status names; with --json, all with their messages
   export SUBSCRIBER               all parked events with their messages, as JSON
+  changes SUBSCRIBER              all repairs of a handler, with their event IDs and positions at the broker
   outbox OUTBOX [NUMBER]          the first message of an outbox, or the one with this number
   version                         the version of this program
+
+  Stop and repeat a handler:
+  pause SUBSCRIBER                stop the handler in all instances that have the option WithPause, and wait for that
+  resume SUBSCRIBER               start it again
+  forget SUBSCRIBER --since TIME  let a paused handler process everything since a time again, such as 2026-03-01T09:30:00Z
 
   Repair parked events:
   retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
@@ -54,10 +60,11 @@ const help = legend + `  Look:
   correct SUBSCRIBER ID FILE      retry a parked event with the payload in a file, or in the standard input for -
   discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
   discard-group SUBSCRIBER GROUP  delete the parked events of a group
+  discard-key SUBSCRIBER ID       delete a parked event and all that wait behind it
 
   Repair other events:
   skip SUBSCRIBER ID              never process an event, because it kills or hangs the process
-  forget SUBSCRIBER ID            process an event again
+  forget SUBSCRIBER ID            process an event again, after those that have come since
   dismiss SUBSCRIBER ID           take a failed event off the list
   dismiss-group SUBSCRIBER GROUP  take the failed events of a group off the list
 
@@ -70,7 +77,7 @@ const help = legend + `  Look:
   Flags:
   --json                          print what you look at as JSON
   --yes                           do not ask before a change
-  --token TOKEN                   with --yes, change only the events that the group had when it printed the token
+  --token TOKEN                   with --yes, change only the events for which group or parked has printed the token
   --exact                         let correct take the file as it is, with any encoding and line breaks
   --no-payloads                   leave out the payloads and metadata of messages, and the requests and answers of calls
   --                              end the flags, if an ID begins with a dash
@@ -99,11 +106,20 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // # Choosing a parked event
 //
 // Each parked event has a number, because its event ID may be missing or shared with another parked event. The commands retry and
-// discard-parked take an event ID, a number or a group, and correct takes the first two. If several events match, they change nothing and
+// discard-parked take an event ID, a number or a group, and correct and discard-key take the first two. If several events match, they change nothing and
 // list the numbers to choose from. With a sign, as in +17, a number never matches an event ID.
 //
 // The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
 // numbers, and a retry of the wrong event loses no data.
+//
+// # Pausing a handler, and processing events again
+//
+// The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance goes on, or if events
+// still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
+//
+// The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
+// skipped events, and those with unpublished messages. It refuses unless the handler is paused, has stopped and has no parked events.
+// It works in small transactions, so repeat it after an interruption. docs/guides/recover.md has the steps before and after it.
 //
 // # Scripts
 //
@@ -113,7 +129,7 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
 // to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
-// The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
+// The command parked prints such a token for discard-key. The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
 // Both fail if the role may not read parked events. For an unknown subscriber, they print an empty list and fail.
 //
 // The command correct refuses a file in which an editor seems to have changed the encoding or the line breaks, and names the cause.
@@ -154,21 +170,29 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.version()
 	case name == "outbox" && (len(words) == 2 || len(words) == 3):
 		return c.outbox(ctx, words[1], cmp.Or(words[2:]...))
+	case name == "changes" && len(words) == 2:
+		return c.changes(ctx, words[1])
 	case name == "export" && len(words) == 2:
 		return c.export(ctx, words[1], "")
 	case name == "group" && len(words) == 3 && c.asJSON && words[2] != "":
 		return c.export(ctx, words[1], words[2])
 	case name == "group" && len(words) == 3:
 		return c.show(c.finder().group(ctx, words[1], words[2]))
-	case c.token != "" && (!c.isSure || a.kind != kindGroup):
-		return fmt.Errorf("%w; use --token only for a group, and with --yes", errRefused)
+	case c.token != "" && (!c.isSure || !a.hasToken()):
+		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
+	case c.since != "" && name == "forget" && len(words) == 2:
+		return c.forgetSince(ctx, words[1])
+	case c.since != "":
+		return fmt.Errorf("%w; use --since only with forget, and without an event ID", errRefused)
+	case name == "pause" && len(words) == 2:
+		return c.pause(ctx, words[1])
 	case name == "correct" && len(words) == 4:
 		return c.correct(ctx, words[1], words[2], words[3])
 	case name == "correct":
 		// The file is missing.
-	case a.kind == kindSubscriber && len(words) == 2:
+	case !a.needsID() && len(words) == 2:
 		return c.change(ctx, name, words[1], "", "")
-	case isAction && a.kind != kindSubscriber && !a.NeedsAnswer && len(words) == 3:
+	case isAction && a.needsID() && !a.NeedsAnswer && len(words) == 3:
 		return c.change(ctx, name, words[1], words[2], "")
 	case isAction && a.NeedsAnswer && len(words) == 4:
 		return c.change(ctx, name, words[1], words[2], words[3])
@@ -181,7 +205,7 @@ type command struct {
 	in                                     io.Reader
 	out                                    io.Writer
 	asJSON, isSure, isExact, hidesPayloads bool
-	token                                  string
+	token, since                           string
 	// payload is the file of a correction.
 	payload []byte
 }
@@ -195,6 +219,7 @@ func (c *command) parse(args []string) (words []string, err error) {
 	flags.BoolVar(&c.isExact, "exact", false, "")
 	flags.BoolVar(&c.hidesPayloads, "no-payloads", false, "")
 	flags.StringVar(&c.token, "token", "", "")
+	flags.StringVar(&c.since, "since", "", "")
 	for len(args) > 0 {
 		if err := flags.Parse(args); err != nil {
 			return nil, fmt.Errorf("%w; the commands are:\n%s", err, help)
@@ -263,7 +288,10 @@ func (c *command) parked(ctx context.Context, id string) error {
 			f.readParked(ctx, parking.Query{EventID: id})
 		}
 	}
-	return c.show(f)
+	if err := c.show(f); err != nil || c.asJSON {
+		return err
+	}
+	return c.printKeyTokens(ctx, f.Parked)
 }
 
 func (c *command) outbox(ctx context.Context, name, number string) error {
@@ -285,11 +313,11 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		return err
 	}
 	seen := c.token
-	if seen == "" && change.kind == kindGroup {
+	if seen == "" && change.hasToken() {
 		seen = change.Seen()
 	}
-	if change.Skip != nil && change.Skip.Caution != "" {
-		fmt.Fprintln(c.out, strings.TrimSpace(change.Skip.Caution))
+	if change.Caution != "" {
+		fmt.Fprintln(c.out, strings.TrimSpace(change.Caution))
 	}
 	if !c.isSure && change.IsJSON() {
 		fmt.Fprintf(c.out, "%s\n  %s  %s\n", change.Question, display.Line(of), display.Line(id))
@@ -297,9 +325,8 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		if problem := change.Problem(); problem != "" {
 			fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
 		}
-		fmt.Fprintf(c.out, "Type yes to continue: ")
-		if !c.confirms(ctx) {
-			return fmt.Errorf("%w; confirm with yes, or use --yes", errRefused)
+		if err := c.confirm(ctx); err != nil {
+			return err
 		}
 		seen = change.Seen()
 		// The event or the call may have changed while the person was deciding. For a correction, the table checks that.
@@ -330,8 +357,9 @@ func (c *command) run(ctx context.Context, change *change, seen string) error {
 	return err
 }
 
-// confirms waits for an answer, or until ctx is done, as after Ctrl+C. Without a terminal, there is none.
-func (c *command) confirms(ctx context.Context) bool {
+// confirm waits for an answer, or until ctx is done, as after Ctrl+C. Without a terminal, there is none.
+func (c *command) confirm(ctx context.Context) error {
+	fmt.Fprintf(c.out, "Type yes to continue: ")
 	line := make(chan string, 1)
 	go func() {
 		text, _ := bufio.NewReader(c.in).ReadString('\n')
@@ -339,11 +367,13 @@ func (c *command) confirms(ctx context.Context) bool {
 	}()
 	select {
 	case text := <-line:
-		return text == "yes"
+		if text == "yes" {
+			return nil
+		}
 	case <-ctx.Done():
 		fmt.Fprintln(c.out)
-		return false
 	}
+	return fmt.Errorf("%w; confirm with yes, or use --yes", errRefused)
 }
 
 // userName returns who runs the command. In a container, the user may only have a number.

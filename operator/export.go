@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -62,7 +61,7 @@ func checkSubscriber(ctx context.Context, s Store, id string) error {
 		names, err = innerTable(s).Names(ctx)
 		return err
 	})
-	if slices.ContainsFunc(stats, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == id }) ||
+	if statsOf(stats, id).Claims > 0 ||
 		slices.ContainsFunc(failed, func(f failure) bool { return f.SubscriberID == id }) ||
 		slices.ContainsFunc(names, func(n parked.Name) bool { return n.Name == id || cmp.Or(n.SubscriberID, n.Name) == id }) {
 		return nil

@@ -41,7 +41,10 @@ func (s *status) readFlow(ctx context.Context, store Store, statsErr error) {
 		// If a shard is missing, its events may be the newest.
 		err := statsErr
 		for i := 0; i < len(s.Subscribers) && err == nil; i++ {
-			err = s.Subscribers[i].readFlow(ctx, store)
+			err = s.Subscribers[i].readFlow(ctx, store, s.IsPaused(s.Subscribers[i].SubscriberID))
+		}
+		for i := 0; i < len(s.Pauses) && err == nil; i++ {
+			err = readLastProcessed(ctx, store, s.Pauses[i].SubscriberID, &s.Pauses[i].LastProcessed)
 		}
 		return err
 	})
@@ -50,23 +53,29 @@ func (s *status) readFlow(ctx context.Context, store Store, statsErr error) {
 	}
 }
 
-func (sub *subscriber) readFlow(ctx context.Context, store Store) error {
+func (sub *subscriber) readFlow(ctx context.Context, store Store, isPaused bool) error {
 	// Old subscribers pile up, and cost no query.
 	if time.Since(sub.Newest) > quietUntil {
 		return nil
 	}
-	times, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]time.Time, error) {
-		return db.Queries.LastProcessed(ctx, sub.SubscriberID)
-	})
-	if err == nil && len(times) > 0 {
-		sub.LastProcessed = slices.MaxFunc(times, time.Time.Compare)
-	}
-	if silence := time.Since(sub.LastProcessed); err != nil || silence < quietAfter || silence > quietUntil {
+	err := readLastProcessed(ctx, store, sub.SubscriberID, &sub.LastProcessed)
+	if silence := time.Since(sub.LastProcessed); err != nil || isPaused || silence < quietAfter || silence > quietUntil {
 		return err
 	}
 	counts, err := sub.countLastSteps(ctx, store)
 	busy := slices.DeleteFunc(counts, func(n int64) bool { return n < busyEvents })
 	sub.IsQuiet = err == nil && len(busy) >= busySteps
+	return err
+}
+
+// readLastProcessed replaces the time of the newest claim, which may be that of a discard. With a custom store, that time stays.
+func readLastProcessed(ctx context.Context, store Store, subscriberID string, last *time.Time) error {
+	times, err := stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]time.Time, error) {
+		return db.Queries.LastProcessed(ctx, subscriberID)
+	})
+	if err == nil && len(times) > 0 {
+		*last = slices.MaxFunc(times, time.Time.Compare)
+	}
 	return err
 }
 

@@ -31,7 +31,7 @@ func findChange(ctx context.Context, s Store, name, of, id, answer string, isSur
 	}
 	for _, try := range tries {
 		name, id := try[0], try[1]
-		if actions[name].kind == kindParked {
+		if kind := actions[name].kind; kind == kindParked || kind == kindKey {
 			err := within(ctx, changeTimeout, func(ctx context.Context) error {
 				return onParking(s, func(table *parking.Table) (err error) {
 					id, err = numberOf(ctx, table, of, id)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -48,7 +49,7 @@ func (f *found) readMatches(ctx context.Context, began time.Time) {
 		f.Open.miss("IDs that contain the text", err)
 	}
 	m.Claims.Found = slices.DeleteFunc(m.Claims.Found, func(c search.Claim) bool {
-		return slices.ContainsFunc(f.Records, func(shown *idempotency.Record) bool { return shown.Key == c.Key })
+		return pause.Owns(c.SubscriberID) || slices.ContainsFunc(f.Records, func(shown *idempotency.Record) bool { return shown.Key == c.Key })
 	})
 	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(c search.Call) bool {
 		return slices.ContainsFunc(f.Open.UncertainCalls, func(shown call) bool { return shown.CallID == c.CallID })

@@ -63,6 +63,8 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // and for a parked event its position at the broker. It has no contents, and ends with the retention. If the table idempotency_change is
 // missing or closed to the role, the change still works, and its record goes to the log.
 //
+// A subscriber ID in the overview leads to the page of its handler, which lists these records, newest first.
+//
 // The page also logs one line for each change; see [WithLogger]. If the change is to the answer of a call, the line contains the old and
 // the new answer.
 //
@@ -88,6 +90,11 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // If a query takes longer than 3 seconds, the page names the missing part and shows the others. So one locked table does not hide
 // the rest.
 //
+// # Pausing a handler
+//
+// The page of a handler has the buttons Pause and Resume, which instances with [idempotency.WithPause] obey. The overview lists each
+// pause, and says if events still run or an instance goes on regardless. A paused handler is not marked as quiet.
+//
 // # Search
 //
 // A whole event ID shows which subscribers processed the event, when, and which others of its topic have not. For a CloudEvent, that ID
@@ -97,7 +104,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // newest claim backwards for 3 seconds, and says how far it got.
 //
 // On a processed event, the button "Process again" deletes the claim, so that the next delivery runs the handler again. Undo what the
-// handler wrote before you use it.
+// handler wrote before you use it. The event runs after later ones, so use forget --since of [Run] if the order matters.
 //
 // For the problems in the overview, a part of the event ID, the subscriber ID or the error is enough.
 //
@@ -109,13 +116,14 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // # Parked events
 //
 // The page of a parked event shows its error, ordering key, attempts and metadata, and the events that wait behind it. It shows the
-// first 16 KiB of the payload, and indents JSON unless it was cut. There are three actions:
+// first 16 KiB of the payload, and indents JSON unless it was cut. There are four actions:
 //
 //   - Retry asks a running instance to pass the event to its handler now. The events behind it follow in order. The page reloads until
 //     it can say how the retry ended. A conflict has no such button, because it would fail again.
 //   - Retry all does the same for all events of a subscriber, because one cause can produce many different errors. It leaves out
 //     events whose handler committed a part of its work, because you must repair those first.
 //   - Discard deletes the message after you confirm. The events behind it continue, and redeliveries of the event are skipped.
+//   - Discard all does the same for the event and all that wait behind it. Events that are parked after the question stay.
 //
 // # Groups
 //
@@ -197,7 +205,7 @@ func (v view) Page(number int) string {
 // AwaitsRetry reports whether the page should reload, because the result of the person's retry is about to appear.
 func (v view) AwaitsRetry() bool {
 	isAbandoned := func(p parking.Stats) bool { return p.Name == v.query.Get("of") && !p.IsServed }
-	return v.isRetryPending && !slices.ContainsFunc(v.Status.Parking, isAbandoned)
+	return v.isRetryPending && !v.Status.IsPaused(v.query.Get("of")) && !slices.ContainsFunc(v.Status.Parking, isAbandoned)
 }
 
 // ServeHTTP implements [http.Handler].
@@ -309,6 +317,8 @@ func (h *handler) look(ctx context.Context, v *view) {
 		v.Found = find.parked(ctx, v.query.Get("parked"))
 	case v.query.Has("outbox"):
 		v.Found = find.outbox(ctx, v.query.Get("outbox"), v.query.Get("number"))
+	case v.query.Has("changes"):
+		v.Found = find.handler(ctx, v.query.Get("changes"))
 	case v.query.Has("group"):
 		v.Found = find.group(ctx, v.query.Get("of"), v.query.Get("group"))
 	default:

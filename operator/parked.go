@@ -125,7 +125,7 @@ func (s *status) Warnings() (warnings []string) {
 		}
 		if p.IsFull {
 			warnings = append(warnings, "Parking is full for "+display.Line(p.Name)+", or a message is too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
-				"Retry or discard events, or raise the limit that the log names.")
+				"Retry or discard events, or raise the limit that the log names. The command discard-key removes a flood with one ordering key.")
 		}
 	}
 	return warnings
@@ -300,6 +300,9 @@ func (e parkedEvent) MayCorrect() bool {
 
 // IsConflict reports whether the event was refused because another one has its ID.
 func (e parkedEvent) IsConflict() bool { return e.IsAside && fault.IsConflict(e.Error) }
+
+// digest identifies the message. After a failover, its number may belong to another one.
+func (e parkedEvent) digest() string { return digest(fmt.Append(nil, e.ID, e.ParkedAt.UnixNano())) }
 
 func (e parkedEvent) isOf(subscriber string) bool {
 	return e.Name == subscriber || e.SubscriberID == subscriber

@@ -36,6 +36,9 @@ func (c *command) describeFlow(s *status) {
 
 // list prints the first page of the items that need a person. ifCut says how to get the others.
 func (c *command) list(s *status, ifCut string) error {
+	for _, p := range s.Pauses {
+		fmt.Fprintln(c.out, display.Line(p.SubscriberID), p.State())
+	}
 	for _, warning := range s.Warnings() {
 		fmt.Fprintln(c.out, warning)
 	}
@@ -223,6 +226,9 @@ func (c *command) describeChange(change *change) {
 		if c.describeParked(*e); e.IsConflict() {
 			fmt.Fprintln(c.out, parkedConflict(e.Error))
 		}
+	}
+	if change.key != nil {
+		c.field("token", change.key.token)
 	}
 	if change.Correction != nil {
 		for _, line := range change.Correction.Difference() {

@@ -44,14 +44,19 @@ func recorded(apply applyFunc) applyFunc {
 
 // record saves a change that was made. id is the event ID or operation key that chooses the database.
 func record(ctx context.Context, s Store, id string, subject audit.Subject) {
-	found, err := stores.Gather(ctx, s, id, func(_ context.Context, db stores.Database) ([]stores.Database, error) {
-		return []stores.Database{db}, nil
-	})
+	found, err := databasesOf(ctx, s, id)
 	if len(found) == 0 {
 		audit.AuthorOf(ctx).NotSaved([]audit.Subject{subject}, cmp.Or(err, errNoTables))
 		return
 	}
 	recordIn(ctx, found[0], subject)
+}
+
+// databasesOf returns the database of an event ID or operation key, or all if id is empty.
+func databasesOf(ctx context.Context, s Store, id string) ([]stores.Database, error) {
+	return stores.Gather(ctx, s, id, func(_ context.Context, db stores.Database) ([]stores.Database, error) {
+		return []stores.Database{db}, nil
+	})
 }
 
 // recordIn saves the change even if the person has left.
@@ -69,6 +74,10 @@ const maxChanges = 100
 
 // readChanges asks the database of id, or all if that is empty.
 func (f *found) readChanges(ctx context.Context, id string) {
+	// The changes without an event ID are those of whole handlers.
+	if f.Text == "" {
+		return
+	}
 	f.Open.read(ctx, "changes by people", func(ctx context.Context) (err error) {
 		f.Changes, err = stores.Gather(ctx, f.store, id, func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
 			return db.Audit.Find(ctx, f.Text, maxChanges)

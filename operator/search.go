@@ -9,6 +9,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
@@ -26,6 +27,8 @@ type finder struct {
 type found struct {
 	finder
 	Text string
+	// IsHandler reports whether Text is a subscriber ID whose changes are listed.
+	IsHandler bool
 	// Records, Failed and Parked are those of the event whose ID is Text.
 	Records []*idempotency.Record
 	Failed  []failure
@@ -141,6 +144,7 @@ func (f *found) readEvent(ctx context.Context) {
 	}
 	f.Open.read(ctx, "the event", func(ctx context.Context) (err error) {
 		f.Records, err = f.store.Find(ctx, f.Text)
+		f.Records = slices.DeleteFunc(f.Records, func(r *idempotency.Record) bool { return pause.Owns(r.SubscriberID) })
 		return err
 	})
 	f.Open.read(ctx, "the event's error", func(ctx context.Context) (err error) {
@@ -164,6 +168,9 @@ func (f *found) readParked(ctx context.Context, q parking.Query) {
 		}
 		return err
 	})
+	for _, e := range f.Parked {
+		f.Open.readPause(ctx, f.store, e.SubscriberID)
+	}
 	if len(f.Parked) > 0 {
 		f.Open.readParkingStats(ctx, f.store)
 		f.Open.Parking = slices.DeleteFunc(f.Open.Parking, func(p parking.Stats) bool {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -29,11 +28,7 @@ const (
 )
 
 // skip is an event that has no claim yet.
-type skip struct {
-	// Caution is empty unless the person may have made a mistake.
-	Caution string
-	maxWait time.Duration
-}
+type skip struct{ maxWait time.Duration }
 
 func readSkip(ctx context.Context, s Store, c *change) error {
 	if err := errors.Join(event.CheckID(c.Of, limits.MaxSubscriberIDLength), event.CheckID(c.ID, limits.MaxEventIDLength)); err != nil {
@@ -49,21 +44,20 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 	c.Skip = &skip{maxWait: skipWaitOfPage}
 	// These are only cautions, because the only handler of an event can crash, even at its first one.
 	if others, err := s.Find(ctx, c.ID); err == nil && len(others) == 0 {
-		c.Skip.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
+		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
 	}
-	subscribers, err := s.Stats(ctx)
-	if err == nil && !slices.ContainsFunc(subscribers, func(sub idempotency.SubscriberStats) bool { return sub.SubscriberID == c.Of }) {
-		c.Skip.Caution = "This subscriber ID has processed no event so far. Check its spelling, including the prefix."
+	if stats, err := s.Stats(ctx); err == nil && statsOf(stats, c.Of).Claims == 0 {
+		c.Caution = unknownSubscriber
 	}
 	events, err := parkedWith(ctx, s, c)
 	switch {
 	case isClosed(err):
-		c.Skip.Caution += " This database user cannot see parked events. A skip also drops all that have this event ID."
+		c.Caution += " This database user cannot see parked events. A skip also drops all that have this event ID."
 	case len(events) > 1:
 		return fmt.Errorf("%w: %d parked messages have this event ID, and a skip would drop them all; use discard-parked with one of these:%s",
 			errRefused, len(events), choices(events))
 	case len(events) == 1:
-		c.Parked, c.Skip.Caution = &events[0], "This event is parked. A skip deletes its message, as a discard does."
+		c.Parked, c.Caution = &events[0], "This event is parked. A skip deletes its message, as a discard does."
 		return onParking(s, func(table *parking.Table) error { return c.Parked.readDetails(ctx, table, 0) })
 	case !errors.Is(err, errors.ErrUnsupported):
 		return err
@@ -119,7 +113,7 @@ func whyNotSkipped(ctx context.Context, s Store, c *change) error {
 func claimSkipped(ctx context.Context, s Store, c *change) (bool, error) {
 	store, ok := stores.Find[idempotency.Store](s)
 	if !ok {
-		return false, fmt.Errorf("%w: this store cannot claim events; give its wrapper the method Unwrap", errRefused)
+		return false, errNoClaims
 	}
 	tx, _, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: c.Of, EventID: c.ID}, Topic: parked.DiscardedPrefix})
 	if tx == nil {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
@@ -41,6 +43,7 @@ type status struct {
 	Failed         []failure
 	Unpublished    []idempotency.UnpublishedEvent
 	Subscribers    []subscriber
+	Pauses         []pausedHandler `json:",omitempty"`
 	// Dropped counts the failures that are no longer listed, in the field Times.
 	Dropped      []failure       `json:",omitempty"`
 	Parking      []parking.Stats `json:",omitempty"`
@@ -65,6 +68,7 @@ type status struct {
 	// failedRows is Failed as the page lists it.
 	failedRows   []failureGroup
 	parkedEvents []parkedEvent
+	changes      []audit.Change
 	// parkingErr is the result of the last read of parked events.
 	parkingErr error
 }
@@ -96,8 +100,11 @@ func readStatus(ctx context.Context, s Store, page int) *status {
 	st.missClosedParking()
 	statsErr := within(ctx, partTimeout, func(ctx context.Context) error {
 		stats, err := s.Stats(ctx)
+		st.Pauses = pausesIn(stats)
 		for _, stat := range stats {
-			st.Subscribers = append(st.Subscribers, subscriber{SubscriberStats: stat, LastProcessed: stat.Newest})
+			if !pause.Owns(stat.SubscriberID) {
+				st.Subscribers = append(st.Subscribers, subscriber{SubscriberStats: stat, LastProcessed: stat.Newest})
+			}
 		}
 		return err
 	})
@@ -223,6 +230,11 @@ func (s *status) Headline() string { return cmp.Or(s.trouble(), "Nothing here ne
 func (s *status) trouble() string {
 	parked, n := s.countParked()
 	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
+	for _, p := range s.Pauses {
+		if p.IsIgnored() {
+			n++
+		}
+	}
 	isPart := s.hasMore || len(s.Missing) > 0 || len(s.Dropped) > 0 || s.HasClosedOutbox
 	switch {
 	case n == 0 && isPart:
@@ -246,6 +258,8 @@ func (s *status) PageHeadline() string {
 		return display.Plural(quiet, "handler") + " went quiet"
 	case s.FlowError != "":
 		return incomplete
+	case len(s.Pauses) > 0:
+		return "Somebody has paused " + display.Plural(len(s.Pauses), "handler")
 	case !s.keepsFailures || s.parkingDoubt() != "":
 		return "This page has no problem to list"
 	}
@@ -276,6 +290,9 @@ func (s *status) ShownParkedGroups() []parkedGroup { return onPage(s.ParkedGroup
 // ShownParked returns the parked events on this page.
 func (s *status) ShownParked() []parkedEvent { return onPage(s.parkedEvents, s.page) }
 
+// ShownChanges returns the changes of a handler on this page.
+func (s *status) ShownChanges() []audit.Change { return onPage(s.changes, s.page) }
+
 // IsCutOff reports whether this page ends a list of which the table may have more.
 func (s *status) IsCutOff() bool {
 	return s.page*perPage == maxParked && len(s.ShownParked())+len(s.ShownParkedGroups()) > 0
@@ -303,5 +320,5 @@ func (s *status) Next() int {
 }
 
 func (s *status) longestList() int {
-	return max(len(s.UncertainCalls), len(s.failedRows), len(s.Unpublished), len(s.ParkedGroups), len(s.parkedEvents))
+	return max(len(s.UncertainCalls), len(s.failedRows), len(s.Unpublished), len(s.ParkedGroups), len(s.parkedEvents), len(s.changes))
 }

@@ -148,6 +148,13 @@ func (m *Meter) operations(ctx context.Context) []Operation {
 		{"record of a change", few, func() error {
 			return errors.Join(m.parts.Audit.Save(ctx, &audit.Author{}, audit.Subject{SubscriberID: "billing", EventID: "new"}), dbtest.ErrorOf(m.parts.Audit.Find(ctx, "new", 10)))
 		}},
+		{"list of changes", few, func() error { return dbtest.ErrorOf(m.parts.Audit.List(ctx, "billing", 10)) }},
+		{"CountSince and ForgetSince", 6 * few, func() error {
+			since := time.Now()
+			err := process(key)
+			_, _, countErr := m.parts.Queries.CountSince(ctx, key.SubscriberID, since.Truncate(time.Millisecond))
+			return errors.Join(err, countErr, dbtest.ErrorOf(m.parts.Queries.ForgetSince(ctx, key.SubscriberID, since.Truncate(time.Millisecond))))
+		}},
 		{"Purge of some", 3 * backlog, func() error { return purge("shipping", 24*time.Hour) }},
 		{"Purge of all", 3 * backlog, func() error { return purge("billing", 0) }},
 		{"BeginCall", few, func() error { return dbtest.ErrorOf(m.BeginCall(ctx, call)) }},

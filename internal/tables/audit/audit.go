@@ -16,8 +16,9 @@ import (
 // Subject is what a person has changed.
 type Subject struct {
 	// SubscriberID is empty for a call, whose ID takes the place of EventID, and for a message in an outbox.
+	// EventID is empty for a change of the whole handler.
 	SubscriberID, EventID string
-	// Position says where the broker or the outbox had the message. It is empty if that is unknown.
+	// Position says where the broker or the outbox had the message, or since when claims were forgotten. It is empty if that is unknown.
 	Position string `json:",omitempty"`
 }
 
@@ -40,7 +41,7 @@ type Statements struct {
 	// A copy of changeValues follows insertChanges for each row.
 	insertChanges, changeValues string
 
-	findChanges, anyOldChange, purgeChanges string
+	findChanges, listChanges, anyOldChange, purgeChanges string
 }
 
 // New returns the changes in the tables.
@@ -61,6 +62,8 @@ func New(t *tables.Tables) (*Table, error) {
 			findChanges: in(`select subscriber_id, event_id, position, changed_by, action, {time} from {schema}idempotency_change
 				where {ifSharded shard_key = '0' and }(event_id = $1{ifSharded  or event_id > concat($1, '@') and event_id < concat($1, 'A') and ` + tables.PlainID + ` = $1})
 				order by changed_at desc limit $2`),
+			listChanges: in(`select subscriber_id, event_id, position, changed_by, action, {time} from {schema}idempotency_change
+				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
 			anyOldChange: in("select count(*) from (select id " + fromOld + " order by changed_at limit 1) oldest limit 1"),
 			purgeChanges: in("delete " + fromOld + "{bounded}"),
 		}
@@ -72,8 +75,17 @@ func New(t *tables.Tables) (*Table, error) {
 func (t *Table) On(shard *tables.Tables) *Table { return &Table{t.Statements, shard} }
 
 // Find returns the last changes of an event or a call, newest first.
-func (t *Table) Find(ctx context.Context, id string, limit int) (changes []Change, err error) {
-	err = t.tables.Read(ctx, t.findChanges, []any{storable(id), limit}, tables.EachRow(func(row *sql.Rows) error {
+func (t *Table) Find(ctx context.Context, id string, limit int) ([]Change, error) {
+	return t.read(ctx, t.findChanges, id, limit)
+}
+
+// List returns the last changes of a subscriber, newest first.
+func (t *Table) List(ctx context.Context, subscriberID string, limit int) ([]Change, error) {
+	return t.read(ctx, t.listChanges, subscriberID, limit)
+}
+
+func (t *Table) read(ctx context.Context, query, id string, limit int) (changes []Change, err error) {
+	err = t.tables.Read(ctx, query, []any{storable(id), limit}, tables.EachRow(func(row *sql.Rows) error {
 		var c Change
 		if err := row.Scan(&c.SubscriberID, &c.EventID, &c.Position, &c.User, &c.Action, tables.Timestamp{To: &c.ChangedAt}); err != nil {
 			return err

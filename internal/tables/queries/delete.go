@@ -70,7 +70,17 @@ func (q *Queries) purgeChanges(ctx context.Context, subscriberID string, olderTh
 
 func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
 	// This date precedes all claims, whether it is compared as a time or as a text.
-	from := "0001-01-01"
+	deleted, err = q.inBatches(ctx, subscriberID, "0001-01-01", olderThan, func(conn tables.Conn, from, to string) (int64, error) {
+		return tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, to))
+	})
+	return deleted, tables.Describe("purge claims", err)
+}
+
+// batchFunc works on the claims after from and up to to, and returns a number of claims.
+type batchFunc func(conn tables.Conn, from, to string) (int64, error)
+
+// inBatches passes the claims after a time to do, in small transactions. It adds up the results of those that have committed.
+func (q *Queries) inBatches(ctx context.Context, subscriberID, from string, olderThan time.Duration, do batchFunc) (total int64, err error) {
 	for {
 		// to stays nil if no old claim is left.
 		var to *string
@@ -80,17 +90,14 @@ func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderTha
 			if err == nil && to != nil {
 				// PostgreSQL returns the time as JSON.
 				*to = strings.Trim(*to, `"`)
-				n, err = tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, *to))
+				n, err = do(conn, from, *to)
 			}
 			return err
 		})
-		if err != nil {
-			return deleted, tables.Describe("purge claims", err)
+		if err != nil || to == nil {
+			return total, err
 		}
-		if to == nil {
-			return deleted, nil
-		}
-		deleted += n
+		total += n
 		from = *to
 	}
 }

@@ -5,6 +5,8 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 func mySQLStatements(in tables.Filler) Statements {
 	const inPart = `from {schema}idempotency_claim force index (idempotency_claim_age)
 		where subscriber_id = $1 and claimed_at >= cast($2 as datetime(3)) and claimed_at < cast($3 as datetime(3))`
+	const inBatch = `from {schema}idempotency_claim c force index (idempotency_claim_age)
+				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))`
 	return Statements{
 		forgetProduced: in(`delete {schema}idempotency_produced_message
 			from {schema}idempotency_produced_message force index (primary) where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
@@ -37,16 +39,11 @@ func mySQLStatements(in tables.Filler) Statements {
 				where subscriber_id = $1 and claimed_at < utc_timestamp(6) - interval $2 second and claimed_at > cast($3 as datetime(6))
 				order by claimed_at limit 1000
 			) batch`),
-		// A range also locks the row behind its end, which may be the claim of a running handler. The limit keeps the server from
-		// merging the batch into the DELETE. NOT EXISTS could become a join that reads all produced messages.
-		purge: in(`delete {schema}idempotency_claim from (
-				select event_id as event from {schema}idempotency_claim c force index (idempotency_claim_age)
-				where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6))
-				limit 1000000 for update skip locked
-			) batch straight_join {schema}idempotency_claim force index (primary)
-			where subscriber_id = $1 and event_id = event and (
-				select 1 from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
-			) is null`),
+		purge:       in(deleteFrom(inBatch)),
+		forgetBatch: in(deleteFrom(inBatch + ` and topic not like $4`)),
+		countBatch: in(`select count(*), count((
+				select 1 from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = c.event_id limit 1
+			)) ` + inBatch + ` and topic not like $4`),
 
 		subscribersOf: in(`with subscriber (id) as (select distinct subscriber_id from {schema}idempotency_claim)
 			select s.id from subscriber s where exists (select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`),
@@ -59,6 +56,20 @@ func mySQLStatements(in tables.Filler) Statements {
 		lastProcessed: in(`select concat(claimed_at) from {schema}idempotency_claim force index (idempotency_claim_age)
 			where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
+}
+
+// deleteFrom deletes the claims of a batch that have no unpublished messages.
+//
+// A range also locks the row behind its end, which may be the claim of a running handler. The limit keeps the server from
+// merging the batch into the DELETE. NOT EXISTS could become a join that reads all produced messages.
+func deleteFrom(batch string) string {
+	return `delete {schema}idempotency_claim from (
+				select event_id as event ` + batch + `
+				limit 1000000 for update skip locked
+			) batch straight_join {schema}idempotency_claim force index (primary)
+			where subscriber_id = $1 and event_id = event and (
+				select 1 from {schema}idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
+			) is null`
 }
 
 func vitessStatements(in tables.Filler) Statements {

@@ -4,6 +4,11 @@ import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 // OFFSET 0 keeps the planner from turning a subquery into a join, which may read a whole table.
 func postgreSQLStatements(in tables.Filler) Statements {
+	const (
+		inBatch     = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
+		hasMessages = `exists (select 1 from {schema}idempotency_produced_message p
+				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`
+	)
 	return Statements{
 		forgetProduced: in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
 		forgetClaim:    in(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
@@ -45,9 +50,9 @@ func postgreSQLStatements(in tables.Filler) Statements {
 				select claimed_at from {schema}idempotency_claim
 				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit 1000
 			) batch`),
-		purge: in(`delete from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
-			and not exists (select 1 from {schema}idempotency_produced_message p
-				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`),
+		purge:       in(`delete ` + inBatch + ` and not ` + hasMessages),
+		forgetBatch: in(`delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages),
+		countBatch:  in(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`),
 
 		subscribersOf: in(`with recursive subscriber (id) as (
 				select min(subscriber_id) from {schema}idempotency_claim

@@ -9,6 +9,7 @@
 //   - Find reads a few rows for each subscriber.
 //   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate has added their index.
 //   - Purge reads the expired claims and changes, and the subscriber's failures.
+//   - CountSince and ForgetSince read the claims since their time.
 //   - SaveFailure and Failed read the failures, of which a subscriber keeps 1,000.
 //   - Unpublished reads all unpublished messages.
 //   - Activity and CountBetween read up to 120 claims for each part of the period.
@@ -55,6 +56,9 @@ type Statements struct {
 	// oldest returns when the last claim of the next batch was made, and purge deletes up to there. The next batch begins there,
 	// so that none reads again what the others have left or deleted.
 	oldest, purge string
+	// forgetBatch is purge that also takes the pattern of the topics that it keeps. countBatch takes the same arguments. It returns the
+	// number of claims with other topics, and how many of those have unpublished messages.
+	forgetBatch, countBatch string
 
 	// subscribersOf takes an event ID.
 	subscribersOf string

@@ -3,6 +3,11 @@ package queries
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
 func sqliteStatements(tables.Filler) Statements {
+	const (
+		inBatch     = `from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
+		hasMessages = `exists (select 1 from main.idempotency_produced_message p
+				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id)`
+	)
 	return Statements{
 		forgetProduced: `delete from main.idempotency_produced_message where subscriber_id = $1 and event_id = $2`,
 		forgetClaim:    `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,
@@ -37,9 +42,9 @@ func sqliteStatements(tables.Filler) Statements {
 				where subscriber_id = $1 and claimed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and claimed_at > $3
 				order by claimed_at limit 1000
 			) batch`,
-		purge: `delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
-			and not exists (select 1 from main.idempotency_produced_message p
-				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id)`,
+		purge:       `delete ` + inBatch + ` and not ` + hasMessages,
+		forgetBatch: `delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages,
+		countBatch:  `select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`,
 
 		subscribersOf: `with recursive subscriber (id) as (
 				select min(subscriber_id) from main.idempotency_claim

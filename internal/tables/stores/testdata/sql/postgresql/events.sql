@@ -78,6 +78,10 @@ select subscriber_id, event_id, position, changed_by, action, to_json(changed_at
 	where (event_id = $1)
 	order by changed_at desc limit $2;
 
+-- audit.Statements.listChanges
+select subscriber_id, event_id, position, changed_by, action, to_json(changed_at) from shop.idempotency_change
+	where subscriber_id = $1 order by changed_at desc limit $2;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from shop.idempotency_change where subscriber_id = $1 and changed_at < now() - make_interval(secs => $2) order by changed_at limit 1) oldest limit 1;
 
@@ -181,9 +185,16 @@ select to_json(max(claimed_at)) from (
 	) batch;
 
 -- queries.Statements.purge
-delete from shop.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
-	and not exists (select 1 from shop.idempotency_produced_message p
+delete from shop.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and not exists (select 1 from shop.idempotency_produced_message p
 	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0);
+
+-- queries.Statements.forgetBatch
+delete from shop.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and topic not like $4 and not exists (select 1 from shop.idempotency_produced_message p
+	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0);
+
+-- queries.Statements.countBatch
+select count(*), count(case when exists (select 1 from shop.idempotency_produced_message p
+	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0) then 1 end) from shop.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and topic not like $4;
 
 -- queries.Statements.subscribersOf
 with recursive subscriber (id) as (

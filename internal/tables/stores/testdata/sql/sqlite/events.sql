@@ -41,6 +41,10 @@ select subscriber_id, event_id, position, changed_by, action, changed_at from ma
 	where (event_id = $1)
 	order by changed_at desc limit $2;
 
+-- audit.Statements.listChanges
+select subscriber_id, event_id, position, changed_by, action, changed_at from main.idempotency_change
+	where subscriber_id = $1 order by changed_at desc limit $2;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from main.idempotency_change where subscriber_id = $1 and changed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by changed_at limit 1) oldest limit 1;
 
@@ -141,9 +145,16 @@ select max(claimed_at) from (
 	) batch;
 
 -- queries.Statements.purge
-delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3
-	and not exists (select 1 from main.idempotency_produced_message p
+delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and not exists (select 1 from main.idempotency_produced_message p
 	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id);
+
+-- queries.Statements.forgetBatch
+delete from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and topic not like $4 and not exists (select 1 from main.idempotency_produced_message p
+	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id);
+
+-- queries.Statements.countBatch
+select count(*), count(case when exists (select 1 from main.idempotency_produced_message p
+	where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id) then 1 end) from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3 and topic not like $4;
 
 -- queries.Statements.subscribersOf
 with recursive subscriber (id) as (

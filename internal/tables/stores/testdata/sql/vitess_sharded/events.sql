@@ -55,6 +55,10 @@ select subscriber_id, event_id, position, changed_by, action, concat(changed_at)
 	where shard_key = '0' and (event_id = $1 or event_id > concat($1, '@') and event_id < concat($1, 'A') and left(event_id, length(event_id) - length(substring_index(event_id, '@', -1)) - 1) = $1)
 	order by changed_at desc limit $2;
 
+-- audit.Statements.listChanges
+select subscriber_id, event_id, position, changed_by, action, concat(changed_at) from `shop`.idempotency_change
+	where shard_key = '0' and subscriber_id = $1 order by changed_at desc limit $2;
+
 -- audit.Statements.anyOldChange
 select count(*) from (select id from `shop`.idempotency_change where subscriber_id = $1 and changed_at < utc_timestamp(6) - interval $2 second order by changed_at limit 1) oldest limit 1;
 
@@ -163,6 +167,22 @@ delete `shop`.idempotency_claim from (
 	where subscriber_id = $1 and event_id = event and (
 	select 1 from `shop`.idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
 	) is null;
+
+-- queries.Statements.forgetBatch
+delete `shop`.idempotency_claim from (
+	select event_id as event from `shop`.idempotency_claim c force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) and topic not like $4
+	limit 1000000 for update skip locked
+	) batch straight_join `shop`.idempotency_claim force index (primary)
+	where subscriber_id = $1 and event_id = event and (
+	select 1 from `shop`.idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = event limit 1
+	) is null;
+
+-- queries.Statements.countBatch
+select count(*), count((
+	select 1 from `shop`.idempotency_produced_message p force index (primary) where p.subscriber_id = $1 and p.event_id = c.event_id limit 1
+	)) from `shop`.idempotency_claim c force index (idempotency_claim_age)
+	where subscriber_id = $1 and claimed_at > cast($2 as datetime(6)) and claimed_at <= cast($3 as datetime(6)) and topic not like $4;
 
 -- queries.Statements.subscribersOf
 with subscriber (id) as (select distinct subscriber_id from `shop`.idempotency_claim)

@@ -1,0 +1,138 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// This file has the command forget --since. The page lacks it, because the steps before and after it need a shell.
+
+const (
+	// forgetSince is the name of the action in the record of changes.
+	forgetSince = "forget-since"
+
+	forgetSinceConsequence = "Their claims are deleted, so the handler runs once more for each event that the broker delivers again. " +
+		"What it wrote the first time stays, so undo that first. Discarded and skipped events keep their claims, and calls keep their answers."
+)
+
+// period is all that a subscriber has processed since a time.
+type period struct {
+	store        Store
+	databases    []stores.Database
+	subscriberID string
+	since        time.Time
+}
+
+func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
+	p, err := newPeriod(ctx, c.store, subscriberID, c.since)
+	if err != nil {
+		return err
+	}
+	events, kept, err := p.count(ctx)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(c.out, "%s has processed %s since %s.\n", display.Line(subscriberID), display.Plural(events+kept, "event"), display.ExactTime(p.since))
+	if kept > 0 {
+		fmt.Fprintf(c.out, "Caution: of these, %s will not run again, because unpublished messages keep their claims. "+
+			"When those are published or discarded, repeat this command before you resume the handler.\n", display.Plural(kept, "event"))
+	}
+	if events == 0 {
+		_, err := fmt.Fprintln(c.out, "There is nothing to forget.")
+		return err
+	}
+	if !c.isSure {
+		fmt.Fprintf(c.out, "Process %s again?\n%s\n", display.Plural(events, "event"), forgetSinceConsequence)
+		if err := c.confirm(ctx); err != nil {
+			return err
+		}
+	}
+	deleted, err := p.forget(audit.WithAuthor(ctx, newAuthor(ctx, c.store, userName(), forgetSince)))
+	log(ctx, c.store, userName(), forgetSince, subscriberID, c.since, nil, err)
+	if err != nil {
+		return fmt.Errorf("stopped after %s; repeat the command before you resume the handler: %w", display.Plural(deleted, "claim"), err)
+	}
+	_, err = fmt.Fprintf(c.out, "Deleted: %s. Now rewind the broker, and then resume the handler.\n", display.Plural(deleted, "claim"))
+	return err
+}
+
+func newPeriod(ctx context.Context, s Store, subscriberID, text string) (*period, error) {
+	// A time without a zone could be hours off, and would then leave events out.
+	since, err := time.Parse(time.RFC3339, text)
+	if err != nil || since.After(time.Now()) || since.Unix() < 0 {
+		return nil, fmt.Errorf("%w: --since takes a past time with its zone, such as 2026-03-01T09:30:00Z", errRefused)
+	}
+	databases, err := databasesOf(ctx, s, "")
+	if err == nil && len(databases) == 0 {
+		err = fmt.Errorf("%w: this store does not lead to the library's tables; if it wraps another, add the method Unwrap", errRefused)
+	}
+	return &period{s, databases, subscriberID, since}, err
+}
+
+// count returns the events that can be forgotten, and those whose unpublished messages keep their claims.
+func (p *period) count(ctx context.Context) (events, kept int64, err error) {
+	if err := p.checkStopped(ctx); err != nil {
+		return 0, 0, err
+	}
+	for _, db := range p.databases {
+		processed, unpublished, err := db.Queries.CountSince(ctx, p.subscriberID, p.since)
+		if err != nil {
+			return 0, 0, err
+		}
+		events, kept = events+processed-unpublished, kept+unpublished
+	}
+	return events, kept, nil
+}
+
+// checkStopped refuses while any event could run before the older ones that the broker delivers again. An idle handler gets its next
+// event at any time, so only a pause shows that it has stopped.
+func (p *period) checkStopped(ctx context.Context) error {
+	switch paused, err := findPause(ctx, p.store, p.subscriberID); {
+	case err != nil:
+		return err
+	case paused == nil:
+		return fmt.Errorf("%w: the handler is not paused, so new events could overtake the forgotten ones; "+
+			"run pause %q first, even if the service is stopped", errRefused, p.subscriberID)
+	case !paused.hasStopped():
+		return fmt.Errorf("%w: the handler %s Try again when it has stopped", errRefused, paused.State())
+	}
+	return onParking(p.store, func(table *parking.Table) error {
+		events, err := table.List(ctx, parking.Query{SubscriberID: p.subscriberID, Limit: 1})
+		switch {
+		case len(events) > 0:
+			return fmt.Errorf("%w: the handler has parked events, which would overtake the forgotten ones; "+
+				"discard them, or resume it until they are processed", errRefused)
+		case errors.Is(err, parked.ErrClosed):
+			return fmt.Errorf("%w: this database user cannot see parked events; use that of the service", errRefused)
+		}
+		return err
+	})
+}
+
+// forget writes the record first, so that an interrupted repair has one.
+func (p *period) forget(ctx context.Context) (deleted int64, err error) {
+	// The person may have taken long to answer.
+	if err := p.checkStopped(ctx); err != nil {
+		return 0, err
+	}
+	recordIn(ctx, p.databases[0], audit.Subject{SubscriberID: p.subscriberID, Position: "since " + p.since.UTC().Format(time.RFC3339Nano)})
+	for _, db := range p.databases {
+		n, err := db.Queries.ForgetSince(ctx, p.subscriberID, p.since)
+		if deleted += n; err != nil {
+			return deleted, err
+		}
+	}
+	left, _, err := p.count(ctx)
+	if left > 0 {
+		err = errors.New("some claims were locked, or are new")
+	}
+	return deleted, err
+}
