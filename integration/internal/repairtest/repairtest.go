@@ -50,8 +50,13 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"SearchForAPart":                  searchForAPart,
 		"QuietHandlers":                   quietHandlers,
 		"DatabaseIsNamed":                 databaseIsNamed,
+		"PauseHoldsParkedEvents":          pauseHoldsParkedEvents,
+		"ResumeConcernsTheSeenPause":      resumeConcernsThePauseThatWasSeen,
+		"ForgetSince":                     forgetSince,
+		"ForgetSinceWhileEventsCanRun":    forgetSinceRefusesWhileEventsCanRun,
+		"DiscardKey":                      discardKey,
 	})
-	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant})
+	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant, "ForgetSinceCanBeRepeated": forgetSinceCanBeRepeated})
 }
 
 // service has the handlers "label" and "batch", which refuse a payload with the word "bad", and "count", which takes all.

@@ -36,6 +36,7 @@ func Run(t *testing.T, open func(t *testing.T) *sql.DB) {
 		"OperatorsFindEvents":               testOperatorsOfShards,
 		"SearchReachesAllShards":            testSearchOfShards,
 		"SkipIsRecorded":                    testSkipOnShards,
+		"RecoveryReachesAllShards":          testRecoveryOnShards,
 		"MistakesAreReported":               testShardKeyMistakes,
 	} {
 		t.Run(name, func(t *testing.T) { scenario(t, OpenShop(t, open(t), "bigint")) })

@@ -1,0 +1,261 @@
+package repairtest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+func pauseHoldsParkedEvents(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start(idempotency.WithPause())
+	s.send("1", "first")
+	s.send("2", "bad")
+	s.send("3", "third")
+	awaitAll := func(handler string) {
+		await.Value(t, 4, func() int {
+			return dbtest.SelectInt(t, s.Pool, "select count(*) from seen where handler = '"+handler+"'")
+		})
+		s.awaitSeen(handler, "first", "second", "third", "fourth")
+	}
+
+	require.Contains(t, s.run("pause", "label"), "The handler has stopped.")
+	for _, handler := range []string{"label", "batch"} {
+		require.NoError(t, s.correct(handler, "2", "second"))
+	}
+	go s.send("4", "fourth")
+
+	// The other handlers share the poller, so the paused one has had its chance when they are done.
+	awaitAll("batch")
+	require.Len(t, s.parked("label"), 2)
+	require.False(t, s.parked("label")[0].IsRunning)
+	s.requireShown("", "has been paused since", "Its events wait")
+	s.requireShown("2", "has been paused since")
+	require.NotRegexp(t, `\(paus|No running subscriber`, s.run("status"))
+	require.NotContains(t, s.run("event", "pause"), "(paus")
+
+	s.confirm("do=resume&of=label")
+	awaitAll("label")
+	require.Equal(t, []string{"resume", "correct 2", "pause"}, s.changes("label"))
+}
+
+func resumeConcernsThePauseThatWasSeen(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.pauseAt("2001-01-01T00:00:00.000")
+	s.insertClaim("(pausing) label", "dead instance", "", "2001-01-01T00:00:02.000")
+	_, question := s.page("do=resume&of=label", nil)
+	s.run("resume", "label")
+	require.Zero(t, dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim"))
+	s.confirm("do=pause&of=label")
+
+	code, _ := s.page("do=resume&of=label", formOf(question, ""))
+
+	require.Equal(t, http.StatusConflict, code)
+	s.requireShown("", "has been paused since")
+}
+
+// insertClaim takes a time in UTC, with milliseconds.
+func (s *service) insertClaim(subscriberID, eventID, topic, at string) {
+	if !s.Is("MySQL") {
+		at += "Z"
+	}
+	s.Exec(s.t, fmt.Sprintf("insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values ('%s', '%s', '%s', '%s')", subscriberID, eventID, topic, at))
+}
+
+// pauseAt spells the stored format out, because later versions must read it.
+func (s *service) pauseAt(at string) { s.insertClaim("(paused) label", "pause@0", "", at) }
+
+func (s *service) hasClaim(subscriberID, eventID string) bool {
+	record, err := s.Lookup(s.t.Context(), idempotency.Key{SubscriberID: subscriberID, EventID: eventID})
+	require.NoError(s.t, err)
+	return record != nil
+}
+
+// changes returns the action and the event ID of each change, newest first.
+func (s *service) changes(subscriberID string) (lines []string) {
+	var changes []audit.Change
+	require.NoError(s.t, json.Unmarshal([]byte(s.run("changes", "--json", subscriberID)), &changes))
+	for _, c := range changes {
+		lines = append(lines, strings.TrimSpace(c.Action+" "+c.EventID))
+	}
+	return lines
+}
+
+// The time has another zone than the database.
+const since = "--since=2001-06-01T14:00:00+02:00"
+
+func forgetSince(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.insertClaim("label", "before", "orders", "2001-06-01T11:59:59.999")
+	s.insertClaim("label", "at", "orders", "2001-06-01T12:00:00.000")
+	for _, claim := range [][3]string{
+		{"label", "later", "orders"}, {"label", "unpublished", "orders"}, {"count", "later", "orders"},
+		{"label", "discarded", parked.DiscardedPrefix + "orders"},
+	} {
+		s.insertClaim(claim[0], claim[1], claim[2], "2001-07-01T00:00:00.000")
+	}
+	s.Exec(t, "insert into idempotency_produced_message values ('label', 'unpublished', 0, '', '{}', '')")
+	s.pauseAt("2002-01-01T00:00:00.000")
+	s.run("skip", "label", "skipped")
+
+	out, err := s.try("no\n", "forget", "label", since)
+	require.ErrorContains(t, err, "nothing was changed")
+	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*Process 2 events again\?`, out)
+	require.True(t, s.hasClaim("label", "at"))
+	require.Contains(t, s.run("forget", "label", since), "Deleted: 2 claims.")
+
+	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {
+		require.Equal(t, want, s.hasClaim("label", id), id)
+	}
+	require.True(t, s.hasClaim("count", "later"))
+	require.Contains(t, s.run("forget", "label", since), "nothing to forget")
+	require.Regexp(t, `forget-since +- +since 2001-06-01T12:00:00Z`, s.run("changes", "label"))
+	require.Contains(t, s.run("forget", "label", "before"), "runs after those that have come since")
+}
+
+func forgetSinceRefusesWhileEventsCanRun(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.insertClaim("label", "old", "orders", "2001-07-01T00:00:00.000")
+	// A time in the future stays recent, however slow the machine is.
+	soon := time.Now().Add(time.Hour).UTC().Format("2006-01-02T15:04:05.000")
+	requireRefusal := func(want string, args ...string) {
+		t.Helper()
+		require.ErrorContains(t, dbtest.ErrorOf(s.try("yes\n", append([]string{"forget", "label"}, args...)...)), want)
+		require.True(t, s.hasClaim("label", "old"))
+	}
+
+	requireRefusal("is not paused", since)
+	s.pauseAt(soon)
+	requireRefusal("has not stopped yet", since)
+	s.run("resume", "label")
+	s.pauseAt("2002-01-01T00:00:00.000")
+	for id, want := range map[string]string{"(pausing) label": "has not stopped yet", "label": "may go on regardless"} {
+		s.insertClaim(id, "recent", "orders", soon)
+		requireRefusal(want, since)
+		s.Exec(t, "delete from idempotency_claim where event_id = 'recent'")
+	}
+	for _, text := range []string{"2001-06-01T12:00:00", "yesterday", soon + "Z"} {
+		requireRefusal("a past time with its zone", "--since", text)
+	}
+	requireRefusal("without an event ID", "old", since)
+	s.park("parked", "bad")
+	requireRefusal("has parked events", since)
+	s.run("discard-parked", "label", "parked")
+
+	// Somebody resumes the handler while the question is open.
+	answer := onRead{strings.NewReader("yes\n"), func() { s.run("resume", "label") }}
+	require.ErrorContains(t, operator.Run(t.Context(), s.view, []string{"forget", "label", since}, answer, t.Output()), "is not paused")
+	require.True(t, s.hasClaim("label", "old"))
+}
+
+// onRead lets something happen while the command waits for its answer.
+type onRead struct {
+	*strings.Reader
+	do func()
+}
+
+// Read implements [io.Reader].
+func (r onRead) Read(p []byte) (int, error) {
+	r.do()
+	return r.Reader.Read(p)
+}
+
+func forgetSinceCanBeRepeated(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	values := make([]string, 2500)
+	for i := range values {
+		at := time.Date(2001, 7, 1, 0, 0, i, 0, time.UTC).Format("2006-01-02T15:04:05.000") + map[bool]string{false: "Z"}[d.Is("MySQL")]
+		values[i] = fmt.Sprintf("('label', '%d', 'orders', '%s')", i, at)
+	}
+	s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values "+strings.Join(values, ", "))
+	s.pauseAt("2002-01-01T00:00:00.000")
+	left := func() int {
+		return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim where subscriber_id = 'label'")
+	}
+	// The locked claim stops the last batch on PostgreSQL, and MySQL skips it.
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	lock, err := s.Pool.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, dbtest.ErrorOf(lock.ExecContext(t.Context(), "update idempotency_claim set topic = 'locked' where subscriber_id = 'label' and event_id = '2499'")))
+	ended := make(chan error)
+	go func() {
+		ended <- operator.Run(ctx, s.view, []string{"forget", "--yes", "label", since}, nil, t.Output())
+	}()
+	await.True(t, func() bool { return left() <= 500 })
+	if d.Is("PostgreSQL") {
+		interrupt()
+	}
+
+	require.ErrorContains(t, await.Receive(t, ended), "repeat the command")
+	require.NoError(t, lock.Rollback())
+	s.run("forget", "label", since)
+
+	require.Zero(t, left())
+	require.Equal(t, []string{"forget-since", "forget-since"}, s.changes("label"))
+}
+
+// parkBehind parks events of "label" with one ordering key. The first one is stuck.
+func (s *service) parkBehind(key string, from, to int) {
+	for n := from; n < to; n++ {
+		id, failure := fmt.Sprint(key, "/", n), parked.Failure{State: parked.Behind}
+		if n == 0 {
+			failure = parked.Failure{State: parked.Stuck, Error: "invalid zip"}
+		}
+		e := parked.Event{
+			Name: "label", SubscriberID: "label", EventID: id, Key: key, Topic: "orders", Message: message.NewMessage(id, []byte(id)),
+			Context: fmt.Appendf(nil, `{"kafka":{"partition":3,"offset":%d}}`, n),
+		}
+		require.NoError(s.t, parked.Store(s).ParkingTable().Park(s.t.Context(), e, failure, parked.Limits{}))
+	}
+}
+
+func discardKey(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.parkBehind("other", 0, 3)
+	// The flood takes more than one transaction.
+	s.parkBehind("flood", 0, 202)
+	token := func(id string) string {
+		return regexp.MustCompile(`token +(\S+)`).FindStringSubmatch(s.run("parked", id))[1]
+	}
+	ofFlood := token("flood/0")
+	out, err := s.try("no\n", "discard-key", "label", "flood/0")
+	require.Error(t, err)
+	require.Contains(t, out, "Discard this event and the 201 behind it?")
+	_, err = s.try("", "discard-key", "--yes", "--token", token("other/0"), "label", "flood/0")
+	require.ErrorContains(t, err, "the token is not from")
+	s.parkBehind("flood", 202, 203)
+
+	require.Contains(t, s.run("discard-key", "--yes", "--token", ofFlood, "label", "flood/0"), "Discarded: 202 events.")
+	_, question := s.page("do=discard-key&of=label&id=2", nil)
+	s.parkBehind("other", 3, 4)
+	code, _ := s.page("do=discard-key&of=label&id=2", formOf(question, ""))
+
+	require.Equal(t, http.StatusSeeOther, code)
+	var left []string
+	for _, e := range s.parked("label") {
+		left = append(left, fmt.Sprint(e.EventID, " ", e.State, " ", e.Behind))
+	}
+	require.Equal(t, []string{"other/0 stuck 1", "flood/202 retrying 0", "other/3 behind 0"}, left)
+	require.True(t, s.hasClaim("label", "flood/100"), "a redelivery is skipped")
+	require.Len(t, s.changes("label"), 204)
+	require.Regexp(t, `discard-key +flood/17 +`+position, s.run("changes", "label"))
+	_, page := s.page("changes=label", nil)
+	require.Regexp(t, `(?s)other/2.*ann discarded the event.*offset 2\).*page=2`, page)
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "changes", "labell")), "unknown in this database")
+}

@@ -1,0 +1,37 @@
+package shardtest
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+func testRecoveryOnShards(t *testing.T, s Shop) {
+	t.Helper()
+	view, err := sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL(), sqlstore.ForOperators())
+	require.NoError(t, err)
+	run := func(line string) string {
+		var out strings.Builder
+		require.NoError(t, operator.Run(await.Unhurried(t.Context()), operator.WithLogger(view, watermill.NopLogger{}), strings.Fields("--yes "+line), nil, &out))
+		return out.String()
+	}
+	for _, customer := range []string{LowCustomer, HighCustomer} {
+		s.Process(t, "unpublished", customer)
+		s.Process(t, "published", customer)
+		run("discard shipping published@" + customer)
+	}
+
+	run("pause shipping")
+	require.Contains(t, run("status"), "shipping has been paused")
+	require.Regexp(t, `(?s)4 events since.*2 events will not run again.*Deleted: 2 claims`, run("forget shipping --since 2001-01-01T00:00:00Z"))
+	run("resume shipping")
+
+	s.RequireRows(t, 2, "idempotency_claim")
+	require.Regexp(t, `(?s)resume.*forget-since.*pause.*discard`, run("changes shipping"))
+}

@@ -1,0 +1,253 @@
+package idempotency_test
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
+	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// pausable is a service on a GoChannel that drops the messages of a topic without a subscriber.
+type pausable struct {
+	*router
+	*idempotency.Middleware
+	t     *testing.T
+	store *watchedStore
+	logs  *logtest.Log
+}
+
+// watchedStore counts the questions for a pause, and can fail them.
+type watchedStore struct {
+	*idempotencytest.MemStore
+	lookups atomic.Int64
+	isDown  atomic.Bool
+}
+
+func (s *watchedStore) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
+	if s.lookups.Add(1); s.isDown.Load() {
+		return nil, errDown
+	}
+	return s.MemStore.Lookup(ctx, key)
+}
+
+func newPausable(t *testing.T, opts ...idempotency.Option) *pausable {
+	t.Helper()
+	p := &pausable{router: newRouter(t), t: t, store: &watchedStore{MemStore: idempotencytest.NewMemStore()}, logs: &logtest.Log{}}
+	p.channel = gochannel.NewGoChannel(gochannel.Config{}, nil)
+	var err error
+	p.Middleware, err = idempotency.New(p.store, append(opts, idempotency.WithLogger(p.logs.Brief()))...)
+	require.NoError(t, err)
+	return p
+}
+
+// command runs beside the service, so its queries do not count.
+func (p *pausable) command(line string) (string, error) {
+	var out strings.Builder
+	err := operator.Run(p.t.Context(), operator.WithLogger(p.store.MemStore, (&logtest.Log{}).Logger()), strings.Fields("--yes "+line), nil, &out)
+	return out.String(), err
+}
+
+func (p *pausable) must(line string) string {
+	p.t.Helper()
+	out, err := p.command(line)
+	require.NoError(p.t, err, out)
+	return out
+}
+
+func (p *pausable) requireEffects(n int) {
+	p.t.Helper()
+	wait(time.Minute)
+	require.Len(p.t, p.store.Effects(), n)
+}
+
+const (
+	isPaused  = "info: the handler is paused; to start it, run idempotency resume"
+	isResumed = "info: the handler is resumed"
+)
+
+func TestPauseKeepsEventsUntilTheResume(t *testing.T) {
+	t.Parallel()
+	consume := func(msg *message.Message) error { _, err := createLabel(msg); return err }
+	for name, add := range map[string]func(p *pausable){
+		"Plain": func(p *pausable) { p.addConsumer("shipping", "orders", createLabel) },
+		"Wrap":  func(p *pausable) { p.AddConsumerHandler("shipping", "orders", parking.Wrap(p.channel), consume) },
+		"SubscriberID": func(p *pausable) {
+			p.AddConsumerHandler("other name", "orders", parking.Subscriber("shipping", p.channel), consume)
+		},
+		"Batches": func(p *pausable) {
+			idempotency.AddBatchHandler(p.Router, "shipping", "orders", p.channel, func(msgs []*message.Message) error { return consume(msgs[0]) })
+		},
+	} {
+		for _, when := range []string{"AtTheStart", "AfterRun"} {
+			inBubble(t, name+"/"+when, func(t *testing.T) {
+				p := newPausable(t, idempotency.WithPause())
+				p.Install(p.Router)
+				p.addConsumer("billing", "invoices", createLabel)
+				require.Contains(t, p.must("pause shipping"), "has processed no event so far")
+				if when == "AfterRun" {
+					p.start(t)
+					add(p)
+					require.NoError(t, p.RunHandlers(t.Context()))
+				} else {
+					add(p)
+					p.start(t)
+				}
+
+				p.publish(t, "orders", order("1"), order("2"))
+				p.publish(t, "invoices", order("3"))
+				p.requireEffects(1)
+				p.must("resume shipping")
+				p.requireEffects(3)
+				require.Contains(t, p.must("pause shipping"), "The handler has stopped.")
+				p.publish(t, "orders", order("4"))
+				wait(time.Hour)
+				p.requireEffects(3)
+				require.NoError(t, p.Health())
+				p.must("resume shipping")
+				p.requireEffects(4)
+
+				require.Equal(t, []string{isPaused, isResumed, isPaused, isResumed}, p.logs.With("the handler is"))
+				require.Empty(t, p.logs.With("error:"))
+			})
+		}
+	}
+}
+
+func TestPause(t *testing.T) {
+	t.Parallel()
+	start := func(t *testing.T, handler message.HandlerFunc, opts ...idempotency.Option) *pausable {
+		t.Helper()
+		p := newPausable(t, opts...)
+		p.Install(p.Router)
+		p.addConsumer("shipping", "orders", handler)
+		p.start(t)
+		return p
+	}
+
+	inBubble(t, "CostsNoQueryForAnEvent", func(t *testing.T) {
+		p := start(t, createLabel, idempotency.WithPause())
+
+		p.publish(t, "orders", order("1"), order("2"), order("3"))
+		wait(9 * time.Second)
+
+		require.Len(t, p.store.Effects(), 3)
+		require.EqualValues(t, 5, p.store.lookups.Load())
+	})
+
+	inBubble(t, "WaitsForARunningEvent", func(t *testing.T) {
+		p := start(t, handlerOf(func() error { <-time.After(45 * time.Second); return nil }), idempotency.WithPause())
+		p.publish(t, "orders", order("1"))
+
+		_, err := p.command("pause shipping")
+
+		require.ErrorContains(t, err, "has not stopped yet")
+		status := p.must("status")
+		require.Contains(t, status, "shipping has been paused since 2000-01-01 00:00:00 UTC. It has not stopped yet")
+		require.NotContains(t, status, "(paus")
+		p.must("pause shipping")
+		require.Len(t, p.store.Effects(), 1)
+		stats, err := p.store.Stats(t.Context())
+		require.NoError(t, err)
+		require.Len(t, stats, 2, "the instance has deleted its marks")
+	})
+
+	inBubble(t, "OutlastsARestartDuringAnOutage", func(t *testing.T) {
+		p := newPausable(t, idempotency.WithPause())
+		p.Install(p.Router)
+		p.addConsumer("shipping", "orders", createLabel)
+		p.addConsumer("billing", "orders", createLabel)
+		p.must("pause shipping")
+		p.store.isDown.Store(true)
+
+		p.start(t)
+		p.publish(t, "orders", order("1"))
+
+		p.requireEffects(0)
+		require.Len(t, p.logs.With("error:", "the handler waits"), 2, "once for each handler")
+		p.store.isDown.Store(false)
+		p.requireEffects(1)
+	})
+
+	inBubble(t, "OutageChangesNoState", func(t *testing.T) {
+		p := start(t, createLabel, idempotency.WithPause())
+		p.store.isDown.Store(true)
+		wait(time.Minute)
+		p.publish(t, "orders", order("1"))
+		p.requireEffects(1)
+
+		p.store.isDown.Store(false)
+		p.must("pause shipping")
+		p.store.isDown.Store(true)
+		p.publish(t, "orders", order("2"))
+
+		p.requireEffects(1)
+	})
+
+	inBubble(t, "IsReportedIfAnInstanceGoesOn", func(t *testing.T) {
+		p := start(t, createLabel)
+		go func() {
+			for i := range 40 {
+				_ = p.channel.Publish("orders", order(string(rune('A'+i))))
+				<-time.After(time.Second)
+			}
+		}()
+
+		_, err := p.command("pause shipping")
+		wait(40 * time.Second)
+
+		require.ErrorContains(t, err, "may go on regardless")
+		require.Regexp(t, `(?s)^1 thing needs you.*may go on regardless`, p.must("status"))
+		require.Equal(t, []string{"error: the handler is paused, but this instance goes on; stop it, or add the option WithPause: <nil>"}, p.logs.With("paused"))
+		wait(time.Hour)
+		require.EqualValues(t, 3, p.store.lookups.Load(), "an idle handler sends no query")
+		require.Regexp(t, `^Nothing here needs you`, p.must("status"))
+	})
+
+	inBubble(t, "ConcernsOnlyTheMiddlewareOfTheHandler", func(t *testing.T) {
+		p := newPausable(t, idempotency.WithPause())
+		other, err := idempotency.New(p.store, idempotency.WithLogger(p.logs.Brief()))
+		require.NoError(t, err)
+		other.Install(p.Router, "billing")
+		p.Install(p.Router, "shipping")
+		for _, name := range []string{"shipping", "billing"} {
+			p.addConsumer(name, "orders", createLabel)
+			p.must("pause " + name)
+		}
+
+		p.start(t)
+		p.publish(t, "orders", order("1"))
+
+		p.requireEffects(1)
+		p.must("resume shipping")
+		p.requireEffects(2)
+	})
+
+	inBubble(t, "RefusesMistakes", func(t *testing.T) {
+		p := start(t, createLabel, idempotency.WithPause())
+		p.publish(t, "orders", order("1"))
+
+		for line, want := range map[string]string{
+			"resume shiping":                     "the subscriber ID of a paused handler",
+			"pause " + strings.Repeat("x", 246):  "a pause cannot be stored",
+			"pause shipping 1":                   "wrong number of arguments",
+			"resume shipping --since 2000-01-01": "only with forget",
+		} {
+			_, err := p.command(line)
+			require.ErrorContains(t, err, want)
+		}
+		p.must("resume shipping")
+		_, err := idempotency.New(struct{ idempotency.Store }{p.store}, idempotency.WithPause())
+		require.ErrorContains(t, err, "Unwrap")
+	})
+}
