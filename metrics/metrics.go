@@ -5,6 +5,7 @@ package metrics
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,6 +29,13 @@ const (
 	// A younger call without an answer is likely to be repeated or looked up.
 	uncertainAfter = 5 * time.Minute
 	maxCalls       = 1000
+)
+
+// A pause is stored as claims whose subscriber IDs have these prefixes. They are repeated here, because this module must work with
+// other versions of the library.
+const (
+	pausedPrefix  = "(paused) "
+	pausingPrefix = "(pausing) "
 )
 
 // Metrics is a [prometheus.Collector]. It counts the attempts that [Metrics.Observe] gets, and reads the other figures from the store.
@@ -189,6 +197,7 @@ var (
 	claims            = gauge("claims", "Stored claims. Large numbers are estimates.", "subscriber")
 	oldestClaim       = gauge("oldest_claim_timestamp_seconds", "When the oldest claim was made.", "subscriber")
 	oldestUnpublished = gauge("oldest_unpublished_timestamp_seconds", "When the oldest event whose produced messages are still stored was claimed.", "subscriber")
+	pausedAt          = gauge("paused_timestamp_seconds", "When the handler was paused. A handler that is not paused has no value.", "subscriber")
 	uncertainCalls    = gauge("uncertain_calls", "Calls that got no answer and may have been executed, up to 1,000.")
 	retention         = gauge("retention_seconds", "How long claims are kept.")
 	wiringMistake     = gauge("wiring_mistake", "1 for each mistake in the wiring that this process has logged. The label is a part of the log line.", "mistake")
@@ -203,7 +212,7 @@ func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
 	m.batchSizes.Describe(ch)
 	m.deadlocks.Describe(ch)
 	for _, d := range []*prometheus.Desc{
-		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, uncertainCalls, retention, storeUp,
+		oldestWaiting, unavailableEvents, failuresHealed, claims, oldestClaim, oldestUnpublished, pausedAt, uncertainCalls, retention, storeUp,
 		parkedEvents, parkedBytes, oldestParked, parkingServed, parkingFull, outboxMessages, outboxReadable, oldestInOutbox, wiringMistake,
 	} {
 		ch <- d
@@ -293,7 +302,11 @@ func (m *Metrics) readStore(ctx context.Context) (metrics []prometheus.Metric, e
 	metrics = append(metrics, outboxes...)
 	m.removeHealed(ctx)
 	for _, s := range stats {
-		metrics = append(metrics, value(claims, float64(s.Claims), s.SubscriberID), at(oldestClaim, s.Oldest, s.SubscriberID))
+		if id, isPause := strings.CutPrefix(s.SubscriberID, pausedPrefix); isPause {
+			metrics = append(metrics, at(pausedAt, s.Oldest, id))
+		} else if !strings.HasPrefix(s.SubscriberID, pausingPrefix) {
+			metrics = append(metrics, value(claims, float64(s.Claims), s.SubscriberID), at(oldestClaim, s.Oldest, s.SubscriberID))
+		}
 		if s.Unpublished > 0 {
 			metrics = append(metrics, at(oldestUnpublished, s.OldestUnpublished, s.SubscriberID))
 		}
