@@ -2,6 +2,14 @@
 groups:
 - name: idempotency
   rules:
+  - record: subscriber:idempotency_paused:seconds
+    expr: |-
+      time() - max by (cluster, namespace, job, subscriber) (last_over_time(idempotency_paused_timestamp_seconds[1d]))
+      and on (cluster, namespace, job, subscriber) (
+        idempotency_paused_timestamp_seconds
+        # While no instance can read the database, as during a restart, the pause counts for up to a day.
+        or subscriber:idempotency_paused:seconds unless on (cluster, namespace, job) idempotency_store_up == 1
+      )
   - record: name:idempotency_parked_events:failed
     expr: |-
       max by (cluster, namespace, job, name) (sum without (waits_for) (idempotency_parked_events{waits_for=~"retry|person"}))
@@ -43,11 +51,14 @@ groups:
       sum_over_time((subscriber:idempotency_finished:increase5m >= bool 10)[70m:1m]) >= bool 55
       # Nothing is recorded while the handler is quiet, so the last value is that of its last event.
       and subscriber:idempotency_finished:increase5m > 0
+      # A pause keeps that value, however long it lasts.
+      or last_over_time(subscriber:idempotency_finished:was_busy[1d]) and subscriber:idempotency_paused:seconds
   - alert: IdempotencyQuiet
     expr: |-
       last_over_time(subscriber:idempotency_finished:was_busy[1d]) == 1
       unless max_over_time(subscriber:idempotency_finished:increase5m[5m]) > 0
       unless on (job, subscriber) subscriber:idempotency_quiet:expected
+      unless last_over_time(subscriber:idempotency_paused:seconds[10m])
     for: 2m
     labels:
       severity: warning
@@ -60,8 +71,24 @@ groups:
 
         1. Look at the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.
         2. If none wait, check the producer and the handler's topic. A renamed handler needs its old subscriber ID, or old events count as new.
-        3. If the pause is normal, see "Exempt a handler that stops at night" in the manual.
+        3. If it is normal that no events arrive, see "Exempt a handler that stops at night" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyquiet
+  - alert: IdempotencyPausedLong
+    expr: |-
+      subscriber:idempotency_paused:seconds > 3600
+    for: 0m
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}"
+      description: |-
+        Somebody paused the handler more than an hour ago, and has not resumed it.
+
+        Affected: Its new and parked events wait, and its unpublished messages may wait too. The broker may delete events that wait too long.
+
+        1. Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.
+        2. If it is, run `idempotency resume SUBSCRIBER`. See "Pause a handler" in the manual.
+      runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencypausedlong
   - alert: IdempotencyDeadLetter
     expr: |-
       sum by (cluster, namespace, job, subscriber, topic) (
@@ -108,6 +135,7 @@ groups:
   - alert: IdempotencyParkedLong
     expr: |-
       time() - min by (cluster, namespace, job, name) (idempotency_oldest_parked_timestamp_seconds) > 1800
+      unless on (cluster, namespace, job, name) label_replace(last_over_time(subscriber:idempotency_paused:seconds[30m]), "name", "$1", "subscriber", "(.*)")
     for: 0m
     labels:
       severity: warning
@@ -211,6 +239,7 @@ groups:
         idempotency_attempts_total{outcome="returned"} unless last_over_time(idempotency_attempts_total{outcome="returned"}[5m] offset 5m)
         or increase(idempotency_attempts_total{outcome="returned"}[5m])
       ) > 0
+      unless ignoring (topic) subscriber:idempotency_paused:seconds
     for: 15m
     labels:
       severity: critical
@@ -227,6 +256,7 @@ groups:
   - alert: IdempotencyUnpublished
     expr: |-
       time() - min by (cluster, namespace, job, subscriber) (idempotency_oldest_unpublished_timestamp_seconds) > 1800
+      unless last_over_time(subscriber:idempotency_paused:seconds[10m])
     for: 0m
     labels:
       severity: critical
@@ -297,6 +327,7 @@ groups:
       and min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds)
         - min by (cluster, namespace, job, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h) <= 3 * 3600
       unless sum by (cluster, namespace, job, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0
+      unless last_over_time(subscriber:idempotency_paused:seconds[3h])
     for: 0m
     labels:
       severity: warning
@@ -319,6 +350,8 @@ groups:
         or increase(idempotency_duplicate_age_seconds_bucket[1h])
       ))
       / on (cluster, namespace, job) group_left () max by (cluster, namespace, job) (idempotency_retention_seconds) > 0.5
+      unless last_over_time(subscriber:idempotency_paused:seconds[2h])
+        / on (cluster, namespace, job) group_left () max by (cluster, namespace, job) (idempotency_retention_seconds) > 0.5
     for: 0m
     labels:
       severity: warning
@@ -355,12 +388,13 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: "{{ $labels.job }}: the database does not answer"
+      summary: "{{ $labels.job }}: the database is unreachable from {{ $all := printf \"idempotency_store_up{cluster=%q, namespace=%q, job=%q}\" $labels.cluster $labels.namespace $labels.job }}{{ $down := print $all \" == 0\" | query | sortByLabel \"instance\" }}{{ len $down }} of {{ query $all | len }} instances:{{ range $i, $one := $down }}{{ if lt $i 5 }} {{ $one.Labels.instance }}{{ else if eq $i 5 }} and more{{ end }}{{ end }}"
       description: |-
-        For 2 minutes, an instance has been unable to read its metrics from the database.
+        For 2 minutes, at least one instance has been unable to read its metrics from the database. The summary counts them, and names up to five.
 
-        Affected: All events may wait. The consumers continue when the database is back.
+        Affected: The events of these instances may wait. Their consumers continue when they reach the database again.
 
-        1. Run `idempotency status` with the `DATABASE_URL` of the service to see the error, and repair the database.
-        2. If the consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.
+        1. If only some instances are affected, the database is up, and `idempotency status` may show nothing. Search their log for `messages wait for`. Repair their network or credentials, or stop them so that the others take over.
+        2. If all are affected, run `idempotency status` with the `DATABASE_URL` of the service to see the error, and repair the database.
+        3. If their consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencydatabasedown

@@ -55,7 +55,8 @@ func TestPrometheus(t *testing.T) {
 	p := startPrometheus(t, s.metrics)
 
 	s.exec(t, `insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic) values
-		('shipping', 'old', now() - interval '20 days', 'orders'), ('shipping', 'unpublished', now() - interval '1 hour', 'refunds')`)
+		('shipping', 'old', now() - interval '20 days', 'orders'), ('shipping', 'unpublished', now() - interval '1 hour', 'refunds'),
+		('(paused) views', 'pause@0', now() - interval '2 hours', '')`)
 	s.exec(t, `insert into idempotency_produced_message values ('shipping', 'unpublished', 1, 'refused', '{}', '')`)
 	s.exec(t, `insert into idempotency_call (name, key, request, begun_at, holder, held_until) values ('payment', '1', '{}', now() - interval '1 hour', '', now())`)
 	s.publish(t, "1", "content")
@@ -79,6 +80,7 @@ func TestPrometheus(t *testing.T) {
 		`idempotency_store_up == 1`,
 		`ALERTS{alertname="IdempotencyConflict", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyDeadLetter"}`,
+		`ALERTS{alertname="IdempotencyPausedLong", alertstate="firing", subscriber="views"}`,
 		`ALERTS{alertname="IdempotencyRetentionTooShort", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUnpublished", alertstate="firing"}`,
 		`ALERTS{alertname="IdempotencyUncertainCall"}`,

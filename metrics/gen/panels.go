@@ -62,6 +62,17 @@ const isNotCatchingUp = `min by (` + serviceLabels + `, subscriber) (idempotency
 // isSilent finds subscribers that keep their last claims on purpose, because their broker may be down.
 const isSilent = `sum by (` + serviceLabels + `, subscriber) (increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`
 
+// outlastsRetention finds a pause that explains an old duplicate. The broker redelivers the last events after it, and their claims are
+// kept for that.
+var outlastsRetention = wasPaused("2h") + `
+  / on (` + serviceLabels + `) group_left () max by (` + serviceLabels + `) (idempotency_retention_seconds) > 0.5`
+
+// cutOffInstances names up to five instances in a summary. A label would call somebody once for each instance of a dead database.
+const cutOffInstances = `{{ $all := printf "idempotency_store_up{cluster=%q, namespace=%q, job=%q}" $labels.cluster $labels.namespace $labels.job }}` +
+	`{{ $down := print $all " == 0" | query | sortByLabel "instance" }}` +
+	`{{ len $down }} of {{ query $all | len }} instances:` +
+	`{{ range $i, $one := $down }}{{ if lt $i 5 }} {{ $one.Labels.instance }}{{ else if eq $i 5 }} and more{{ end }}{{ end }}`
+
 const correctStep = "If the payload is wrong, follow [Correct a malformed event](guides/correct.md). " +
 	"Do not give the event a new ID, because other handlers would run twice."
 
@@ -85,7 +96,19 @@ var panels = []panel{
 		steps: []string{
 			"Look at the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.",
 			"If none wait, check the producer and the handler's topic. A renamed handler needs its old subscriber ID, or old events count as new.",
-			"If the pause is normal, see [Exempt a handler that stops at night](#exempt-a-handler-that-stops-at-night).",
+			"If it is normal that no events arrive, see [Exempt a handler that stops at night](#exempt-a-handler-that-stops-at-night).",
+		},
+	}, {
+		title: "Paused handlers", unit: "s",
+		query: pausedFor,
+		about: "How long each handler has been paused. This graph needs the recording rules of alerts.yml.",
+		alert: "IdempotencyPausedLong", when: "> 3600", period: "0m", severity: "warning",
+		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}",
+		happened: "Somebody paused the handler more than an hour ago, and has not resumed it.",
+		affected: "Its new and parked events wait, and its unpublished messages may wait too. The broker may delete events that wait too long.",
+		steps: []string{
+			"Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.",
+			"If it is, run `idempotency resume SUBSCRIBER`. See [Pause a handler](guides/pause.md).",
 		},
 	}, {
 		title: "Size of batches", unit: "short",
@@ -141,7 +164,8 @@ var panels = []panel{
 		title: "Oldest parked event", unit: "s",
 		query: `time() - min by (` + serviceLabels + `, name) (idempotency_oldest_parked_timestamp_seconds)`,
 		about: "How long the oldest event has been parked.",
-		alert: "IdempotencyParkedLong", when: "> 1800", period: "0m", severity: "warning",
+		alert: "IdempotencyParkedLong", period: "0m", severity: "warning",
+		when:     "> 1800\nunless on (" + handlerLabels + ") " + withName(wasPaused("30m")),
 		summary:  "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}",
 		happened: "An event has been parked for more than 30 minutes.",
 		affected: "This event is late, and so are later events with the same ordering key.",
@@ -213,8 +237,8 @@ var panels = []panel{
 	}, {
 		title: "Events that go back to the broker", unit: "short",
 		query: recent(`idempotency_attempts_total{outcome="returned"}`, "5m", "subscriber, topic"),
-		about: "Some are normal while an instance stops.",
-		alert: "IdempotencyReturned", when: "> 0", period: "15m", severity: "critical",
+		about: "Some are normal when an instance stops or a handler is paused.",
+		alert: "IdempotencyReturned", when: "> 0\nunless ignoring (topic) " + pausedFor, period: "15m", severity: "critical",
 		summary:  "{{ $labels.job }}: events from topic {{ $labels.topic }} go back to the broker before {{ $labels.subscriber }} has processed them",
 		happened: "For 15 minutes, events have kept going back to the broker unprocessed.",
 		affected: "These events make no progress, but are not lost.",
@@ -230,7 +254,8 @@ var panels = []panel{
 		title: "Oldest unpublished message", unit: "s",
 		query: `time() - min by (` + serviceLabels + `, subscriber) (idempotency_oldest_unpublished_timestamp_seconds)`,
 		about: "How long messages that a handler returned have been stored. A few seconds are normal.",
-		alert: "IdempotencyUnpublished", when: "> 1800", period: "0m", severity: "critical",
+		// An instance that starts during a pause publishes old messages only after its first event.
+		alert: "IdempotencyUnpublished", when: "> 1800\nunless " + wasPaused("10m"), period: "0m", severity: "critical",
 		summary:  "{{ $labels.job }}: messages that {{ $labels.subscriber }} returned have been unpublished for {{ $value | humanizeDuration }}",
 		happened: "The messages that a handler returned more than 30 minutes ago are still not published.",
 		affected: "The messages are late, but not lost.",
@@ -281,7 +306,8 @@ var panels = []panel{
 		title: "Overdue claims", unit: "s",
 		query: `clamp_min(` + overdue + `, 0)`,
 		about: "How much older the oldest claim is than the retention.",
-		alert: "IdempotencyNotPurged", when: "> 3 * 3600\nand " + isNotCatchingUp + "\nunless " + isSilent, period: "0m", severity: "warning",
+		alert: "IdempotencyNotPurged", period: "0m", severity: "warning",
+		when:     "> 3 * 3600\nand " + isNotCatchingUp + "\nunless " + isSilent + "\nunless " + wasPaused("3h"),
 		summary:  "{{ $labels.job }}: old claims of {{ $labels.subscriber }} should have been deleted {{ $value | humanizeDuration }} ago",
 		happened: "Some claims are older than the retention, and that backlog has not shrunk in 3 hours.",
 		affected: "No event is affected, but the table of claims keeps growing.",
@@ -296,7 +322,7 @@ var panels = []panel{
 		query: `histogram_quantile(1, ` + recent("idempotency_duplicate_age_seconds_bucket", "1h", "subscriber, le") + `)
 / on (` + serviceLabels + `) group_left () max by (` + serviceLabels + `) (idempotency_retention_seconds)`,
 		about: "The age of the oldest duplicate of the last hour. The graph has steps, and 100 % means more than half of the retention.",
-		alert: "IdempotencyRetentionTooShort", when: "> 0.5", period: "0m", severity: "warning",
+		alert: "IdempotencyRetentionTooShort", when: "> 0.5\nunless " + outlastsRetention, period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate shortly before its claim would have been deleted",
 		happened: "A duplicate arrived after more than half of the retention.",
 		affected: "It was skipped, but one that arrives after the retention is processed again.",
@@ -326,12 +352,14 @@ var panels = []panel{
 		query: `min by (` + serviceLabels + `) (idempotency_store_up)`,
 		about: "1 if the metrics can read the database.",
 		alert: "IdempotencyDatabaseDown", when: "< 1", period: "2m", severity: "critical",
-		summary:  "{{ $labels.job }}: the database does not answer",
-		happened: "For 2 minutes, an instance has been unable to read its metrics from the database.",
-		affected: "All events may wait. The consumers continue when the database is back.",
+		summary:  "{{ $labels.job }}: the database is unreachable from " + cutOffInstances,
+		happened: "For 2 minutes, at least one instance has been unable to read its metrics from the database. The summary counts them, and names up to five.",
+		affected: "The events of these instances may wait. Their consumers continue when they reach the database again.",
 		steps: []string{
-			"Run `idempotency status` with the `DATABASE_URL` of the service to see the error, and repair the database.",
-			"If the consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.",
+			"If only some instances are affected, the database is up, and `idempotency status` may show nothing. " +
+				"Search their log for `messages wait for`. Repair their network or credentials, or stop them so that the others take over.",
+			"If all are affected, run `idempotency status` with the `DATABASE_URL` of the service to see the error, and repair the database.",
+			"If their consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.",
 		},
 	},
 }

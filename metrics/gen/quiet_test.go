@@ -44,7 +44,6 @@ func TestQuiet(t *testing.T) {
 	const hour, end = "0+12x60 ", 200
 	one, two := attempts(1, "processed"), attempts(2, "processed")
 
-	// Each scenario is a job, because one run of promtool is much faster than many.
 	all, checks := make(series), []map[string]any{}
 	for name, test := range map[string]struct {
 		series series
@@ -57,7 +56,7 @@ func TestQuiet(t *testing.T) {
 		"ScrapesFailForAWhile":   {series{one: hour + "720x30 stale _x40 720x70"}, firing{72, end}},
 		"InstancesShareTheWork":  {series{one: "0+1x60 60x140", two: "0+1x60 60x140", attempts(3, "duplicate"): "0+1x60 60x140"}, firing{72, end}},
 		"RollingDeployment":      {series{one: "0+12x30 stale", two: "_x33 12+12x27 336x140"}, firing{72, end}},
-		"PauseInTheLastHour":     {series{one: "0+12x30 360x7 372+12x21 624x140"}, firing{72, end}},
+		"GapInTheLastHour":       {series{one: "0+12x30 360x7 372+12x21 624x140"}, firing{72, end}},
 		"LastEventsTrickleIn":    {series{one: hour + "721x4 722x5 723x130"}, firing{84, end}},
 		"NextEventEndsIt":        {series{one: hour + "720x58 721x80"}, firing{72, 119}},
 		"FirstEventOfAnInstance": {series{one: hour + "stale", two: "_x120 1x80"}, firing{72, 119}},
@@ -67,7 +66,7 @@ func TestQuiet(t *testing.T) {
 			attempts(1, "failed"): "0+9x200", attempts(1, "parked"): "0+9x200",
 		}, firing{72, end}},
 
-		"PauseOfTenMinutes":     {series: series{one: hour + "720x9 732+12x130"}},
+		"GapOfTenMinutes":       {series: series{one: hour + "720x9 732+12x130"}},
 		"OnlyDuplicatesArrive":  {series: series{one: hour + "720x140", attempts(1, "duplicate"): "0x60 12+12x140"}},
 		"RareEvents":            {series: series{one: "0+1x120 120x80"}},
 		"Burst":                 {series: series{one: "0x70 100000x130"}},
@@ -75,11 +74,8 @@ func TestQuiet(t *testing.T) {
 		"ReplayOfARareHandler":  {series: series{one: "0+1x100 100x100", attempts(1, "duplicate"): "0x70 1000+1000x29 30000x100"}},
 		"OldCounterIsFirstSeen": {series: series{one: "_x70 100000x130"}},
 	} {
-		job := fmt.Sprintf("job=%q", name)
-		for counter, values := range test.series {
-			all[strings.Replace(counter, `job="shipping"`, job, 1)] = values
-		}
-		checks = append(checks, test.want.checks(quiet+", "+job, end)...)
+		asJob(all, name, test.series)
+		checks = append(checks, test.want.checks(fmt.Sprintf("%s, job=%q", quiet, name), end)...)
 	}
 
 	testRules(t, "1m", all, "promql_expr_test", checks)

@@ -6,7 +6,8 @@ import "strings"
 type record struct{ name, query string }
 
 const (
-	handlerLabels = serviceLabels + ", name"
+	handlerLabels    = serviceLabels + ", name"
+	subscriberLabels = serviceLabels + ", subscriber"
 
 	// These count parked events in the database, because the counter of attempts also grows with each retry of one event.
 	failedEvents      = "name:idempotency_parked_events:failed"
@@ -18,11 +19,18 @@ const (
 
 	finishedEvents = "subscriber:idempotency_finished:increase5m"
 	wasBusy        = "subscriber:idempotency_finished:was_busy"
+	pausedFor      = "subscriber:idempotency_paused:seconds"
 
 	isFiring = `on (` + handlerLabels + `) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`
 )
 
 var records = []record{
+	{pausedFor, `time() - max by (` + subscriberLabels + `) (last_over_time(idempotency_paused_timestamp_seconds[1d]))
+and on (` + subscriberLabels + `) (
+  idempotency_paused_timestamp_seconds
+  # While no instance can read the database, as during a restart, the pause counts for up to a day.
+  or ` + pausedFor + ` unless on (` + serviceLabels + `) idempotency_store_up == 1
+)`},
 	parkedRecord(failedEvents, "retry|person"),
 	parkedRecord(blockedEvents, "retry|person|key"),
 	// The number stands still while the alert fires, so that time alone does not end the alert.
@@ -42,11 +50,13 @@ var records = []record{
     - last_over_time(COUNTER[1h] offset 5m) >= 0
   or last_over_time(COUNTER[5m])
 )`, "COUNTER", `idempotency_attempts_total{outcome=~"processed|duplicate"}`)},
-	// The 15 spare minutes allow for a pause, and for a few last events as a stall begins.
+	// The 15 spare minutes allow for a gap in the traffic, and for a few last events as a stall begins.
 	{wasBusy, `# The value is 1 if the handler had at least 10 events per 5 minutes in 55 of the last 70 minutes.
 sum_over_time((` + finishedEvents + ` >= bool 10)[70m:1m]) >= bool 55
 # Nothing is recorded while the handler is quiet, so the last value is that of its last event.
-and ` + finishedEvents + ` > 0`},
+and ` + finishedEvents + ` > 0
+# A pause keeps that value, however long it lasts.
+or last_over_time(` + wasBusy + `[1d]) and ` + pausedFor},
 }
 
 const parksMany = `# Five events have failed within 15 minutes, and more than a tenth of the events of the last 4 minutes are parked.
@@ -57,9 +67,15 @@ or ` + failedEvents + ` > ` + oldFailedEvents + `
 and ` + isFiring
 
 // isQuiet keeps its state in the recorded series, which outlasts the handler's own series and a restart of Prometheus.
-const isQuiet = `last_over_time(` + wasBusy + `[1d]) == 1
+var isQuiet = `last_over_time(` + wasBusy + `[1d]) == 1
 unless max_over_time(` + finishedEvents + `[5m]) > 0
-unless on (job, subscriber) subscriber:idempotency_quiet:expected`
+unless on (job, subscriber) subscriber:idempotency_quiet:expected
+unless ` + wasPaused("10m")
+
+// wasPaused finds the handlers that are paused, or were resumed within the period. They need that time to catch up.
+func wasPaused(period string) string {
+	return `last_over_time(` + pausedFor + `[` + period + `])`
+}
 
 // parkedRecord counts the events that wait for one of the reasons. It keeps its value while the service restarts.
 func parkedRecord(name, waitsFor string) record {

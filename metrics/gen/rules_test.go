@@ -2,9 +2,11 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,6 +42,34 @@ var rules = map[string]struct {
 			{"OneOfTwoTopicsIsIdle", "80m", map[string]string{
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="orders", outcome="processed"}`:  "0+12x60 720x20",
 				`idempotency_attempts_total{job="shop", subscriber="shipping", topic="refunds", outcome="processed"}`: "0+1x80",
+			}},
+		},
+	},
+	// TestPauseIsNotAFault has what a pause does to the other alerts.
+	"IdempotencyPausedLong": {
+		labels:  map[string]string{"subscriber": "shipping"},
+		summary: "shop: shipping has been paused for 1h 1m 0s",
+		fires: []scenario{
+			{"TwoInstancesSeeThePause", "61m", map[string]string{
+				`idempotency_paused_timestamp_seconds{job="shop", instance="1", subscriber="shipping"}`: "0x70",
+				`idempotency_paused_timestamp_seconds{job="shop", instance="2", subscriber="shipping"}`: "0x70",
+				`idempotency_paused_timestamp_seconds{job="shop", instance="1", subscriber="views"}`:    "_x30 1800x40",
+			}},
+			{"ServiceRestarts", "61m", map[string]string{
+				`idempotency_paused_timestamp_seconds{job="shop", subscriber="shipping"}`: "0x58 stale",
+				`idempotency_store_up{job="shop"}`:                                        "1x58 stale",
+				`idempotency_store_up{job="billing"}`:                                     "1x70",
+			}},
+		},
+		isQuiet: []scenario{
+			{"HandlerIsResumed", "61m", map[string]string{
+				`idempotency_paused_timestamp_seconds{job="shop", subscriber="shipping"}`: "0x60 stale",
+				`idempotency_store_up{job="shop"}`:                                        "1x70",
+			}},
+			{"NewInstanceSeesASecondPause", "61m", map[string]string{
+				`idempotency_paused_timestamp_seconds{job="shop", instance="1", subscriber="shipping"}`: "0x10 stale",
+				`idempotency_paused_timestamp_seconds{job="shop", instance="2", subscriber="shipping"}`: "_x50 3000x20",
+				`idempotency_store_up{job="shop"}`: "1x70",
 			}},
 		},
 	},
@@ -321,11 +351,12 @@ var rules = map[string]struct {
 		},
 	},
 	"IdempotencyDatabaseDown": {
-		summary: "shop: the database does not answer",
+		summary: "shop: the database is unreachable from 1 of 2 instances: b:80",
 		fires: []scenario{
-			{"OneOfTwoDatabasesIsDown", "3m", map[string]string{
-				`idempotency_store_up{job="shop"}`:    "1 0x10",
-				`idempotency_store_up{job="billing"}`: "1x10",
+			{"OneInstanceIsCutOff", "3m", map[string]string{
+				`idempotency_store_up{job="shop", instance="a:80"}`:    "1x10",
+				`idempotency_store_up{job="shop", instance="b:80"}`:    "1 0x10",
+				`idempotency_store_up{job="billing", instance="c:80"}`: "1x10",
 			}},
 		},
 		isQuiet: []scenario{
@@ -362,6 +393,28 @@ func TestRules(t *testing.T) {
 	}
 }
 
+func TestDeadDatabaseRaisesOneAlert(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+	const name = "IdempotencyDatabaseDown"
+	p := panels[slices.IndexFunc(panels, func(p panel) bool { return p.alert == name })]
+	s := scenario{at: "3m", series: map[string]string{
+		`idempotency_store_up{cluster="eu", namespace="test", job="shop", instance="0"}`: "1x10",
+		`idempotency_store_up{cluster="us", namespace="live", job="shop", instance="0"}`: "1x10",
+	}}
+	for i := range 50 {
+		s.series[fmt.Sprintf(`idempotency_store_up{cluster="eu", namespace="live", job="shop", instance="%d"}`, 10+i)] = "1 0x10"
+	}
+
+	s.check(t, name, map[string]any{
+		"exp_labels": map[string]string{"cluster": "eu", "namespace": "live", "job": "shop", "severity": "critical"},
+		"exp_annotations": map[string]string{
+			"summary":     "shop: the database is unreachable from 50 of 50 instances: 10 11 12 13 14 and more",
+			"description": p.description(), "runbook_url": p.url(),
+		},
+	})
+}
+
 // check lets promtool compare the alerts that fire with those that should.
 func (s scenario) check(t *testing.T, name string, alerts ...any) {
 	t.Helper()
@@ -381,7 +434,7 @@ func testRules(t *testing.T, interval string, input map[string]string, kind stri
 	test, err := json.Marshal(map[string]any{
 		"rule_files": append(ownFiles, file), "evaluation_interval": interval,
 		// Promtool would run the groups in a random order, which moves an alert by a minute.
-		"group_eval_order": []string{"shipping-hours", "idempotency"},
+		"group_eval_order": []string{"shipping-hours", "idempotency", "shipping"},
 		"tests":            []any{map[string]any{"interval": "1m", "input_series": series, kind: checks}},
 	})
 	require.NoError(t, err)
