@@ -60,7 +60,7 @@ func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
 	if err != nil {
 		return fmt.Errorf("stopped after %s; repeat the command before you resume the handler: %w", display.Plural(deleted, "claim"), err)
 	}
-	_, err = fmt.Fprintf(c.out, "Deleted: %s. Now rewind the broker, and then resume the handler.\n", display.Plural(deleted, "claim"))
+	_, err = fmt.Fprintf(c.out, "Deleted: %s. Their events run again when the broker delivers them; docs/guides/recover.md has the next steps.\n", display.Plural(deleted, "claim"))
 	return err
 }
 

@@ -123,7 +123,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //   - Retry all does the same for all events of a subscriber, because one cause can produce many different errors. It leaves out
 //     events whose handler committed a part of its work, because you must repair those first.
 //   - Discard deletes the message after you confirm. The events behind it continue, and redeliveries of the event are skipped.
-//   - Discard all does the same for the event and all that wait behind it. Events that are parked after the question stay.
+//   - A second button discards the event together with all that wait behind it. Events that are parked after the question stay.
 //
 // # Groups
 //

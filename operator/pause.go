@@ -105,7 +105,7 @@ func (p pausedHandler) State() string {
 	switch {
 	case p.wasIgnored():
 		return text + "But it processed an event " + display.Ago(p.LastProcessed) + ", so an instance may go on regardless. " +
-			"Each instance needs the option WithPause and Install. The log of one without the option says so."
+			"Each instance needs WithPause and Install, or else its log says that it goes on."
 	case !p.hasStopped():
 		return text + "It has not stopped yet, because events may still be running."
 	}

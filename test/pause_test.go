@@ -2,6 +2,7 @@ package idempotency_test
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -160,6 +161,7 @@ func TestPause(t *testing.T) {
 		stats, err := p.store.Stats(t.Context())
 		require.NoError(t, err)
 		require.Len(t, stats, 2, "the instance has deleted its marks")
+		require.Empty(t, p.logs.With("error:"))
 	})
 
 	inBubble(t, "OutlastsARestartDuringAnOutage", func(t *testing.T) {
@@ -198,7 +200,7 @@ func TestPause(t *testing.T) {
 		p := start(t, createLabel)
 		go func() {
 			for i := range 40 {
-				_ = p.channel.Publish("orders", order(string(rune('A'+i))))
+				_ = p.channel.Publish("orders", order(strconv.Itoa(i)))
 				<-time.After(time.Second)
 			}
 		}()
@@ -208,10 +210,25 @@ func TestPause(t *testing.T) {
 
 		require.ErrorContains(t, err, "may go on regardless")
 		require.Regexp(t, `(?s)^1 thing needs you.*may go on regardless`, p.must("status"))
-		require.Equal(t, []string{"error: the handler is paused, but this instance goes on; stop it, or add the option WithPause: <nil>"}, p.logs.With("paused"))
+		require.Equal(t, []string{"error: the handler is paused, but this instance goes on; stop it, or use WithPause and Install: <nil>"}, p.logs.With("paused"))
 		wait(time.Hour)
 		require.EqualValues(t, 3, p.store.lookups.Load(), "an idle handler sends no query")
 		require.Regexp(t, `^Nothing here needs you`, p.must("status"))
+	})
+
+	inBubble(t, "IsReportedWithoutInstall", func(t *testing.T) {
+		p := newPausable(t, idempotency.WithPause())
+		p.AddMiddleware(p.Middleware.Middleware)
+		p.addConsumer("shipping", "orders", createLabel)
+		p.start(t)
+		p.must("pause shipping")
+
+		for n := range 2 {
+			p.publish(t, "orders", order(strconv.Itoa(n)))
+			p.requireEffects(n + 1)
+		}
+
+		require.Len(t, p.logs.With("this instance goes on"), 1)
 	})
 
 	inBubble(t, "ConcernsOnlyTheMiddlewareOfTheHandler", func(t *testing.T) {

@@ -97,13 +97,13 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 // watchPause returns a context in which the subscription obeys the pause of its handler.
 func (s *subscription) watchPause(ctx context.Context) context.Context {
 	in, m := s.installation, s.installation.m
-	if m.Pauses == nil {
+	if !m.MayPause {
 		return ctx
 	}
 	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
 		// A handler that was added after router.Run may have its ID only in its tag so far.
 		if id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler)); id != "" && in.covers(handler) {
-			watching := pause.Watch(ctx, m.Pauses, id, m.Logger)
+			watching := m.Pauses.Obey(ctx, id)
 			s.pause = pause.From(watching)
 			return watching
 		}

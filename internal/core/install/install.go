@@ -55,8 +55,9 @@ type Config struct {
 	CheckParkingID func(handler, id string) error
 	// IsolatedIDs are the subscriber IDs for which the store has an isolation level.
 	IsolatedIDs []string
-	// Pauses is nil without WithPause.
-	Pauses pause.Store
+	// MayPause reports whether handlers obey their Pauses.
+	MayPause bool
+	Pauses   *pause.Watcher
 
 	MaxHold time.Duration
 	Outages *progress.Outages

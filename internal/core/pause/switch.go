@@ -41,17 +41,7 @@ const (
 
 type switchKey struct{}
 
-// Watch follows the pause of a handler until ctx ends, and returns a context for [Subscribe]. It waits a moment for the first answer,
-// so that a handler that is not paused subscribes before its router reports that it runs.
-func Watch(ctx context.Context, store Store, subscriberID string, logger watermill.LoggerAdapter) context.Context {
-	s := &Switch{subscriberID: subscriberID, store: store, logger: logger.With(watermill.LogFields{"subscriber": subscriberID})}
-	first := s.begin(ctx, unknown)
-	go s.watch(ctx)
-	wait.ClosesWithin(first.ctx.Done(), limits.PauseInterval)
-	return context.WithValue(ctx, switchKey{}, s)
-}
-
-// From returns the switch in a context of [Watch], or nil. The exported methods of a nil Switch are those of a handler that is active.
+// From returns the switch in a context of [Watcher.Obey], or nil. The exported methods of a nil Switch are those of a handler that is active.
 func From(ctx context.Context) *Switch {
 	s, _ := ctx.Value(switchKey{}).(*Switch)
 	return s
@@ -135,7 +125,7 @@ func (s *Switch) awaitActive(ctx context.Context) *phase {
 		case <-current.ctx.Done():
 		case <-ctx.Done():
 		}
-		// A phase that has no successor has ended with the context of Watch.
+		// A phase that has no successor has ended with the context of Obey.
 		if s.phase.Load() == current {
 			return nil
 		}
