@@ -29,7 +29,10 @@ func KeepsEvents(sub message.Subscriber) bool {
 		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
 		return has(config, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(config, "ConsumerGroup", "")
 	case adapterOf(config) == "amqp":
-		return has(config, "Queue.AutoDelete", false) && has(config, "Queue.Exclusive", false)
+		isTemporary := !has(config, "Queue.AutoDelete", false) || !has(config, "Queue.Exclusive", false) ||
+			at(config, "Queue.Arguments.x-expires").IsValid()
+		// A stream keeps no position for its reader, and NoRequeueOnNack drops the events that a pause hands back.
+		return !isTemporary && !has(config, "Queue.Arguments.x-queue-type", "stream") && has(config, "Consume.NoRequeueOnNack", false)
 	}
 	return adapterOf(config) == "sql"
 }
@@ -46,11 +49,20 @@ func adapterOf(v reflect.Value) string {
 
 // has reports whether a nested field exists and has the value.
 func has[T comparable](v reflect.Value, path string, value T) bool {
+	return at(v, path).Equal(reflect.ValueOf(value))
+}
+
+// at follows the names of fields and the keys of maps. It returns the zero Value if one is missing.
+func at(v reflect.Value, path string) reflect.Value {
 	for name := range strings.SplitSeq(path, ".") {
-		if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
-			return false
+		switch v = reflect.Indirect(v); {
+		case v.Kind() == reflect.Struct:
+			v = v.FieldByName(name)
+		case v.Kind() == reflect.Map && v.Type().Key() == reflect.TypeFor[string]():
+			v = v.MapIndex(reflect.ValueOf(name))
+		default:
+			return reflect.Value{}
 		}
-		v = v.FieldByName(name)
 	}
-	return v.Equal(reflect.ValueOf(value))
+	return v
 }
