@@ -84,7 +84,7 @@ groups:
       description: |-
         Somebody paused the handler more than an hour ago, and has not resumed it.
 
-        Affected: Its new and parked events wait, and its unpublished messages may wait too. The broker may delete events that wait too long.
+        Affected: Its new and parked events wait. After a restart, so do its unpublished messages. The broker may delete events that wait too long.
 
         1. Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.
         2. If it is, run `idempotency resume SUBSCRIBER`. See "Pause a handler" in the manual.

@@ -105,7 +105,7 @@ var panels = []panel{
 		alert: "IdempotencyPausedLong", when: "> 3600", period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}",
 		happened: "Somebody paused the handler more than an hour ago, and has not resumed it.",
-		affected: "Its new and parked events wait, and its unpublished messages may wait too. The broker may delete events that wait too long.",
+		affected: "Its new and parked events wait. After a restart, so do its unpublished messages. The broker may delete events that wait too long.",
 		steps: []string{
 			"Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.",
 			"If it is, run `idempotency resume SUBSCRIBER`. See [Pause a handler](guides/pause.md).",

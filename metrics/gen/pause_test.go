@@ -21,7 +21,7 @@ func paused(from, until int) string {
 	return fmt.Sprintf("_x%d %dx%d stale", from, from*60, until-from-1)
 }
 
-// asJob adds the series of a scenario under a job and a namespace of its own, because one run of promtool is much faster than many.
+// asJob adds the series of a scenario under a job and a namespace of its own. One run of promtool is much faster than many.
 func asJob(all map[string]string, job string, series map[string]string) {
 	for name, values := range series {
 		all[strings.Replace(name, `job="shipping"`, fmt.Sprintf("namespace=%q, job=%[1]q", job), 1)] = values
