@@ -183,25 +183,25 @@ func TestEventGroupHasOneTransaction(t *testing.T) {
 		SubscriberConstructor: func(cqrs.EventGroupProcessorSubscriberConstructorParams) (message.Subscriber, error) {
 			return broker, nil
 		},
-		Marshaler:         cqrs.JSONMarshaler{},
-		AckOnUnknownEvent: true,
+		Marshaler: cqrs.JSONMarshaler{},
 	})
 	require.NoError(t, err)
 	attempts := 0
 	require.NoError(t, processor.AddHandlersGroup("labels",
+		ignore[Order](),
 		cqrs.NewGroupEventHandler(func(ctx context.Context, _ *OrderPlaced) error { return write(ctx, "first handler") }),
 		cqrs.NewGroupEventHandler(func(ctx context.Context, _ *OrderPlaced) error {
 			attempts++
 			return errors.Join(write(ctx, "second handler"), failFirst(attempts))
 		})))
 
-	publish(t, router, broker, OrderPlaced{}, Order{}) // nobody handles the second event
+	publish(t, router, broker, OrderPlaced{}, Order{})
 
 	require.Equal(t, []string{"first handler", "second handler"}, store.Effects())
 	stats, err := store.Stats(t.Context())
 	require.NoError(t, err)
 	require.Len(t, stats, 1)
-	require.EqualValues(t, 2, stats[0].Claims, "one for each event, including the unknown one")
+	require.EqualValues(t, 2, stats[0].Claims, "one for each event, including the ignored one")
 }
 
 func failFirst(attempt int) error {

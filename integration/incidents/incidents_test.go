@@ -17,13 +17,16 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 func TestMain(m *testing.M) {
 	if name := os.Getenv(nameVariable); name != "" {
-		serve(name)
+		if os.Getenv(atOnceVariable) != "" {
+			serveChain(name)
+		} else {
+			serve(name)
+		}
 		return
 	}
 	m.Run()
@@ -31,7 +34,7 @@ func TestMain(m *testing.M) {
 
 func TestIncidents(t *testing.T) {
 	t.Parallel()
-	command := commandtest.Build(t)
+	command := buildTools(t)
 	// The process reports a hang after a minute of its own clock. So the hang begins first, and the other incidents fill that minute.
 	t.Run("EventHangs", func(t *testing.T) {
 		s := newShop(t, command, hanging)
@@ -126,10 +129,10 @@ func malformedEventsAreTolerated(s *shop) {
 func malformedEventsAreCorrected(s *shop) {
 	malformed, _ := noticeMalformed(s, 13)
 
-	dir := s.runBlock("correct.md", "jq")
+	s.runBlock("correct.md", "jq")
 
 	requireRepaired(s, malformed, nil)
-	requireCopy(s, filepath.Join(dir, "originals.json"), slices.Concat(malformed, behindMalformed()))
+	requireCopy(s, filepath.Join(s.dir, "originals.json"), slices.Concat(malformed, behindMalformed()))
 	s.requireEvent(malformed[0].ID, "corrected .* for "+labels)
 }
 
@@ -137,10 +140,10 @@ func malformedEventsAreDiscarded(s *shop) {
 	malformed, group := noticeMalformed(s, 50)
 
 	token := find(s.t, `token +(\S+)`, s.run("group", labels, group))
-	dir := s.runBlock("operate.md", "discard-group", "GROUP="+group, "TOKEN="+token)
+	s.runBlock("operate.md", "discard-group", "GROUP="+group, "TOKEN="+token)
 
 	requireRepaired(s, malformed, malformed)
-	requireCopy(s, filepath.Join(dir, "copy.json"), malformed)
+	requireCopy(s, filepath.Join(s.dir, "copy.json"), malformed)
 	id := malformed[49].ID
 	s.requireEvent(id, "discarded .* for "+labels+".*"+s.positions[id]+`\)`)
 }

@@ -6,7 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
+	"testing"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -15,13 +17,14 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 func backupIsRestored(s *shop) {
-	since := time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
+	since := s.now()
 	corrected, discarded, parkedLater := withNumericZip(201), withNumericZip(202), withNumericZip(203)
 	skipped, unanswered := newEvent(204, "placed"), newEvent(205, "placed")
 	unanswered.IsPaid = true
@@ -45,17 +48,20 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	repairs := string(must(os.ReadFile(filepath.Join(s.runBlock("restore.md", "to calls.csv"), "repairs.csv"))))
+	s.runBlock("restore.md", "to calls.csv")
+	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "repairs.csv"))))
 	s.runBlock("restore.md", "pg_restore")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
 	s.runBlock("restore.md", "from calls.csv")
 	s.run("executed", capture.Name, unanswered.ID, "true")
+	// This is the way of a person who has no discards.csv. [chainIsRestored] uses that file.
 	for _, e := range []event{discarded, skipped} {
 		require.Contains(s.t, repairs, e.ID)
 		s.runBlock("restore.md", "idempotency skip", "EVENT_ID="+e.ID)
 	}
 	s.correct(corrected)
-	s.rewind(since)
+	s.rewind("restore.md", s.name+labels, s.name+"-orders", since)
+	s.rewind("restore.md", s.name+history, s.name+"-orders", since)
 	s.start(good)
 
 	s.awaitRows("label", without(s.sent, []event{discarded, skipped, parkedLater}))
@@ -101,24 +107,44 @@ func (s *shop) backUp() {
 	dump.Succeeds(s.t, "", "--format=custom", "--exclude-table=payment*", "--file", filepath.Join(s.dir, "backup.dump"), s.pool.Config().ConnString())
 }
 
-// rewind runs the guide's block with Kafka's own tool. Its jars come without their start script.
-func (s *shop) rewind(since string) {
+// now returns the database's time in the form of the guides.
+func (s *shop) now() string {
+	var now time.Time
+	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), "select now()").Scan(&now))
+	return now.UTC().Format("2006-01-02T15:04:05.000Z")
+}
+
+// buildTools builds the command, and puts Kafka's own tool beside it. Its jars come without their start script.
+func buildTools(t *testing.T) commandtest.Command {
+	t.Helper()
+	command := commandtest.Build(t)
 	jars := must(filepath.Glob(filepath.Join(must(os.UserCacheDir()), "watermill-idempotency/jars-*[0-9]/kafka-tools-[0-9]*.jar")))
-	require.NotEmpty(s.t, jars, "run integration/services/start.sh kafka-tools")
+	require.NotEmpty(t, jars, "run integration/services/start.sh kafka-tools")
 	script := `#!/bin/sh
 exec java -XX:TieredStopAtLevel=1 -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "` + filepath.Dir(jars[0]) + `/*" \
 	org.apache.kafka.tools.consumer.group.ConsumerGroupCommand "$@"`
-	// If this process wrote the file, a child that another incident forks at that moment would keep it busy.
-	shell := s.command
-	shell.Program = "sh"
-	shell.Succeeds(s.t, script, "-ec", `cat > "$0"; chmod +x "$0"`, filepath.Join(filepath.Dir(s.command.Program), "kafka-consumer-groups.sh"))
-	for _, id := range []string{labels, history} {
-		s.runBlock("restore.md", "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+s.name+id, "SINCE="+since)
-		commits := must(must(sarama.NewClusterAdminFromClient(s.kafka)).ListConsumerGroupOffsets(s.name+id, map[string][]int32{s.name + "-orders": {0, 1, 2}}))
-		for _, commit := range commits.Blocks[s.name+"-orders"] {
-			require.Empty(s.t, commit.Metadata, "the list of finished events")
-		}
+	// If this process wrote the file, a child that another test forks at that moment would keep it busy.
+	shell := commandtest.Command{Program: "sh"}
+	shell.Succeeds(t, script, "-ec", `cat > "$0"; chmod +x "$0"`, filepath.Join(filepath.Dir(command.Program), "kafka-consumer-groups.sh"))
+	return command
+}
+
+// rewind runs the block of a guide until it prints new offsets, because the tool also succeeds while the group is active.
+func (s *shop) rewind(guide, group, topic, to string) {
+	s.t.Helper()
+	await.True(s.t, func() bool {
+		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "REWIND_TO="+to)
+		return strings.Contains(out, topic+" ")
+	})
+	for _, commit := range s.commits(group, topic) {
+		require.Empty(s.t, commit.Metadata, "the list of finished events")
 	}
+}
+
+// commits returns what a group has committed for each partition.
+func (s *shop) commits(group, topic string) map[int32]*sarama.OffsetFetchResponseBlock {
+	partitions := map[string][]int32{topic: must(s.kafka.Partitions(topic))}
+	return must(must(sarama.NewClusterAdminFromClient(s.kafka)).ListConsumerGroupOffsets(group, partitions)).Blocks[topic]
 }
 
 // track gives all published messages to the next service, which has its own tables and the default options.

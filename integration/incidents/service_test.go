@@ -65,6 +65,7 @@ type event struct {
 	Zip        json.RawMessage `json:"zip"`
 	IsPaid     bool            `json:"is_paid"`
 	LabelBytes int             `json:"label_bytes"`
+	IsRefund   bool            `json:"is_refund"`
 }
 
 type service struct {

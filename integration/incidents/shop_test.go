@@ -65,24 +65,31 @@ type shop struct {
 // newShop returns a shop whose service has had a healthy hour.
 func newShop(t *testing.T, command commandtest.Command, r release) *shop {
 	t.Helper()
+	s := openShop(t, command)
+	for _, table := range []string{"label", "history"} {
+		s.exec("create table " + table + " (n serial, event_id text)")
+	}
+	s.start(r)
+	s.send(traffic("earlier", 10)...)
+	s.requireEffects(nil, nil)
+	s.pass(60, idle)
+	return s
+}
+
+// openShop returns a shop that has no service yet.
+func openShop(t *testing.T, command commandtest.Command) *shop {
+	t.Helper()
 	// In a shared database, the page would list the outboxes of other tests.
 	s := &shop{t: t, name: pgtest.Database(t, ""), dir: t.TempDir(), positions: make(map[string]string)}
 	database := must(url.Parse(pgtest.URL(t)))
 	database.Path, database.ForceQuery = s.name, true
 	s.pool = pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))
-	for _, table := range []string{"label", "history", "payment"} {
-		s.exec("create table " + table + " (n serial, event_id text)")
-	}
+	s.exec("create table payment (n serial, event_id text)")
 	s.createTopics()
 	s.providerStatus.Store(http.StatusOK)
 	provider := httptest.NewServer(http.HandlerFunc(s.charge))
 	t.Cleanup(provider.Close)
 	s.command = command.With("DATABASE_URL="+database.String(), providerVariable+"="+provider.URL, nameVariable+"="+s.name)
-
-	s.start(r)
-	s.send(traffic("earlier", 10)...)
-	s.requireEffects(nil, nil)
-	s.pass(60, idle)
 	return s
 }
 
@@ -155,6 +162,7 @@ func (s *shop) send(events ...event) {
 	for i, e := range events {
 		msg := message.NewMessage(watermill.NewUUID(), must(json.Marshal(e)))
 		msg.Metadata.Set(idempotency.EventIDMetadata, e.ID)
+		msg.Metadata.Set("name", e.typeName())
 		records[i] = must(kafka.DefaultMarshaler{}.Marshal(s.name+"-orders", msg))
 		records[i].Key = sarama.StringEncoder(orderOf(e.ID))
 	}
@@ -264,14 +272,23 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 	return out
 }
 
-// runBlock runs the first shell block of a guide that contains the text, and returns the folder in which it ran.
-func (s *shop) runBlock(guide, text string, variables ...string) (dir string) {
+// runBlock runs the first shell block of a guide that contains the text, confirms its question, and returns its output.
+func (s *shop) runBlock(guide, text string, variables ...string) string {
+	s.t.Helper()
+	out, err := s.tryBlock(guide, text, "yes", variables...)
+	require.NoError(s.t, err, out)
+	return out
+}
+
+// tryBlock is [shop.runBlock] for a block that may fail.
+func (s *shop) tryBlock(guide, text, answer string, variables ...string) (string, error) {
 	s.t.Helper()
 	block := find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", string(must(os.ReadFile("../../docs/guides/"+guide))))
 	shell := s.command.With(variables...).With("PATH=" + filepath.Dir(s.command.Program) + ":" + os.Getenv("PATH"))
 	shell.Program = "sh"
-	s.t.Log(shell.Succeeds(s.t, "yes\n", "-ec", `cd "$0"; `+block, s.dir))
-	return s.dir
+	out, err := shell.Run(s.t, answer+"\n", "-ec", `cd "$0"; `+block, s.dir)
+	s.t.Logf("$ %s%s", block, out)
+	return out, err
 }
 
 // find returns the first group of a pattern that must match.

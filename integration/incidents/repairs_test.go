@@ -1,0 +1,267 @@
+package incidents
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// TestRepairs checks that each repair ends with the rows and payments of a run without its incident.
+//
+//nolint:paralleltest // Beside TestIncidents, it would need more connections than the server has.
+func TestRepairs(t *testing.T) {
+	command := buildTools(t)
+	var control []string
+	controlled := make(chan struct{})
+	var all sync.WaitGroup
+	all.Go(func() {
+		defer close(controlled)
+		t.Run("Control", func(t *testing.T) { control = nothingHappens(newFleet(t, command)) })
+	})
+	for name, incident := range map[string]func(*fleet){
+		"WrongRowsAreCommitted":     wrongRowsAreCommitted,
+		"ChainIsRestored":           chainIsRestored,
+		"OldReleaseFailsOnANewType": oldReleaseFailsOnANewType,
+		"OldReleaseIsPaused":        oldReleaseIsPaused,
+		"OldReleaseHasIgnoredAType": oldReleaseHasIgnoredAType,
+		"OrderingKeyIsFlooded":      orderingKeyIsFlooded,
+	} {
+		// The incidents mostly wait, so they run at once, whatever -parallel says.
+		all.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				f := newFleet(t, command)
+				incident(f)
+				got := f.finish()
+
+				<-controlled
+				require.NotEmpty(t, control, "the subtest Control must run and pass")
+				require.Equal(t, control, got)
+			})
+		})
+	}
+	all.Wait()
+}
+
+func nothingHappens(f *fleet) []string {
+	f.deploy(good)
+
+	rows := f.finish()
+
+	refunds := f.count("refund")
+	require.NotZero(f.t, refunds)
+	require.Equal(f.t, len(f.sent)-refunds, f.count(fmt.Sprintf("label where printed = '%d;'", price)))
+	require.NotZero(f.t, f.count("payment"))
+	return rows
+}
+
+func wrongRowsAreCommitted(f *fleet) {
+	f.deploy(good)
+	f.goOn(20)
+	// This event is parked before the deployment and corrected after it, so the rewind must go further back than the claims.
+	rewindTo := f.now()
+	f.send(numericZip, newEvent(201, "packed"))
+	f.goOn(20)
+	f.awaitNoLag("-orders")
+	since := f.now()
+
+	f.deploy(overpriced)
+	worthless := flood(1)[0]
+	f.send(paidCulprit, newEvent(104, "packed"), worthless)
+	f.goOn(60)
+	f.awaitNoLag("-orders")
+	f.correct(numericZip)
+	f.run("discard-parked", labels, worthless.ID)
+	// The second handler refuses one of the wrong messages, and prints the others.
+	refused := idempotency.ShortKey(labels + "\x00" + culprit + "\x00label-created")
+	f.awaitParked(refused)
+	f.run("discard-parked", printLabels, refused)
+	f.awaitCount("label where printed = '1200;' and event_id like any (array['O-104/%', 'O-201/%'])", 3)
+	require.NotZero(f.t, f.count("idempotency_parked where state = 'stuck'"))
+
+	f.deploy(good)
+	f.step("recover.md", "retry-all")
+	recoverSince(f, since, rewindTo, refused)
+
+	f.awaitParked(numericZip.ID)
+	f.correct(numericZip)
+	quoted := find(f.t, `the event fails with "(.*?)"`, string(must(os.ReadFile("../../docs/guides/recover.md"))))
+	require.Contains(f.t, f.awaitParked(culprit), quoted)
+	// The person refunds the difference at the provider.
+	right := paymentOf(culprit, price)
+	f.exec("update payment set event_id = '" + right + "' where event_id = '" + paymentOf(culprit, 100*price) + "'")
+	f.step("recover.md", "update idempotency_call", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right), "EVENT_ID="+culprit)
+}
+
+// recoverSince follows the guide from the end of step 1, including the steps for the second handler and the messages that it has discarded.
+func recoverSince(f *fleet, since, rewindTo string, discarded ...string) {
+	const guide, forget = "recover.md", "forget " + labels
+	since = "SINCE=" + since
+	for {
+		f.awaitCount("idempotency_parked", 0)
+		f.step(guide, "pause "+labels)
+		// A rebalance can park a paid event for a moment.
+		if f.count("idempotency_parked") == 0 {
+			break
+		}
+		f.step(guide, "resume "+labels)
+	}
+	claims := f.count("idempotency_claim where subscriber_id = '" + labels + "'")
+	question, err := f.tryBlock(guide, forget, "no", since)
+	require.Error(f.t, err)
+	f.awaitPrinter()
+	f.step(guide, "pause "+printLabels)
+
+	f.step(guide, "delete from label", since)
+	// The person adapts the statement to each table of the handler.
+	undo := find(f.t, `(?s)(delete from label.*?;)`, string(must(os.ReadFile("../../docs/guides/"+guide))))
+	f.exec(strings.NewReplacer("from label", "from refund", ":'since'", "'"+strings.TrimPrefix(since, "SINCE=")+"'").Replace(undo))
+	f.step(guide, forget, since)
+	require.Contains(f.t, question, fmt.Sprint(claims-f.count("idempotency_claim where subscriber_id = '"+labels+"'"), " events"))
+	f.step(guide, "forget "+printLabels, since)
+	for _, id := range discarded {
+		f.run("forget", printLabels, id)
+	}
+	f.step(guide, "resume "+printLabels)
+	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
+	f.step(guide, "resume "+labels)
+}
+
+func chainIsRestored(f *fleet) {
+	f.deploy(good)
+	f.goOn(20)
+	rewindTo := f.now()
+	worthless := flood(30)
+	// The backup has a part of the flood as parked events.
+	f.send(worthless[:10]...)
+	f.goOn(20)
+	f.awaitNoLag("-orders")
+	f.backUp()
+
+	f.send(worthless[10:]...)
+	f.goOn(80)
+	f.awaitNoLag("-orders")
+	f.run("discard-key", labels, worthless[0].ID)
+	// The record of changes lists these two events as skipped and discarded, although both have had their effect.
+	f.run("skip", labels, culprit)
+	f.run("forget", labels, culprit)
+	original := newEvent(104, "packed")
+	conflict := original
+	conflict.Zip = []byte(`"20095"`)
+	f.send(paidCulprit, original, conflict)
+	f.awaitParked(conflict.ID)
+	f.run("discard-parked", labels, conflict.ID)
+	f.awaitCount("idempotency_parked", 0)
+	f.awaitPrinter()
+
+	const guide = "restore.md"
+	f.stopAll()
+	f.step(guide, "to calls.csv")
+	f.step(guide, "pg_restore")
+	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
+	f.step(guide, "from calls.csv")
+	f.step(guide, "from discards.csv")
+	f.step(guide, "retry-all")
+	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
+	f.rewind(guide, f.name+"-labels", f.name+"-labels", rewindTo)
+	f.step(guide, "pause "+printLabels)
+	f.deploy(good)
+	f.awaitNoLag("-orders")
+	require.Contains(f.t, f.awaitParked(conflict.ID), "different content")
+	f.run("discard-parked", labels, conflict.ID)
+	f.awaitCount("idempotency_parked", 0)
+	f.step(guide, "resume "+printLabels)
+}
+
+func oldReleaseFailsOnANewType(f *fleet) {
+	parkRefunds(f)
+
+	f.deploy(lacksRefunds)
+	f.goOn(60)
+	f.awaitNoLag("-orders")
+	// The old release has met the new type both in the table and at the broker.
+	f.awaitCount("idempotency_parked where error like '%no account%'", 0)
+	require.NotZero(f.t, f.count("idempotency_parked where error like '%no handler found%'"))
+
+	f.deploy(good)
+}
+
+func oldReleaseIsPaused(f *fleet) {
+	parkRefunds(f)
+
+	f.step("recover.md", "pause "+labels)
+	f.deploy(ignoresRefunds)
+	f.goOn(60)
+	for _, in := range f.instances {
+		in.log.Await(f.t, "the handler is paused")
+	}
+
+	f.deploy(good)
+	f.step("recover.md", "resume "+labels)
+}
+
+func oldReleaseHasIgnoredAType(f *fleet) {
+	rewindTo := f.now()
+	parkRefunds(f)
+	since := f.now()
+
+	f.deploy(ignoresRefunds)
+	f.goOn(60)
+	f.awaitNoLag("-orders")
+	f.awaitCount("idempotency_parked", 0)
+	require.Zero(f.t, f.count("refund"))
+
+	f.deploy(good)
+	recoverSince(f, since, rewindTo)
+}
+
+// parkRefunds runs the release that the team then rolls back.
+func parkRefunds(f *fleet) {
+	f.deploy(failsRefunds)
+	f.goOn(60)
+	f.awaitNoLag("-orders")
+	require.NotZero(f.t, f.count("idempotency_parked where error like '%no account%'"))
+}
+
+func orderingKeyIsFlooded(f *fleet) {
+	// With kafkamessage.Parallel, the partition would stop only after thousands of further events.
+	f.atOnce = 0
+	f.deploy(good)
+	worthless := flood(2*keyLimit + keyLimit/2)
+	f.send(worthless...)
+	f.goOn(100)
+	f.awaitCount("idempotency_parked_name where full_at > 0", 1)
+	require.Greater(f.t, f.lag("-orders"), int64(len(worthless)-keyLimit), "valid events wait behind the flood")
+
+	const from = "idempotency_parked where event_id like 'O-666/%'"
+	for left := worthless; len(left) > 0; left = left[min(keyLimit, len(left)):] {
+		f.awaitCount(from, min(keyLimit, len(left)))
+		f.awaitParked(left[0].ID)
+		id := left[0].ID
+		f.step("parking.md", "discard-key", "EVENT_ID="+id, "TOKEN="+find(f.t, `token +(\S+)`, f.run("parked", id)))
+	}
+
+	changes, copied := f.runBlock("parking.md", "idempotency changes"), string(must(os.ReadFile(filepath.Join(f.dir, "copy.json"))))
+	for _, e := range worthless {
+		require.Regexp(f.t, e.ID+`\b.*`+f.positions[e.ID]+`\b`, changes)
+		require.Contains(f.t, copied, string(must(json.Marshal(must(json.Marshal(e))))), "the payload of "+e.ID)
+	}
+}
+
+// flood returns paid events of one order that the handler cannot read.
+func flood(n int) []event {
+	events := make([]event, n)
+	for i := range events {
+		events[i] = withNumericZip(666)
+		events[i].ID = fmt.Sprint("O-666/flood-", i)
+	}
+	return events
+}
