@@ -146,6 +146,10 @@ func chainIsRestored(f *fleet) {
 	f.awaitNoLag("-orders")
 	f.backUp()
 
+	// After the restore, this event's label is missing until the next correction, so the second handler must wait for that.
+	f.send(numericZip)
+	f.awaitParked(numericZip.ID)
+	f.correct(numericZip)
 	f.send(worthless[10:]...)
 	f.goOn(80)
 	f.awaitNoLag("-orders")
@@ -177,6 +181,8 @@ func chainIsRestored(f *fleet) {
 	f.awaitNoLag("-orders")
 	require.Contains(f.t, f.awaitParked(conflict.ID), "different content")
 	f.run("discard-parked", labels, conflict.ID)
+	f.awaitParked(numericZip.ID)
+	f.correct(numericZip)
 	f.awaitCount("idempotency_parked", 0)
 	f.step(guide, "resume "+printLabels)
 }
