@@ -159,14 +159,21 @@ func (c *command) pause(ctx context.Context, subscriberID string) error {
 		return err
 	}
 	for began := time.Now(); ; wait.Sleep(ctx, time.Second) {
+		// On SQLite, a running event keeps its instance from writing a mark. This deletes nothing, but needs the same lock.
+		lockErr := within(ctx, changeTimeout, func(ctx context.Context) error {
+			_, err := c.store.Forget(ctx, idempotency.Key(pause.NewMark(subscriberID)))
+			return err
+		})
 		switch p, err := findPause(ctx, c.store, subscriberID); {
 		case err != nil || ctx.Err() != nil:
 			return fmt.Errorf("the pause is stored; run status to see whether the handler has stopped: %w", cmp.Or(err, ctx.Err()))
 		case p == nil:
 			return errors.New("somebody has resumed the handler meanwhile")
-		case p.hasStopped():
+		case p.hasStopped() && lockErr == nil:
 			_, err := fmt.Fprintln(c.out, "The handler has stopped.")
 			return err
+		case lockErr != nil && time.Since(began) > stopWait:
+			return fmt.Errorf("the pause is stored, but an event may still be running; repeat the command: %w", lockErr)
 		case p.IsIgnored() || time.Since(began) > stopWait:
 			return fmt.Errorf("the handler %s To wait for it, repeat the command", p.State())
 		}

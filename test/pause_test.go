@@ -164,6 +164,47 @@ func TestPause(t *testing.T) {
 		require.Empty(t, p.logs.With("error:"))
 	})
 
+	inBubble(t, "StopsTheRetriesOfAHeldEvent", func(t *testing.T) {
+		var attempts atomic.Int64
+		var last atomic.Pointer[idempotency.Result]
+		fail := failsFor(10*time.Minute, idempotency.Unavailable(errPaper))
+		p := start(t, handlerOf(func() error { attempts.Add(1); return fail() }), idempotency.WithPause(),
+			idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { last.Store(&r) }))
+		p.publish(t, "orders", order("1"))
+		wait(time.Minute)
+		require.Error(t, p.Health())
+
+		p.must("pause shipping")
+		before := attempts.Load()
+		wait(time.Hour)
+
+		require.Equal(t, before, attempts.Load())
+		require.NoError(t, p.Health())
+		require.Equal(t, idempotency.Returned, last.Load().Outcome, "the metrics would count the event as waiting")
+		p.must("resume shipping")
+		p.requireEffects(1)
+	})
+
+	inBubble(t, "StopsAnEventThatOtherMiddlewareHasDelayed", func(t *testing.T) {
+		p := newPausable(t, idempotency.WithPause())
+		p.Install(p.Router)
+		p.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
+			return func(msg *message.Message) ([]*message.Message, error) {
+				<-time.After(30 * time.Second)
+				return next(msg)
+			}
+		})
+		p.addConsumer("shipping", "orders", createLabel)
+		p.start(t)
+		p.publish(t, "orders", order("1"))
+
+		p.must("pause shipping")
+
+		p.requireEffects(0)
+		require.NoError(t, p.Close())
+		p.requireEffects(0)
+	})
+
 	inBubble(t, "OutlastsARestartDuringAnOutage", func(t *testing.T) {
 		p := newPausable(t, idempotency.WithPause())
 		p.Install(p.Router)
@@ -176,7 +217,7 @@ func TestPause(t *testing.T) {
 		p.publish(t, "orders", order("1"))
 
 		p.requireEffects(0)
-		require.Len(t, p.logs.With("error:", "the handler waits"), 2, "once for each handler")
+		require.Len(t, p.logs.With("error:", "so it waits"), 2, "once for each handler")
 		p.store.isDown.Store(false)
 		p.requireEffects(1)
 	})

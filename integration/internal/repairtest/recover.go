@@ -15,9 +15,12 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
@@ -52,6 +55,25 @@ func pauseHoldsParkedEvents(t *testing.T, d dbtest.Driver) {
 	s.confirm("do=resume&of=label")
 	awaitAll("label")
 	require.Equal(t, []string{"resume", "correct 2", "pause"}, s.changes("label"))
+}
+
+func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	var out logtest.Log
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		fmt.Fprint(&out, operator.Run(await.Unhurried(t.Context()), s.view, []string{"pause", "--yes", "shipping"}, nil, &out))
+	}()
+	out.Await(t, "The pause is stored")
+
+	// The instance has not seen the pause yet, and cannot write a mark beside this event.
+	running := dbtest.Claim(t, s.Backend, "1")
+
+	require.False(t, wait.ClosesWithin(ended, limits.PauseSilence+2*time.Second))
+	require.NoError(t, running.Commit(t.Context(), nil))
+	await.Receive(t, ended)
+	require.NotEmpty(t, out.With("The handler has stopped"), out.All())
 }
 
 func resumeConcernsThePauseThatWasSeen(t *testing.T, d dbtest.Driver) {

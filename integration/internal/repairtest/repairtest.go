@@ -56,6 +56,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"ForgetSinceWhileEventsCanRun":    forgetSinceRefusesWhileEventsCanRun,
 		"DiscardKey":                      discardKey,
 	})
+	drivers.Only("SQLite").Run(t, dbtest.Scenarios{"PauseWaitsForTheWriteLock": pauseWaitsForTheWriteLock})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"RecordWithoutItsGrant": recordWithoutItsGrant, "ForgetSinceCanBeRepeated": forgetSinceCanBeRepeated})
 }
 

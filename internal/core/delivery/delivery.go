@@ -19,6 +19,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
@@ -161,11 +162,23 @@ func (d *delivery) process() ([]*message.Message, error) {
 		}
 	}()
 	for {
-		messages, kind, err := d.attempt()
-		// A call that the handler asked for is made between attempts, so that it holds no transaction open.
-		if d.calls.HasPending() {
-			d.watch.Measure(d.Ctx, progress.ACall, nil, func() { kind, err = d.calls.MakePending(d.Ctx) })
+		// No attempt begins during a pause, unless its caller has a transaction open, or the answer of a call is still unsaved.
+		if d.arrival.Pause.IsOn() && d.Ctx.Err() == nil && d.caller == nil && !d.calls.HasUnsavedResult() {
+			if d.watch.StopWaiting(); d.result.Attempt > 0 {
+				d.report(event.Returned, pause.ErrPaused)
+			}
+			d.arrival.Pause.AwaitResume(d.Ctx)
 		}
+		var messages []*message.Message
+		var kind fault.Kind
+		var err error
+		d.arrival.Pause.Run(func() {
+			messages, kind, err = d.attempt()
+			// A call that the handler asked for is made between attempts, so that it holds no transaction open.
+			if d.calls.HasPending() {
+				d.watch.Measure(d.Ctx, progress.ACall, nil, func() { kind, err = d.calls.MakePending(d.Ctx) })
+			}
+		})
 		if d.calls.MustAskAgain() {
 			d.result.Attempt--
 			continue

@@ -10,6 +10,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -23,6 +24,8 @@ type Arrival struct {
 	// Subscription has given the message to [Receive], and Closing is closed when it ends. Both are nil without Install.
 	Subscription Subscription
 	Closing      <-chan struct{}
+	// Pause is nil unless the handler obeys pauses.
+	Pause *pause.Switch
 	// HasTriedBatch lasts over the calls of an outer Retry, so that a bad event breaks only one batch.
 	HasTriedBatch atomic.Bool
 	// HasRetried reports whether an error of the handler has used a retry, in any call of an outer Retry.
@@ -63,7 +66,7 @@ func Receive(ctx context.Context, subscription Subscription, msg *message.Messag
 		return
 	}
 	a := newArrival(msg)
-	a.Subscription, a.Closing = subscription, ctx.Done()
+	a.Subscription, a.Closing, a.Pause = subscription, ctx.Done(), pause.From(ctx)
 	// The subscriber of watermill-redisstream resends a copy without a context.
 	if a.Ctx.Done() == nil {
 		a.Ctx = endingContext{a.Ctx, ctx}

@@ -8,7 +8,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
 // Deadlines decides when the contexts of a delivery end. The broker, the router and outer middleware each have a deadline.
@@ -138,7 +137,7 @@ func (d *Deadlines) outlastBroker(handling context.Context, subscriberID string)
 	for {
 		select {
 		case <-grace:
-			if !pause.From(d.arrival.Ctx).IsOn() { //nolint:contextcheck // Only the broker's context has the switch.
+			if !d.arrival.Pause.IsOn() {
 				d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
 			}
 		case <-handling.Done():

@@ -57,8 +57,6 @@ type subscription struct {
 	publisher  *publisher
 	firstEvent sync.Once
 	closing    <-chan struct{}
-	// pause is nil unless the handler is covered and the middleware has WithPause.
-	pause *pause.Switch
 }
 
 // Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
@@ -66,7 +64,8 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
-	hosting, stopHosting := parked.WithHost(s.watchPause(ctx), s.host)
+	ctx = s.obeyPause(ctx)
+	hosting, stopHosting := parked.WithHost(ctx, s.host)
 	received, err := pause.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), s.Subscriber, topic)
 	stopHosting()
 	if err != nil {
@@ -94,8 +93,8 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	return noted, nil
 }
 
-// watchPause returns a context in which the subscription obeys the pause of its handler.
-func (s *subscription) watchPause(ctx context.Context) context.Context {
+// obeyPause returns a context in which the subscription obeys the pause of its handler.
+func (s *subscription) obeyPause(ctx context.Context) context.Context {
 	in, m := s.installation, s.installation.m
 	if !m.MayPause {
 		return ctx
@@ -103,9 +102,7 @@ func (s *subscription) watchPause(ctx context.Context) context.Context {
 	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
 		// A handler that was added after router.Run may have its ID only in its tag so far.
 		if id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler)); id != "" && in.covers(handler) {
-			watching := m.Pauses.Obey(ctx, id)
-			s.pause = pause.From(watching)
-			return watching
+			return m.Pauses.Obey(ctx, id)
 		}
 	}
 	return ctx

@@ -101,8 +101,6 @@ func (m *Installer) middleware(runner *delivery.Runner, next message.HandlerFunc
 		var from inbound.Subscription = direct{m}
 		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
 			from = s
-			s.pause.Count(1)
-			defer s.pause.Count(-1)
 		}
 		return runner.Deliver(msg, arrival, from, next)
 	}

@@ -2,6 +2,7 @@ package pause
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -41,6 +42,9 @@ const (
 
 type switchKey struct{}
 
+// ErrPaused is what an observer learns of an event that stops between two attempts.
+var ErrPaused = errors.New("the handler is paused")
+
 // From returns the switch in a context of [Watcher.Obey], or nil. The exported methods of a nil Switch are those of a handler that is active.
 func From(ctx context.Context) *Switch {
 	s, _ := ctx.Value(switchKey{}).(*Switch)
@@ -50,11 +54,20 @@ func From(ctx context.Context) *Switch {
 // IsOn reports whether the handler must begin no event.
 func (s *Switch) IsOn() bool { return s != nil && s.phase.Load().state != active }
 
-// Count adds to the number of the handler's running events.
-func (s *Switch) Count(change int64) {
+// AwaitResume waits until the handler is active, or ctx ends.
+func (s *Switch) AwaitResume(ctx context.Context) {
 	if s != nil {
-		s.running.Add(change)
+		s.awaitActive(ctx)
 	}
+}
+
+// Run counts an attempt as running until it returns.
+func (s *Switch) Run(attempt func()) {
+	if s != nil {
+		s.running.Add(1)
+		defer s.running.Add(-1)
+	}
+	attempt()
 }
 
 // begin ends the current phase.
@@ -72,12 +85,12 @@ func (s *Switch) watch(ctx context.Context) {
 	for isLogged := false; ctx.Err() == nil; wait.Sleep(ctx, limits.PauseInterval) {
 		err := s.check(ctx)
 		if err == nil {
-			mark, err = s.renew(ctx, mark)
+			mark = s.renew(ctx, mark)
 		}
 		// The events of an active handler report the trouble of the database.
 		isNews := err != nil && s.IsOn() && ctx.Err() == nil
 		if isNews && !isLogged {
-			s.logger.Error("idempotency: cannot read or update the state of a pause, so the handler waits; check the database", err, nil)
+			s.logger.Error("idempotency: cannot read whether the handler is paused, so it waits; check the database", err, nil)
 		}
 		isLogged = isNews
 	}
@@ -101,17 +114,22 @@ func (s *Switch) check(ctx context.Context) error {
 
 // renew replaces the instance's mark, or deletes it if no event runs any more. A person must not undo the handler's work before then,
 // but cannot see its open transactions. The mark of an instance that has died only grows old.
-func (s *Switch) renew(ctx context.Context, old event.Key) (mark event.Key, err error) {
-	if s.IsOn() && s.running.Load() > 0 {
-		mark = newMark(s.subscriberID)
-		if err := use(ctx, func(ctx context.Context) error { return s.store.Save(ctx, mark) }); err != nil {
-			return old, err
+func (s *Switch) renew(ctx context.Context, old event.Key) (mark event.Key) {
+	err := use(ctx, func(ctx context.Context) (err error) {
+		if s.IsOn() && s.running.Load() > 0 {
+			mark = NewMark(s.subscriberID)
+			err = s.store.Save(ctx, mark)
 		}
+		if err == nil && old != (event.Key{}) {
+			err = s.store.Delete(ctx, old)
+		}
+		return err
+	})
+	// This is usual on SQLite, where the running event has the only write lock. The command waits for that lock instead.
+	if err != nil && ctx.Err() == nil {
+		s.logger.Info("idempotency: cannot note in the database whether events of a paused handler still run", watermill.LogFields{"err": err.Error()})
 	}
-	if old != (event.Key{}) {
-		err = use(ctx, func(ctx context.Context) error { return s.store.Delete(ctx, old) })
-	}
-	return mark, err
+	return mark
 }
 
 // awaitActive returns nil if ctx ends while the handler is paused.
