@@ -15,9 +15,14 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/installtest"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 const (
@@ -98,6 +103,7 @@ func TestReleases(t *testing.T) {
 					p.repeat(t, "./"+release, "./"+user.Commit, database.create(t))
 					if driver, ok := map[string]string{"postgresql": "pgx", "mysql": "mysql"}[name]; ok {
 						p.addNamedOutbox(t, "./"+release, driver, database.create(t))
+						p.ignorePause(t, "./"+release, driver, database.create(t))
 					}
 				})
 			}
@@ -165,6 +171,25 @@ func (p program) repeat(t *testing.T, release, checkout, address string) {
 	} {
 		require.Contains(t, installtest.Run(t, p.Dir, nil, step.version, "-event", step.id, address, step.payload), "outcome "+step.want, step)
 	}
+}
+
+// ignorePause stores a pause in the tables of a release, which must go on and leave the pause alone.
+func (p program) ignorePause(t *testing.T, release, driver, address string) {
+	t.Helper()
+	installtest.Run(t, p.Dir, nil, release, address)
+	dialect := map[string]sqlstore.Dialect{"pgx": sqlstore.PostgreSQL(), "mysql": sqlstore.MySQL()}[driver]
+	store, err := sqlstore.New(t.Context(), dbtest.OpenDB(t, driver, address, 2), dialect)
+	require.NoError(t, err)
+	stats, err := store.Stats(t.Context())
+	require.NoError(t, err)
+	key := idempotency.Key(pause.Key(stats[0].SubscriberID))
+	require.NoError(t, stores.Commit(t.Context(), store, idempotency.Claim{Key: key}))
+
+	require.Contains(t, installtest.Run(t, p.Dir, nil, release, "-event", "during the pause", address, "paid"), "outcome processed")
+
+	record, err := store.Lookup(t.Context(), key)
+	require.NoError(t, err)
+	require.NotNil(t, record)
 }
 
 func createPostgreSQL(t *testing.T) string {
