@@ -17,50 +17,54 @@ var aimedSeeds = flag.Uint64("aimed", 0, "the number of seeds that are aimed at 
 const (
 	noFaults = "bad-database= crashes= restarts= rebalances= lost-acks= "
 	noFlaws  = "errors= panics= sql-errors= hidden-sql-errors= unavailable= hangs= bad-events= permanent-errors= premature-events= "
+	pausing  = "with-pause=on pause=on long-run= long-outage= "
 )
 
 // aims has the features with which a few seeds put each rule to the test. Chance alone would take hundreds of seeds for some.
 var aims = map[string]string{
-	"No event takes effect twice":                                    "parking=ordered retention=on long-run=on",
-	"No event is lost":                                               "parking= short-hold=on bad-database=on database-outages=on unavailable=on",
-	"Claim and effect commit together":                               "handler=plain poison-queue=on early-commits=on backlog= " + noFaults,
-	"A failed run commits nothing":                                   "handler=plain late-handlers=on poison-queue=on errors=on backlog=",
-	"An instance starts no event that it can no longer ack":          "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
-	"No payment is made twice":                                       "call=repeat bad-provider=on backlog=",
-	"An effect has the receipt of its payment":                       "call=plain backlog=",
-	"A deployment leaves no uncertain call":                          "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
-	"Only the committed run publishes and runs AfterCommit":          "outbox=plain one-publisher=on errors=on backlog=",
-	"No returned message is lost":                                    "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
-	"No message of the outbox is lost":                               "outbox=plain one-publisher=on ignores-errors=on restarts=on",
-	"No returned message stays stored":                               "handler=plain returns=on failing-middleware=on poison-queue= outer-retry= broker-drops=on next-handler= outbox=",
-	"A message leaves as the handler made it":                        "handler=plain returns=on encrypting-publisher=on bad-publisher=on",
-	"Each message takes effect once in the next handler":             "outbox=plain returns= several-messages=on next-handler=on",
-	"AfterCommit and the observer learn of a commit once":            "handler=plain after-commit=on bad-database=on lost-commits=on",
-	"With parking, no event becomes a dead letter":                   "parking=ordered poison-queue=on bad-events=on permanent-errors=on backlog=",
-	"A healthy event needs no person":                                "handler=plain parking= poison-queue=on retries= outer-retry= errors=on panics=on sql-errors=on backlog=",
-	"A twin is noticed":                                              "handler=batch delivery=competing parking= poison-queue=on conflicts=on two-handlers=on two-instances= call= backlog= " + noFaults + noFlaws,
-	"Only a twin is a conflict":                                      "parking= poison-queue=on duplicates=on",
-	"A twin does not overtake its parked original":                   "delivery=serial parking=ordered retries=0 conflicts=on errors=on panics=on sql-errors=on unavailable=on bad-events=on permanent-errors=on premature-events=on backlog=",
-	"Only a person drops an event":                                   "parking=ordered permanent-errors=on bad-events=on backlog=",
-	"A dropped event takes no effect":                                "parking=ordered parking-limit=on discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
-	"A corrected event takes effect as corrected":                    "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",
-	"The events of an ordering key take effect in order":             "handler=ordered delivery=keyed parking=ordered bad-events=on permanent-errors=on backlog=",
-	"The outbox keeps the order of an ordering key":                  "outbox=keyed delivery=keyed parking= bad-publisher=on",
-	"The outbox keeps the order of commits":                          "outbox=plain delivery=competing",
-	"Nothing is left in the outbox":                                  "outbox=plain next-handler= several-messages= backlog=",
-	"A handler sees the earlier events of its ordering key":          "store=pgx server= isolation= pool= handler=ordered delivery=keyed parking= reads=on backlog=on lag=on hot-rows= call= duplicates= bad-database=",
-	"A message without an ID reaches a person":                       "poison-queue=on missing-ids=on",
-	"A message that gets its ID from a correction takes effect once": "handler=plain returns=on parking=unordered parking-limit= missing-ids=on correct=on discard= skip= two-handlers= conflicts= call= retention= bad-publisher= hanging-publisher=on crashes=on restarts=on two-instances= rebalances= lost-acks= bad-database= " + noFlaws,
-	"Hot rows count each effect once":                                "hot-rows=on savepoints=on",
-	"Parking counts its events":                                      "parking=ordered parking-limit= errors=on bad-events=on backlog=",
-	"A handler that is left out gets each event at least once":       "left-out=on errors=on panics=on backlog=",
-	"A handler that is left out has no claims and nothing parked":    "left-out=on parking=",
-	"A restart is not taken for a rename":                            "restarts=on",
-	"An instance at rest is healthy":                                 "bad-database=on database-outages=on restarts= crashes=",
-	"No mistake in the wiring is reported":                           "outbox=plain several-messages=on",
-	comesToRest:                                                      "parking=ordered permanent-errors=on bad-events=on backlog=",
-	shutsDownInTime:                                                  "handler=plain returns=on bad-publisher=on long-outage=on restarts=on short-hold= bad-database= bad-provider= parking=",
-	keepsNoConnection:                                                "pool= outbox= parking=",
+	"No event takes effect twice":                                      "parking=ordered retention=on long-run=on",
+	"No event is lost":                                                 pausing + "parking= short-hold=on bad-database=on database-outages=on unavailable=on",
+	"Claim and effect commit together":                                 "handler=plain poison-queue=on early-commits=on backlog= " + noFaults,
+	"A failed run commits nothing":                                     "handler=plain late-handlers=on poison-queue=on errors=on backlog=",
+	"An instance starts no event that it can no longer ack":            "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
+	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
+	"An effect has the receipt of its payment":                         "call=plain backlog=",
+	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
+	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on backlog=",
+	"No returned message is lost":                                      "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
+	"No message of the outbox is lost":                                 "outbox=plain one-publisher=on ignores-errors=on restarts=on",
+	"No returned message stays stored":                                 "handler=plain returns=on failing-middleware=on poison-queue= outer-retry= broker-drops=on next-handler= outbox=",
+	"A message leaves as the handler made it":                          "handler=plain returns=on encrypting-publisher=on bad-publisher=on",
+	"Each message takes effect once in the next handler":               "outbox=plain returns= several-messages=on next-handler=on",
+	"AfterCommit and the observer learn of a commit once":              "handler=plain after-commit=on bad-database=on lost-commits=on",
+	"With parking, no event becomes a dead letter":                     "parking=ordered poison-queue=on bad-events=on permanent-errors=on backlog=",
+	"A healthy event needs no person":                                  "handler=plain parking= poison-queue=on retries= outer-retry= errors=on panics=on sql-errors=on backlog=",
+	"A twin is noticed":                                                "handler=batch delivery=competing parking= poison-queue=on conflicts=on two-handlers=on two-instances= call= backlog= " + noFaults + noFlaws,
+	"Only a twin is a conflict":                                        "parking= poison-queue=on duplicates=on",
+	"A twin does not overtake its parked original":                     "delivery=serial parking=ordered retries=0 conflicts=on errors=on panics=on sql-errors=on unavailable=on bad-events=on permanent-errors=on premature-events=on backlog=",
+	"Only a person drops an event":                                     "parking=ordered permanent-errors=on bad-events=on backlog=",
+	"A dropped event takes no effect":                                  "parking=ordered parking-limit=on discard=on bad-events=on errors=on lost-acks=on duplicates=on rebalances=on backlog=",
+	"A corrected event takes effect as corrected":                      "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",
+	"A discarded ordering key loses exactly the events that were seen": "handler=plain delivery=keyed parking=ordered parking-limit= discard-key=on bad-events=on permanent-errors=on premature-events=on discard= correct= skip= backlog= long-run= long-outage= " + noFaults,
+	"A handler that has stopped for a pause runs no event":             pausing + "parking=ordered parking-limit= errors=on unavailable=on backlog= " + noFaults,
+	"A pause is not logged as an error":                                pausing + "backlog= " + noFaults + noFlaws,
+	"The events of an ordering key take effect in order":               "handler=ordered delivery=keyed parking=ordered bad-events=on permanent-errors=on backlog=",
+	"The outbox keeps the order of an ordering key":                    "outbox=keyed delivery=keyed parking= bad-publisher=on",
+	"The outbox keeps the order of commits":                            "outbox=plain delivery=competing",
+	"Nothing is left in the outbox":                                    "outbox=plain next-handler= several-messages= backlog=",
+	"A handler sees the earlier events of its ordering key":            "store=pgx server= isolation= pool= handler=ordered delivery=keyed parking= reads=on backlog=on lag=on hot-rows= call= duplicates= bad-database=",
+	"A message without an ID reaches a person":                         "poison-queue=on missing-ids=on",
+	"A message that gets its ID from a correction takes effect once":   "handler=plain returns=on parking=unordered parking-limit= missing-ids=on correct=on discard= skip= two-handlers= conflicts= call= retention= bad-publisher= hanging-publisher=on crashes=on restarts=on two-instances= rebalances= lost-acks= bad-database= " + noFlaws,
+	"Hot rows count each effect once":                                  "hot-rows=on savepoints=on",
+	"Parking counts its events":                                        "parking=ordered parking-limit= errors=on bad-events=on backlog=",
+	"A handler that is left out gets each event at least once":         "left-out=on errors=on panics=on backlog=",
+	"A handler that is left out has no claims and nothing parked":      "left-out=on parking=",
+	"A restart is not taken for a rename":                              "restarts=on",
+	"An instance at rest is healthy":                                   "bad-database=on database-outages=on restarts= crashes=",
+	"No mistake in the wiring is reported":                             "outbox=plain several-messages=on",
+	comesToRest:                                                        "parking=ordered permanent-errors=on bad-events=on backlog=",
+	shutsDownInTime:                                                    "handler=plain returns=on bad-publisher=on long-outage=on restarts=on short-hold= bad-database= bad-provider= parking=",
+	keepsNoConnection:                                                  "pool= outbox= parking=",
 }
 
 // A rule that cannot fail proves nothing. So each has a mutant of the library, which must break it within its aimed seeds:
@@ -73,7 +77,8 @@ func TestRules(t *testing.T) {
 	for _, rule := range slices.Sorted(slices.Values(rules)) {
 		t.Run(rule, func(t *testing.T) {
 			require.Positive(t, strings.Count(mutants, " "+t.Name()+" "), "mutants.txt has no line for this rule")
-			playAll(t, *firstSeed, *aimedSeeds, runtime.GOMAXPROCS(0), "store=sqlite "+aims[rule], new(pairs))
+			// A pause makes a seed longer, and a discard takes events away from the rule.
+			playAll(t, *firstSeed, *aimedSeeds, runtime.GOMAXPROCS(0), "store=sqlite with-pause= discard-key= "+aims[rule], new(pairs))
 		})
 	}
 }

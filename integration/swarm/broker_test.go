@@ -23,6 +23,8 @@ type broker interface {
 	// rebalance takes messages away from their consumer.
 	rebalance()
 	loseAcks()
+	// showsPause reports whether a paused handler waits in the way that suits this broker.
+	showsPause(handler string) bool
 }
 
 // connectToServer is nil without the build tag "brokers", so that "make test" compiles no client of a broker.
@@ -144,6 +146,11 @@ func (b *simulatedBroker) loseAcks() {
 		<-time.After(b.upTo(lostAcks, 5*b.unit))
 		t.revoke()
 	}
+}
+
+// showsPause reports whether the handler has stayed, because the library cannot know that this broker keeps its events.
+func (b *simulatedBroker) showsPause(handler string) bool {
+	return len(b.partitions[handler][0].lease)+len(b.partitions[handler][1].lease) > 0
 }
 
 func (b *simulatedBroker) anyTenure(fault *feature) *tenure {

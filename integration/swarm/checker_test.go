@@ -76,7 +76,7 @@ func (r *run) look() *snapshot {
 		}
 	}
 	for _, e := range s.parked {
-		if c := s.courses[e.SubscriberID+"/"+e.EventID]; c != nil {
+		if c := s.courses[subjectOf(e)]; c != nil {
 			c.parked = append(c.parked, e)
 		}
 	}

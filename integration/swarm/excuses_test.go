@@ -108,7 +108,7 @@ func (c *course) wasHalfDoneAndNotParked() bool {
 // wasDroppedWhileHalfDone reports whether a person has discarded the event during a retry whose handler committed part of its work.
 // The discard may meet a claim that the library deletes a moment later, as docs/limits.md says.
 func (c *course) wasDroppedWhileHalfDone() bool {
-	commands := slices.Concat(c.find("ran discard-parked", c.subject), c.find("ran skip", c.subject))
+	commands := slices.Concat(c.find("ran discard-parked", c.subject), c.find("ran discard-key", c.subject), c.find("ran skip", c.subject))
 	return slices.ContainsFunc(c.find(answered, c.subject), func(open entry) bool {
 		return slices.ContainsFunc(commands, open.overlaps) && slices.ContainsFunc(c.find(failed, c.subject), func(e entry) bool {
 			return e.overlaps(open) && e.blames(fault.ErrHalfDone)

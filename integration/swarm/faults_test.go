@@ -19,17 +19,21 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-const (
-	// stormUnits is the length of the storm.
-	stormUnits = 40
-	// hangTime is longer than the leases of parking and of the outbox.
-	hangTime = 12 * time.Second
-)
+// hangTime is longer than the leases of parking and of the outbox.
+const hangTime = 12 * time.Second
+
+// stormLength is longer for a pause with the real clock, because the command alone takes 5 seconds.
+func (r *run) stormLength() time.Duration {
+	if r.has(pauses) && r.hasRealClock() {
+		return 70 * r.unit
+	}
+	return 40 * r.unit
+}
 
 // storm sends the traffic while faults strike and the person acts.
 func (r *run) storm() {
 	r.isStormy.Store(true)
-	ctx, cancel := context.WithTimeout(r.t.Context(), stormUnits*r.unit)
+	ctx, cancel := context.WithTimeout(r.t.Context(), r.stormLength())
 	defer cancel()
 	var actors sync.WaitGroup
 	// every calls do with one of the features, about once in so many units, if that feature is on.
@@ -49,6 +53,8 @@ func (r *run) storm() {
 	every(6, func(*feature) { r.onward.rebalance() }, nextHandler)
 	every(6, r.beginOutage, databaseOutage, badPublisher, badProvider)
 	every(1, r.person.act, retryByHand, retryByHand, discard, correct, skip, settle, purge)
+	every(4, r.person.discardKey, discardKey)
+	every(7, r.person.pause, pauses)
 	r.sendTraffic()
 	actors.Wait()
 	r.isStormy.Store(false)

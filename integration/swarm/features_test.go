@@ -29,6 +29,7 @@ var (
 	retries      = choice("retries", off, "0", "1")
 	shortHold    = choice("short-hold", off, off, "on")
 	retention    = choice("retention", off, off, "on").onlyIf(setup.takesFailures)
+	withPause    = toggle("with-pause")
 	// A long run goes on until each instance has purged, and then gets old events again.
 	longRun = choice("long-run", off, off, "on").onlyIf(func(s setup) bool { return s.has(retention) && !s.hasRealClock() })
 
@@ -121,10 +122,12 @@ var (
 var (
 	retryByHand = toggle("retry").onlyIf(having(parks))
 	discard     = toggle("discard").onlyIf(having(parks))
+	discardKey  = toggle("discard-key").onlyIf(having(parks))
 	correct     = toggle("correct").onlyIf(having(parks))
 	skip        = toggle("skip")
 	settle      = toggle("settle").onlyIf(having(badProvider))
 	purge       = toggle("purge").onlyIf(having(retention))
+	pauses      = choice("pause", off, "on", "on", "on").onlyIf(having(withPause))
 )
 
 // feature is something that a seed turns on or off, or gives one of several values.

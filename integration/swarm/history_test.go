@@ -35,6 +35,7 @@ const (
 	notUploaded    kind = "other middleware failed"
 	miscounted     kind = "parking counts too many"
 	sentWithoutID  kind = "message without an ID sent"
+	logged         kind = "logs"
 	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
 	answered kind = "router answered with"
 	// disconnected has the name of an instance as its subject.
@@ -55,6 +56,10 @@ const (
 	dropped   kind = "person has discarded or skipped"
 	corrected kind = "person has corrected"
 	replayed  kind = "person replays the dead letter"
+	// paused lasts from the command pause until the resume. Its detail is the handler.
+	paused       kind = "person has paused and resumed"
+	ranInPause   kind = "ran although the handler had stopped"
+	misdiscarded kind = "discard-key is wrong about it"
 )
 
 // andParked is the detail of an outcome after which the event is in the table.
@@ -182,7 +187,7 @@ func (l logger) Error(text string, err error, fields watermill.LogFields) {
 	if fields = l.fields.Add(fields); fields["event_id"] != nil {
 		subject = fmt.Sprint(fields["subscriber"], "/", fields["event_id"])
 	}
-	l.history.add(entry{actor: l.actor, kind: "logs", subject: subject, detail: text, err: err})
+	l.history.add(entry{actor: l.actor, kind: logged, subject: subject, detail: text, err: err})
 }
 
 func (l logger) With(fields watermill.LogFields) watermill.LoggerAdapter {

@@ -1,6 +1,7 @@
 package swarm
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 	"strings"
@@ -80,12 +81,16 @@ func (p *person) act(action *feature) {
 	}
 }
 
-// drop notes how many effects the event had when the command reported its success.
 func (p *person) drop(subject, command string, args ...string) (hasSucceeded bool) {
 	if hasSucceeded = p.command(subject, command, args...); hasSucceeded {
-		p.note(p.name, dropped, subject, p.query("select count(*) from effect where subject = '" + subject + "'")[0][0])
+		p.noteDropped(subject)
 	}
 	return hasSucceeded
+}
+
+// noteDropped notes how many effects the event had when a command reported its success.
+func (p *person) noteDropped(subject string) {
+	p.note(p.name, dropped, subject, p.query("select count(*) from effect where subject = '" + subject + "'")[0][0])
 }
 
 // settleCalls looks each uncertain call up at the provider, and reports whether it has settled any.
@@ -106,7 +111,7 @@ func (p *person) settleCalls() (hasSettled bool) {
 func (p *person) repair() {
 	p.settleCalls()
 	for _, e := range p.parkedEvents() {
-		subject, number := e.SubscriberID+"/"+e.EventID, fmt.Sprint("+", e.ID)
+		subject, number := subjectOf(e), fmt.Sprint("+", e.ID)
 		switch {
 		case e.State != parking.Stuck:
 		case e.EventID == "":
@@ -139,18 +144,23 @@ func (p *person) command(subject, name string, args ...string) bool {
 }
 
 func (p *person) commandWith(input, subject, name string, args ...string) bool {
+	return errorOf(p.execute(p.t.Context(), input, subject, name, args...)) == nil
+}
+
+// execute returns the output of a command, and adds the command to the history.
+func (p *person) execute(ctx context.Context, input, subject, name string, args ...string) (string, error) {
 	var output strings.Builder
 	began := time.Now()
-	err := operator.Run(p.t.Context(), p.store, append([]string{name, "--yes"}, args...), strings.NewReader(input), &output)
+	err := operator.Run(ctx, p.store, append([]string{name, "--yes"}, args...), strings.NewReader(input), &output)
 	p.addSpan(entry{actor: p.name, kind: kind("ran " + name), subject: subject, detail: strings.Join(args, " "), err: err}, began, 0)
-	return err == nil
+	return output.String(), err
 }
 
 // parkedEvents notes those that wait for a person, because the repair leaves no trace of them.
 func (p *person) parkedEvents() []parking.Event {
 	events := must(must(parking.TableOf(p.store)).List(p.t.Context(), parking.Query{Limit: 1000}))
 	for _, e := range events {
-		if subject := e.SubscriberID + "/" + e.EventID; e.State == parking.Stuck && !p.saw(stuck, subject) {
+		if subject := subjectOf(e); e.State == parking.Stuck && !p.saw(stuck, subject) {
 			p.note(p.name, stuck, subject, e.Error)
 		}
 	}

@@ -92,6 +92,8 @@ var eventRules = map[string]func(c *course) bool{
 			return e.detail == "0" || !c.has(returns)
 		})
 	},
+	"A discarded ordering key loses exactly the events that were seen": func(c *course) bool { return !c.saw(misdiscarded, c.subject) },
+	"A handler that has stopped for a pause runs no event":             func(c *course) bool { return !c.saw(ranInPause, c.subject) },
 	"A corrected event takes effect as corrected": func(c *course) bool {
 		return !c.isDone() || !c.saw(corrected, c.subject) || c.effects[0].payload == correction || c.hasTwin()
 	},
@@ -162,9 +164,10 @@ var serviceRules = map[string]func(s *snapshot) (problem string, subjects []stri
 		return unless(len(claims) == 0 && !hasParked, "claims: ", claims, ", has parked events: ", hasParked), nil
 	},
 	"A restart is not taken for a rename": func(s *snapshot) (string, []string) {
-		isWarned := slices.ContainsFunc(s.all("logs"), func(e entry) bool { return strings.Contains(e.detail, "the subscriber ID is new") })
+		isWarned := slices.ContainsFunc(s.all(logged), func(e entry) bool { return strings.Contains(e.detail, "the subscriber ID is new") })
 		return unless(!isWarned, "the log says that a subscriber ID is new"), nil
 	},
+	"A pause is not logged as an error": (*snapshot).findErrorOfPause,
 	"An instance at rest is healthy": func(s *snapshot) (string, []string) {
 		var err error
 		for _, in := range s.instances {
@@ -243,7 +246,7 @@ func (s *snapshot) unfinished() []string {
 	for _, e := range s.parked {
 		// A stuck event and those behind it wait for the repair.
 		if s.isRepaired.Load() || e.State != parking.Stuck && (e.State != parking.Behind || !s.isBlocked(e)) {
-			subjects = append(subjects, e.SubscriberID+"/"+e.EventID)
+			subjects = append(subjects, subjectOf(e))
 		}
 	}
 	return subjects

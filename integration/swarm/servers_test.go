@@ -26,8 +26,9 @@ import (
 type realBroker struct {
 	*run
 	records
-	publish       func(topic string, msg *message.Message)
-	newSubscriber func(p *process, topic string, network *nettest.Network) message.Subscriber
+	publish        func(topic string, msg *message.Message)
+	newSubscriber  func(p *process, topic string, network *nettest.Network) message.Subscriber
+	countConsumers func(topic string) int
 	// networks has the *nettest.Network of each *process.
 	networks sync.Map
 }
@@ -60,6 +61,7 @@ func (b *realBroker) connectToKafka() {
 		record.Key = sarama.StringEncoder(keyOf(msg))
 		check(producer.SendMessages([]*sarama.ProducerMessage{record}))
 	}
+	b.countConsumers = func(topic string) int { return len(must(admin.DescribeConsumerGroups([]string{topic}))[0].Members) }
 	b.newSubscriber = func(p *process, topic string, network *nettest.Network) message.Subscriber {
 		config := kafka.DefaultSaramaSubscriberConfig()
 		config.Consumer.Offsets.Initial, config.Net.Proxy.Enable, config.Net.Proxy.Dialer = sarama.OffsetOldest, true, network
@@ -81,6 +83,9 @@ func (b *realBroker) connectToRabbitMQ() {
 	}
 	b.publish = func(topic string, msg *message.Message) {
 		check(channel.PublishWithContext(b.t.Context(), "", topic, false, false, must(config.Marshaler.Marshal(msg))))
+	}
+	b.countConsumers = func(topic string) int {
+		return must(channel.QueueDeclarePassive(topic, true, false, false, false, nil)).Consumers
 	}
 	b.newSubscriber = func(p *process, _ string, network *nettest.Network) message.Subscriber {
 		config := config
@@ -137,6 +142,9 @@ func (b *realBroker) loseAcks() {
 	b.use(lostAcks)
 	b.disconnect()
 }
+
+// showsPause reports whether the handler has left.
+func (b *realBroker) showsPause(handler string) bool { return b.countConsumers(b.topic(handler)) == 0 }
 
 func (b *realBroker) disconnect() {
 	b.networks.Range(func(key, network any) bool {

@@ -97,6 +97,9 @@ func (in *instance) options() []idempotency.Option {
 	if in.has(missingIDs) {
 		options = append(options, idempotency.WithKey(eventID))
 	}
+	if in.has(withPause) {
+		options = append(options, idempotency.WithPause())
+	}
 	if in.has(shortHold) {
 		options = append(options, idempotency.WithMaxHold(2*in.unit))
 	}
@@ -225,7 +228,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 	switch result.Outcome {
 	case idempotency.Processed:
 		e.kind = processed
-		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows, reads, lateHandlers)
+		in.use(store, isolation, smallPool, server, delivery, twoHandlers, twoInstances, timeout, copiesEvents, savepoints, hotRows, reads, lateHandlers, withPause)
 		if result.BatchSize != 1 || in.setup[delivery] == "serial" {
 			in.use(handlerKind)
 		}

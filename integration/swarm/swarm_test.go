@@ -71,7 +71,10 @@ func TestSwarm(t *testing.T) {
 	} {
 		if lot.seeds > 0 {
 			lots = append(lots, lot.wanted)
-			t.Run(lot.name, func(t *testing.T) { playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met) })
+			t.Run(lot.name, func(t *testing.T) {
+				playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met)
+				met.checkRepairs(t, first, lot.seeds, lot.wanted)
+			})
 		}
 	}
 	if *reportsPairs {
@@ -152,18 +155,37 @@ func playHere(t *testing.T, seed uint64) {
 // pairs has the features that were on together.
 type pairs struct {
 	mu  sync.Mutex
-	all map[[2]string]bool
+	all map[[2]string]int
 }
 
 func (p *pairs) add(words []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.all == nil {
-		p.all = map[[2]string]bool{}
+		p.all = map[[2]string]int{}
 	}
 	for i, first := range words {
 		for _, second := range words[i+1:] {
-			p.all[[2]string{first, second}] = true
+			p.all[[2]string{first, second}]++
+		}
+	}
+}
+
+// checkRepairs fails if many seeds have drawn a repair, but it has never had its effect. The rules for it would then prove nothing.
+func (p *pairs) checkRepairs(t *testing.T, first, seeds uint64, wanted string) {
+	t.Helper()
+	for pair, many := range map[[2]string]int{
+		{"store=sqlite", "pause=on"}: 5, {"server=kafka", "pause=on"}: 5, {"server=rabbitmq", "pause=on"}: 5, {"parking=ordered", "discard-key=on"}: 12,
+	} {
+		drawn := 0
+		for seed := first; seed < first+seeds; seed++ {
+			if words := must(draw(seed, wanted)).words(); slices.Contains(words, pair[0]) && slices.Contains(words, pair[1]) {
+				drawn++
+			}
+		}
+		if drawn >= many {
+			t.Logf("%d seeds have drawn %s, and %d have used both so far", drawn, pair, p.all[pair])
+			require.Positive(t, p.all[pair])
 		}
 	}
 }
@@ -182,7 +204,7 @@ func (p *pairs) report(t *testing.T, lots []string) {
 	}
 	var missing []string
 	for pair := range maps.Keys(allowed.all) {
-		if !p.all[pair] {
+		if p.all[pair] == 0 {
 			missing = append(missing, fmt.Sprintf("\n%s with %s", pair[0], pair[1]))
 		}
 	}

@@ -122,7 +122,7 @@ func (r *run) sendTraffic() {
 	r.use(backlog)
 	for i, e := range r.events {
 		if random.IntN(len(r.events)) < bursts {
-			<-time.After(time.Duration(random.Int64N(int64(stormUnits * r.unit / (bursts - 1)))))
+			<-time.After(time.Duration(random.Int64N(int64(r.stormLength() / (bursts - 1)))))
 		}
 		if e.age == 0 {
 			r.send(e.message(original))
