@@ -1,21 +1,5 @@
 package main
 
-import (
-	"context"
-	"database/sql"
-	"errors"
-)
-
-// writeHistory fills the tables.
-func writeHistory(ctx context.Context, file string) error {
-	db, err := sql.Open("sqlite", "file:"+file)
-	if err != nil {
-		return err
-	}
-	_, err = db.ExecContext(ctx, history)
-	return errors.Join(err, db.Close())
-}
-
 // history is what a shop has after two weeks. Search had an outage and refused an order, a payment got no answer, the broker
 // refuses some messages, and the handler for mail has stopped.
 const history = `

@@ -1,5 +1,5 @@
 // Command operate runs a shop for a look at its operator page and its metrics. It needs no server, because the events come
-// from Watermill's GoChannel, and SQLite stores them.
+// from Watermill's GoChannel, and SQLite stores them in memory.
 package main
 
 import (
@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -31,7 +30,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const retention = 30 * 24 * time.Hour
+const (
+	retention = 30 * 24 * time.Hour
+	// All connections of the process share this database, which lasts until the last one is closed.
+	database = "file:/shop?vfs=memdb&_pragma=busy_timeout(5000)"
+	// orderInterval is the time between two orders.
+	orderInterval = 200 * time.Millisecond
+)
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -41,15 +46,14 @@ func main() {
 		listener, err = net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // another program has that port
 	}
 	check(err)
-	dir, err := os.MkdirTemp("", "idempotency")
-	check(err)
 	fmt.Printf(`Open the operator page: http://%[1]s/idempotency/
 Order O-48220 has failed and waits for you there. Click Retry to process it.
+You can also pause a handler, and see it catch up when you resume it.
 
 The metrics are at http://%[1]s/metrics
 Press Ctrl-C to stop.
 `, listener.Addr())
-	check(errors.Join(run(ctx, listener, filepath.Join(dir, "shop.db")), os.RemoveAll(dir)))
+	check(run(ctx, listener))
 }
 
 func check(err error) {
@@ -59,17 +63,23 @@ func check(err error) {
 }
 
 // run serves the page and the metrics until ctx is done.
-func run(ctx context.Context, listener net.Listener, file string) error {
-	store, closeStore, err := open(ctx, file)
+func run(ctx context.Context, listener net.Listener) error {
+	store, closeStore, err := open(ctx)
 	if err != nil {
 		return err
 	}
 	defer closeStore()
-	if err := writeHistory(ctx, file); err != nil {
+	// The other pools may replace their connections, so this idle one keeps the database.
+	db, err := sql.Open("sqlite", database)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = db.Close() }()
+	if _, err := db.ExecContext(ctx, history); err != nil {
 		return err
 	}
 	// The page and the metrics have a pool of their own, so that they do not wait for messages in flight.
-	view, closeView, err := open(ctx, file)
+	view, closeView, err := open(ctx)
 	if err != nil {
 		return err
 	}
@@ -87,43 +97,42 @@ func run(ctx context.Context, listener net.Listener, file string) error {
 	go func() { _ = server.Serve(listener) }()
 	defer func() { _ = server.Close() }()
 
-	idem, err := idempotency.New(store, idempotency.WithRetention(retention), idempotency.WithObserver(m.Observe), idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(store, idempotency.WithRetention(retention), idempotency.WithPause(), idempotency.WithObserver(m.Observe),
+		idempotency.WithLogger(watermill.NopLogger{}))
 	if err != nil {
 		return err
 	}
-	// GoChannel keeps the order of messages only if it waits for each ack.
-	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
-	router, err := newRouter(idem, broker)
+	router, err := newRouter(ctx, idem)
 	if err != nil {
 		return err
 	}
-	go sell(ctx, router, broker)
 	return router.Run(ctx)
 }
 
 // open returns a store on a pool of its own.
-func open(ctx context.Context, file string) (*sqlstore.Store, func(), error) {
-	db, err := sql.Open("sqlite", "file:"+file+"?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)")
+func open(ctx context.Context) (*sqlstore.Store, func(), error) {
+	db, err := sql.Open("sqlite", database)
 	if err != nil {
 		return nil, nil, err
 	}
+	db.SetMaxOpenConns(1)
 	store, err := sqlstore.Open(ctx, db, sqlstore.SQLite())
 	return store, func() { _ = db.Close() }, err
 }
 
-func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*message.Router, error) {
+func newRouter(ctx context.Context, idem *idempotency.Middleware) (*message.Router, error) {
 	router, err := message.NewRouter(message.RouterConfig{}, watermill.NopLogger{})
 	if err != nil {
 		return nil, err
 	}
-	poison, err := middleware.PoisonQueue(broker, "dead")
+	poison, err := middleware.PoisonQueue(gochannel.NewGoChannel(gochannel.Config{}, watermill.NopLogger{}), "dead")
 	if err != nil {
 		return nil, err
 	}
 	router.AddMiddleware(poison)
 	idem.Install(router)
 	for _, name := range []string{"billing.capture-payment", "search.update-order"} {
-		router.AddConsumerHandler(name, "orders", broker, func(*message.Message) error {
+		router.AddConsumerHandler(name, "orders", newQueue(ctx, router), func(*message.Message) error {
 			if rand.IntN(2000) == 0 { //nolint:gosec // not a secret
 				return errors.New("out of paper")
 			}
@@ -131,16 +140,24 @@ func newRouter(idem *idempotency.Middleware, broker *gochannel.GoChannel) (*mess
 		})
 	}
 	byOrder := parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get(orderMetadata) })
-	router.AddConsumerHandler("create-label", "orders", parking.Subscriber("shipping.create-label", broker, byOrder), new(shipping).createLabel)
+	router.AddConsumerHandler("create-label", "orders", parking.Subscriber("shipping.create-label", newQueue(ctx, router), byOrder), new(shipping).createLabel)
 	return router, nil
 }
 
-// sell publishes orders. Some come twice, and a few reuse an ID with other content.
+// newQueue returns a broker with all orders for one handler. GoChannel keeps the order of messages only if it waits for each ack,
+// so a paused handler would stop the others if they shared one.
+func newQueue(ctx context.Context, router *message.Router) *gochannel.GoChannel {
+	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
+	go sell(ctx, router, broker)
+	return broker
+}
+
+// sell publishes orders. Some come twice, and a few reuse an ID with other content. Each order has its time, so those that are
+// overdue after a pause follow at once.
 func sell(ctx context.Context, router *message.Router, broker *gochannel.GoChannel) {
 	<-router.Running()
 	_ = broker.Publish("orders", troubledOrders()...)
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
+	opened := time.Now()
 	for i := 1; ctx.Err() == nil; i++ {
 		order := newEvent("order-placed", i, `"country": "DE"`)
 		_ = broker.Publish("orders", order)
@@ -153,7 +170,7 @@ func sell(ctx context.Context, router *message.Router, broker *gochannel.GoChann
 			_ = broker.Publish("orders", other)
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(time.Until(opened.Add(time.Duration(i) * orderInterval))):
 		case <-ctx.Done():
 		}
 	}

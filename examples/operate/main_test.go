@@ -2,10 +2,10 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -21,7 +21,7 @@ func TestOperate(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
 	go func() {
-		stopped <- run(ctx, listener, filepath.Join(t.TempDir(), "shop.db"))
+		stopped <- run(ctx, listener)
 		_ = listener.Close()
 	}()
 	// This request waits until the shop has written its history, which is slow with the race detector on a busy machine.
@@ -48,10 +48,38 @@ func TestOperate(t *testing.T) {
 	awaitText("/metrics", `idempotency_attempts_total{outcome="processed"`)
 	awaitText("/idempotency/", "2 more behind")
 
-	response, err = http.PostForm("http://"+listener.Addr().String()+"/idempotency/?do=retry&of=shipping.create-label&id=1", nil)
-	require.NoError(t, err)
-	require.NoError(t, response.Body.Close())
+	post := func(query string) {
+		response, err := http.PostForm("http://"+listener.Addr().String()+"/idempotency/"+query, nil)
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+		require.Equal(t, http.StatusOK, response.StatusCode)
+	}
+	post("?do=retry&of=shipping.create-label&id=1")
 	awaitText("/idempotency/?event=order-packed/O-48220", "do=forget&amp;of=shipping.create-label")
+
+	db, err := sql.Open("sqlite", database)
+	require.NoError(t, err)
+	defer func() { _ = db.Close() }()
+	// The numbers of new orders begin with 1, and have fewer digits than those of the troubled ones.
+	orders := func(subscriberID string) (count, last int, err error) {
+		err = db.QueryRowContext(ctx, `select count(*), max(cast(substr(event_id, 16) as integer)) from idempotency_claim
+			where subscriber_id = ? and event_id like 'order-placed/O-%' and length(event_id) < 20`, subscriberID).Scan(&count, &last)
+		return count, last, err
+	}
+	awaitText("/idempotency/?event=order-placed/O-1", "do=forget&amp;of=shipping.create-label")
+	post("?do=pause&of=shipping.create-label")
+	awaitText("/idempotency/?changes=shipping.create-label", "Its events wait, including")
+	var sold int
+	await.True(t, func() bool {
+		_, shipped, err := orders("shipping.create-label")
+		_, sold, _ = orders("billing.capture-payment")
+		return err == nil && sold > shipped+10
+	}, "billing does not go on while shipping is paused")
+	post("?do=resume&of=shipping.create-label")
+	await.True(t, func() bool {
+		count, last, err := orders("shipping.create-label")
+		return err == nil && count == last && last >= sold
+	}, "shipping lacks an order")
 
 	cancel()
 	require.NoError(t, <-stopped)
