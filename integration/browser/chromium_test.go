@@ -30,6 +30,7 @@ type answer struct {
 	Error  *struct{ Message string }
 	Result struct {
 		TargetID, SessionID string
+		Data                []byte
 		Result              struct{ Value any }
 		ExceptionDetails    *struct{ Exception struct{ Description string } }
 	}
@@ -50,7 +51,7 @@ func startBrowser(t *testing.T) *browser {
 	out, theirOut, err := os.Pipe()
 	require.NoError(t, err)
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), name, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
-		"--no-first-run", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir())
+		"--no-first-run", "--disable-lcd-text", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir())
 	cmd.ExtraFiles = []*os.File{theirIn, theirOut} // descriptors 3 and 4
 	require.NoError(t, cmd.Start())
 	_, _ = theirIn.Close(), theirOut.Close()
@@ -137,7 +138,8 @@ func (b *browser) follow(do func()) {
 	do()
 	b.wait("!window.isOld && document.readyState == 'complete'")
 	if strings.HasPrefix(fmt.Sprint(b.eval("location.href")), "http") {
-		require.LessOrEqual(b.t, b.eval("document.documentElement.scrollWidth - innerWidth"), 0.0, "the page is wider than the window")
+		// A phone zooms out of a page that is too wide, so its innerWidth grows with the page.
+		require.LessOrEqual(b.t, b.eval("document.documentElement.scrollWidth - document.documentElement.clientWidth"), 0.0, "the page is wider than the window")
 		require.Zero(b.t, b.eval("[...document.querySelectorAll('main *')].filter(e => e.tabIndex < 0 && e.scrollHeight > e.clientHeight && getComputedStyle(e).overflowY == 'auto').length"),
 			"a keyboard cannot scroll a part of the page")
 	}
@@ -169,6 +171,22 @@ func (b *browser) press(key, text string) {
 	b.t.Helper()
 	b.call("Input.dispatchKeyEvent", object{"type": "keyDown", "key": key, "text": text, "windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13}[key]})
 	b.call("Input.dispatchKeyEvent", object{"type": "keyUp", "key": key})
+}
+
+// enter is click with the keyboard.
+func (b *browser) enter(text string) {
+	b.t.Helper()
+	b.tabTo(text)
+	b.follow(func() { b.press("Enter", "\r") })
+}
+
+// tabTo presses Tab until the link or button with the text visibly has the focus.
+func (b *browser) tabTo(text string) {
+	b.t.Helper()
+	for presses := 0; b.eval("document.querySelector(':focus-visible')?.textContent") != text; presses++ {
+		require.Less(b.t, presses, 50, "the keyboard does not reach %q", text)
+		b.press("Tab", "")
+	}
 }
 
 // text returns what a person reads.

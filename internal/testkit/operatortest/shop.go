@@ -27,14 +27,14 @@ type Shop struct {
 }
 
 // NewShop runs the consumer until the test ends.
-func NewShop(t *testing.T, site *Site) *Shop {
+func NewShop(t *testing.T, site *Site, options ...idempotency.Option) *Shop {
 	t.Helper()
 	s := &Shop{site: site, broker: gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, nil)}
 	require.NoError(t, parking.Migrate(t.Context(), s.site.Store))
 	lot, err := parking.New(t.Context(), s.site.Store, parking.WithLogger(watermill.NopLogger{}), parking.WithBackoff(100*time.Millisecond, time.Second),
 		parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get("order") }))
 	require.NoError(t, err)
-	idem, err := idempotency.New(s.site.Store, idempotency.WithLogger(watermill.NopLogger{}))
+	idem, err := idempotency.New(s.site.Store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, options...)...)
 	require.NoError(t, err)
 	router, err := message.NewRouter(message.RouterConfig{}, nil)
 	require.NoError(t, err)
@@ -55,9 +55,25 @@ func NewShop(t *testing.T, site *Site) *Shop {
 // Send returns when the event is parked or processed.
 func (s *Shop) Send(t *testing.T, id, order, payload string) {
 	t.Helper()
+	require.NoError(t, s.broker.Publish("orders", newMessage(id, order, payload)))
+}
+
+// Queue sends the events of an order in the background, because a paused handler does not take them.
+func (s *Shop) Queue(t *testing.T, order string, ids ...string) {
+	t.Helper()
+	var messages []*message.Message
+	for _, id := range ids {
+		messages = append(messages, newMessage(id, order, ""))
+	}
+	sent := make(chan error, 1)
+	go func() { sent <- s.broker.Publish("orders", messages...) }()
+	t.Cleanup(func() { require.NoError(t, await.Receive(t, sent)) })
+}
+
+func newMessage(id, order, payload string) *message.Message {
 	msg := message.NewMessage(id, []byte(payload))
 	msg.Metadata = message.Metadata{"order": order, "customer": "Kari"}
-	require.NoError(t, s.broker.Publish("orders", msg))
+	return msg
 }
 
 // AwaitParked waits until exactly these events are parked.

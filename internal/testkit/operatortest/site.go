@@ -42,8 +42,9 @@ var Hostile = []string{
 
 // Site is a store in a schema of its own.
 type Site struct {
-	// URL is the address of a page that may change things.
-	URL   string
+	// URL is the address of a page that may change things, and ReadOnlyURL that of one that may not.
+	URL, ReadOnlyURL string
+
 	Pool  *pgxpool.Pool
 	Store *postgres.Store
 }
@@ -83,7 +84,7 @@ func NewSite(t *testing.T) *Site {
 	server.Config.BaseContext = func(net.Listener) context.Context { return await.Unhurried(context.Background()) }
 	server.Start()
 	t.Cleanup(server.Close)
-	s.URL = server.URL + "/internal/idempotency"
+	s.URL, s.ReadOnlyURL = server.URL+"/internal/idempotency", server.URL+"/look/"
 	return s
 }
 
