@@ -52,7 +52,7 @@ func TestPauseInBrowser(t *testing.T) {
 	require.Contains(t, b.text(), "ship paused")
 	b.requireNoButtons()
 	b.click("ship")
-	require.Contains(t, b.text(), "ann paused the handler")
+	require.Contains(t, b.text(), "ann set a pause")
 	b.requireNoButtons()
 
 	await.True(t, func() bool {
@@ -166,7 +166,7 @@ func TestHostileSubscriberIDsInBrowser(t *testing.T) {
 	require.Empty(t, pauses())
 
 	b.open(site.URL + "?changes=" + url.QueryEscape(id))
-	require.Regexp(t, "(?s)ann resumed the handler.*ann paused the handler", b.text())
+	require.Regexp(t, "(?s)ann ended the pause.*ann set a pause", b.text())
 	b.requireNoMarkup()
 
 	// No database can store this ID.
