@@ -121,6 +121,16 @@ func (c *course) wasDroppedAfterCommit() bool {
 	return slices.ContainsFunc(c.find(dropped, c.subject), func(e entry) bool { return e.detail != "0" })
 }
 
+// mayMissPause reports whether the instance of an entry could not use the database at some time during that entry. It can then neither
+// see a pause nor show its running events, as docs/guides/pause.md says. A pool without a spare connection has the same result.
+func (r *run) mayMissPause(e entry) bool {
+	isOwn := func(other entry) bool { return other.actor == e.actor && other.overlaps(e) }
+	open := slices.DeleteFunc(r.all(answered), func(open entry) bool { return !isOwn(open) })
+	return slices.ContainsFunc(r.all(outage), e.overlaps) || slices.ContainsFunc(slices.Concat(r.find(cut, anyConnection), r.all(stall)), isOwn) ||
+		slices.ContainsFunc(r.all(crashed), func(crash entry) bool { return crash.actor == e.actor && crash.at <= e.until }) ||
+		r.has(smallPool) && len(open) >= r.number(smallPool, 0)
+}
+
 // isInOrder reports whether the manual promises that the event takes effect in the order of its ID. A twin was sent later than that.
 func (s *snapshot) isInOrder(subject string) bool {
 	c := s.courses[subject]

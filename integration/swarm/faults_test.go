@@ -165,6 +165,7 @@ func (s *session) fateOf(ctx context.Context, statement []byte) (f fate) {
 		f = losesRequest
 	}
 	if f != arrives {
+		s.note(s.name, cut, anyConnection, "")
 		for _, subject := range s.subjects {
 			s.note(s.name, cut, subject, fmt.Sprintf("in a COMMIT: %t, executed: %t", isCommit, f == losesAnswer))
 		}

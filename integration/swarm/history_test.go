@@ -62,6 +62,9 @@ const (
 	misdiscarded kind = "discard-key is wrong about it"
 )
 
+// anyConnection is the subject of a further entry for each cut, whomever its connection has served.
+const anyConnection = "pool"
+
 // andParked is the detail of an outcome after which the event is in the table.
 const andParked = "and parked"
 

@@ -41,7 +41,7 @@ func (p *person) isPaused(handler string) bool {
 // watchStopped notes what a handler does after the command has reported that it has stopped. Each entry lasts from the pause until that report.
 func (p *person) watchStopped(handler string, began time.Time) {
 	const effects = "select run from effect"
-	before, starts := slices.Concat(p.query(effects)...), len(p.all(started))
+	reported, before, starts := time.Now(), slices.Concat(p.query(effects)...), len(p.all(started))
 	length := p.upTo(pauses, 15*p.unit)
 	// A long pause outlasts the leases, the longest hold of a message, and the time after which parking misses a handler.
 	if !p.hasRealClock() && p.below(pauses, 20) == 0 {
@@ -52,7 +52,7 @@ func (p *person) watchStopped(handler string, began time.Time) {
 	for i, start := range p.all(started) {
 		hasCommitted := slices.Contains(after, start.detail) && !slices.Contains(before, start.detail)
 		if strings.HasPrefix(start.subject, handler+"/") && (i >= starts || hasCommitted) {
-			p.addSpan(entry{actor: start.actor, kind: ranInPause, subject: start.subject, detail: start.detail}, began, 0)
+			p.addSpan(entry{actor: start.actor, kind: ranInPause, subject: start.subject, detail: start.detail}, began, time.Until(reported))
 		}
 	}
 	if p.broker.showsPause(handler) {
@@ -60,29 +60,34 @@ func (p *person) watchStopped(handler string, began time.Time) {
 	}
 }
 
-// signsOfPause has parts of the errors that a pause could cause, each with the other features that can.
-var signsOfPause = map[string][]*feature{
-	"pause":                              {badDatabase, crashes},
-	"context canceled":                   {crashes, restarts, rebalances, lostAcks},
-	"takes longer than the broker waits": {rebalances, lostAcks},
-	"goes back to the broker each time":  {},
-	"cannot be parked":                   {},
-	"no subscriber serves":               {},
-	"Subscription interrupted":           {crashes, rebalances, lostAcks},
-	"cannot consume":                     {crashes, lostAcks},
-}
-
 // findErrorOfPause looks for an error that is logged during a pause or just after it, and has no other cause.
 func (s *snapshot) findErrorOfPause() (string, []string) {
 	for _, during := range s.all(paused) {
 		during.until += 2 * limits.PauseInterval
 		for _, e := range s.all(logged) {
-			for sign, causes := range signsOfPause {
-				if e.overlaps(during) && strings.Contains(fmt.Sprint(e.detail, e.err), sign) && !slices.ContainsFunc(causes, s.has) {
-					return e.String(), []string{e.subject}
-				}
+			if e.overlaps(during) && s.isCausedByPause(e) {
+				return e.String(), []string{e.subject}
 			}
 		}
 	}
 	return "", nil
+}
+
+// isCausedByPause knows the errors that a pause could cause, and what else can. Most other errors are those of flawed events.
+func (s *snapshot) isCausedByPause(e entry) bool {
+	says := func(parts ...string) bool {
+		return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(fmt.Sprint(e.detail, e.err), part) })
+	}
+	losesBroker := s.has(crashes) || s.has(rebalances) || s.has(lostAcks)
+	switch {
+	case strings.Contains(e.detail, "pause"):
+		// The instance reports its own failed query, which may have begun a while ago.
+		e.from -= limits.CleanupTimeout
+		return e.err == nil || !s.mayMissPause(e)
+	case says("context canceled", "takes longer than the broker waits"):
+		return !losesBroker && !s.has(restarts) && s.setup[delivery] != "competing"
+	case says("Subscription interrupted", "cannot consume"):
+		return !losesBroker
+	}
+	return e.blames(pause.ErrPaused) || says("goes back to the broker each time", "a message cannot be parked", "no subscriber serves")
 }
