@@ -18,23 +18,36 @@ type Boundary struct{}
 // KeepsEvents reports whether the broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
 // that, so it reads their private configuration. If a later version has other fields, the answer is false, which loses nothing.
 func KeepsEvents(sub message.Subscriber) bool {
-	visitsLeft := limits.MaxWrappers
-	config, ok := findField(reflect.ValueOf(sub), func(field reflect.Value) bool {
-		return field.Type() == reflect.TypeFor[Boundary]() || adapterOf(field) != ""
-	}, &visitsLeft)
-	switch {
-	case !ok:
-		return false
-	case adapterOf(config) == "kafka":
+	adapter, config := configOf(sub)
+	switch adapter {
+	case "kafka":
 		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
 		return has(config, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(config, "ConsumerGroup", "")
-	case adapterOf(config) == "amqp":
+	case "amqp":
 		isTemporary := !has(config, "Queue.AutoDelete", false) || !has(config, "Queue.Exclusive", false) ||
 			at(config, "Queue.Arguments.x-expires").IsValid()
 		// A stream keeps no position for its reader, and NoRequeueOnNack drops the events that a pause hands back.
 		return !isTemporary && !has(config, "Queue.Arguments.x-queue-type", "stream") && has(config, "Consume.NoRequeueOnNack", false)
 	}
-	return adapterOf(config) == "sql"
+	return adapter == "sql"
+}
+
+// CountsDeliveries reports whether the broker of sub is known to make dead letters of events that go back too often.
+func CountsDeliveries(sub message.Subscriber) bool {
+	adapter, _ := configOf(sub)
+	return adapter == "amqp"
+}
+
+// configOf returns the empty adapter if sub has no configuration of Watermill.
+func configOf(sub message.Subscriber) (adapter string, config reflect.Value) {
+	visitsLeft := limits.MaxWrappers
+	config, ok := findField(reflect.ValueOf(sub), func(field reflect.Value) bool {
+		return field.Type() == reflect.TypeFor[Boundary]() || adapterOf(field) != ""
+	}, &visitsLeft)
+	if !ok {
+		return "", config
+	}
+	return adapterOf(config), config
 }
 
 // adapterOf returns a name such as "kafka" if v is the configuration of a subscriber of Watermill, or else "".

@@ -2,6 +2,7 @@ package pause
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -31,10 +32,11 @@ func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-cha
 func (s *Switch) withhold(ctx context.Context, received <-chan *message.Message, out chan<- *message.Message) {
 	defer close(out)
 	for msg := range received {
-		if s.awaitActive(ctx) != nil {
-			out <- msg
-		} else {
+		// If the ack deadline has passed during the pause, the middleware would take that for a fault.
+		if s.IsOn() && (s.awaitActive(ctx) == nil || msg.Context().Err() != nil) {
 			msg.Nack()
+		} else {
+			out <- msg
 		}
 	}
 }
@@ -49,6 +51,8 @@ type leaver struct {
 	// received is nil until the first subscription, and during is the phase that ends it.
 	received <-chan *message.Message
 	during   *phase
+	// hasEvents reports whether the subscription has received any.
+	hasEvents atomic.Bool
 }
 
 // start returns the messages of all subscriptions.
@@ -64,6 +68,7 @@ func (l *leaver) start(ctx context.Context) (<-chan *message.Message, error) {
 		for ok := l.received != nil || l.resume(ctx); ok; ok = l.resume(ctx) {
 			// The middleware settles the last messages, without which some subscribers never close their channel.
 			for msg := range l.received {
+				l.hasEvents.Store(true)
 				out <- msg
 			}
 			if l.phase.Load() == l.during {
@@ -81,7 +86,14 @@ func (l *leaver) subscribe(ctx context.Context, during *phase) (err error) {
 		return err
 	}
 	l.during = during
-	context.AfterFunc(during.ctx, end) //nolint:contextcheck // The subscription ends with either context.
+	l.hasEvents.Store(false)
+	context.AfterFunc(during.ctx, func() { //nolint:contextcheck // The subscription ends with either context.
+		// The standbys leave first. Otherwise each one that notices the pause later would get the events, and use up a delivery.
+		if l.hasEvents.Load() && compat.CountsDeliveries(l.sub) {
+			wait.Sleep(ctx, limits.PauseInterval)
+		}
+		end()
+	})
 	return nil
 }
 
