@@ -59,7 +59,7 @@ var actions = map[string]action{
 		Question:    "Process this event again?",
 		Consequence: "The next delivery runs the handler once more. The event then runs after those that have come since, so it may overwrite newer data. To keep the order, use the command forget --since. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
-		done:        "The claim was deleted, so the next delivery runs the handler. To get the event delivered, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
+		done:        "The claim was deleted, so the next delivery runs the handler, after the events that have come since. To get the event delivered, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
 		did:         "chose to process the event again",
 		takes:       "a subscriber ID and the whole event ID of a processed event",
 		read:        readRecord,

@@ -20,7 +20,7 @@ const noChanges = "No change of this handler is on record. Records end with the 
 // handler returns the page of a handler, which has its pause and its changes.
 func (by finder) handler(ctx context.Context, subscriberID string) *found {
 	f := &found{finder: by, Text: subscriberID, IsHandler: true, Open: &status{page: by.page}, ifEmpty: noChanges}
-	f.Open.readPause(ctx, f.store, subscriberID)
+	f.Open.addPause(ctx, f.store, subscriberID)
 	f.Open.read(ctx, "changes by people", func(ctx context.Context) (err error) {
 		// One more change shows whether another page follows.
 		f.Open.changes, err = listChanges(ctx, f.store, subscriberID, by.page*perPage+1)

@@ -118,8 +118,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
 //
 // The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
-// skipped events, and those with unpublished messages. It refuses unless the handler is paused, has stopped and has no parked events.
-// It works in small transactions, so repeat it after an interruption. docs/guides/recover.md has the steps before and after it.
+// skipped events, and those with unpublished messages. If it has kept any of the latter, it lists them and fails.
+// It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an interruption. docs/guides/recover.md has the steps before and after it.
 //
 // # Scripts
 //
@@ -180,6 +180,8 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return c.show(c.finder().group(ctx, words[1], words[2]))
 	case c.token != "" && (!c.isSure || !a.hasToken()):
 		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
+	case c.isTokenEmpty && a.kind == kindKey:
+		return fmt.Errorf("%w; the token is empty, so get one from the command parked", errRefused)
 	case c.since != "" && name == "forget" && len(words) == 2:
 		return c.forgetSince(ctx, words[1])
 	case c.since != "":
@@ -206,6 +208,8 @@ type command struct {
 	out                                    io.Writer
 	asJSON, isSure, isExact, hidesPayloads bool
 	token, since                           string
+	// isTokenEmpty reports whether the flag has no value, as from an unset variable of a script.
+	isTokenEmpty bool
 	// payload is the file of a correction.
 	payload []byte
 }
@@ -218,7 +222,10 @@ func (c *command) parse(args []string) (words []string, err error) {
 	flags.BoolVar(&c.isSure, "yes", false, "")
 	flags.BoolVar(&c.isExact, "exact", false, "")
 	flags.BoolVar(&c.hidesPayloads, "no-payloads", false, "")
-	flags.StringVar(&c.token, "token", "", "")
+	flags.Func("token", "", func(token string) error {
+		c.token, c.isTokenEmpty = token, token == ""
+		return nil
+	})
 	flags.StringVar(&c.since, "since", "", "")
 	for len(args) > 0 {
 		if err := flags.Parse(args); err != nil {

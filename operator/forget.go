@@ -20,7 +20,7 @@ const (
 	forgetSince = "forget-since"
 
 	forgetSinceConsequence = "Their claims are deleted, so the handler runs once more for each event that the broker delivers again. " +
-		"What it wrote the first time stays, so undo that first. Discarded and skipped events keep their claims, and calls keep their answers."
+		"What it wrote the first time stays, and no list of these events is left. Discarded and skipped events keep their claims, and calls keep their answers."
 )
 
 // period is all that a subscriber has processed since a time.
@@ -36,31 +36,50 @@ func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
 	if err != nil {
 		return err
 	}
+	paused, err := p.checkStopped(ctx)
+	if err != nil {
+		return err
+	}
+	c.cautionIfIgnored(paused)
 	events, kept, err := p.count(ctx)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(c.out, "%s has processed %s since %s.\n", display.Line(subscriberID), display.Plural(events+kept, "event"), display.ExactTime(p.since))
-	if kept > 0 {
-		fmt.Fprintf(c.out, "Caution: of these, %s will not run again, because unpublished messages keep their claims. "+
-			"When those are published or discarded, repeat this command before you resume the handler.\n", display.Plural(kept, "event"))
-	}
-	if events == 0 {
-		_, err := fmt.Fprintln(c.out, "There is nothing to forget.")
+	if err := c.listKept(ctx, p, kept); err != nil {
 		return err
 	}
 	if !c.isSure {
-		fmt.Fprintf(c.out, "Process %s again?\n%s\n", display.Plural(events, "event"), forgetSinceConsequence)
+		fmt.Fprintf(c.out, "Have you undone what it wrote? Then process %s again?\n%s\n", display.Plural(events, "event"), forgetSinceConsequence)
 		if err := c.confirm(ctx); err != nil {
 			return err
 		}
 	}
-	deleted, err := p.forget(audit.WithAuthor(ctx, newAuthor(ctx, c.store, userName(), forgetSince)))
+	deleted, kept, err := p.forget(audit.WithAuthor(ctx, newAuthor(ctx, c.store, userName(), forgetSince)))
 	log(ctx, c.store, userName(), forgetSince, subscriberID, c.since, nil, err)
-	if err != nil {
-		return fmt.Errorf("stopped after %s; repeat the command before you resume the handler: %w", display.Plural(deleted, "claim"), err)
+	fmt.Fprintf(c.out, "Deleted: %s. Their events run again when the broker delivers them.\n", display.Plural(deleted, "claim"))
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w; repeat the command before you resume the handler", err)
+	// A script must stop here, because the person has also undone these events.
+	case kept > 0:
+		return fmt.Errorf("unpublished messages keep %s; forget each by its event ID before you resume the handler", display.Plural(kept, "claim"))
 	}
-	_, err = fmt.Fprintf(c.out, "Deleted: %s. Their events run again when the broker delivers them; docs/guides/recover.md has the next steps.\n", display.Plural(deleted, "claim"))
+	return nil
+}
+
+// listKept names the events that will not run again.
+func (c *command) listKept(ctx context.Context, p *period, kept int64) error {
+	if kept == 0 {
+		return nil
+	}
+	fmt.Fprintf(c.out, "Caution: %s will not run again, because unpublished messages keep their claims:\n", display.Plural(kept, "event"))
+	events, err := c.store.Unpublished(ctx, p.subscriberID, 0, maxItems)
+	for _, e := range events {
+		if !e.ClaimedAt.Before(p.since) {
+			fmt.Fprintln(c.out, " ", display.Line(e.EventID))
+		}
+	}
 	return err
 }
 
@@ -79,9 +98,6 @@ func newPeriod(ctx context.Context, s Store, subscriberID, text string) (*period
 
 // count returns the events that can be forgotten, and those whose unpublished messages keep their claims.
 func (p *period) count(ctx context.Context) (events, kept int64, err error) {
-	if err := p.checkStopped(ctx); err != nil {
-		return 0, 0, err
-	}
 	for _, db := range p.databases {
 		processed, unpublished, err := db.Queries.CountSince(ctx, p.subscriberID, p.since)
 		if err != nil {
@@ -94,17 +110,18 @@ func (p *period) count(ctx context.Context) (events, kept int64, err error) {
 
 // checkStopped refuses while any event could run before the older ones that the broker delivers again. An idle handler gets its next
 // event at any time, so only a pause shows that it has stopped.
-func (p *period) checkStopped(ctx context.Context) error {
-	switch paused, err := findPause(ctx, p.store, p.subscriberID); {
+func (p *period) checkStopped(ctx context.Context) (*pausedHandler, error) {
+	paused, err := findPause(ctx, p.store, p.subscriberID)
+	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case paused == nil:
-		return fmt.Errorf("%w: the handler is not paused, so new events could overtake the forgotten ones; "+
+		return nil, fmt.Errorf("%w: the handler is not paused, so new events could overtake the forgotten ones; "+
 			"run pause %q first, even if the service is stopped", errRefused, p.subscriberID)
 	case !paused.hasStopped():
-		return fmt.Errorf("%w: the handler %s Try again when it has stopped", errRefused, paused.State())
+		return nil, fmt.Errorf("%w: the handler %s Try again when it has stopped", errRefused, paused.State())
 	}
-	return onParking(p.store, func(table *parking.Table) error {
+	return paused, onParking(p.store, func(table *parking.Table) error {
 		events, err := table.List(ctx, parking.Query{SubscriberID: p.subscriberID, Limit: 1})
 		switch {
 		case len(events) > 0:
@@ -117,22 +134,26 @@ func (p *period) checkStopped(ctx context.Context) error {
 	})
 }
 
-// forget writes the record first, so that an interrupted repair has one.
-func (p *period) forget(ctx context.Context) (deleted int64, err error) {
-	// The person may have taken long to answer.
-	if err := p.checkStopped(ctx); err != nil {
-		return 0, err
+// forget returns the number of deleted claims, and of those that unpublished messages keep.
+func (p *period) forget(ctx context.Context) (deleted, kept int64, err error) {
+	// The person may have taken long to answer, and their clock may be wrong.
+	if _, err := awaitSilence(ctx, p.store, p.subscriberID); err != nil {
+		return 0, 0, err
 	}
+	if _, err := p.checkStopped(ctx); err != nil {
+		return 0, 0, err
+	}
+	// The record comes first, so that an interrupted repair has one.
 	recordIn(ctx, p.databases[0], audit.Subject{SubscriberID: p.subscriberID, Position: "since " + p.since.UTC().Format(time.RFC3339Nano)})
 	for _, db := range p.databases {
 		n, err := db.Queries.ForgetSince(ctx, p.subscriberID, p.since)
 		if deleted += n; err != nil {
-			return deleted, err
+			return deleted, 0, err
 		}
 	}
-	left, _, err := p.count(ctx)
+	left, kept, err := p.count(ctx)
 	if left > 0 {
 		err = errors.New("some claims were locked, or are new")
 	}
-	return deleted, err
+	return deleted, kept, err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
@@ -69,8 +70,8 @@ func findPause(ctx context.Context, s Store, subscriberID string) (*pausedHandle
 	return nil, err
 }
 
-// readPause adds the pause of a handler to a page about it.
-func (s *status) readPause(ctx context.Context, store Store, subscriberID string) {
+// addPause adds the pause of a handler to a page about it.
+func (s *status) addPause(ctx context.Context, store Store, subscriberID string) {
 	if s.IsPaused(subscriberID) || !isStorable(subscriberID) {
 		return
 	}
@@ -95,8 +96,13 @@ func (p pausedHandler) IsIgnored() bool {
 
 func (p pausedHandler) wasIgnored() bool { return p.LastProcessed.Sub(p.PausedAt) > limits.PauseGrace }
 
+// lastSign returns the latest time at which an event may have been running.
+func (p pausedHandler) lastSign() time.Time {
+	return slices.MaxFunc([]time.Time{p.PausedAt, p.RunningAt, p.LastProcessed}, time.Time.Compare)
+}
+
 func (p pausedHandler) hasStopped() bool {
-	return !p.IsIgnored() && min(time.Since(p.PausedAt), time.Since(p.RunningAt), time.Since(p.LastProcessed)) > limits.PauseSilence
+	return !p.IsIgnored() && time.Since(p.lastSign()) > limits.PauseSilence
 }
 
 // State describes the pause in sentences that follow the subscriber ID.
@@ -117,18 +123,21 @@ func readPause(ctx context.Context, s Store, c *change) error {
 		return fmt.Errorf("%w: a pause cannot be stored for this subscriber ID, because %w", errRefused, err)
 	}
 	// A new handler can be paused before its first start, so this is only a caution.
-	stats, err := s.Stats(ctx)
-	if c.isOfHandler = true; statsOf(stats, c.Of).Claims == 0 {
+	if stats, err := s.Stats(ctx); err == nil && statsOf(stats, c.Of).Claims == 0 {
 		c.Caution = unknownSubscriber
 	}
-	return err
+	c.isOfHandler = true
+	return nil
 }
 
 // readResume accepts a handler that runs, so that a script can be repeated. A mistyped ID must not look like a success.
 func readResume(ctx context.Context, s Store, c *change) error {
 	stats, err := s.Stats(ctx)
 	c.pausedAt = statsOf(stats, pause.Prefix+c.Of).Oldest
-	c.isOfHandler = !c.pausedAt.IsZero() || statsOf(stats, c.Of).Claims > 0
+	// If a shard is down, the answers of the others come with the error.
+	if c.isOfHandler = !c.pausedAt.IsZero() || statsOf(stats, c.Of).Claims > 0; c.isOfHandler {
+		return nil
+	}
 	return err
 }
 
@@ -141,16 +150,17 @@ func applyPause(ctx context.Context, s Store, c *change) (bool, error) {
 	return err == nil, err
 }
 
-// applyResume first deletes the marks that instances have left when they died.
+// applyResume also deletes the marks that instances have left when they died.
 func applyResume(ctx context.Context, s Store, c *change) (bool, error) {
-	_, err := stores.Gather(ctx, s, "", func(ctx context.Context, db stores.Database) ([]int64, error) {
+	_, err := s.Forget(ctx, idempotency.Key(pause.Key(c.Of)))
+	if err != nil {
+		return false, err
+	}
+	_, err = stores.Gather(ctx, s, "", func(ctx context.Context, db stores.Database) ([]int64, error) {
 		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+c.Of, time.Unix(0, 0))
 		return nil, err
 	})
-	if err == nil {
-		_, err = s.Forget(ctx, idempotency.Key(pause.Key(c.Of)))
-	}
-	return err == nil, err
+	return true, err
 }
 
 // pause waits until the handler has stopped, so that a script can undo its work next.
@@ -158,24 +168,60 @@ func (c *command) pause(ctx context.Context, subscriberID string) error {
 	if err := c.change(ctx, "pause", subscriberID, "", ""); err != nil {
 		return err
 	}
-	for began := time.Now(); ; wait.Sleep(ctx, time.Second) {
-		// On SQLite, a running event keeps its instance from writing a mark. This deletes nothing, but needs the same lock.
-		lockErr := within(ctx, changeTimeout, func(ctx context.Context) error {
-			_, err := c.store.Forget(ctx, idempotency.Key(pause.NewMark(subscriberID)))
-			return err
-		})
-		switch p, err := findPause(ctx, c.store, subscriberID); {
-		case err != nil || ctx.Err() != nil:
-			return fmt.Errorf("the pause is stored; run status to see whether the handler has stopped: %w", cmp.Or(err, ctx.Err()))
-		case p == nil:
-			return errors.New("somebody has resumed the handler meanwhile")
-		case p.hasStopped() && lockErr == nil:
-			_, err := fmt.Fprintln(c.out, "The handler has stopped.")
-			return err
-		case lockErr != nil && time.Since(began) > stopWait:
-			return fmt.Errorf("the pause is stored, but an event may still be running; repeat the command: %w", lockErr)
-		case p.IsIgnored() || time.Since(began) > stopWait:
-			return fmt.Errorf("the handler %s To wait for it, repeat the command", p.State())
+	p, err := awaitSilence(ctx, c.store, subscriberID)
+	if err != nil {
+		return fmt.Errorf("%w; to wait again, repeat the command", err)
+	}
+	c.cautionIfIgnored(p)
+	_, err = fmt.Fprintln(c.out, "The handler has stopped. An idle instance without WithPause cannot be seen, and would go on with its next event.")
+	return err
+}
+
+func (c *command) cautionIfIgnored(p *pausedHandler) {
+	if p.wasIgnored() {
+		fmt.Fprintln(c.out, "Caution: the handler", p.State())
+	}
+}
+
+// awaitSilence waits until a paused handler has shown no sign of work for [limits.PauseSilence]. It takes that time itself, because
+// the clock of a person's machine may differ from the database's.
+func awaitSilence(ctx context.Context, s Store, subscriberID string) (*pausedHandler, error) {
+	var lastSign time.Time
+	for began, silentSince := time.Now(), time.Now(); ; wait.Sleep(ctx, time.Second) {
+		isFree := isLockFree(ctx, s)
+		p, err := findPause(ctx, s, subscriberID)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return nil, fmt.Errorf("cannot see whether the handler has stopped: %w", err)
+		}
+		if p == nil {
+			return nil, fmt.Errorf("%w: the handler is not paused any more", errRefused)
+		}
+		if !isFree || p.lastSign().After(lastSign) {
+			lastSign, silentSince = p.lastSign(), time.Now()
+		}
+		switch {
+		case p.IsIgnored():
+			return nil, errors.New("the handler " + strings.TrimSuffix(p.State(), "."))
+		case time.Since(silentSince) >= limits.PauseSilence:
+			return p, nil
+		case silentSince.Sub(began) > stopWait:
+			return nil, errors.New("the handler is paused, but has not stopped yet; its events still run, or the database is locked")
 		}
 	}
+}
+
+// isLockFree reports whether an instance could have written its mark. On SQLite, any running event prevents that.
+func isLockFree(ctx context.Context, s Store) bool {
+	began := time.Now()
+	// Other errors also reach the query for the pause.
+	areFree, _ := stores.Gather(ctx, s, "", func(ctx context.Context, db stores.Database) ([]bool, error) {
+		if !db.Tables.IsEmbedded() {
+			return nil, nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+		defer cancel()
+		err := db.Tables.Write(ctx, func(tables.Conn) error { return nil })
+		return []bool{err == nil && time.Since(began) < time.Second}, nil
+	})
+	return !slices.Contains(areFree, false)
 }

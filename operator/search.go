@@ -169,7 +169,7 @@ func (f *found) readParked(ctx context.Context, q parking.Query) {
 		return err
 	})
 	for _, e := range f.Parked {
-		f.Open.readPause(ctx, f.store, e.SubscriberID)
+		f.Open.addPause(ctx, f.store, e.SubscriberID)
 	}
 	if len(f.Parked) > 0 {
 		f.Open.readParkingStats(ctx, f.store)

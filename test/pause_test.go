@@ -35,6 +35,17 @@ type watchedStore struct {
 	isDown  atomic.Bool
 }
 
+// lateStore is a store whose clock is a minute behind.
+type lateStore struct{ *idempotencytest.MemStore }
+
+func (s lateStore) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
+	stats, err := s.MemStore.Stats(ctx)
+	for i := range stats {
+		stats[i].Oldest, stats[i].Newest = stats[i].Oldest.Add(-time.Minute), stats[i].Newest.Add(-time.Minute)
+	}
+	return stats, err
+}
+
 func (s *watchedStore) Lookup(ctx context.Context, key idempotency.Key) (*idempotency.Record, error) {
 	if s.lookups.Add(1); s.isDown.Load() {
 		return nil, errDown
@@ -164,10 +175,30 @@ func TestPause(t *testing.T) {
 		require.Empty(t, p.logs.With("error:"))
 	})
 
+	inBubble(t, "WaitsWhateverTheClocksSay", func(t *testing.T) {
+		p := start(t, handlerOf(func() error { <-time.After(20 * time.Second); return nil }), idempotency.WithPause())
+		p.publish(t, "orders", order("1"))
+
+		err := operator.Run(t.Context(), operator.WithLogger(lateStore{p.store.MemStore}, p.logs.Logger()), []string{"pause", "--yes", "shipping"}, nil, t.Output())
+
+		require.NoError(t, err)
+		require.Len(t, p.store.Effects(), 1)
+	})
+
+	inBubble(t, "LetsTheRouterCloseWithALateHandler", func(t *testing.T) {
+		p := start(t, createLabel, idempotency.WithPause())
+		p.must("pause late")
+		p.AddConsumerHandler("late", "returns", parking.Wrap(p.channel), func(*message.Message) error { return nil })
+		require.NoError(t, p.RunHandlers(t.Context()))
+		p.publish(t, "returns", order("1"))
+
+		require.NoError(t, p.Close())
+	})
+
 	inBubble(t, "StopsTheRetriesOfAHeldEvent", func(t *testing.T) {
 		var attempts atomic.Int64
 		var last atomic.Pointer[idempotency.Result]
-		fail := failsFor(10*time.Minute, idempotency.Unavailable(errPaper))
+		fail := failsFor(62*time.Minute, idempotency.Unavailable(errPaper))
 		p := start(t, handlerOf(func() error { attempts.Add(1); return fail() }), idempotency.WithPause(),
 			idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { last.Store(&r) }))
 		p.publish(t, "orders", order("1"))
@@ -182,11 +213,15 @@ func TestPause(t *testing.T) {
 		require.NoError(t, p.Health())
 		require.Equal(t, idempotency.Returned, last.Load().Outcome, "the metrics would count the event as waiting")
 		p.must("resume shipping")
+		wait(time.Minute)
 		p.requireEffects(1)
+		require.EqualValues(t, attempts.Load(), last.Load().Attempt, "the pause has not used up the hold")
 	})
 
 	inBubble(t, "StopsAnEventThatOtherMiddlewareHasDelayed", func(t *testing.T) {
 		p := newPausable(t, idempotency.WithPause())
+		// The message's context then outlasts the router.
+		p.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true}, nil)
 		p.Install(p.Router)
 		p.AddMiddleware(func(next message.HandlerFunc) message.HandlerFunc {
 			return func(msg *message.Message) ([]*message.Message, error) {

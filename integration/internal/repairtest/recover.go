@@ -137,17 +137,19 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 
 	out, err := s.try("no\n", "forget", "label", since)
 	require.ErrorContains(t, err, "nothing was changed")
-	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*Process 2 events again\?`, out)
+	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*unpublished.*process 2 events again\?`, out)
 	require.True(t, s.hasClaim("label", "at"))
-	require.Contains(t, s.run("forget", "label", since), "Deleted: 2 claims.")
+	out, err = s.try("yes\n", "forget", "label", since)
+	require.ErrorContains(t, err, "unpublished messages keep 1 claim")
+	require.Contains(t, out, "Deleted: 2 claims.")
 
 	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {
 		require.Equal(t, want, s.hasClaim("label", id), id)
 	}
 	require.True(t, s.hasClaim("count", "later"))
-	require.Contains(t, s.run("forget", "label", since), "nothing to forget")
 	require.Regexp(t, `forget-since +- +since 2001-06-01T12:00:00Z`, s.run("changes", "label"))
 	require.Contains(t, s.run("forget", "label", "before"), "runs after those that have come since")
+	require.Contains(t, s.run("forget", "--yes", "label", "unpublished"), "after the events that have come since")
 }
 
 func forgetSinceRefusesWhileEventsCanRun(t *testing.T, d dbtest.Driver) {
@@ -261,6 +263,7 @@ func discardKey(t *testing.T, d dbtest.Driver) {
 	require.Contains(t, out, "Discard this event and the 201 behind it?")
 	_, err = s.try("", "discard-key", "--yes", "--token", token("other/0"), "label", "flood/0")
 	require.ErrorContains(t, err, "the token is not from")
+	require.ErrorContains(t, dbtest.ErrorOf(s.try("", "discard-key", "--yes", "--token=", "label", "flood/0")), "the token is empty")
 	s.parkBehind("flood", 202, 203)
 
 	require.Contains(t, s.run("discard-key", "--yes", "--token", ofFlood, "label", "flood/0"), "Discarded: 202 events.")

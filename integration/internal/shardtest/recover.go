@@ -16,9 +16,13 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 	t.Helper()
 	view, err := sqlstore.New(t.Context(), s.Pool, sqlstore.MySQL(), sqlstore.ForOperators())
 	require.NoError(t, err)
+	var out strings.Builder
+	try := func(line string) error {
+		out.Reset()
+		return operator.Run(await.Unhurried(t.Context()), operator.WithLogger(view, watermill.NopLogger{}), strings.Fields("--yes "+line), nil, &out)
+	}
 	run := func(line string) string {
-		var out strings.Builder
-		require.NoError(t, operator.Run(await.Unhurried(t.Context()), operator.WithLogger(view, watermill.NopLogger{}), strings.Fields("--yes "+line), nil, &out))
+		require.NoError(t, try(line))
 		return out.String()
 	}
 	for _, customer := range []string{LowCustomer, HighCustomer} {
@@ -29,7 +33,8 @@ func testRecoveryOnShards(t *testing.T, s Shop) {
 
 	run("pause shipping")
 	require.Contains(t, run("status"), "shipping has been paused")
-	require.Regexp(t, `(?s)4 events since.*2 events will not run again.*Deleted: 2 claims`, run("forget shipping --since 2001-01-01T00:00:00Z"))
+	require.ErrorContains(t, try("forget shipping --since 2001-01-01T00:00:00Z"), "keep 2 claims")
+	require.Regexp(t, `(?s)4 events since.*2 events will not run again.*Deleted: 2 claims`, out.String())
 	run("resume shipping")
 
 	s.RequireRows(t, 2, "idempotency_claim")

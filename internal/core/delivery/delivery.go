@@ -162,13 +162,6 @@ func (d *delivery) process() ([]*message.Message, error) {
 		}
 	}()
 	for {
-		// No attempt begins during a pause, unless its caller has a transaction open, or the answer of a call is still unsaved.
-		if d.arrival.Pause.IsOn() && d.Ctx.Err() == nil && d.caller == nil && !d.calls.HasUnsavedResult() {
-			if d.watch.StopWaiting(); d.result.Attempt > 0 {
-				d.report(event.Returned, pause.ErrPaused)
-			}
-			d.arrival.Pause.AwaitResume(d.Ctx)
-		}
 		var messages []*message.Message
 		var kind fault.Kind
 		var err error
@@ -205,6 +198,17 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	d.parker.NewAttempt()
 	if err := d.identify(); err != nil {
 		return nil, fault.Handler, err
+	}
+	// No attempt begins during a pause, unless its caller has a transaction open, or the state of a call is still unsaved.
+	if d.arrival.Pause.IsOn() && d.caller == nil && !d.calls.HasUnsavedResult() {
+		if d.watch.StopWaiting(); d.result.Attempt > 1 && d.Ctx.Err() == nil {
+			d.report(event.Returned, pause.ErrPaused)
+		}
+		if !d.arrival.Pause.AwaitResume(d.Ctx) {
+			return nil, fault.Database, pause.ErrPaused
+		}
+		// The pause must not use up the event's time for retries.
+		d.history = retry.History{}
 	}
 	d.watch.Resume()
 	done, err := d.parker.AwaitPermit(d.Ctx, d.claim)

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/retry"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
@@ -48,7 +49,7 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 	if batch.Postpone(d.Ctx, err) {
 		return false, nil
 	}
-	if errors.Is(err, inbound.ErrLost) {
+	if errors.Is(err, inbound.ErrLost) || errors.Is(err, pause.ErrPaused) {
 		d.nack(err)
 		return false, nil
 	}
@@ -209,7 +210,10 @@ func (d *delivery) nack(err error) {
 	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() {
 		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
 	}
-	if d.IsRecalled() && d.arrival.HasRetried.Swap(false) {
+	if d.arrival.Pause.IsOn() {
+		// The time until its next delivery does not show that the event is stuck.
+		d.Redeliveries.Forget(d.claim.Key)
+	} else if d.IsRecalled() && d.arrival.HasRetried.Swap(false) {
 		d.Redeliveries.SpendRetry(d.claim.Key)
 	}
 	// Nobody redelivers the message of a nested handler, so its caller must fail.

@@ -57,6 +57,8 @@ type subscription struct {
 	publisher  *publisher
 	firstEvent sync.Once
 	closing    <-chan struct{}
+	// stop is nil unless the handler obeys pauses.
+	stop context.CancelFunc
 }
 
 // Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
@@ -102,10 +104,20 @@ func (s *subscription) obeyPause(ctx context.Context) context.Context {
 	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
 		// A handler that was added after router.Run may have its ID only in its tag so far.
 		if id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler)); id != "" && in.covers(handler) {
+			ctx, s.stop = context.WithCancel(ctx) //nolint:fatcontext // The loop ends here.
 			return m.Pauses.Obey(ctx, id)
 		}
 	}
 	return ctx
+}
+
+// Close implements message.Subscriber. It ends the wait for a resume, because the context of a handler that was added after router.Run
+// may end only when Close has returned.
+func (s *subscription) Close() error {
+	if s.stop != nil {
+		s.stop()
+	}
+	return s.Subscriber.Close()
 }
 
 // SubscriberID implements [inbound.Subscription].

@@ -28,8 +28,8 @@ func Key(subscriberID string) event.Key {
 	return event.Key{SubscriberID: Prefix + subscriberID, EventID: "pause" + shardKey}
 }
 
-// NewMark returns a claim that says that an event of the handler runs. Each one has another event ID.
-func NewMark(subscriberID string) event.Key {
+// newMark returns a claim that says that an event of the handler runs. Each one has another event ID.
+func newMark(subscriberID string) event.Key {
 	return event.Key{SubscriberID: RunningPrefix + subscriberID, EventID: rand.Text() + shardKey}
 }
 

@@ -45,7 +45,7 @@ type switchKey struct{}
 // ErrPaused is what an observer learns of an event that stops between two attempts.
 var ErrPaused = errors.New("the handler is paused")
 
-// From returns the switch in a context of [Watcher.Obey], or nil. The exported methods of a nil Switch are those of a handler that is active.
+// From returns the switch in a context of [Watcher.Obey], or nil. A nil Switch is never on, and counts nothing.
 func From(ctx context.Context) *Switch {
 	s, _ := ctx.Value(switchKey{}).(*Switch)
 	return s
@@ -54,13 +54,6 @@ func From(ctx context.Context) *Switch {
 // IsOn reports whether the handler must begin no event.
 func (s *Switch) IsOn() bool { return s != nil && s.phase.Load().state != active }
 
-// AwaitResume waits until the handler is active, or ctx ends.
-func (s *Switch) AwaitResume(ctx context.Context) {
-	if s != nil {
-		s.awaitActive(ctx)
-	}
-}
-
 // Run counts an attempt as running until it returns.
 func (s *Switch) Run(attempt func()) {
 	if s != nil {
@@ -68,6 +61,13 @@ func (s *Switch) Run(attempt func()) {
 		defer s.running.Add(-1)
 	}
 	attempt()
+}
+
+// AwaitResume lets an attempt of [Switch.Run] wait without counting as running. It reports false if ctx or the subscription ends first.
+func (s *Switch) AwaitResume(ctx context.Context) bool {
+	s.running.Add(-1)
+	defer s.running.Add(1)
+	return s.awaitActive(ctx) != nil
 }
 
 // begin ends the current phase.
@@ -117,7 +117,7 @@ func (s *Switch) check(ctx context.Context) error {
 func (s *Switch) renew(ctx context.Context, old event.Key) (mark event.Key) {
 	err := use(ctx, func(ctx context.Context) (err error) {
 		if s.IsOn() && s.running.Load() > 0 {
-			mark = NewMark(s.subscriberID)
+			mark = newMark(s.subscriberID)
 			err = s.store.Save(ctx, mark)
 		}
 		if err == nil && old != (event.Key{}) {
