@@ -133,7 +133,7 @@ exec java -XX:TieredStopAtLevel=1 -Dorg.slf4j.simpleLogger.defaultLogLevel=warn 
 func (s *shop) rewind(guide, group, topic, to string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {
-		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "REWIND_TO="+to)
+		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "TOPIC="+topic, "REWIND_TO="+to)
 		return strings.Contains(out, topic+" ")
 	})
 	for _, commit := range s.commits(group, topic) {
