@@ -122,13 +122,15 @@ func (c *course) wasDroppedAfterCommit() bool {
 }
 
 // mayMissPause reports whether the instance of an entry could not use the database at some time during that entry. It can then neither
-// see a pause nor show its running events, as docs/guides/pause.md says. A pool without a spare connection has the same result.
+// see a pause nor show its running events, as docs/guides/pause.md says. A shutdown, a crash and a full pool have the same result.
 func (r *run) mayMissPause(e entry) bool {
 	isOwn := func(other entry) bool { return other.actor == e.actor && other.overlaps(e) }
+	hasBegunBefore := func(end entry) bool { return end.actor == e.actor && end.at <= e.until }
+	isCutOff := slices.ContainsFunc(r.all(outage), e.overlaps) || slices.ContainsFunc(slices.Concat(r.find(cut, anyConnection), r.all(stall)), isOwn)
 	open := slices.DeleteFunc(r.all(answered), func(open entry) bool { return !isOwn(open) })
-	return slices.ContainsFunc(r.all(outage), e.overlaps) || slices.ContainsFunc(slices.Concat(r.find(cut, anyConnection), r.all(stall)), isOwn) ||
-		slices.ContainsFunc(r.all(crashed), func(crash entry) bool { return crash.actor == e.actor && crash.at <= e.until }) ||
-		r.has(smallPool) && len(open) >= r.number(smallPool, 0)
+	// The outbox and parking can fill a small pool while they wait for a lock of another instance that stalls.
+	isPoolFull := r.has(smallPool) && (len(open) >= r.number(smallPool, 0) || slices.ContainsFunc(r.all(stall), e.overlaps))
+	return isCutOff || isPoolFull || slices.ContainsFunc(r.all(shutsDown), hasBegunBefore)
 }
 
 // isInOrder reports whether the manual promises that the event takes effect in the order of its ID. A twin was sent later than that.

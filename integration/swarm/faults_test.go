@@ -69,8 +69,6 @@ func (r *run) replaceInstance(how *feature) {
 		r.note(old.name, crashed, "", "")
 		old.kill()
 		r.note(old.name, disconnected, old.name, "")
-	} else {
-		r.note(old.name, "restarts", "", "")
 	}
 	r.stopping.Go(old.stop)
 	r.instances[i] = r.start()

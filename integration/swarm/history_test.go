@@ -36,6 +36,7 @@ const (
 	miscounted     kind = "parking counts too many"
 	sentWithoutID  kind = "message without an ID sent"
 	logged         kind = "logs"
+	shutsDown      kind = "shuts down"
 	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
 	answered kind = "router answered with"
 	// disconnected has the name of an instance as its subject.

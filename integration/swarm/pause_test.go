@@ -84,10 +84,10 @@ func (s *snapshot) isCausedByPause(e entry) bool {
 		// The instance reports its own failed query, which may have begun a while ago.
 		e.from -= limits.CleanupTimeout
 		return e.err == nil || !s.mayMissPause(e)
+	case e.blames(pause.ErrPaused), says("goes back to the broker each time", "a message cannot be parked", "no subscriber serves"):
+		return true
 	case says("context canceled", "takes longer than the broker waits"):
 		return !losesBroker && !s.has(restarts) && s.setup[delivery] != "competing"
-	case says("Subscription interrupted", "cannot consume"):
-		return !losesBroker
 	}
-	return e.blames(pause.ErrPaused) || says("goes back to the broker each time", "a message cannot be parked", "no subscriber serves")
+	return says("Subscription interrupted", "cannot consume") && !losesBroker
 }

@@ -262,6 +262,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 // stop shuts the instance down in order.
 func (in *instance) stop() {
 	const closeTimeout = 30 * time.Second
+	in.note(in.name, shutsDown, "", "")
 	in.cancel()
 	late := time.AfterFunc(closeTimeout, func() {
 		if in.alive.Err() == nil {
