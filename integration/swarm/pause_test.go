@@ -84,10 +84,11 @@ func (s *snapshot) isCausedByPause(e entry) bool {
 		// The instance reports its own failed query, which may have begun a while ago.
 		e.from -= limits.CleanupTimeout
 		return e.err == nil || !s.mayMissPause(e)
-	case e.blames(pause.ErrPaused), says("goes back to the broker each time", "a message cannot be parked", "no subscriber serves"):
+	case e.blames(pause.ErrPaused), says("a message cannot be parked", "no subscriber serves"):
 		return true
+	// After a long pause, one recalled message is enough for the line "goes back to the broker each time".
 	case says("context canceled", "takes longer than the broker waits"):
-		return !losesBroker && !s.has(restarts) && s.setup[delivery] != "competing"
+		return !losesBroker && !s.has(restarts) && !s.has(nextHandler) && s.setup[delivery] != "competing"
 	}
-	return says("Subscription interrupted", "cannot consume") && !losesBroker
+	return says("goes back to the broker each time") || says("Subscription interrupted", "cannot consume") && !losesBroker
 }
