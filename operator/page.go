@@ -93,7 +93,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // # Pausing a handler
 //
 // The page of a handler has the buttons Pause and Resume, which instances with [idempotency.WithPause] obey. The overview lists each
-// pause, and says if events still run or an instance goes on regardless. A paused handler is not marked as quiet.
+// pause, and shows whether events still run or an instance goes on regardless. A paused handler is not marked as quiet.
 //
 // # Search
 //

@@ -231,7 +231,9 @@ func TestPause(t *testing.T) {
 		})
 		p.addConsumer("shipping", "orders", createLabel)
 		p.start(t)
-		p.publish(t, "orders", order("1"))
+		msg := order("1")
+		msg.SetContext(t.Context())
+		p.publish(t, "orders", msg)
 
 		p.must("pause shipping")
 
@@ -331,7 +333,7 @@ func TestPause(t *testing.T) {
 		p.publish(t, "orders", order("1"))
 
 		for line, want := range map[string]string{
-			"resume shiping":                     "the subscriber ID of a paused handler",
+			"resume shipper":                     "the subscriber ID of a paused handler",
 			"pause " + strings.Repeat("x", 246):  "a pause cannot be stored",
 			"pause shipping 1":                   "wrong number of arguments",
 			"resume shipping --since 2000-01-01": "only with forget",

@@ -63,7 +63,7 @@ func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		fmt.Fprint(&out, operator.Run(await.Unhurried(t.Context()), s.view, []string{"pause", "--yes", "shipping"}, nil, &out))
+		_, _ = fmt.Fprint(&out, operator.Run(await.Unhurried(t.Context()), s.view, []string{"pause", "--yes", "shipping"}, nil, &out))
 	}()
 	out.Await(t, "The pause is stored")
 
@@ -72,6 +72,7 @@ func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
 
 	require.False(t, wait.ClosesWithin(ended, limits.PauseSilence+2*time.Second))
 	require.NoError(t, running.Commit(t.Context(), nil))
+	require.False(t, wait.ClosesWithin(ended, time.Second), "another event may have waited for the lock")
 	await.Receive(t, ended)
 	require.NotEmpty(t, out.With("The handler has stopped"), out.All())
 }
@@ -126,7 +127,9 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 	s.insertClaim("label", "before", "orders", "2001-06-01T11:59:59.999")
 	s.insertClaim("label", "at", "orders", "2001-06-01T12:00:00.000")
 	for _, claim := range [][3]string{
-		{"label", "later", "orders"}, {"label", "unpublished", "orders"}, {"count", "later", "orders"},
+		{"label", "later", "orders"},
+		{"label", "unpublished", "orders"},
+		{"count", "later", "orders"},
 		{"label", "discarded", parked.DiscardedPrefix + "orders"},
 	} {
 		s.insertClaim(claim[0], claim[1], claim[2], "2001-07-01T00:00:00.000")

@@ -73,7 +73,7 @@ func (s *Switch) AwaitResume(ctx context.Context) bool {
 // begin ends the current phase.
 func (s *Switch) begin(ctx context.Context, state state) *phase {
 	next := &phase{state: state}
-	next.ctx, next.end = context.WithCancel(ctx) //nolint:fatcontext,gosec // The next call ends it.
+	next.ctx, next.end = context.WithCancel(ctx)
 	if last := s.phase.Swap(next); last != nil {
 		last.end()
 	}
@@ -113,7 +113,7 @@ func (s *Switch) check(ctx context.Context) error {
 }
 
 // renew replaces the instance's mark, or deletes it if no event runs any more. A person must not undo the handler's work before then,
-// but cannot see its open transactions. The mark of an instance that has died only grows old.
+// but cannot see its open transactions. The mark of an instance that has died stays, but counts only while it is new.
 func (s *Switch) renew(ctx context.Context, old event.Key) (mark event.Key) {
 	err := use(ctx, func(ctx context.Context) (err error) {
 		if s.IsOn() && s.running.Load() > 0 {

@@ -53,7 +53,7 @@ func (w *Watcher) Listen(_ context.Context, result event.Result) {
 	}
 	// The first event only starts the clock, so that short processes and tests send no query.
 	if now := time.Now(); h.lookedAt.CompareAndSwap(last, &now) && last != nil {
-		go w.look(result.SubscriberID, h) //nolint:contextcheck // The query outlasts the message.
+		go w.look(result.SubscriberID, h) //nolint:contextcheck,gosec // The query outlasts the message.
 	}
 }
 
