@@ -47,7 +47,7 @@ var aims = map[string]string{
 	"A corrected event takes effect as corrected":                      "parking=ordered correct=on bad-events=on permanent-errors=on backlog=",
 	"A discarded ordering key loses exactly the events that were seen": "handler=plain delivery=keyed parking=ordered parking-limit= discard-key=on bad-events=on permanent-errors=on premature-events=on discard= correct= skip= backlog= long-run= long-outage= " + noFaults,
 	"A handler that has stopped for a pause runs no event":             pausing + "handler=plain delivery=keyed lag= pool= parking= poison-queue= short-hold= call=repeat bad-provider=on bad-publisher= long-outage=on slow-events=on two-handlers= two-instances= left-out= outbox= returns= backlog= " + noFaults + noFlaws,
-	"A pause is not logged as an error":                                pausing + "backlog= " + noFaults + noFlaws,
+	"A pause is not logged as an error":                                pausing + "two-handlers= outbox= returns= backlog= " + noFaults + noFlaws,
 	"The events of an ordering key take effect in order":               "handler=ordered delivery=keyed parking=ordered bad-events=on permanent-errors=on backlog=",
 	"The outbox keeps the order of an ordering key":                    "outbox=keyed delivery=keyed parking= bad-publisher=on",
 	"The outbox keeps the order of commits":                            "outbox=plain delivery=competing",

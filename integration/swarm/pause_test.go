@@ -15,6 +15,10 @@ import (
 
 // pause pauses a handler for a while, and resumes it.
 func (p *person) pause(*feature) {
+	// With the real clock, a second pause would double the time of a seed.
+	if p.hasRealClock() && p.usedSoFar().has(pauses) {
+		return
+	}
 	handler, began := p.handlers[p.below(pauses, len(p.handlers))], time.Now()
 	ctx, cancel := context.WithCancel(p.t.Context())
 	defer cancel()
