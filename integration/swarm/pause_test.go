@@ -90,9 +90,10 @@ func (s *snapshot) isCausedByPause(e entry) bool {
 		return e.err == nil || !s.mayMissPause(e)
 	case e.blames(pause.ErrPaused), says("a message cannot be parked", "no subscriber serves"):
 		return true
-	// After a long pause, one recalled message is enough for the line "goes back to the broker each time".
+	case says("goes back to the broker each time"):
+		return true
 	case says("context canceled", "takes longer than the broker waits"):
 		return !losesBroker && !s.has(restarts) && !s.has(nextHandler) && s.setup[delivery] != "competing"
 	}
-	return says("goes back to the broker each time") || says("Subscription interrupted", "cannot consume") && !losesBroker
+	return says("Subscription interrupted", "cannot consume") && !losesBroker
 }

@@ -63,11 +63,11 @@ func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_, _ = fmt.Fprint(&out, operator.Run(await.Unhurried(t.Context()), s.view, []string{"pause", "--yes", "shipping"}, nil, &out))
+		_, _ = fmt.Fprint(&out, operator.Run(await.Unhurried(t.Context()), s.view, []string{"pause", "--yes", "label"}, nil, &out))
 	}()
 	out.Await(t, "The pause is stored")
 
-	// The instance has not seen the pause yet, and cannot write a mark beside this event.
+	// While this event of any handler runs, no instance can write a mark.
 	running := dbtest.Claim(t, s.Backend, "1")
 
 	require.False(t, wait.ClosesWithin(ended, limits.PauseSilence+2*time.Second))

@@ -31,13 +31,16 @@ func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-cha
 // withhold passes no message on during a pause. The subscription stays, because its broker might lose events without one.
 func (s *Switch) withhold(ctx context.Context, received <-chan *message.Message, out chan<- *message.Message) {
 	defer close(out)
+	hasWaited := false
 	for msg := range received {
-		// If the ack deadline has passed during the pause, the middleware would take that for a fault.
-		if s.IsOn() && (s.awaitActive(ctx) == nil || msg.Context().Err() != nil) {
+		hasWaited = hasWaited || s.IsOn()
+		// The ack deadlines of several messages may have passed during a pause, which the middleware would take for a fault.
+		if hasWaited && (s.awaitActive(ctx) == nil || msg.Context().Err() != nil) {
 			msg.Nack()
-		} else {
-			out <- msg
+			continue
 		}
+		hasWaited = false
+		out <- msg
 	}
 }
 
