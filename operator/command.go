@@ -106,8 +106,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // # Choosing a parked event
 //
 // Each parked event has a number, because its event ID may be missing or shared with another parked event. The commands retry and
-// discard-parked take an event ID, a number or a group, and correct and discard-key take the first two. If several events match, they change nothing and
-// list the numbers to choose from. With a sign, as in +17, a number never matches an event ID.
+// discard-parked take an event ID, a number or a group, and correct and discard-key take the first two. If several events match, they
+// change nothing and list the numbers to choose from. With a sign, as in +17, a number never matches an event ID.
 //
 // The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
 // numbers, and a retry of the wrong event loses no data.
@@ -119,7 +119,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //
 // The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
 // skipped events, and those with unpublished messages. If it has kept any of the latter, it lists them and fails.
-// It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an interruption. docs/guides/recover.md has the steps before and after it.
+// It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an
+// interruption. docs/guides/recover.md has the steps before and after it.
 //
 // # Scripts
 //
@@ -129,8 +130,10 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
 // to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
-// The command parked prints such a token for discard-key. The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
+// The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
 // Both fail if the role may not read parked events. For an unknown subscriber, they print an empty list and fail.
+//
+// The command parked prints such a token for discard-key, and export makes the copy for it.
 //
 // The command correct refuses a file in which an editor seems to have changed the encoding or the line breaks, and names the cause.
 // With --exact, it takes the file as it is.
