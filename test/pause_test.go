@@ -242,6 +242,30 @@ func TestPause(t *testing.T) {
 		p.requireEffects(0)
 	})
 
+	inBubble(t, "ReportsOnlyMessagesThatStayExpired", func(t *testing.T) {
+		var results atomic.Int64
+		p := newPausable(t, idempotency.WithPause(), idempotency.WithObserver(func(context.Context, idempotency.Result) { results.Add(1) }))
+		// This broker redelivers a message with its old context.
+		p.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true}, nil)
+		p.Install(p.Router)
+		p.addConsumer("shipping", "orders", createLabel)
+		p.start(t)
+		p.must("pause shipping")
+		ctx, expire := context.WithCancel(t.Context())
+		for _, msg := range []*message.Message{order("1"), order("2")} {
+			msg.SetContext(ctx)
+			p.publish(t, "orders", msg)
+		}
+		expire()
+
+		p.must("resume shipping")
+
+		wait(5 * time.Second)
+		require.Zero(t, results.Load())
+		wait(2 * time.Minute)
+		require.NotEmpty(t, p.logs.With("goes back to the broker each time"))
+	})
+
 	inBubble(t, "OutlastsARestartDuringAnOutage", func(t *testing.T) {
 		p := newPausable(t, idempotency.WithPause())
 		p.Install(p.Router)

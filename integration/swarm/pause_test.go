@@ -90,10 +90,8 @@ func (s *snapshot) isCausedByPause(e entry) bool {
 		return e.err == nil || !s.mayMissPause(e)
 	case e.blames(pause.ErrPaused), says("a message cannot be parked", "no subscriber serves"):
 		return true
-	case says("goes back to the broker each time"):
-		return true
 	case says("context canceled", "takes longer than the broker waits"):
 		return !losesBroker && !s.has(restarts) && !s.has(nextHandler) && s.setup[delivery] != "competing"
 	}
-	return says("Subscription interrupted", "cannot consume") && !losesBroker
+	return says("goes back to the broker each time", "Subscription interrupted", "cannot consume") && !losesBroker
 }

@@ -3,6 +3,7 @@ package pause
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -31,15 +32,21 @@ func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-cha
 // withhold passes no message on during a pause. The subscription stays, because its broker might lose events without one.
 func (s *Switch) withhold(ctx context.Context, received <-chan *message.Message, out chan<- *message.Message) {
 	defer close(out)
-	hasWaited := false
+	var resumedAt time.Time
 	for msg := range received {
-		hasWaited = hasWaited || s.IsOn()
-		// The ack deadlines of several messages may have passed during a pause, which the middleware would take for a fault.
-		if hasWaited && (s.awaitActive(ctx) == nil || msg.Context().Err() != nil) {
+		if s.IsOn() {
+			if s.awaitActive(ctx) == nil {
+				msg.Nack()
+				continue
+			}
+			resumedAt = time.Now()
+		}
+		// The middleware would take an ack deadline that has passed during the pause for a fault. It is one if redeliveries keep it.
+		if msg.Context().Err() != nil && time.Since(resumedAt) < limits.PauseGrace {
+			wait.Sleep(ctx, limits.FirstPause)
 			msg.Nack()
 			continue
 		}
-		hasWaited = false
 		out <- msg
 	}
 }
