@@ -1,4 +1,4 @@
-// Package large measures the operator page and the metrics on large tables.
+// Package large measures the operator page, the metrics and repairs on large tables.
 package large
 
 import (
