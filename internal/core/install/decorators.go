@@ -101,14 +101,22 @@ func (s *subscription) obeyPause(ctx context.Context) context.Context {
 	if !m.MayPause {
 		return ctx
 	}
-	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
-		// A handler that was added after router.Run may have its ID only in its tag so far.
-		if id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler)); id != "" && in.covers(handler) {
-			ctx, s.stop = context.WithCancel(ctx) //nolint:fatcontext // The loop ends here.
-			return m.Pauses.Obey(ctx, id)
-		}
+	handler, ok := s.handler()
+	// A handler that was added after router.Run may have its ID only in its tag so far.
+	id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler))
+	if !ok || id == "" || !in.covers(handler) {
+		return ctx
 	}
-	return ctx
+	ctx, s.stop = context.WithCancel(ctx)
+	return m.Pauses.Obey(ctx, id)
+}
+
+// handler returns the name of the one handler that has this decorator. Call it only from Subscribe, as [compat.SubscriberFields] says.
+func (s *subscription) handler() (name string, ok bool) {
+	for name := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
+		return name, true
+	}
+	return "", false
 }
 
 // Close implements message.Subscriber. It ends the wait for a resume, because the context of a handler that was added after router.Run

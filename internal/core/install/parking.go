@@ -45,18 +45,19 @@ func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
 
 // hostOfOwnHandler is for parking.Wrap, whose subscriber may belong to several handlers. Only this decorator belongs to exactly one.
 func (s *subscription) hostOfOwnHandler() (*parked.Host, error) {
-	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
-		if s.installation.covers(handler) {
-			id, err := s.SubscriberID(handler)
-			return s.installation.hostFor(id), err
-		}
-		// The options need not give the handler any ID.
-		id, _ := s.installation.m.SubscriberIDOf(handler)
-		host := s.installation.hostFor(cmp.Or(id, handler))
-		host.IsLeftOut = true
-		return host, nil
+	handler, ok := s.handler()
+	if !ok {
+		return nil, nil
 	}
-	return nil, nil
+	if s.installation.covers(handler) {
+		id, err := s.SubscriberID(handler)
+		return s.installation.hostFor(id), err
+	}
+	// The options need not give the handler any ID.
+	id, _ := s.installation.m.SubscriberIDOf(handler)
+	host := s.installation.hostFor(cmp.Or(id, handler))
+	host.IsLeftOut = true
+	return host, nil
 }
 
 func (in *installation) hostFor(defaultID string) *parked.Host {

@@ -3,14 +3,12 @@ package install
 import (
 	"context"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -32,20 +30,19 @@ func (s *subscription) checkHistory(ctx context.Context, topic string) {
 	if in.m.History == nil || left <= 0 {
 		return
 	}
-	for handler := range compat.SubscriberFields(s.router, reflect.ValueOf(s).Equal) {
-		if id := in.idOf(handler); id != "" && in.covers(handler) {
-			in.searchedAt = time.Now()
-			neighbours, done := s.router.Handlers(), make(chan struct{})
-			// Some drivers ignore the context while their server is silent.
-			go func() {
-				defer close(done)
-				ctx, cancel := context.WithTimeout(ctx, left)
-				defer cancel()
-				in.logPredecessors(ctx, id, topic, neighbours)
-			}()
-			wait.ClosesWithin(done, left)
-			in.searched += time.Since(in.searchedAt)
-		}
+	handler, ok := s.handler()
+	if id := in.idOf(handler); ok && id != "" && in.covers(handler) {
+		in.searchedAt = time.Now()
+		neighbours, done := s.router.Handlers(), make(chan struct{})
+		// Some drivers ignore the context while their server is silent.
+		go func() {
+			defer close(done)
+			ctx, cancel := context.WithTimeout(ctx, left)
+			defer cancel()
+			in.logPredecessors(ctx, id, topic, neighbours)
+		}()
+		wait.ClosesWithin(done, left)
+		in.searched += time.Since(in.searchedAt)
 	}
 }
 
