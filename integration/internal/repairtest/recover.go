@@ -204,12 +204,11 @@ func (r onRead) Read(p []byte) (int, error) {
 
 func forgetSinceCanBeRepeated(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
-	values := make([]string, 2500)
-	for i := range values {
-		at := time.Date(2001, 7, 1, 0, 0, i, 0, time.UTC).Format("2006-01-02T15:04:05.000") + map[bool]string{false: "Z"}[d.Is("MySQL")]
-		values[i] = fmt.Sprintf("('label', '%d', 'orders', '%s')", i, at)
+	ages := make([]time.Duration, 2500)
+	for i := range ages {
+		ages[i] = time.Since(time.Date(2001, 7, 1, 0, 0, i, 0, time.UTC))
 	}
-	s.Exec(t, "insert into idempotency_claim (subscriber_id, event_id, topic, claimed_at) values "+strings.Join(values, ", "))
+	s.claimAt("label", ages)
 	s.pauseAt("2002-01-01T00:00:00.000")
 	left := func() int {
 		return dbtest.SelectInt(t, s.Pool, "select count(*) from idempotency_claim where subscriber_id = 'label'")
