@@ -52,7 +52,7 @@ func Discard(conn *sql.Conn) {
 	}
 	onDriver(conn, func(driverConn any) error {
 		// A pgxpool below database/sql would keep a connection that only database/sql has closed.
-		if pgx, ok := get(driverConn, "Conn").(closer); ok {
+		if pgx, ok := get(driverConn, methodConn).(closer); ok {
 			// The cancelled context keeps Close from waiting for the network.
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
@@ -80,6 +80,6 @@ func socketOf(driverConn any) net.Conn {
 			return socket
 		}
 	}
-	socket, _ := get(driverConn, "Conn", "PgConn", "Conn").(net.Conn)
+	socket, _ := get(driverConn, methodConn, methodPgConn, methodConn).(net.Conn)
 	return socket
 }

@@ -67,7 +67,7 @@ func MySQLCode(err error) (number uint64, state string) {
 func SQLiteCode(err error) int {
 	for _, err := range causes(err) {
 		code := reflect.ValueOf(err)
-		if result := get(err, "Code"); result != nil {
+		if result := get(err, methodCode); result != nil {
 			code = reflect.ValueOf(result)
 		} else if value := field(err, "Code"); value.IsValid() {
 			code = value

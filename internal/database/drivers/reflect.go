@@ -3,6 +3,7 @@ package drivers
 import (
 	"net"
 	"reflect"
+	"sync"
 )
 
 // field returns a field of the struct that v is or points to. It returns the zero Value if there is no such field.
@@ -24,17 +25,45 @@ func socketIn(v any, name string) net.Conn {
 	return socket
 }
 
+// method is an exported method whose signature has a driver's types, so that no interface here can describe it.
+type method struct {
+	// find must spell out the name. After a MethodByName with a variable, the linker keeps all exported methods of the user's program.
+	find func(t reflect.Type) (reflect.Method, bool)
+	// found maps types to the results of find, which is too slow for each event.
+	found sync.Map
+}
+
+var (
+	methodCode      = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Code") }}
+	methodConn      = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Conn") }}
+	methodPgConn    = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("PgConn") }}
+	methodQuery     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Query") }}
+	methodQueue     = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("Queue") }}
+	methodSendBatch = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("SendBatch") }}
+)
+
+// of returns the method as a function that takes the receiver first. It returns the zero Value if v has no such method.
+func (m *method) of(v reflect.Value) reflect.Value {
+	found, isKnown := m.found.Load(v.Type())
+	if !isKnown {
+		found, _ = m.find(v.Type())
+		m.found.Store(v.Type(), found)
+	}
+	return found.(reflect.Method).Func //nolint:forcetypeassert // Nothing else is stored.
+}
+
 // get calls a chain of methods without arguments and returns the last result. It returns nil if a method is missing.
-func get(v any, methods ...string) any {
-	for _, name := range methods {
+func get(v any, methods ...*method) any {
+	for _, m := range methods {
 		if v == nil {
 			return nil
 		}
-		method := reflect.ValueOf(v).MethodByName(name)
-		if !method.IsValid() || method.Type().NumIn() != 0 || method.Type().NumOut() != 1 {
+		receiver := reflect.ValueOf(v)
+		f := m.of(receiver)
+		if !f.IsValid() || f.Type().NumIn() != 1 || f.Type().NumOut() != 1 {
 			return nil
 		}
-		v = method.Call(nil)[0].Interface()
+		v = f.Call([]reflect.Value{receiver})[0].Interface()
 	}
 	return v
 }
