@@ -95,6 +95,11 @@ type Claimed struct {
 	args  []any
 }
 
+// Columns returns the destinations for the row of [Statements.Claim].
+func (c *Claimed) Columns() []any {
+	return []any{&c.Mark, tables.Timestamp{To: &c.At}, &c.IsNewSession}
+}
+
 // Insert begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
 func (t *Table) Insert(ctx context.Context, conn tables.Conn, c idempotency.Claim, level sql.IsolationLevel) (Claimed, error) {
 	args := Args(c)
@@ -115,7 +120,7 @@ func isolation(level sql.IsolationLevel) string {
 }
 
 func scanClaim(ctx context.Context, conn tables.Conn, text string, args []any) (c Claimed, err error) {
-	err = conn.Scan(ctx, text, args, &c.Mark, tables.Timestamp{To: &c.At}, &c.IsNewSession)
+	err = conn.Scan(ctx, text, args, c.Columns()...)
 	return c, err
 }
 

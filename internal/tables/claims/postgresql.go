@@ -81,8 +81,11 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 	}
 }
 
+// Begin returns the statement that begins a handler's transaction on PostgreSQL.
+func Begin(level sql.IsolationLevel) string { return "begin" + isolation(level) }
+
 func (postgreSQL) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error) {
-	if _, err := conn.ExecContext(ctx, "begin"+isolation(level)); err != nil {
+	if _, err := conn.ExecContext(ctx, Begin(level)); err != nil {
 		return Claimed{}, err
 	}
 	return scanClaim(ctx, conn, text, args)
