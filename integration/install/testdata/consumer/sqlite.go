@@ -1,0 +1,20 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	_ "modernc.org/sqlite"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+func open(ctx context.Context, address string, _ *message.Router) (idempotency.Store, message.NoPublishHandlerFunc) {
+	store := must(sqlstore.Open(ctx, must(sql.Open("sqlite", address)), sqlstore.SQLite()))
+	return store, func(msg *message.Message) error {
+		_, err := store.DB().ExecContext(msg.Context(), insertLabel)
+		return err
+	}
+}
