@@ -33,8 +33,10 @@ const (
 	// slow is the time for a message after which other instances go first. A healthy broker is much faster.
 	slow = time.Second
 
-	// grace is how long the message on its way may take when the service stops. Docker kills it after 10 seconds.
+	// grace is how long the outbox may take when the service stops. Docker kills it after 10 seconds.
 	grace = 5 * time.Second
+	// cleanupTime is the last part of the grace, in which no message is on its way. It is for the database.
+	cleanupTime = time.Second
 )
 
 // Forward sends the stored messages to the broker, and deletes them from the table. It runs until ctx is done, so call it in a
@@ -56,7 +58,9 @@ const (
 // To keep that order, Forward sends one message for each round trip to the broker, however many instances run. At 10 ms, that
 // is fewer than 100 messages a second. [WithKey] is much faster, and its comment says which of the numbers below it changes.
 //
-// When the table is empty, Forward looks for new messages every 200 ms.
+// When the table is empty, Forward looks for new messages every 200 ms, with one statement. In a quiet service, the commit of a
+// handler ends that pause for the Forward of its process. If the process commits messages more than five times a second, they wait
+// for the next poll, because a group needs far fewer statements. So do those of [InTx] outside of handlers, and of other processes.
 //
 // # Outages and refused messages
 //
@@ -89,28 +93,24 @@ const (
 //
 // # Shutdown
 //
-// When ctx is done, Forward finishes the message that it is publishing, and returns nil. If that takes more than 5 seconds, it
-// ends the message's context and returns. The next instance then publishes that message again.
+// When ctx is done, Forward finishes the message that it is publishing, and returns nil. If that takes more than 4 seconds, it
+// ends the message's context and returns. The next instance then publishes that message again. Forward leaves the other messages
+// in the table. To send them before a job ends, use [Publisher.Shutdown].
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
+	o.newForwarder(to, logger).forward(outsideHandler(ctx))
+	return nil
+}
+
+func (o *Outbox) newForwarder(to message.Publisher, logger watermill.LoggerAdapter) *forwarder {
 	if logger == nil {
 		logger = watermill.NewSlogLogger(logs.To(o.logger))
 	}
-	ctx = outsideHandler(ctx)
 	log := &troubleLog{logger: logger, table: o.table}
-	f := &forwarder{
-		Outbox: o, to: to, logger: logger,
+	return &forwarder{
+		Outbox: o, to: to, logger: logger, bell: newBell(), patience: grace - cleanupTime,
 		database: trouble{troubleLog: log, text: "outbox cannot use its table; repair the database"},
 		broker:   trouble{troubleLog: log, text: "outbox cannot publish its next message, and all its topics wait until an instance can; repair the broker"},
 	}
-	defer f.register()()
-	if o.key != nil && *o.key != nil {
-		f.forwardByKey(ctx)
-		return nil
-	}
-	for ctx.Err() == nil {
-		wait.Sleep(ctx, f.forwardBatch(ctx))
-	}
-	return nil
 }
 
 type forwarder struct {
@@ -118,6 +118,13 @@ type forwarder struct {
 	to               message.Publisher
 	logger           watermill.LoggerAdapter
 	database, broker trouble
+	bell             *bell
+	// patience is how long a message may still take after the forwarder's context has ended.
+	patience time.Duration
+	// until is the offset of the last message that the forwarder must see leave. If it is zero, the forwarder never finishes.
+	until int64
+	// These fields report what the last poll has found. mayPeek means that the database has worked.
+	isEmpty, isFinished, mayPeek bool
 	// refused is the offset of the message that the broker has refused.
 	refused int64
 	// failure is the error of the publisher's last call.
@@ -128,13 +135,30 @@ type forwarder struct {
 	seen int64
 }
 
+func (f *forwarder) forward(ctx context.Context) {
+	defer f.register()()
+	if f.key != nil && *f.key != nil {
+		f.forwardByKey(ctx)
+		return
+	}
+	for ctx.Err() == nil {
+		f.bell.clear()
+		pause := f.forwardBatch(ctx)
+		if f.isFinished {
+			return
+		}
+		// Each other pause has a reason that a commit does not remove.
+		f.bell.await(ctx, pause, f.isEmpty && pause == pollInterval, nil)
+	}
+}
+
 // forwardBatch publishes the next messages and returns how long to wait afterwards.
 //
 // No transaction is open while the broker works. A lease keeps other instances from publishing the same messages. Nothing but
 // that depends on it: each instance begins with the first message and deletes only what it has published.
 func (f *forwarder) forwardBatch(ctx context.Context) time.Duration {
 	next, err := f.take(ctx)
-	if err != nil {
+	if f.mayPeek = err == nil; err != nil {
 		f.database.note(err)
 		return retryInterval
 	}
@@ -196,27 +220,60 @@ type stored struct {
 
 // take leases the next batch and returns its messages, or none.
 func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
-	err = f.inTx(ctx, func(conn *sql.Conn) error {
-		first, err := f.dialect.first(ctx, conn)
-		if err != nil {
-			return err
+	isKnown := f.peek(ctx)
+	if f.isEmpty {
+		f.mayTake(sql.NullInt64{})
+		return nil, nil
+	}
+	// A healthy instance needs no offset, so the peek adds no statement to a batch.
+	needsFirst := !isKnown || f.failure != nil || f.isSlow || !f.broker.since.IsZero() || f.until > 0
+	err = f.inTx(ctx, func(conn *sql.Conn) (err error) {
+		if needsFirst {
+			first, err := f.dialect.first(ctx, conn)
+			if err != nil || !f.mayTake(first) {
+				return err
+			}
 		}
-		if !first.Valid || first.Int64 > f.refused {
-			f.broker.end()
-		}
-		// Each lease of an instance with a broken or slow publisher would hold up the others.
-		standsBy := (f.failure != nil || f.isSlow) && first.Int64 != f.seen
-		if standsBy && f.failure != nil && f.seen == f.refused {
-			f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
-				watermill.LogFields{"table": f.table, "failure": f.failure})
-		}
-		f.seen = first.Int64
-		if first.Valid && !standsBy {
-			next, err = f.dialect.take(ctx, conn)
-		}
+		next, err = f.dialect.take(ctx, conn)
 		return err
 	})
 	return next, err
+}
+
+// mayTake notes the first message, and reports whether this instance should try to lease it.
+func (f *forwarder) mayTake(first sql.NullInt64) bool {
+	f.noteFirst(first)
+	if !first.Valid || first.Int64 > f.refused {
+		f.broker.end()
+	}
+	// Each lease of an instance with a broken or slow publisher would hold up the others.
+	standsBy := (f.failure != nil || f.isSlow) && first.Int64 != f.seen
+	if standsBy && f.failure != nil && f.seen == f.refused {
+		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
+			watermill.LogFields{"table": f.table, "failure": f.failure})
+	}
+	f.seen = first.Int64
+	return first.Valid && !standsBy && !f.isFinished
+}
+
+// peek sets isEmpty with one statement, and reports whether it could.
+//
+// That statement lacks the settings of the outbox's transactions, so its error means nothing. A transaction follows, which either works
+// or names the trouble and replaces the session. The peeks go on only after one has worked.
+func (f *forwarder) peek(ctx context.Context) (isKnown bool) {
+	if f.isEmpty = false; !f.mayPeek {
+		return false
+	}
+	hasMessages, err := f.hasMessages(ctx)
+	if err == nil && !hasMessages {
+		f.noteFirst(sql.NullInt64{})
+	}
+	return err == nil
+}
+
+func (f *forwarder) noteFirst(first sql.NullInt64) {
+	f.isEmpty = !first.Valid
+	f.isFinished = f.until > 0 && (f.isEmpty || first.Int64 > f.until)
 }
 
 // setLease makes the lease on the batch that begins with first expire after d. If that fails, other instances may publish the same
@@ -248,7 +305,7 @@ func (f *forwarder) publish(ctx context.Context, s, first stored, releaseLease f
 	if err != nil {
 		return fmt.Errorf("message number %d is corrupt: %w", s.offset, err)
 	}
-	ctx, cancel := outlive(ctx)
+	ctx, cancel := wait.Outlast(ctx, ctx.Done(), f.patience)
 	defer cancel()
 	needed, withdraw := context.WithCancel(ctx)
 	defer withdraw()

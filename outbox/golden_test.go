@@ -45,7 +45,9 @@ var goldenAnswers = goldentest.Answers{
 	"pg_postmaster_start_time": {"1", "shop"},
 	"select @@hostname":        {"", "", ""},
 	"select count(*),":         {1, 1},
-	"select min(id)":           {1},
+	"@@read_only":              {1, true, "0"},
+	"@@autocommit from":        {1, true},
+	"select min(id) from":      {1},
 	"select max(id)":           {1},
 	"select held_until":        {true},
 	"select message_id":        {true},
@@ -79,6 +81,7 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 		require.NoError(t, tx.Rollback())
 		s.writer.Store(conn)
 	}
+	f.Add("peek")(d.peek(ctx, conn))
 	f.Add("begin")(d.begin(ctx, conn))
 	f.Add("first")(d.first(ctx, conn))
 	f.Add("last")(d.last(ctx, conn))
@@ -93,4 +96,17 @@ func record(t *testing.T, server *goldentest.Server) *goldentest.File {
 	f.Add("commit")(d.commit(ctx, conn))
 	f.Add("rollback")(d.rollback(ctx, conn))
 	return f
+}
+
+// The servers of the other tests are shared, so none of them can become read-only.
+func TestPeekDistrustsAReplicaOfMySQL(t *testing.T) {
+	t.Parallel()
+	for readOnly, want := range map[string]error{"0": nil, "OFF": nil, "1": errReplica, "ON": errReplica} {
+		server := goldentest.NewServer(t, "mysql")
+		server.Answer(goldentest.Answers{"@@read_only": {nil, true, readOnly}})
+
+		_, err := (&Outbox{db: server.DB, dialect: mySQL{}}).hasMessages(t.Context())
+
+		require.Equal(t, want, err, readOnly)
+	}
 }

@@ -160,6 +160,13 @@ func (x *index) endPass() {
 	x.known, x.seen, x.pass = x.seen, offsets{}, pass{begins: time.Now().Add(rest)}
 }
 
+// hurry lets the next pass begin now, unless the rest is longer because the last pass was costly.
+func (x *index) hurry() {
+	if x.pass.last == 0 && time.Until(x.pass.begins) <= pollInterval {
+		x.pass.begins = time.Time{}
+	}
+}
+
 // remove forgets a message if it is the first one of its queue.
 func (x *index) remove(q *queue, offset int64) {
 	if len(q.entries) > 0 && q.entries[0].offset == offset {

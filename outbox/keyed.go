@@ -29,7 +29,8 @@ type keyed struct {
 	owner int64
 	seed  maphash.Seed
 	runs  []*run
-	wake  chan struct{}
+	// runEnded gets a signal when a run is over.
+	runEnded chan struct{}
 	// published has the messages that wait to be deleted.
 	published []rowID
 
@@ -44,7 +45,7 @@ type keyed struct {
 func (f *forwarder) forwardByKey(ctx context.Context) {
 	f.broker.text = "outbox cannot publish a message, and its ordering key waits until an instance can; repair the broker"
 	k := &keyed{
-		forwarder: f, index: index{queues: map[uint64]*queue{}}, seed: maphash.MakeSeed(), wake: make(chan struct{}, 1),
+		forwarder: f, index: index{queues: map[uint64]*queue{}}, seed: maphash.MakeSeed(), runEnded: make(chan struct{}, 1),
 		owner: -1 - rand.Int64N(math.MaxInt64), //nolint:gosec // it is not a secret
 	}
 	longer, cancel := outlive(ctx)
@@ -56,21 +57,33 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 			wait.Sleep(ctx, 2*pollInterval)
 			continue
 		}
+		if k.bell.clear() {
+			k.hurry()
+		}
 		idle, err := k.round(ctx, longer)
-		if err != nil {
+		if k.mayPeek = err == nil; err != nil {
 			k.database.note(err)
 			wait.Sleep(ctx, retryInterval)
 			continue
 		}
 		k.database.end()
-		k.await(ctx, idle)
+		if k.isFinished {
+			break
+		}
+		// A commit is of no use to an instance that waits for the lease, or whose publisher fails.
+		isListening := (k.isEmpty || !k.heldSince.IsZero()) && !k.seemsBroken()
+		if k.bell.await(ctx, idle, isListening, k.runEnded) {
+			k.hurry()
+		}
 	}
-	// The last second is for the database.
-	k.release(longer, time.Now().Add(grace-time.Second))
+	k.release(longer, time.Now().Add(k.patience))
 }
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
 func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err error) {
+	if k.isEmpty && len(k.published) == 0 && k.peek(ctx) && k.isEmpty {
+		return k.standBy(true), nil
+	}
 	wantsStep := k.wantsStep()
 	k.retry()
 	planned := k.plan()
@@ -98,6 +111,7 @@ func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err erro
 	if err != nil {
 		return 0, err
 	}
+	k.noteFirst(first)
 	if !hasLease {
 		return k.standBy(!first.Valid), nil
 	}
@@ -212,19 +226,10 @@ func (k *keyed) lastStart() time.Time {
 // release waits for the runs until the deadline, deletes what is published and releases the lease. If that fails, the lease expires.
 func (k *keyed) release(ctx context.Context, deadline time.Time) {
 	for k.collect(); len(k.runs) > 0 && ctx.Err() == nil && time.Now().Before(deadline); k.collect() {
-		k.await(ctx, time.Until(deadline))
+		k.bell.await(ctx, time.Until(deadline), false, k.runEnded)
 	}
 	if !k.heldSince.IsZero() || len(k.published) > 0 {
 		_ = k.afterDelete(ctx, func(conn *sql.Conn) error { return k.dialect.release(ctx, conn, k.owner) })
 	}
 	k.heldSince = time.Time{}
-}
-
-// await pauses until a run is over, or for d.
-func (k *keyed) await(ctx context.Context, d time.Duration) {
-	select {
-	case <-k.wake:
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }

@@ -125,6 +125,26 @@ func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "rollback and no chain no release", restoreSession)
 }
 
+// errReplica says that an answer may be stale. Proxies send queries outside of transactions to replicas.
+var errReplica = errors.New("the server is read-only")
+
+// peek ends the transaction that its query begins in a session without autocommit. Its snapshot would hide all later messages.
+func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	var (
+		first         sql.NullInt64
+		hasAutocommit bool
+		readOnly      string
+	)
+	err := conn.QueryRowContext(ctx, m.text("select min(id), @@autocommit, @@read_only from {table} limit 1")).Scan(&first, &hasAutocommit, &readOnly)
+	if !hasAutocommit {
+		err = errors.Join(err, execute(ctx, conn, "rollback and no chain no release"))
+	}
+	if err == nil && readOnly != "0" && readOnly != "OFF" {
+		err = errReplica
+	}
+	return first.Valid, err
+}
+
 func (m mySQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
 	err = on.QueryRowContext(ctx, m.text("select min(id) from {table}")).Scan(&first)
 	return first, err

@@ -22,8 +22,10 @@ type Outbox struct {
 	db      *sql.DB
 	dialect dialect
 	// table includes the schema.
-	table   string
-	place   atomic.Pointer[place]
+	table string
+	place atomic.Pointer[place]
+	// home is the place at the time of New.
+	home    place
 	checked *sync.Map
 	// key is nil if all messages have one order.
 	key *func(topic string, msg *message.Message) string
@@ -46,6 +48,8 @@ type dialect interface {
 	commit(ctx context.Context, conn *sql.Conn) error
 	rollback(ctx context.Context, conn *sql.Conn) error
 
+	// peek reports whether messages wait. It works outside of a transaction, and needs one statement.
+	peek(ctx context.Context, conn *sql.Conn) (hasMessages bool, err error)
 	// first returns the offset of the first message.
 	first(ctx context.Context, on querier) (sql.NullInt64, error)
 	// take leases the next batch and returns its messages, or none if another instance has the lease.
@@ -142,6 +146,7 @@ func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 		}
 		return nil, fmt.Errorf("outbox: New: %w: %w", idempotency.ErrSetup, err)
 	}
+	o.home = *o.place.Load()
 	return o, nil
 }
 

@@ -57,3 +57,31 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	exec("analyze {table}")
 	require.Less(t, batch(), 1000, "with new plans")
 }
+
+// A prepared statement would keep the plan that it got while the table was empty.
+func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
+	t.Parallel()
+	ctx, schema := t.Context(), pgtest.Schema(t)
+	db := stdlib.OpenDBFromPool(pgtest.Pool(t, 1))
+	defer func() { require.NoError(t, db.Close()) }()
+	conn, err := db.Conn(ctx)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+	p := postgreSQL{table: schema + ".messages"}
+	require.NoError(t, execute(ctx, conn, p.text(`create table {table} ("offset" bigint primary key) with (autovacuum_enabled = false)`), p.text("vacuum analyze {table}")))
+	for range 10 {
+		hasMessages, err := p.peek(ctx, conn)
+		require.NoError(t, err)
+		require.False(t, hasMessages)
+	}
+	require.NoError(t, execute(ctx, conn, p.text("insert into {table} select generate_series(1, 30000)"), "begin"))
+
+	hasMessages, err := p.peek(ctx, conn)
+
+	require.NoError(t, err)
+	require.True(t, hasMessages)
+	var read int
+	require.NoError(t, conn.QueryRowContext(ctx, "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where schemaname = $1", schema).Scan(&read))
+	require.NoError(t, execute(ctx, conn, "rollback"))
+	require.Less(t, read, 1000)
+}

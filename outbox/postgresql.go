@@ -135,6 +135,14 @@ func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "rollback")
 }
 
+// peekQuery finds a row on a standby, so that a transaction follows and replaces a session that a failover has left there.
+const peekQuery = `select where pg_is_in_recovery() or (select "offset" from {table} order by "offset" limit 1) is not null`
+
+// peek uses Exec, for which drivers prepare no statement. A prepared one would keep the plan of an empty table, and scan a backlog.
+func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	return hasChanged(conn.ExecContext(ctx, p.text(peekQuery)))
+}
+
 func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
 	err = on.QueryRowContext(ctx, p.text(`select (select "offset" from {table} order by "offset" limit 1)`)).Scan(&first)
 	return first, err

@@ -166,6 +166,7 @@ func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 	p, err := o.dialect.insert(ctx, tx, envelopes)
 	if err == nil {
 		o.checkPlace(ctx, p)
+		o.wakeAfterCommit(ctx, p)
 	}
 	return err
 }

@@ -30,6 +30,9 @@ type Publisher struct {
 	stopped    context.Context //nolint:containedctx // It links Shutdown to the contexts of Start.
 	stop       context.CancelFunc
 	forwarding sync.WaitGroup
+	finishing  sync.Once
+	// mayFinish is nil before Start. It reports whether Shutdown may forward what is left.
+	mayFinish atomic.Pointer[func() bool]
 	// idleSince is nil while the publisher forwards, and after it has logged that it does not.
 	idleSince atomic.Pointer[time.Time]
 }
@@ -66,6 +69,8 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 // Forwarding begins when the router is running, because GoChannel drops messages for which no handler has subscribed. If you add
 // handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil.
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
+	mayFinish := func() bool { return mayGetTheRest(p.broker, router == nil && ctx.Err() == nil) }
+	p.mayFinish.Store(&mayFinish)
 	p.idleSince.Store(nil)
 	p.forwarding.Go(func() {
 		defer p.noteIdle()
@@ -127,14 +132,6 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 
 // Close does nothing, because a router closes its publishers while handlers still run. Use [Publisher.Shutdown].
 func (p *Publisher) Close() error { return nil }
-
-// Shutdown ends the forwarding, waits up to 5 seconds for the message on its way, and closes the broker's publisher. Call it after
-// router.Run has returned, and before you close the pool. Another instance, or the next one, forwards the messages that are left.
-func (p *Publisher) Shutdown() error {
-	p.stop()
-	p.forwarding.Wait()
-	return p.broker.Close()
-}
 
 // innermostTx passes over a transaction of [InTx] that an in-memory broker has left in the context of a handler.
 func innermostTx(ctx context.Context) (any, error) {

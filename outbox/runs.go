@@ -86,10 +86,7 @@ func (k *keyed) start(ctx, longer context.Context, planned []*run, loaded []stor
 			defer withdraw()
 			r.err = k.publishRun(ctx, needed, r)
 			r.isOver.Store(true)
-			select {
-			case k.wake <- struct{}{}:
-			default:
-			}
+			signal(k.runEnded)
 		}()
 	}
 	k.runs = append(k.runs, planned...)

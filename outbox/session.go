@@ -39,6 +39,25 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 	return err
 }
 
+// maxPeekTime ends the wait for a locked table, as the settings of a transaction do.
+const maxPeekTime = 5 * time.Second
+
+// hasMessages asks the table outside of a transaction.
+func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxPeekTime)
+	defer cancel()
+	pool := o.db
+	if s, ok := o.dialect.(*sqlite); ok {
+		pool = s.pool
+	}
+	conn, err := pool.Conn(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = conn.Close() }()
+	return o.dialect.peek(ctx, conn)
+}
+
 // connect takes a connection of the pool. The DB of a store does so at its first use, and Raw would wait for it after ctx has ended.
 func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
 	conn, err := o.db.Conn(ctx)

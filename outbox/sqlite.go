@@ -102,6 +102,11 @@ func (s *sqlite) locate(ctx context.Context, on querier) (at place, err error) {
 // rehearse tries nothing, because [sqlite.check] takes its place.
 func (*sqlite) rehearse(context.Context, *sql.Tx) error { return nil }
 
+func (s *sqlite) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	first, err := s.first(ctx, conn)
+	return first.Valid, err
+}
+
 func (s *sqlite) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
 	err = s.queryRow(ctx, on, "select min(id) from {table}").Scan(&first)
 	return first, err

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -95,6 +96,17 @@ func (v vitess) commit(ctx context.Context, conn *sql.Conn) error {
 }
 
 func (v vitess) rollback(ctx context.Context, conn *sql.Conn) error { return v.commit(ctx, conn) }
+
+// peek is that of MySQL for a proxy that always asks the primary, and knows only a plain ROLLBACK.
+func (v vitess) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	var first sql.NullInt64
+	var hasAutocommit bool
+	err := conn.QueryRowContext(ctx, v.text("select min(id), @@autocommit from {table}")).Scan(&first, &hasAutocommit)
+	if !hasAutocommit {
+		err = errors.Join(err, execute(ctx, conn, "rollback"))
+	}
+	return first.Valid, err
+}
 
 // take stops at the message that was last before it began, for the same reason as a pass of an [index]. Shards answer at
 // different times.

@@ -49,6 +49,24 @@ func (f *forwarder) register() (unregister func()) {
 	}
 }
 
+// forwarderOf returns the forwarder that this process has for the table at p, or nil. If there are several, only one can get the lease,
+// and the outbox's own is preferred.
+func (o *Outbox) forwarderOf(p place) (found *forwarder) {
+	running.Lock()
+	defer running.Unlock()
+	for _, f := range running.forwarders {
+		switch {
+		case f.table != o.table:
+		case f.isAt(p) && f.Outbox == o:
+			return f
+		// A failover changes the place, but outboxes that began at the same one still share their table.
+		case f.isAt(p), found == nil && f.home == o.home:
+			found = f
+		}
+	}
+	return found
+}
+
 func (o *Outbox) isAt(p place) bool { return *o.place.Load() == p }
 
 // checkPlace logs once if messages were stored in another database that this process does not forward.

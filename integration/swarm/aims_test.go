@@ -33,6 +33,7 @@ var aims = map[string]string{
 	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on backlog=",
 	"No returned message is lost":                                      "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
 	"No message of the outbox is lost":                                 "outbox=plain one-publisher=on ignores-errors=on restarts=on",
+	"A shutdown forwards its messages or logs that they stay":          "outbox=plain|keyed one-publisher=on restarts=on bad-publisher=on backlog=",
 	"No returned message stays stored":                                 "handler=plain returns=on failing-middleware=on poison-queue= outer-retry= broker-drops=on next-handler= outbox=",
 	"A message leaves as the handler made it":                          "handler=plain returns=on encrypting-publisher=on bad-publisher=on",
 	"Each message takes effect once in the next handler":               "outbox=plain returns= several-messages=on next-handler=on",

@@ -2,6 +2,7 @@ package swarm
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -134,9 +135,12 @@ func (c *course) isDone() bool { return len(c.effects) > 0 }
 func (c *course) isNewlyDone() bool { return c.isDone() && c.age == 0 }
 
 // hasPublished reports whether all messages that the committed run has sent on one way have reached the broker.
-func (c *course) hasPublished(way kind) bool {
+func (c *course) hasPublished(way kind) bool { return c.hasPublishedBefore(way, math.MaxInt) }
+
+// hasPublishedBefore is [course.hasPublished] at the time of an entry of the history.
+func (c *course) hasPublishedBefore(way kind, number int) bool {
 	return !slices.ContainsFunc(c.roles(c.event, way), func(role string) bool {
-		return !slices.ContainsFunc(c.find(way, c.subject), func(e entry) bool { return e.role == role })
+		return !slices.ContainsFunc(c.find(way, c.subject), func(e entry) bool { return e.role == role && e.number < number })
 	})
 }
 

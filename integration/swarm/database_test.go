@@ -50,6 +50,8 @@ type process struct {
 	count            func(ctx context.Context, query string) (int, error)
 	connectionsInUse func() int
 	close            func()
+	// isFinishing reports whether the Shutdown of its outbox.Publisher has begun.
+	isFinishing atomic.Bool
 }
 
 func (r *run) newProcess(name string, poolSize int) *process {

@@ -48,6 +48,8 @@ var (
 
 	// An outbox.Publisher takes the place of both the outbox and the broker's publisher.
 	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
+	// Start gets no router and a context that outlasts it, so Shutdown forwards what is left to the unknown publisher.
+	finishes = choice("shutdown-forwards", off, "on", "on").onlyIf(having(onePublisher))
 	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.
 	leftOut = choice("left-out", off, off, "on")
 )

@@ -37,6 +37,9 @@ const (
 	sentWithoutID  kind = "message without an ID sent"
 	logged         kind = "logs"
 	shutsDown      kind = "shuts down"
+	// These kinds are about the Shutdown of an outbox.Publisher. They have the name of the instance as their subject.
+	hasShutDown    kind = "has shut its outbox down"
+	leavesMessages kind = "logs that messages stay"
 	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
 	answered kind = "router answered with"
 	// disconnected has the name of an instance as its subject.
@@ -178,7 +181,7 @@ func (h *history) story(subjects ...string) string {
 	return strings.Join(lines, "\n")
 }
 
-// logger adds the errors that an instance logs to the history.
+// logger adds the errors that an instance logs to the history, and the line about messages that its Shutdown leaves.
 type logger struct {
 	watermill.NopLogger
 	history *history
@@ -192,6 +195,12 @@ func (l logger) Error(text string, err error, fields watermill.LogFields) {
 		subject = fmt.Sprint(fields["subscriber"], "/", fields["event_id"])
 	}
 	l.history.add(entry{actor: l.actor, kind: logged, subject: subject, detail: text, err: err})
+}
+
+func (l logger) Info(text string, _ watermill.LogFields) {
+	if strings.Contains(text, "stay in the outbox") {
+		l.history.note(l.actor, leavesMessages, l.actor, text)
+	}
 }
 
 func (l logger) With(fields watermill.LogFields) watermill.LoggerAdapter {

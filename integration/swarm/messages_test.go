@@ -118,6 +118,9 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 		return
 	}
 	p.use(encrypts, severalMessages)
+	if way == forwarded && p.isFinishing.Load() {
+		p.use(finishes)
+	}
 	msg := sent.Copy()
 	if msg.Payload = bytes.Clone(msg.Payload); p.has(encrypts) {
 		msg.Payload[len(msg.Payload)-1]--

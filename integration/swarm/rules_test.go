@@ -50,7 +50,14 @@ var eventRules = map[string]func(c *course) bool{
 		mayWait := c.hasStoredMessages && (c.hasRealClock() || !c.isRepaired.Load())
 		return !c.isNewlyDone() || c.hasPublished(returned) || mayWait || c.wasDroppedAfterCommit()
 	},
-	"No message of the outbox is lost":        func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
+	"No message of the outbox is lost": func(c *course) bool { return !c.isNewlyDone() || c.hasPublished(forwarded) },
+	"A shutdown forwards its messages or logs that they stay": func(c *course) bool {
+		return !slices.ContainsFunc(c.find(processed, c.subject), func(commit entry) bool {
+			return slices.ContainsFunc(c.find(hasShutDown, commit.actor), func(end entry) bool {
+				return !c.saw(leavesMessages, commit.actor) && !c.hasPublishedBefore(forwarded, end.number)
+			})
+		})
+	},
 	"No returned message stays stored":        func(c *course) bool { return !c.hasStoredMessages || c.hasRealClock() || !c.isRepaired.Load() },
 	"A message leaves as the handler made it": func(c *course) bool { return !c.saw(garbled, c.subject) },
 	"Each message takes effect once in the next handler": func(c *course) bool {

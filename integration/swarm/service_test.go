@@ -205,7 +205,15 @@ func (in *instance) openPublishers(ctx context.Context, router *message.Router) 
 	case in.has(onePublisher):
 		one := must(outbox.OpenPublisher(ctx, in.db, toBroker, options...))
 		in.outbox, in.publisher = one, one
-		return func() { one.Start(ctx, router) }, one.Shutdown
+		shutDown = func() error {
+			defer in.note(in.name, hasShutDown, in.name, "")
+			in.isFinishing.Store(true)
+			return one.Shutdown()
+		}
+		if in.has(finishes) {
+			return func() { one.Start(in.alive, nil) }, shutDown
+		}
+		return func() { one.Start(ctx, router) }, shutDown
 	case in.has(usesOutbox):
 		check(outbox.Migrate(ctx, in.db, options...))
 		box := must(outbox.New(ctx, in.db, options...))

@@ -30,6 +30,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeysFinishTheirMessagesAtShutdown":        simulated(testKeysFinishTheirMessagesAtShutdown),
 		"KeyGoesToAHealthyInstance/fails":          simulated(testKeyGoesToAHealthyInstance("fails")),
 		"KeyGoesToAHealthyInstance/hangs":          simulated(testKeyGoesToAHealthyInstance("hangs")),
+		"CommitWakesTheForwarder/total":            testCommitWakesTheForwarder(outbox.WithKey(nil)),
+		"CommitWakesTheForwarder/keyed":            testCommitWakesTheForwarder(ByLetter),
+		"ShutdownForwardsTheRest/total":            simulated(testShutdownForwardsTheRest(outbox.WithKey(nil))),
+		"ShutdownForwardsTheRest/keyed":            simulated(testShutdownForwardsTheRest(ByLetter)),
 		"IsListed":                                 testIsListed,
 		"ShowsMessages":                            testShowsMessages,
 		"GoesOnAfterADiscard/total":                testGoesOnAfterADiscard(outbox.WithKey(nil)),
@@ -44,6 +48,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"KeyKeepsItsOrderAfterALateCommit": simulated(testKeyKeepsItsOrderAfterALateCommit),
 		"IsListedInAnotherSchema":          testIsListedInAnotherSchema,
 		"IsListedBesideALockedOne":         testIsListedBesideALockedOne,
+	})
+	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
+		"IdlePollIsOneStatement": testIdlePollIsOneStatement,
+		"PollsWithoutAutocommit": testPollsWithoutAutocommit,
 	})
 	runOnSQLite(t, drivers.Only("SQLite"))
 }

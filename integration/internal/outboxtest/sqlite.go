@@ -31,6 +31,7 @@ func runOnSQLite(t *testing.T, drivers dbtest.Drivers) {
 		"RefusesAReadOnlyFile":      onFile(testRefusesAReadOnlyFile),
 		"MigratesInSeveralAtOnce":   onFile(testMigratesInSeveralAtOnce),
 		"WaitsWithoutWriteAheadLog": onFile(testWaitsWithoutWriteAheadLog),
+		"ShutdownEndsBesideALock":   onFile(testShutdownEndsBesideALock),
 		"WorksInMemory":             testWorksInMemory,
 	}
 	for name, scenario := range map[string]func(t *testing.T, f file, key outbox.Option){

@@ -135,6 +135,9 @@ explain with next as (
 -- New
 explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
+-- peek
+select where pg_is_in_recovery() or (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null;
+
 -- begin
 begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;

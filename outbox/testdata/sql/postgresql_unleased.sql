@@ -126,6 +126,9 @@ explain select from shop.idempotency_outbox order by "offset" limit 1 for update
 -- New
 explain delete from shop.idempotency_outbox;
 
+-- peek
+select where pg_is_in_recovery() or (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null;
+
 -- begin
 begin read write, isolation level read committed;
 	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;

@@ -50,7 +50,7 @@ rollback;
 -- insert
 insert into main.idempotency_outbox (envelope) values (?), (?);
 
--- first
+-- peek
 select min(id) from main.idempotency_outbox;
 
 -- last

@@ -1,0 +1,395 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/outbox"
+	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+// The simulated clock stands still unless somebody pauses, so these tests see exactly whether a message has waited for a poll.
+
+// inBothOrders runs a simulation with one order for all messages, and with their payloads as ordering keys.
+func inBothOrders(t *testing.T, test func(t *testing.T, order outbox.Option)) {
+	t.Helper()
+	for name, key := range map[string]func(string, *message.Message) string{
+		"total": nil,
+		"keyed": func(_ string, msg *message.Message) string { return string(msg.Payload) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) { test(t, outbox.WithKey(key)) })
+		})
+	}
+}
+
+// pass lets d pass, and then waits until all goroutines have done what is due.
+func pass(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
+}
+
+// tracer sees the statements of a pool.
+type tracer struct {
+	statements, transactions atomic.Int64
+	// before may delay a statement.
+	before func(ctx context.Context, statement string)
+}
+
+func (r *tracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	if r.statements.Add(1); strings.HasPrefix(data.SQL, "begin") {
+		r.transactions.Add(1)
+	}
+	if r.before != nil {
+		r.before(ctx, data.SQL)
+	}
+	return ctx
+}
+
+func (*tracer) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+// traced returns another instance, which has a pool of one connection.
+func (s *service) traced(t *testing.T, r *tracer, order outbox.Option) *service {
+	t.Helper()
+	config := pgtest.ShareClock(pgtest.Config(t, 1), s.schema)
+	config.ConnConfig.Tracer = r
+	other := &service{db: openDB(t, pgtest.Open(t, config)), schema: s.schema}
+	var err error
+	other.Outbox, err = outbox.New(t.Context(), other.db, outbox.WithSchema(s.schema), order)
+	require.NoError(t, err)
+	return other
+}
+
+func TestCommitWakesTheForwarder(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker := setup(t), newBroker()
+		publisher := s.openPublisher(t, broker, order)
+		publisher.Start(t.Context(), nil)
+		inSavepoint := func(ctx context.Context) error {
+			return pgx.BeginFunc(ctx, s.store.(*postgres.Store).DB(), func(tx pgx.Tx) error {
+				return publisher.Publish("labels", label(outbox.InTx(ctx, tx), ""))
+			})
+		}
+		handlers := []func(ctx context.Context) error{
+			func(ctx context.Context) error { return publisher.Publish("labels", label(ctx, "")) },
+			inSavepoint,
+			// Another outbox on the same table has a place that a failover has outdated.
+			func(ctx context.Context) error { s.ForgetServer(); return s.Publish("labels", label(ctx, "")) },
+		}
+
+		for i, handler := range handlers {
+			pass(time.Millisecond)
+			require.NoError(t, s.handle(t, func(ctx context.Context) error {
+				err := handler(ctx)
+				// A wake before the commit would find nothing.
+				pass(time.Millisecond)
+				return err
+			}))
+			pass(0)
+			require.Len(t, broker.messages, i+1)
+		}
+	})
+}
+
+// Each batch counts as one commit. Otherwise, a large one would look like heavy traffic.
+func TestBatchWakesTheForwarder(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		const events = 12
+		s, broker, router := setup(t), newBroker(), message.NewDefaultRouter(nil)
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		// The pool of setup has a hook, which prevents batches.
+		store, err := postgres.New(t.Context(), pgtest.Pool(t, 4), postgres.WithSchema(s.schema))
+		require.NoError(t, err)
+		idem, err := idempotency.New(store, idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+		idem.Install(router)
+		orders, sizes := make(subscription, events), make(chan int, 2*events)
+		idempotency.AddBatchHandler(router, "ship", "orders", orders, func(msgs []*message.Message) (err error) {
+			sizes <- len(msgs)
+			for _, msg := range msgs {
+				err = errors.Join(err, s.Publish("labels", label(msg.Context(), "")))
+			}
+			// The other events gather meanwhile.
+			<-time.After(time.Millisecond)
+			return err
+		})
+		run(t, router)
+		defer close(orders)
+
+		for round := range 2 {
+			pass(outbox.PollInterval + 50*time.Millisecond)
+			for range events {
+				orders <- message.NewMessage(watermill.NewUUID(), nil)
+				pass(0)
+			}
+			pass(50 * time.Millisecond)
+			require.Len(t, broker.messages, (round+1)*events)
+		}
+		require.LessOrEqual(t, len(sizes), 5, "the events have not formed batches")
+	})
+}
+
+// subscription delivers its messages without waiting for their acks.
+type subscription chan *message.Message
+
+func (s subscription) Subscribe(context.Context, string) (<-chan *message.Message, error) {
+	return s, nil
+}
+func (subscription) Close() error { return nil }
+
+// run runs a router, and waits for its end when the test ends.
+func run(t *testing.T, router *message.Router) {
+	t.Helper()
+	stopped := make(chan error, 1)
+	go func() { stopped <- router.Run(t.Context()) }()
+	t.Cleanup(func() { require.NoError(t, await.Receive(t, stopped)) })
+	<-router.Running()
+}
+
+// With several forwarders in one process, only one can get the lease.
+func TestCommitWakesOnlyItsOwnForwarder(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, own, others := setup(t), newBroker(), &tracer{}
+		for _, start := range []func(){
+			func() { s.traced(t, others, outbox.WithKey(nil)).forward(t, own) },
+			func() { s.forward(t, own) },
+			func() { s.traced(t, others, outbox.WithKey(nil)).forward(t, own) },
+		} {
+			start()
+			pass(0)
+		}
+		before := others.statements.Load()
+
+		s.publish(t, "")
+
+		pass(0)
+		require.Len(t, own.messages, 1)
+		require.Equal(t, before, others.statements.Load())
+	})
+}
+
+func TestSteadyTrafficLeavesInGroups(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace := setup(t), newBroker(), &tracer{}
+		s.traced(t, trace, order).forward(t, broker)
+		statementsFor := func(messages int) int64 {
+			before := trace.statements.Load()
+			for range messages {
+				pass(outbox.PollInterval / 4)
+				s.publish(t, "")
+			}
+			pass(0)
+			return trace.statements.Load() - before
+		}
+		pass(time.Millisecond)
+		perGroup := statementsFor(1)
+		statementsFor(15)
+
+		require.LessOrEqual(t, statementsFor(12), 3*(perGroup+1), "three polls take four messages each")
+
+		pass(2 * time.Second)
+		s.publish(t, "")
+		pass(0)
+		require.Len(t, broker.messages, 29, "the service is quiet again")
+	})
+}
+
+func TestWakeKeepsThePauseAfterAFailure(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker := setup(t), newBroker()
+		var calls atomic.Int32
+		broker.refuse = func(*message.Message) error {
+			calls.Add(1)
+			return errors.New("not connected")
+		}
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		pass(0)
+		s.publish(t, "a")
+		pass(time.Millisecond)
+		require.EqualValues(t, 1, calls.Load())
+
+		s.publish(t, "b")
+
+		pass(outbox.PollInterval / 2)
+		require.EqualValues(t, 1, calls.Load())
+	})
+}
+
+func TestWakeKeepsOtherPauses(t *testing.T) {
+	t.Parallel()
+	for name, begin := range map[string]func(t *testing.T, s *service, broker *broker){
+		"of a slow instance": func(t *testing.T, s *service, broker *broker) {
+			t.Helper()
+			broker.refuse = func(*message.Message) error { <-time.After(time.Second); return nil }
+			s.publish(t, "")
+			pass(time.Second)
+		},
+		"after an error of the database": func(t *testing.T, s *service, _ *broker) {
+			t.Helper()
+			s.exec(t, "alter table {table} rename to away")
+			pass(outbox.PollInterval)
+			s.exec(t, "alter table "+s.schema+".away rename to idempotency_outbox")
+		},
+		"beside the holder of the lease": func(t *testing.T, s *service, _ *broker) {
+			t.Helper()
+			s.exec(t, `insert into {table} (uuid, payload, metadata, transaction_id) values ('', '', '{"leased_until": "1e12"}', '1')`)
+			pass(outbox.PollInterval)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s, broker, trace := setup(t), newBroker(), &tracer{}
+				s.traced(t, trace, outbox.WithKey(nil)).forward(t, broker)
+				pass(0)
+				begin(t, s, broker)
+				before := trace.statements.Load()
+
+				s.publish(t, "")
+
+				pass(outbox.PollInterval / 2)
+				require.Equal(t, before, trace.statements.Load())
+			})
+		})
+	}
+}
+
+// The refused message stays, so the instance keeps the lease, and its table is never empty.
+func TestWakePassesARefusedKey(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, broker := setup(t), newBroker()
+		var refusals atomic.Int32
+		broker.refuse = func(msg *message.Message) error {
+			if string(msg.Payload) == "refused" {
+				refusals.Add(1)
+				return errors.New("too large")
+			}
+			return nil
+		}
+		s.publish(t, "refused", "a")
+		s.traced(t, &tracer{}, outbox.WithKey(func(_ string, msg *message.Message) string { return string(msg.Payload) })).forward(t, broker)
+		pass(time.Millisecond)
+
+		s.publish(t, "refused", "b")
+
+		pass(0)
+		require.Len(t, broker.messages, 2)
+		require.EqualValues(t, 1, refusals.Load())
+	})
+}
+
+// After router.Close, the forwarder runs on until Shutdown, and a handler may still commit.
+func TestClosingRouterWakesNobody(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, router := setup(t), message.NewDefaultRouter(nil)
+		orders, labels := gochannel.NewGoChannel(gochannel.Config{}, nil), gochannel.NewGoChannel(gochannel.Config{}, nil)
+		idem, err := idempotency.New(s.store, idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+		idem.Install(router)
+		publisher, begun := s.openPublisher(t, labels), make(chan struct{})
+		router.AddConsumerHandler("ship", "orders", orders, func(msg *message.Message) error {
+			close(begun)
+			<-msg.Context().Done()
+			return publisher.Publish("labels", label(msg.Context(), ""))
+		})
+		publisher.Start(t.Context(), router)
+		run(t, router)
+		require.NoError(t, orders.Publish("orders", message.NewMessage("1", nil)))
+		await.Receive(t, begun)
+		pass(0)
+
+		require.NoError(t, router.Close())
+		pass(0)
+		require.NoError(t, publisher.Shutdown())
+
+		require.Equal(t, 1, s.waiting(t))
+	})
+}
+
+func TestIdlePollIsOneStatement(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, trace := setup(t), &tracer{}
+		config := pgtest.Config(t, 1).ConnConfig
+		config.Tracer = trace
+		db := stdlib.OpenDB(*config)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		store, err := sqlstore.New(t.Context(), db, sqlstore.PostgreSQL(), sqlstore.WithSchema(s.schema))
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, store.DB().Close()) })
+		onStore, err := outbox.New(t.Context(), store.DB(), outbox.WithSchema(s.schema), order)
+		require.NoError(t, err)
+
+		for _, instance := range []*service{s.traced(t, trace, order), {Outbox: onStore}} {
+			s.publish(t, "")
+			stop := instance.forward(t, newBroker())
+			pass(0)
+			before := trace.statements.Load()
+
+			pass(10 * outbox.PollInterval)
+
+			require.EqualValues(t, 10, trace.statements.Load()-before)
+			stop()
+		}
+	})
+}
+
+// The idle poll has none of the settings of a transaction, so one follows if it gets no answer, or one that may be wrong.
+func TestIdlePollFallsBackOnATransaction(t *testing.T) {
+	t.Parallel()
+	for name, disturb := range map[string]string{
+		"another role": "set role pg_monitor",
+		// The function hides that of the server. The transaction would fail on a real standby, and the pool would replace its session.
+		"a standby": "create function pg_is_in_recovery() returns boolean language sql as 'select true'",
+		"no answer": "select 'hang'",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inBothOrders(t, func(t *testing.T, order outbox.Option) {
+				var hangs atomic.Bool
+				s, broker := setup(t), newBroker()
+				trace := &tracer{before: func(ctx context.Context, statement string) {
+					if hangs.Swap(strings.Contains(statement, "hang")) {
+						<-ctx.Done()
+					}
+				}}
+				instance := s.traced(t, trace, order)
+				stop := instance.forward(t, broker)
+				pass(outbox.PollInterval)
+				before := trace.transactions.Load()
+
+				instance.exec(t, disturb)
+
+				await.True(t, func() bool { return trace.transactions.Load() > before })
+				s.publish(t, "")
+				broker.receive(t, 1)
+				stop()
+				s.exec(t, "drop function if exists "+s.schema+".pg_is_in_recovery")
+			})
+		})
+	}
+}
