@@ -1,14 +1,18 @@
 package stores
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"database/sql"
 	"fmt"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -54,6 +58,44 @@ func TestVitessOutbox(t *testing.T) {
 				outboxtest.AwaitEmpty(t, total)
 			})
 		}
+
+		t.Run(keyspace+"/polls outside of transactions, also without autocommit", func(t *testing.T) {
+			var polls atomic.Int32
+			config, err := mysql.ParseDSN(servers.Address(t, vtgate) + keyspace)
+			require.NoError(t, err)
+			config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+				conn, err := new(net.Dialer).DialContext(ctx, network, address)
+				return pollCounter{conn, &polls}, err
+			}
+			connector, err := mysql.NewConnector(config)
+			require.NoError(t, err)
+			db, to := sql.OpenDB(connector), outboxtest.NewBroker()
+			db.SetMaxOpenConns(1)
+			t.Cleanup(func() { require.NoError(t, db.Close()) })
+			outboxtest.Forward(t, outboxtest.Open(t, db, name), to)
+			await.True(t, func() bool { return polls.Load() >= 2 })
+			dbtest.ExecuteAll(t, db, "set autocommit = 0")
+			polls.Store(0)
+			await.True(t, func() bool { return polls.Load() >= 2 })
+
+			require.NoError(t, store(t, "a", 1).Commit())
+
+			require.Equal(t, "a", to.Next(t).UUID)
+			outboxtest.AwaitEmpty(t, total)
+		})
+
+		t.Run(keyspace+"/forwards the rest at Shutdown", func(t *testing.T) {
+			to := outboxtest.NewBroker()
+			job, err := outbox.NewPublisher(t.Context(), db, to, name)
+			require.NoError(t, err)
+			job.Start(t.Context(), nil)
+			require.NoError(t, store(t, "a", 1).Commit())
+
+			require.NoError(t, job.Shutdown())
+
+			require.Len(t, to.Messages, 1)
+			require.Zero(t, outboxtest.Backlog(t, total))
+		})
 
 		t.Run(keyspace+"/is shown to operators", func(t *testing.T) {
 			dialect, _, err := tables.FindVitess(t.Context(), db)
@@ -102,6 +144,21 @@ func TestVitessOutbox(t *testing.T) {
 			require.Equal(t, []string{"SINGLE", "OLTP", "REPEATABLE-READ"}, []string{mode, workload, level})
 		})
 	}
+}
+
+// pollCounter counts the idle polls since the last transaction of an outbox, which follows each poll that has failed.
+type pollCounter struct {
+	net.Conn
+	polls *atomic.Int32
+}
+
+func (c pollCounter) Write(packet []byte) (int, error) {
+	if bytes.Contains(packet, []byte("min(id), @@autocommit")) {
+		c.polls.Add(1)
+	} else if bytes.Contains(packet, []byte("transaction_mode")) {
+		c.polls.Store(0)
+	}
+	return c.Conn.Write(packet)
 }
 
 func TestVitessOutboxNeedsAShardKey(t *testing.T) {
