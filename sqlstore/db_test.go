@@ -1,12 +1,9 @@
 package sqlstore_test
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
-	"slices"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -185,29 +182,5 @@ func TestDB(t *testing.T) {
 
 		require.NoError(t, err)
 		requireEffects(t, b, map[string]int{"first": 1, "second": 1})
-	})
-}
-
-func TestRoundTrips(t *testing.T) {
-	t.Parallel()
-	pgtest.Simulate(t, func(t *testing.T) {
-		w := &pgtest.Wire{}
-		b := open(t, w.Config(t, 1).ConnConfig, 1)
-		claim := func(eventID string, produced ...*message.Message) func() {
-			return func() {
-				tx, record, err := b.Claim(t.Context(), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: cmp.Or(eventID, rand.Text())}})
-				require.NoError(t, err)
-				if record == nil {
-					require.NoError(t, tx.Commit(t.Context(), produced))
-				}
-			}
-		}
-		label := message.NewMessage("1", nil)
-		claim("prepare", label)()
-		claim("prepare")()
-
-		require.Equal(t, 4, w.Count(claim("")), "BEGIN, the claim, the check, COMMIT")
-		require.Equal(t, 4, w.Count(claim("prepare")), "BEGIN, the claim, the record, ROLLBACK")
-		require.Equal(t, 5, w.Count(claim("", slices.Repeat([]*message.Message{label}, 100)...)), "100 produced messages take one more")
 	})
 }

@@ -16,10 +16,9 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// openDB returns a pool that is closed with the test.
-func openDB(t *testing.T, config *pgx.ConnConfig, size int) *sql.DB {
+// limit sets the size of a pool, and closes it with the test.
+func limit(t *testing.T, db *sql.DB, size int) *sql.DB {
 	t.Helper()
-	db := stdlib.OpenDB(*config)
 	db.SetMaxOpenConns(size)
 	db.SetMaxIdleConns(size)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
@@ -28,7 +27,7 @@ func openDB(t *testing.T, config *pgx.ConnConfig, size int) *sql.DB {
 
 func open(t *testing.T, config *pgx.ConnConfig, size int) sqltest.Backend {
 	t.Helper()
-	return sqltest.Borrow(t, config.Database, func(string) *sql.DB { return openDB(t, config, size) })
+	return sqltest.Borrow(t, config.Database, func(string) *sql.DB { return limit(t, stdlib.OpenDB(*config), size) })
 }
 
 // TestStore runs on PostgreSQL with pgx. Package integration/stores has the other drivers and SQLite.

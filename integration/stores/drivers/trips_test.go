@@ -2,10 +2,13 @@ package drivers
 
 import (
 	"context"
+	"database/sql"
+	"net"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/lib/pq"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
@@ -54,6 +57,23 @@ func TestRoundTripsOfARouter(t *testing.T) {
 		t.Parallel()
 		wire := &pgtest.Wire{}
 		db := stdlib.OpenDB(*wire.Config(t, 2).ConnConfig)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		b := sqltest.Open(t, db, sqlstore.PostgreSQL(), pgtest.Schema(t))
+
+		trips := pooltest.CountTrips(t, b.Store, pooltest.WaysOf(t, b), wire.Count)
+
+		require.Equal(t, pooltest.Trips{Plain: 3, Statement: 3, Transaction: 3, ParkingStatement: 3, ParkingTransaction: 3}, trips)
+	})
+
+	t.Run("pq", func(t *testing.T) {
+		t.Parallel()
+		wire := &pgtest.Wire{}
+		dial := wire.Config(t, 2).ConnConfig.DialFunc
+		// By default, lib/pq takes two round trips for each statement with arguments.
+		connector, err := pq.NewConnector(dbtest.PostgreSQLAddress(t, "binary_parameters=yes"))
+		require.NoError(t, err)
+		connector.Dialer(dialer(func(network, address string) (net.Conn, error) { return dial(t.Context(), network, address) }))
+		db := sql.OpenDB(connector)
 		t.Cleanup(func() { require.NoError(t, db.Close()) })
 		b := sqltest.Open(t, db, sqlstore.PostgreSQL(), pgtest.Schema(t))
 

@@ -48,6 +48,7 @@ func Run(t *testing.T, open Open) {
 		{"VanishedHostsAreNoticed", testKeepAlive},
 		{"DeferredErrorIsARollback", testDeferredError},
 		{"LostCommitAnswer", testLostCommit},
+		{"SessionEndsInThePool", testSessionEndsInThePool},
 		{"ServerThatDoesNotAnswer", testSilence},
 		{"Fault", testFault},
 		{"FaultOfADeadlock", testDeadlock},
