@@ -22,11 +22,9 @@ type tx struct {
 	store *Store
 	key   idempotency.Key
 	// conn is nil when the transaction is over.
-	conn *pgxpool.Conn
-	tx   pgx.Tx
-	// mark identifies the transaction that inserted the claim. See [claims.Statements].
-	mark      string
-	claimedAt time.Time
+	conn    *pgxpool.Conn
+	tx      pgx.Tx
+	claimed claims.Claimed
 
 	// isUsed says that a handler has run and not succeeded, so it may have left locks on the session.
 	isUsed bool
@@ -57,11 +55,11 @@ func (t *tx) Record(ctx context.Context) (*idempotency.Record, error) {
 
 // SelfWait returns an error if the handler waits for something that is not freed until it returns. The middleware calls it.
 func (t *tx) SelfWait(ctx context.Context) error {
-	return t.store.claims.SelfWait(ctx, t.mark, t.store.usage)
+	return t.store.claims.SelfWait(ctx, t.claimed.Mark, t.store.usage)
 }
 
 // ClaimedAt returns the time of the claim. After an unanswered COMMIT, the middleware recognises its own claim by it.
-func (t *tx) ClaimedAt() time.Time { return t.claimedAt }
+func (t *tx) ClaimedAt() time.Time { return t.claimed.At }
 
 // Commit implements [idempotency.Tx]. It takes one round trip.
 func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
@@ -99,8 +97,9 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 	if release := t.TakeSpare(); release != "" && len(produced) > 0 {
 		batch.Queue(release)
 	}
-	batch.Queue(claims.Check, t.mark).QueryRow(func(row pgx.Row) error {
-		return claims.CheckError(row.Scan(nil, nil, nil))
+	batch.Queue(claims.Check, t.claimed.Mark).Query(func(rows pgx.Rows) error {
+		rows.Close()
+		return claims.CheckError(rows.Err())
 	})
 	t.queueProduced(batch, produced)
 	batch.Queue("commit")
@@ -108,7 +107,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 }
 
 func (t *tx) queueProduced(batch *pgx.Batch, produced []*message.Message) {
-	for _, args := range t.store.claims.ProducedArgs(t.key, t.mark, produced) {
+	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
 		batch.Queue(t.store.claims.Produce, args...)
 	}
 }

@@ -2,10 +2,12 @@
 package claims
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -86,6 +88,7 @@ func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel)
 
 // Claimed is what the database returns for a new claim, see [Statements].
 type Claimed struct {
+	// Mark is At as a text that the database reads in any session. It identifies the transaction that has inserted the claim.
 	Mark         string
 	At           time.Time
 	IsNewSession bool
@@ -96,8 +99,14 @@ type Claimed struct {
 }
 
 // Columns returns the destinations for the row of [Statements.Claim].
-func (c *Claimed) Columns() []any {
-	return []any{&c.Mark, tables.Timestamp{To: &c.At}, &c.IsNewSession}
+func (c *Claimed) Columns() []any { return []any{c, &c.IsNewSession} }
+
+// Scan implements [sql.Scanner] for the time of the claim.
+func (c *Claimed) Scan(value any) error {
+	var text sql.NullString
+	err := text.Scan(value)
+	c.Mark = strings.Trim(text.String, `"`)
+	return cmp.Or(err, tables.Timestamp{To: &c.At}.Scan(c.Mark))
 }
 
 // Insert begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.

@@ -43,8 +43,8 @@ func dialectOf(d tables.Dialect) dialect {
 
 // Statements are the texts that stores send for events. Package costtest must execute each of them.
 type Statements struct {
-	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns a mark of the transaction, the time of
-	// the claim and whether the session needs PrepareSession, or no row for a duplicate.
+	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns the time of the claim and whether
+	// the session needs PrepareSession, or no row for a duplicate.
 	Claim, PrepareSession string
 	// ClaimOthers inserts the further claims of a batch, with the time of the first. On PostgreSQL, it takes what [OthersArgs] returns.
 	ClaimOthers string

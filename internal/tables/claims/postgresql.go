@@ -26,11 +26,11 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 		where c.subscriber_id = $1 and c.event_id = $2`)
 	return Statements{
-		// The mark is the time when the transaction began, as every [Check] sees it.
+		// The time of the claim is when the transaction began, as every [Check] sees it.
 		// The last column becomes true again after RESET ALL.
 		Claim: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing
-			returning extract(epoch from claimed_at)::numeric::text, to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = ''`),
+			returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = ''`),
 
 		// PrepareSession notes the encoding, which [Check] restores, and sets the keepalives. As a part of the statement Claim,
 		// they would take a tenth of a duplicate's time.
@@ -52,7 +52,7 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 		Produce: in(`insert into {schema}idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 			select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
 			from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), {schema}idempotency_claim
-			where subscriber_id = $1 and event_id = $2 and extract(epoch from claimed_at)::numeric::text = $7`),
+			where subscriber_id = $1 and event_id = $2 and claimed_at = $7`),
 		produceSize: 100,
 
 		// The planner expects 100 keys, for which it would scan thousands of rows. The limit gives it the true number.
@@ -67,7 +67,7 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 			from pg_stat_activity own
 			join pg_stat_activity waiting on waiting.datid = own.datid and waiting.client_addr is not distinct from own.client_addr
 				and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
-			where extract(epoch from own.xact_start)::numeric::text = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
+			where own.xact_start = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
 				and not exists (select from pg_locks l
 					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') and l.mode = 'RowExclusiveLock')
 			limit 1`),
@@ -108,7 +108,7 @@ func OthersArgs(others []idempotency.Claim) []any {
 // handler may have executed ROLLBACK AND CHAIN. It also undoes two settings of handlers. With "synchronous_commit = off" or
 // "= local", a crash or a failover could lose a commit whose message is acked. With another client_encoding, the server would
 // misread later event IDs.
-const Check = `select 1 / (extract(epoch from now())::numeric::text = $1)::int,
+const Check = `select 1 / (now() = $1)::int,
 		case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end,
 		case when current_setting('client_encoding') <> nullif(current_setting('idempotency.encoding', true), '') then set_config('client_encoding', current_setting('idempotency.encoding'), false) end`
 

@@ -18,9 +18,8 @@ func (sqlite) marks() tables.Marks { return nil }
 
 func (sqlite) statements(tables.Filler) Statements {
 	return Statements{
-		// The mark is the time of the claim.
 		Claim: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
-			on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false`,
+			on conflict (subscriber_id, event_id) do nothing returning claimed_at, false`,
 
 		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do nothing`,

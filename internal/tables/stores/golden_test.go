@@ -90,8 +90,8 @@ func recordStart(t *testing.T, server *goldentest.Server, d tables.Dialect, conf
 func recordEvents(t *testing.T, server *goldentest.Server, p stores.Parts) *goldentest.File {
 	t.Helper()
 	server.Answer(goldentest.Answers{
-		"do nothing returning claimed_at": {"1", time.Now(), false},
-		"returning extract(epoch":         {"1", time.Now(), false},
+		"do nothing returning claimed_at": {time.Now(), false},
+		"returning to_json(claimed_at)":   {time.Now(), false},
 		"show vitess_shards":              {"shop/-80"},
 		"select distinct subscriber_id":   {"shipping"},
 		"order by 1, 2":                   {"shipping", "1@7", true},

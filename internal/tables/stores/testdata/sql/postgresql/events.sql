@@ -3,7 +3,7 @@
 -- claims.Statements.Claim
 insert into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 	on conflict (subscriber_id, event_id) do nothing
-	returning extract(epoch from claimed_at)::numeric::text, to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
+	returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
 
 -- claims.Statements.PrepareSession
 select set_config('idempotency.encoding', current_setting('client_encoding'), false), case when current_setting('tcp_user_timeout') = '0' and version() like '%linux%' then left(
@@ -42,7 +42,7 @@ select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 insert into shop.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 	select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
 	from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), shop.idempotency_claim
-	where subscriber_id = $1 and event_id = $2 and extract(epoch from claimed_at)::numeric::text = $7;
+	where subscriber_id = $1 and event_id = $2 and claimed_at = $7;
 
 -- claims.Statements.deleteProduced
 delete from shop.idempotency_produced_message p
@@ -55,7 +55,7 @@ select waiting.query, own.query
 	from pg_stat_activity own
 	join pg_stat_activity waiting on waiting.datid = own.datid and waiting.client_addr is not distinct from own.client_addr
 	and waiting.wait_event_type = 'Lock' and waiting.query_start > own.state_change
-	where extract(epoch from own.xact_start)::numeric::text = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
+	where own.xact_start = $1 and own.state = 'idle in transaction' and own.pid = any(pg_blocking_pids(waiting.pid))
 	and not exists (select from pg_locks l
 	where l.pid = waiting.pid and l.relation = to_regclass('shop.idempotency_claim') and l.mode = 'RowExclusiveLock')
 	limit 1;
@@ -231,7 +231,7 @@ begin;
 begin isolation level serializable;
 
 -- Check
-select 1 / (extract(epoch from now())::numeric::text = $1)::int,
+select 1 / (now() = $1)::int,
 	case when current_setting('synchronous_commit') in ('off', 'local') then set_config('synchronous_commit', 'on', true) end,
 	case when current_setting('client_encoding') <> nullif(current_setting('idempotency.encoding', true), '') then set_config('client_encoding', current_setting('idempotency.encoding'), false) end;
 

@@ -227,13 +227,13 @@ explain select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 -- Open
 explain insert into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 	on conflict (subscriber_id, event_id) do nothing
-	returning extract(epoch from claimed_at)::numeric::text, to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
+	returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
 
 -- Open
 explain insert into shop.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
 	select $1, $2, cast($3 as integer) + p.n, p.uuid, p.metadata, p.payload
 	from unnest($4::text[], $5::bytea[], $6::bytea[]) with ordinality p (uuid, metadata, payload, n), shop.idempotency_claim
-	where subscriber_id = $1 and event_id = $2 and extract(epoch from claimed_at)::numeric::text = $7;
+	where subscriber_id = $1 and event_id = $2 and claimed_at = $7;
 
 -- Open
 explain delete from shop.idempotency_produced_message p

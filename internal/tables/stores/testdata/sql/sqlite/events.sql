@@ -2,7 +2,7 @@
 
 -- claims.Statements.Claim
 insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
-	on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false;
+	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- claims.Statements.ClaimOthers
 insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)

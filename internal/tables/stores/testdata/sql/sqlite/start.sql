@@ -108,7 +108,7 @@ explain select c.claimed_at, c.topic, cast(c.fingerprint as blob), p.uuid, cast(
 
 -- Open
 explain insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
-	on conflict (subscriber_id, event_id) do nothing returning claimed_at, claimed_at, false;
+	on conflict (subscriber_id, event_id) do nothing returning claimed_at, false;
 
 -- Open
 explain insert into main.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
