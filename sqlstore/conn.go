@@ -113,9 +113,10 @@ func (o txOwner) Syntax() sqltext.Syntax { return o.store.levels.Syntax }
 func (o txOwner) Owns(raw any) bool      { return o.find(raw) != nil }
 
 func (o txOwner) find(raw any) *tx {
-	handlerTx, _ := raw.(*sql.Tx)
-	found, _ := handlerTxs.Load(handlerTx)
-	if eventTx, ok := found.(*tx); ok && eventTx.store.db == o.store.db {
+	if handlerTx, ok := raw.(*sql.Tx); ok {
+		raw, _ = handlerTxs.Load(handlerTx)
+	}
+	if eventTx, ok := raw.(*tx); ok && eventTx.store.db == o.store.db {
 		return eventTx
 	}
 	return nil

@@ -29,7 +29,7 @@ func (t *tx) claimAtOnce(ctx context.Context, c idempotency.Claim) error {
 	if t.ExpectsBegin() {
 		statements = append(statements, drivers.Statement{Text: t.AddSpare()})
 	}
-	if _, err := drivers.Pipeline(ctx, t.conn.Conn, statements); err != nil {
+	if _, err := t.pgx.Send(ctx, statements); err != nil {
 		return err
 	}
 	if t.claimed = claimed; gate != nil {
@@ -49,7 +49,7 @@ func (t *tx) commitAtOnce(ctx context.Context, produced []*message.Message) erro
 	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
 		statements = append(statements, drivers.Statement{Text: t.store.claims.Produce, Args: args})
 	}
-	succeeded, err := drivers.Pipeline(ctx, t.conn.Conn, append(statements, drivers.Statement{Text: "commit"}))
+	succeeded, err := t.pgx.Send(ctx, append(statements, drivers.Statement{Text: "commit"}))
 	// A deferred trigger may fail with the same code as the check.
 	if succeeded == check {
 		return claims.CheckError(err)

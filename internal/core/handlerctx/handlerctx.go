@@ -27,7 +27,7 @@ type Context struct {
 	Handler string
 	Key     event.Key
 	Msg     *message.Message
-	// Tx is what the store gives to handlers.
+	// Tx is what the store gives to handlers, or a [LazyTx].
 	Tx     any
 	Calls  *calls.Calls
 	Tracer Tracer
@@ -49,6 +49,20 @@ type Context struct {
 	runs        []run
 	mistakes    []mistake
 	outgoing    map[address]bool
+}
+
+// LazyTx is a transaction that makes the value for handlers only if one asks for it. Those that use the store's DB never do.
+type LazyTx interface {
+	// OpenRaw returns the same value each time. It is safe for concurrent use.
+	OpenRaw() any
+}
+
+// OpenTx turns [Context.Tx] into what the store gives to handlers.
+func OpenTx(tx any) any {
+	if lazy, ok := tx.(LazyTx); ok {
+		return lazy.OpenRaw()
+	}
+	return tx
 }
 
 // Tracer learns what a handler does with its transaction. It runs on the handler's goroutine.
@@ -97,7 +111,7 @@ func (c *Context) Value(key any) any {
 		return value
 	}
 	c.Tracer.TxUsed(c)
-	value, err := compat.ReplaceTx(value, c.Tx)
+	value, err := compat.ReplaceTx(value, OpenTx(c.Tx))
 	if err != nil {
 		_ = MarkRollback(c, err)
 	}
