@@ -11,6 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/stacks"
 )
 
 // oneByOne begins each log line that says why a handler gets no batches.
@@ -75,6 +76,7 @@ func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
 		return next
 	}
 	return func(msg *message.Message) ([]*message.Message, error) {
+		stacks.GrowForBatch()
 		// An outer Retry may call again.
 		if HandlerOf(msg.Context()) != h {
 			c := &handlerContext{Context: msg.Context(), handler: h}

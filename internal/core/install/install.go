@@ -16,6 +16,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
@@ -24,6 +25,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/produced"
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/stacks"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -97,6 +99,9 @@ func (m *Installer) isChosen(handler string) bool { return m.Chooses == nil || m
 
 func (m *Installer) middleware(runner *delivery.Runner, next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
+		if batch.HandlerOf(msg.Context()) == nil {
+			stacks.GrowForTransaction()
+		}
 		arrival := inbound.ArrivalOf(msg)
 		var from inbound.Subscription = direct{m}
 		if s, ok := arrival.Subscription.(*subscription); ok && s.installation.m == m {
