@@ -94,7 +94,8 @@ func IsRetry(callers [2]uintptr) bool {
 	if is, ok := retryCallers.Load(callers); ok {
 		return is.(bool) //nolint:forcetypeassert // Nothing else is stored.
 	}
-	frames := runtime.CallersFrames(callers[:])
+	// The copy keeps the argument off the heap for all later calls.
+	frames := runtime.CallersFrames(slices.Clone(callers[:]))
 	backoff, _ := frames.Next()
 	// Files identify the callers, because inlining changes the names of functions.
 	retry, _ := frames.Next()

@@ -3,6 +3,7 @@ package inbound
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -110,16 +111,18 @@ func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, 
 		return d.Ctx, func() {}, func() {}
 	}
 	handling, end := context.WithCancel(d.handlerCtx)
-	stop := context.AfterFunc(d.Ctx, end)
+	var outlasts atomic.Bool
+	stop := context.AfterFunc(d.Ctx, func() { //nolint:contextcheck // The end of d.Ctx starts this wait.
+		if outlasts.Load() {
+			d.outlastBroker(handling, subscriberID)
+		}
+		end()
+	})
 	// AfterFunc runs in the background, so a quick claim could overtake it.
 	if d.Ctx.Err() != nil {
 		end()
 	}
-	return handling, func() {
-		if stop() {
-			stop = context.AfterFunc(d.Ctx, func() { d.outlastBroker(handling, subscriberID); end() }) //nolint:contextcheck // The end of d.Ctx starts this wait.
-		}
-	}, func() { stop(); end() }
+	return handling, func() { outlasts.Store(d.Ctx.Err() == nil) }, func() { stop(); end() }
 }
 
 // Within returns a context with the values of this message, for a handler that shares the attempt of another.

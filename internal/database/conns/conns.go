@@ -96,6 +96,12 @@ func (l Limit) take(ctx context.Context, usage Usage) error {
 	if l == nil {
 		return nil
 	}
+	// Only a caller that must wait needs a timer.
+	select {
+	case l <- struct{}{}:
+		return nil
+	default:
+	}
 	var expired <-chan time.Time
 	if usage != nil {
 		expired = time.After(maxWait)

@@ -60,11 +60,11 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 		return err
 	}
 	err := statement()
-	s.NoteClosing(err)
 	if err == nil {
 		s.isAborted = false
 		return nil
 	}
+	s.NoteClosing(err)
 	s.hazards++
 	// InFailedTransaction only follows another error, and must not hide it.
 	if s.isAftermath(err) {
