@@ -166,6 +166,29 @@ func TestWaitingClaimEndsWithItsContext(t *testing.T) {
 	}
 }
 
+// If a subscriber's handler begins transactions, the claim's round trip also sets a savepoint. A new session is prepared after that.
+func TestNewSessionKeepsItsSettingsAfterARollback(t *testing.T) {
+	t.Parallel()
+	b := open(t, pgtest.Config(t, 1).ConnConfig, 1)
+	b.Pool.SetMaxIdleConns(0)
+	idem, err := idempotency.New(b.Store, idempotency.WithSubscriberID("shipping"), idempotency.WithRetries(0))
+	require.NoError(t, err)
+
+	for range 3 {
+		_, err := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			savepoint, err := b.DB().BeginTx(msg.Context(), nil)
+			require.NoError(t, err)
+			require.NoError(t, b.Write(msg.Context(), savepoint, "undone"))
+			require.NoError(t, savepoint.Rollback())
+			_, err = b.DB().ExecContext(msg.Context(), "insert into "+b.Schema+".effect values (current_setting('idempotency.encoding'))")
+			return nil, err
+		})(message.NewMessage(rand.Text(), nil))
+		require.NoError(t, err)
+	}
+
+	requireEffects(t, b, map[string]int{"UTF8": 3})
+}
+
 // opener is a way to get a *sql.DB on pgx.
 type opener func(t *testing.T, config *pgxpool.Config) *sql.DB
 
