@@ -3,6 +3,7 @@ package swarm
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"database/sql/driver"
 	"encoding/hex"
 	"errors"
@@ -141,13 +142,16 @@ type session struct {
 	hasEnded bool
 }
 
+// preparedCommit is the name that pgx gives the COMMIT of a batch. After the first time, it sends only that name.
+var preparedCommit = fmt.Appendf(nil, "stmtcache_%.24x", sha256.Sum256([]byte("commit")))
+
 // fateOf delays a statement, and decides whether its connection breaks. statement includes its arguments.
 func (s *session) fateOf(ctx context.Context, statement []byte) (f fate) {
 	if !s.isExposed.Load() {
 		return arrives
 	}
 	statement = bytes.ToLower(statement)
-	isCommit := bytes.Count(statement, []byte("commit")) > bytes.Count(statement, []byte("committed"))
+	isCommit := bytes.Count(statement, []byte("commit")) > bytes.Count(statement, []byte("committed")) || bytes.Contains(statement, preparedCommit)
 	s.follow(statement, isCommit)
 	switch s.delay(ctx); {
 	case s.strikes(freezes, 300):

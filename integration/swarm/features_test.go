@@ -13,6 +13,7 @@ const off = ""
 
 // These features make up the service.
 var (
+	// On PostgreSQL, "pgx" is package postgres, and "sql" is package sqlstore with pgx as its driver.
 	store     = choice("store", "sqlite", "pgx", "sql", "mariadb")
 	isolation = choice("isolation", off, off, "repeatable", "serializable").onlyIf(setup.hasRealClock)
 	smallPool = choice("pool", off, off, "4", "2", "1")

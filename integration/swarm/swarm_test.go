@@ -73,6 +73,7 @@ func TestSwarm(t *testing.T) {
 			lots = append(lots, lot.wanted)
 			t.Run(lot.name, func(t *testing.T) {
 				playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met)
+				logStores(t, first, lot.seeds, lot.wanted)
 				met.checkRepairs(t, first, lot.seeds, lot.wanted)
 			})
 		}
@@ -98,6 +99,16 @@ func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *
 			met.add(playInChild(t, seed, wanted))
 		})
 	}
+}
+
+// logStores logs how many seeds have drawn each store.
+func logStores(t *testing.T, first, seeds uint64, wanted string) {
+	t.Helper()
+	drawn := map[string]int{}
+	for seed := first; seed < first+seeds; seed++ {
+		drawn[must(draw(seed, wanted))[store]]++
+	}
+	t.Log("seeds of each store:", drawn)
 }
 
 // playInChild returns the features that a seed has used. If the seed fails, its report and its whole history stay in a file, because
