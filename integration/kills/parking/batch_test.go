@@ -86,8 +86,7 @@ func newBatchScene(run *killtest.Run, c *consumer, keys int) *batchScene {
 	run.Exec(s.db, "create index by_event on effect (event_key, number)")
 	run.Exec(s.db, "create table counter (id int primary key, events int)")
 	run.Exec(s.db, "insert into counter values (0, 0), (1, 0), (2, 0), (3, 0), (4, 0)")
-	dialect := map[string]sqlstore.Dialect{"pgx": sqlstore.PostgreSQL(), "mysql": sqlstore.MySQL()}[c.Driver]
-	s.table = killtest.Must(parking.TableOf(killtest.Must(sqlstore.Open(run.Context(), s.db, dialect, sqlstore.ForOperators()))))
+	s.table = killtest.Must(parking.TableOf(killtest.Must(sqlstore.Open(run.Context(), s.db, dialects[c.Driver], sqlstore.ForOperators()))))
 	return s
 }
 

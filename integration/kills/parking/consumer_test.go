@@ -30,7 +30,7 @@ type consumer struct {
 
 func (c consumer) Serve(ctx context.Context, random killtest.Random) error {
 	slog.SetLogLoggerLevel(slog.LevelWarn)
-	store, exec, err := c.open(ctx)
+	store, exec, err := c.open(ctx, random)
 	if err := errors.Join(err, mysql.SetLogger(&mysql.NopLogger{})); err != nil {
 		return err
 	}
@@ -66,12 +66,15 @@ func (c consumer) subscriber() brokers.Subscriber {
 // execFunc joins the transaction of a message. It takes no arguments, because the databases have different placeholders.
 type execFunc func(ctx context.Context, statement string) error
 
-func (c consumer) open(ctx context.Context) (idempotency.Store, execFunc, error) {
-	if c.Driver == "mysql" {
+var dialects = map[string]sqlstore.Dialect{"pgx": sqlstore.PostgreSQL(), "mysql": sqlstore.MySQL()}
+
+// open chooses between the two stores for PostgreSQL anew in each instance, because they share their tables.
+func (c consumer) open(ctx context.Context, random killtest.Random) (idempotency.Store, execFunc, error) {
+	if c.Driver == "mysql" || random.IntN(2) == 0 {
 		db := killtest.Must(sql.Open(c.Driver, c.Address))
 		db.SetMaxOpenConns(c.AtOnce + 1)
 		db.SetMaxIdleConns(c.AtOnce + 1)
-		store, err := sqlstore.Open(ctx, db, sqlstore.MySQL(), sqlstore.WithIsolation(sql.LevelReadCommitted))
+		store, err := sqlstore.Open(ctx, db, dialects[c.Driver], sqlstore.WithIsolation(sql.LevelReadCommitted))
 		return store, func(ctx context.Context, statement string) error {
 			_, err := store.DB().ExecContext(ctx, statement)
 			return err
