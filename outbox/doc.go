@@ -26,6 +26,7 @@
 // By default, one instance at a time forwards the messages, one by one and in order. Each committed message reaches the broker
 // at least once. A repeated message keeps its UUID, so a consumer with the middleware skips it. A message that the broker
 // refuses blocks all later ones. [Outbox.Forward] has the details, and [WithKey] forwards many messages at once.
+// [Publisher.Shutdown] forwards what is left when the process ends.
 //
 // The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the middleware's store, which
 // comes from package postgres or sqlstore. With package shards, call [New] and Forward for each database.

@@ -81,20 +81,25 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
 func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err error) {
-	if k.isEmpty && len(k.published) == 0 && k.peek(ctx) && k.isEmpty {
+	isKnown := k.isEmpty && len(k.published) == 0 && k.peek(ctx)
+	if isKnown && k.isEmpty {
 		return k.standBy(true), nil
 	}
 	wantsStep := k.wantsStep()
 	k.retry()
 	planned := k.plan()
 	var (
-		first    sql.NullInt64
+		// A peek lacks the offset. Only the forwarder of Shutdown needs that, and it finishes before it would peek.
+		first    = sql.NullInt64{Valid: isKnown}
 		hasLease bool
 		loaded   []stored
 		next     *step
 	)
 	err = k.afterDelete(ctx, func(conn *sql.Conn) (err error) {
-		if first, err = k.dialect.first(ctx, conn); err == nil && first.Valid {
+		if !isKnown {
+			first, err = k.dialect.first(ctx, conn)
+		}
+		if err == nil && first.Valid {
 			hasLease, err = k.dialect.hold(ctx, conn, k.owner)
 		}
 		if err == nil && !hasLease && !k.heldSince.IsZero() {

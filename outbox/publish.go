@@ -28,7 +28,7 @@ type txKey struct{}
 
 // InTx returns a context for messages that you publish outside of handlers, for example in an HTTP endpoint. Pass it to your
 // bus, or to the message's SetContext. [Outbox.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
-// commit tx yourself.
+// commit tx yourself, so the message leaves with the next poll of [Outbox.Forward].
 func InTx(ctx context.Context, tx any) context.Context {
 	return context.WithValue(handlerctx.WithScope(ctx, handlerctx.UserTx), txKey{}, tx)
 }

@@ -67,7 +67,8 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 // Start runs [Outbox.Forward] in the background, until ctx ends or you call [Publisher.Shutdown]. Pass the context of router.Run.
 //
 // Forwarding begins when the router is running, because GoChannel drops messages for which no handler has subscribed. If you add
-// handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil.
+// handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil. [Publisher.Shutdown] says how
+// these arguments decide whether it forwards what is left.
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 	mayFinish := func() bool { return mayGetTheRest(p.broker, router == nil && ctx.Err() == nil) }
 	p.mayFinish.Store(&mayFinish)

@@ -13,14 +13,15 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// lastMessageTime is how long the last message of a shutdown may take. Shutdown begins no message after that much is left.
+// lastMessageTime is how long the last message of a shutdown may take. So Shutdown begins none after its third second.
 const lastMessageTime = time.Second
 
 // Shutdown forwards the messages that are left, and closes the broker's publisher. Call it after router.Run has returned, and before
 // you close the pool. It does not matter that the context of [Publisher.Start] has ended by then.
 //
-// Shutdown takes up to 5 seconds, and then the time of the publisher's Close. It does not wait for messages that are stored after it has
-// begun. If messages stay in the table, it logs a warning with their number. Another instance, or the next one, forwards those.
+// Shutdown takes up to 5 seconds, and then the time of the publisher's Close. It begins to publish messages only in the first 3 seconds,
+// and does not wait for those that are stored after it has begun. If messages stay in the table, it logs a warning with their number.
+// Another instance, or the next one, forwards those.
 //
 // # Which publishers get the rest
 //
@@ -28,7 +29,8 @@ const lastMessageTime = time.Second
 // publishers may do the same when the handlers have gone. Shutdown therefore forwards only in these cases:
 //
 //   - The publisher is that of amqpmessage.NewPublisher, or Watermill's for Kafka, SQL, Redis Streams, Google Cloud or AWS, or that
-//     of its package jetstream. It may be wrapped in amqpmessage.AllowUnrouted and in message.MessageTransformPublisherDecorator.
+//     of watermill-nats's package jetstream. It may be wrapped in amqpmessage.AllowUnrouted and in
+//     message.MessageTransformPublisherDecorator.
 //   - Start got no router, and its context has not ended, as in a job. You thereby say that the publisher needs no handler of this
 //     process. Use this for a publisher of your own. A GoChannel is still left out, unless your publisher hides it.
 //

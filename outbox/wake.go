@@ -11,8 +11,8 @@ import (
 const (
 	// maxQuietDebt lets five commits in a row wake the forwarder, as in a chain of handlers.
 	maxQuietDebt = 5 * pollInterval
-	// maxDebt keeps a short gap in busy traffic from counting as quiet.
-	maxDebt = 2 * maxQuietDebt
+	// maxDebt keeps a gap in busy traffic from counting as quiet, unless it lasts for more than two seconds.
+	maxDebt = 3 * maxQuietDebt
 )
 
 // bell lets a commit end the pause of a forwarder, but only while commits are rarer than polls. A poll would then find one message at a

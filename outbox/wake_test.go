@@ -208,7 +208,7 @@ func TestSteadyTrafficLeavesInGroups(t *testing.T) {
 
 		require.LessOrEqual(t, statementsFor(12), 3*(perGroup+1), "three polls take four messages each")
 
-		pass(2 * time.Second)
+		pass(2*time.Second + outbox.PollInterval + time.Millisecond)
 		s.publish(t, "")
 		pass(0)
 		require.Len(t, broker.messages, 29, "the service is quiet again")

@@ -28,7 +28,12 @@ import (
 func BenchmarkOutboxWait(b *testing.B) {
 	onOutboxServices(b, func(b *testing.B, s *outboxService) {
 		b.Helper()
-		waits, _ := s.send(b, 6**turns, func() time.Duration { return rand.N(600 * time.Millisecond) })
+		times := make([]time.Duration, 6**turns)
+		for i := range times {
+			times[i] = times[max(i-1, 0)] + rand.N(600*time.Millisecond)
+		}
+
+		waits, _ := s.send(b, times)
 
 		b.ReportMetric(waits[len(waits)/2].Seconds()*1000, "wait-ms")
 	})
@@ -58,11 +63,11 @@ func BenchmarkOutboxLoad(b *testing.B) {
 		b.Run(fmt.Sprint("rate=", rate), func(b *testing.B) {
 			onOutboxServices(b, func(b *testing.B, s *outboxService) {
 				b.Helper()
-				gap := func() time.Duration { return time.Duration(rand.ExpFloat64() / float64(rate) * float64(time.Second)) }
-				s.send(b, rate/2+1, gap) // The first events open connections and prepare statements.
+				// The first events open connections, and show each instance that the traffic is steady.
+				s.send(b, randomTimes(max(rate/2, min(5*rate, 100)), rate))
 				before := s.statements.Load()
 
-				waits, took := s.send(b, rate**turns, gap)
+				waits, took := s.send(b, randomTimes(rate**turns, rate))
 
 				b.ReportMetric(float64(len(waits))/took.Seconds(), "msgs/s")
 				b.ReportMetric(float64(s.statements.Load()-before)/float64(len(waits)), "statements/msg")
@@ -70,6 +75,16 @@ func BenchmarkOutboxLoad(b *testing.B) {
 			})
 		})
 	}
+}
+
+// randomTimes returns n sorted times that have the rate for each second.
+func randomTimes(n, rate int) []time.Duration {
+	times := make([]time.Duration, n)
+	for i := range times {
+		times[i] = rand.N(time.Duration(n) * time.Second / time.Duration(rate))
+	}
+	slices.Sort(times)
+	return times
 }
 
 func onOutboxServices(b *testing.B, run func(b *testing.B, s *outboxService)) {
@@ -126,16 +141,14 @@ func newOutboxService(b *testing.B, order string, instances int) *outboxService 
 	return s
 }
 
-// send gives n events to random instances. It returns the sorted waits of their messages, and the time until the last one has arrived.
-func (s *outboxService) send(b *testing.B, n int, gap func() time.Duration) (waits []time.Duration, took time.Duration) {
+// send gives an event to a random instance at each time. It returns the sorted waits of their messages, and the time until the last one has arrived.
+func (s *outboxService) send(b *testing.B, times []time.Duration) (waits []time.Duration, took time.Duration) {
 	b.Helper()
 	began := time.Now()
 	group, ctx := errgroup.WithContext(b.Context())
 	group.SetLimit(64)
-	due := began
-	for range n {
-		due = due.Add(gap())
-		<-time.After(time.Until(due))
+	for _, due := range times {
+		<-time.After(time.Until(began.Add(due)))
 		s.events++
 		eventID, handle := strconv.Itoa(s.events), s.instances[rand.N(len(s.instances))]
 		group.Go(func() error { return handle(ctx, eventID) })
@@ -144,7 +157,7 @@ func (s *outboxService) send(b *testing.B, n int, gap func() time.Duration) (wai
 	await.True(b, func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if len(s.waits) == n {
+		if len(s.waits) == len(times) {
 			waits, took, s.waits = s.waits, s.lastArrival.Sub(began), nil
 		}
 		return waits != nil
