@@ -34,8 +34,9 @@ func TestLinkerRemovesUnusedMethods(t *testing.T) {
 			}
 			// This verdict holds even if a driver keeps all methods. The next one also finds a package that the library calls.
 			require.NotRegexp(t, regexp.QuoteMeta(library), lookups, "spell out the name in MethodByName")
-			require.False(t, strings.Contains(symbols, " -> main.(*shop).Unused\n"), "these functions keep all methods: %s", lookups)
-			require.True(t, strings.Contains(symbols, " -> type:*main.shop <UsedInIface>\n"), "the linker never considered the unused method")
+			has := func(symbol string) bool { return strings.Contains(symbols, " -> "+symbol+"\n") }
+			require.False(t, has("main.(*shop).Unused"), "these functions keep all methods: %s", lookups)
+			require.True(t, has("type:*main.shop <UsedInIface>"), "the linker never considered the unused method")
 		})
 	}
 }
