@@ -30,7 +30,7 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 		// The last column becomes true again after RESET ALL.
 		Claim: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing
-			returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = ''`),
+			returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = ''`),
 
 		// PrepareSession notes the encoding, which [Check] restores, and sets the keepalives. As a part of the statement Claim,
 		// they would take a tenth of a duplicate's time.

@@ -3,7 +3,7 @@
 -- claims.Statements.Claim
 insert into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 	on conflict (subscriber_id, event_id) do nothing
-	returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
+	returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = '';
 
 -- claims.Statements.PrepareSession
 select set_config('idempotency.encoding', current_setting('client_encoding'), false), case when current_setting('tcp_user_timeout') = '0' and version() like '%linux%' then left(

@@ -227,7 +227,7 @@ explain select to_json(c.claimed_at), c.topic, encode(c.fingerprint, 'base64'),
 -- Open
 explain insert into shop.idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 	on conflict (subscriber_id, event_id) do nothing
-	returning to_json(claimed_at), coalesce(current_setting('idempotency.encoding', true), '') = '';
+	returning to_json(claimed_at)::text, coalesce(current_setting('idempotency.encoding', true), '') = '';
 
 -- Open
 explain insert into shop.idempotency_produced_message (subscriber_id, event_id, position, uuid, metadata, payload)
