@@ -123,8 +123,8 @@ type forwarder struct {
 	patience time.Duration
 	// until is the offset of the last message that the forwarder must see leave. If it is zero, the forwarder never finishes.
 	until int64
-	// These fields report what the last poll has found. mayPeek means that the database has worked.
-	isEmpty, isFinished, mayPeek bool
+	// found is the result of the last poll.
+	found finding
 	// refused is the offset of the message that the broker has refused.
 	refused int64
 	// failure is the error of the publisher's last call.
@@ -135,6 +135,16 @@ type forwarder struct {
 	seen int64
 }
 
+// finding is what a poll has learnt about the table.
+type finding uint8
+
+const (
+	// unknown holds before the first poll, and after one that has failed.
+	unknown finding = iota
+	noMessages
+	someMessages
+)
+
 func (f *forwarder) forward(ctx context.Context) {
 	defer f.register()()
 	if f.key != nil && *f.key != nil {
@@ -144,11 +154,11 @@ func (f *forwarder) forward(ctx context.Context) {
 	for ctx.Err() == nil {
 		f.bell.clear()
 		pause := f.forwardBatch(ctx)
-		if f.isFinished {
+		if f.isFinished() {
 			return
 		}
 		// Each other pause has a reason that a commit does not remove.
-		f.bell.await(ctx, pause, f.isEmpty && pause == pollInterval, nil)
+		f.bell.await(ctx, pause, f.found == noMessages && pause == pollInterval, nil)
 	}
 }
 
@@ -158,7 +168,8 @@ func (f *forwarder) forward(ctx context.Context) {
 // that depends on it: each instance begins with the first message and deletes only what it has published.
 func (f *forwarder) forwardBatch(ctx context.Context) time.Duration {
 	next, err := f.take(ctx)
-	if f.mayPeek = err == nil; err != nil {
+	if err != nil {
+		f.found = unknown
 		f.database.note(err)
 		return retryInterval
 	}
@@ -220,15 +231,14 @@ type stored struct {
 
 // take leases the next batch and returns its messages, or none.
 func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
-	isKnown := f.peek(ctx)
-	if f.isEmpty {
+	if f.peek(ctx); f.found == noMessages {
 		f.mayTake(sql.NullInt64{})
 		return nil, nil
 	}
-	// A healthy instance needs no offset, so the peek adds no statement to a batch.
-	needsFirst := !isKnown || f.failure != nil || f.isSlow || !f.broker.since.IsZero() || f.until > 0
+	// The first offset matters only after trouble and at Shutdown. At other times, the peek replaces its query, so a batch costs no more.
+	hasTrouble := f.found == unknown || f.failure != nil || f.isSlow || !f.broker.since.IsZero()
 	err = f.inTx(ctx, func(conn *sql.Conn) (err error) {
-		if needsFirst {
+		if hasTrouble || f.until > 0 {
 			first, err := f.dialect.first(ctx, conn)
 			if err != nil || !f.mayTake(first) {
 				return err
@@ -242,7 +252,6 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 
 // mayTake notes the first message, and reports whether this instance should try to lease it.
 func (f *forwarder) mayTake(first sql.NullInt64) bool {
-	f.noteFirst(first)
 	if !first.Valid || first.Int64 > f.refused {
 		f.broker.end()
 	}
@@ -252,28 +261,38 @@ func (f *forwarder) mayTake(first sql.NullInt64) bool {
 		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
 			watermill.LogFields{"table": f.table, "failure": f.failure})
 	}
-	f.seen = first.Int64
-	return first.Valid && !standsBy && !f.isFinished
+	f.noteFirst(first)
+	return first.Valid && !standsBy && !f.isFinished()
 }
 
-// peek sets isEmpty with one statement, and reports whether it could.
+// peek polls with one statement, unless the last poll has failed.
 //
 // That statement lacks the settings of the outbox's transactions, so its error means nothing. A transaction follows, which either works
-// or names the trouble and replaces the session. The peeks go on only after one has worked.
-func (f *forwarder) peek(ctx context.Context) (isKnown bool) {
-	if f.isEmpty = false; !f.mayPeek {
-		return false
+// or names the trouble and replaces the session.
+func (f *forwarder) peek(ctx context.Context) {
+	if f.found == unknown {
+		return
 	}
-	hasMessages, err := f.hasMessages(ctx)
-	if err == nil && !hasMessages {
-		f.noteFirst(sql.NullInt64{})
+	switch hasMessages, err := f.hasMessages(ctx); {
+	case err != nil:
+		f.found = unknown
+	case hasMessages:
+		f.found = someMessages
+	default:
+		f.found = noMessages
 	}
-	return err == nil
 }
 
 func (f *forwarder) noteFirst(first sql.NullInt64) {
-	f.isEmpty = !first.Valid
-	f.isFinished = f.until > 0 && (f.isEmpty || first.Int64 > f.until)
+	f.found, f.seen = noMessages, first.Int64
+	if first.Valid {
+		f.found = someMessages
+	}
+}
+
+// isFinished reports whether all messages have left that Shutdown waits for.
+func (f *forwarder) isFinished() bool {
+	return f.until > 0 && (f.found == noMessages || f.seen > f.until)
 }
 
 // setLease makes the lease on the batch that begins with first expire after d. If that fails, other instances may publish the same

@@ -61,17 +61,18 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 			k.hurry()
 		}
 		idle, err := k.round(ctx, longer)
-		if k.mayPeek = err == nil; err != nil {
+		if err != nil {
+			k.found = unknown
 			k.database.note(err)
 			wait.Sleep(ctx, retryInterval)
 			continue
 		}
 		k.database.end()
-		if k.isFinished {
+		if k.isFinished() {
 			break
 		}
 		// A commit is of no use to an instance that waits for the lease, or whose publisher fails.
-		isListening := (k.isEmpty || !k.heldSince.IsZero()) && !k.seemsBroken()
+		isListening := (k.found == noMessages || !k.heldSince.IsZero()) && !k.seemsBroken()
 		if k.bell.await(ctx, idle, isListening, k.runEnded) {
 			k.hurry()
 		}
@@ -81,22 +82,25 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
 func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err error) {
-	isKnown := k.isEmpty && len(k.published) == 0 && k.peek(ctx)
-	if isKnown && k.isEmpty {
-		return k.standBy(true), nil
+	// The peek of an idle instance replaces the query for the first offset, which only matters at Shutdown.
+	var first sql.NullInt64
+	if k.found == noMessages && len(k.published) == 0 {
+		if k.peek(ctx); k.found == noMessages {
+			return k.standBy(true), nil
+		}
+		first.Valid = k.found == someMessages
 	}
+	needsFirst := !first.Valid
 	wantsStep := k.wantsStep()
 	k.retry()
 	planned := k.plan()
 	var (
-		// A peek lacks the offset. Only the forwarder of Shutdown needs that, and it finishes before it would peek.
-		first    = sql.NullInt64{Valid: isKnown}
 		hasLease bool
 		loaded   []stored
 		next     *step
 	)
 	err = k.afterDelete(ctx, func(conn *sql.Conn) (err error) {
-		if !isKnown {
+		if needsFirst {
 			first, err = k.dialect.first(ctx, conn)
 		}
 		if err == nil && first.Valid {

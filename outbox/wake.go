@@ -32,7 +32,7 @@ func newBell() *bell { return &bell{rung: make(chan struct{}, 1)} }
 func (o *Outbox) wakeAfterCommit(ctx context.Context, p place) {
 	if handler := handlerctx.From(ctx); handler != nil {
 		if f := o.forwarderOf(p); f != nil {
-			handler.WakeAfterCommit(f.bell)
+			handler.WakeAfterCommit(f.bell) //nolint:contextcheck // The handler is the context.
 		}
 	}
 }
