@@ -15,10 +15,9 @@ import (
 
 // claimAtOnce is [tx.claimInSteps] for pgx.
 func (t *tx) claimAtOnce(ctx context.Context, c idempotency.Claim) error {
-	var claimed claims.Claimed
 	statements := []drivers.Statement{
 		{Text: claims.Begin(t.Level)},
-		{Text: t.store.claims.Claim, Args: claims.Args(c), To: claimed.Columns()},
+		{Text: t.store.claims.Claim, Args: claims.Args(c), To: t.claimed.Columns()},
 	}
 	gate := t.store.parked.GateFrom(ctx)
 	if gate != nil {
@@ -32,13 +31,13 @@ func (t *tx) claimAtOnce(ctx context.Context, c idempotency.Claim) error {
 	if _, err := t.pgx.Send(ctx, statements); err != nil {
 		return err
 	}
-	if t.claimed = claimed; gate != nil {
+	if gate != nil {
 		gate.IsAnswered = true
 	}
 	return t.prepareSession(ctx)
 }
 
-// commitAtOnce does the work of [tx.prepareCommit] on pgx, and commits.
+// commitAtOnce checks that the transaction still holds the claim, stores the messages and commits.
 func (t *tx) commitAtOnce(ctx context.Context, produced []*message.Message) error {
 	var statements []drivers.Statement
 	if release := t.TakeSpare(); release != "" && len(produced) > 0 {
