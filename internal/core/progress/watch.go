@@ -71,20 +71,20 @@ type Watch struct {
 
 // Measure runs a phase. It logs and reports one that takes long. The argument tx is nil unless the phase is the handler.
 func (w *Watch) Measure(ctx context.Context, phase fault.Reason, tx SelfWaiter, run func()) {
-	stops := make(chan func(), 1)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var watching sync.WaitGroup
+	watching.Add(1)
 	timer := time.AfterFunc(limits.SelfWaitInterval, func() {
-		ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-		var watching sync.WaitGroup
-		watching.Go(func() { w.watch(ctx, phase, tx) })
-		stops <- func() { cancel(); watching.Wait() }
+		defer watching.Done()
+		w.watch(ctx, phase, tx)
 	})
 	began := time.Now()
 	// A deferred function runs even if the handler calls runtime.Goexit.
 	defer func() {
 		elapsed := time.Since(began)
+		cancel()
 		if !timer.Stop() {
-			stop := <-stops
-			stop()
+			watching.Wait()
 		}
 		switch phase { //nolint:exhaustive // No result has the others.
 		case TheClaim:
