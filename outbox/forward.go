@@ -19,6 +19,9 @@ import (
 const (
 	// pollInterval is the pause after Forward has found nothing.
 	pollInterval = 200 * time.Millisecond
+	// distrustInterval is the time between two idle polls that use a transaction. A single statement may get a stale answer for
+	// good, for example in a session that the service has left in a transaction.
+	distrustInterval = 10 * time.Second
 	// retryInterval is the pause after a failure.
 	retryInterval = time.Second
 
@@ -58,9 +61,12 @@ const (
 // To keep that order, Forward sends one message for each round trip to the broker, however many instances run. At 10 ms, that
 // is fewer than 100 messages a second. [WithKey] is much faster, and its comment says which of the numbers below it changes.
 //
-// When the table is empty, Forward looks for new messages every 200 ms, with one statement. In a quiet service, the commit of a
-// handler ends that pause for the Forward of its process. If the process commits messages more than five times a second, they wait
-// for the next poll, because a group needs far fewer statements. So do those of [InTx] outside of handlers, and of other processes.
+// When the table is empty, Forward looks for new messages every 200 ms, with one statement. Every 10 seconds, it uses a transaction
+// instead, which replaces a broken session.
+//
+// In a quiet service, the commit of a handler ends the pause for the Forward of its process. If the process commits messages more than
+// five times a second, they wait for the next poll, because a group needs far fewer statements. So do those of [InTx] outside of
+// handlers, and of other processes.
 //
 // # Outages and refused messages
 //
@@ -93,21 +99,21 @@ const (
 //
 // # Shutdown
 //
-// When ctx is done, Forward finishes the message that it is publishing, and returns nil. If that takes more than 4 seconds, it
+// When ctx is done, Forward finishes the message that it is publishing, and returns nil. If that takes more than 5 seconds, it
 // ends the message's context and returns. The next instance then publishes that message again. Forward leaves the other messages
 // in the table. To send them before a job ends, use [Publisher.Shutdown].
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
-	o.newForwarder(to, logger).forward(outsideHandler(ctx))
+	o.newForwarder(to, logger, grace).forward(outsideHandler(ctx))
 	return nil
 }
 
-func (o *Outbox) newForwarder(to message.Publisher, logger watermill.LoggerAdapter) *forwarder {
+func (o *Outbox) newForwarder(to message.Publisher, logger watermill.LoggerAdapter, patience time.Duration) *forwarder {
 	if logger == nil {
 		logger = watermill.NewSlogLogger(logs.To(o.logger))
 	}
 	log := &troubleLog{logger: logger, table: o.table}
 	return &forwarder{
-		Outbox: o, to: to, logger: logger, bell: newBell(), patience: grace - cleanupTime,
+		Outbox: o, to: to, logger: logger, bell: newBell(), patience: patience, trustedUntil: time.Now().Add(distrustInterval),
 		database: trouble{troubleLog: log, text: "outbox cannot use its table; repair the database"},
 		broker:   trouble{troubleLog: log, text: "outbox cannot publish its next message, and all its topics wait until an instance can; repair the broker"},
 	}
@@ -125,6 +131,8 @@ type forwarder struct {
 	until int64
 	// found is the result of the last poll.
 	found finding
+	// trustedUntil is the time of the next poll that must use a transaction.
+	trustedUntil time.Time
 	// refused is the offset of the message that the broker has refused.
 	refused int64
 	// failure is the error of the publisher's last call.
@@ -158,7 +166,7 @@ func (f *forwarder) forward(ctx context.Context) {
 			return
 		}
 		// Each other pause has a reason that a commit does not remove.
-		f.bell.await(ctx, pause, f.found == noMessages && pause == pollInterval, nil)
+		pauseFor(ctx, pause, f.bell.ringsIf(f.found == noMessages && pause == pollInterval), nil)
 	}
 }
 
@@ -231,8 +239,10 @@ type stored struct {
 
 // take leases the next batch and returns its messages, or none.
 func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
+	ctx, cancel := finishPoll(ctx)
+	defer cancel()
 	if f.peek(ctx); f.found == noMessages {
-		f.mayTake(sql.NullInt64{})
+		f.noteProgress(sql.NullInt64{})
 		return nil, nil
 	}
 	// The first offset matters only after trouble and at Shutdown. At other times, the peek replaces its query, so a batch costs no more.
@@ -240,8 +250,11 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 	err = f.inTx(ctx, func(conn *sql.Conn) (err error) {
 		if hasTrouble || f.until > 0 {
 			first, err := f.dialect.first(ctx, conn)
-			if err != nil || !f.mayTake(first) {
+			if err != nil {
 				return err
+			}
+			if standsBy := f.noteProgress(first); standsBy || !first.Valid || f.isFinished() {
+				return nil
 			}
 		}
 		next, err = f.dialect.take(ctx, conn)
@@ -250,26 +263,36 @@ func (f *forwarder) take(ctx context.Context) (next []stored, err error) {
 	return next, err
 }
 
-// mayTake notes the first message, and reports whether this instance should try to lease it.
-func (f *forwarder) mayTake(first sql.NullInt64) bool {
+// finishPoll returns a context that lets a poll end by itself. Nobody would release a lease whose COMMIT was cut off, and Shutdown
+// would wait behind it.
+func finishPoll(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), cleanupTime)
+}
+
+// noteProgress compares the first message with that of the last poll, and logs what has changed. It reports whether this instance
+// leaves the messages to others.
+func (f *forwarder) noteProgress(first sql.NullInt64) (standsBy bool) {
 	if !first.Valid || first.Int64 > f.refused {
 		f.broker.end()
 	}
 	// Each lease of an instance with a broken or slow publisher would hold up the others.
-	standsBy := (f.failure != nil || f.isSlow) && first.Int64 != f.seen
+	standsBy = (f.failure != nil || f.isSlow) && first.Int64 != f.seen
 	if standsBy && f.failure != nil && f.seen == f.refused {
 		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
 			watermill.LogFields{"table": f.table, "failure": f.failure})
 	}
 	f.noteFirst(first)
-	return first.Valid && !standsBy && !f.isFinished()
+	return standsBy
 }
 
-// peek polls with one statement, unless the last poll has failed.
+// peek polls with one statement, unless the last poll has failed or a transaction is due.
 //
 // That statement lacks the settings of the outbox's transactions, so its error means nothing. A transaction follows, which either works
 // or names the trouble and replaces the session.
 func (f *forwarder) peek(ctx context.Context) {
+	if time.Now().After(f.trustedUntil) {
+		f.found, f.trustedUntil = unknown, time.Now().Add(distrustInterval)
+	}
 	if f.found == unknown {
 		return
 	}

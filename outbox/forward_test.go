@@ -416,7 +416,7 @@ func TestForwardFinishesTheMessageOnItsWay(t *testing.T) {
 		go func() { stopped <- s.Forward(ctx, broker, nil) }()
 		await.Receive(t, reached)
 		cancel()
-		<-time.After(time.Millisecond) // Simulated time passes only after the forwarder has noticed the shutdown.
+		<-time.After(4900 * time.Millisecond) // The message has five seconds.
 		close(confirmed)
 
 		require.NoError(t, await.Receive(t, stopped))

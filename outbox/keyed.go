@@ -73,24 +73,25 @@ func (f *forwarder) forwardByKey(ctx context.Context) {
 		}
 		// A commit is of no use to an instance that waits for the lease, or whose publisher fails.
 		isListening := (k.found == noMessages || !k.heldSince.IsZero()) && !k.seemsBroken()
-		if k.bell.await(ctx, idle, isListening, k.runEnded) {
+		if pauseFor(ctx, idle, k.bell.ringsIf(isListening), k.runEnded) {
 			k.hurry()
 		}
 	}
-	k.release(longer, time.Now().Add(k.patience))
+	k.release(longer, time.Now().Add(min(k.patience, grace-cleanupTime)))
 }
 
 // round deletes what is published, renews the lease and starts runs. It returns how long the next round can wait.
 func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err error) {
-	// The peek of an idle instance replaces the query for the first offset, which only matters at Shutdown.
-	var first sql.NullInt64
-	if k.found == noMessages && len(k.published) == 0 {
-		if k.peek(ctx); k.found == noMessages {
+	polling, cancel := finishPoll(ctx)
+	defer cancel()
+	wasIdle := k.found == noMessages && len(k.published) == 0
+	if wasIdle {
+		if k.peek(polling); k.found == noMessages {
 			return k.standBy(true), nil
 		}
-		first.Valid = k.found == someMessages
 	}
-	needsFirst := !first.Valid
+	// A peek that has found messages saves the query for the first one.
+	needsFirst := !wasIdle || k.found == unknown
 	wantsStep := k.wantsStep()
 	k.retry()
 	planned := k.plan()
@@ -99,30 +100,31 @@ func (k *keyed) round(ctx, longer context.Context) (idle time.Duration, err erro
 		loaded   []stored
 		next     *step
 	)
-	err = k.afterDelete(ctx, func(conn *sql.Conn) (err error) {
+	err = k.afterDelete(polling, func(conn *sql.Conn) (err error) {
 		if needsFirst {
-			first, err = k.dialect.first(ctx, conn)
+			var first sql.NullInt64
+			first, err = k.dialect.first(polling, conn)
+			k.noteFirst(first)
 		}
-		if err == nil && first.Valid {
-			hasLease, err = k.dialect.hold(ctx, conn, k.owner)
+		if err == nil && k.found == someMessages {
+			hasLease, err = k.dialect.hold(polling, conn, k.owner)
 		}
 		if err == nil && !hasLease && !k.heldSince.IsZero() {
-			err = k.dialect.release(ctx, conn, k.owner)
+			err = k.dialect.release(polling, conn, k.owner)
 		}
 		if err != nil || !hasLease {
 			return err
 		}
-		if loaded, err = k.load(ctx, conn, planned); err == nil && wantsStep {
-			next, err = k.read(ctx, k.dialect, conn)
+		if loaded, err = k.load(polling, conn, planned); err == nil && wantsStep {
+			next, err = k.read(polling, k.dialect, conn)
 		}
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
-	k.noteFirst(first)
 	if !hasLease {
-		return k.standBy(!first.Valid), nil
+		return k.standBy(k.found == noMessages), nil
 	}
 	if k.heldSince.IsZero() {
 		k.heldSince, k.hasFailed = time.Now(), false
@@ -235,7 +237,7 @@ func (k *keyed) lastStart() time.Time {
 // release waits for the runs until the deadline, deletes what is published and releases the lease. If that fails, the lease expires.
 func (k *keyed) release(ctx context.Context, deadline time.Time) {
 	for k.collect(); len(k.runs) > 0 && ctx.Err() == nil && time.Now().Before(deadline); k.collect() {
-		k.bell.await(ctx, time.Until(deadline), false, k.runEnded)
+		pauseFor(ctx, time.Until(deadline), nil, k.runEnded)
 	}
 	if !k.heldSince.IsZero() || len(k.published) > 0 {
 		_ = k.afterDelete(ctx, func(conn *sql.Conn) error { return k.dialect.release(ctx, conn, k.owner) })

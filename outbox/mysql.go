@@ -125,9 +125,6 @@ func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "rollback and no chain no release", restoreSession)
 }
 
-// errReplica says that an answer may be stale. Proxies send queries outside of transactions to replicas.
-var errReplica = errors.New("the server is read-only")
-
 // peek ends the transaction that its query begins in a session without autocommit. Its snapshot would hide all later messages.
 func (m mySQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	var (

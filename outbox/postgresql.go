@@ -135,12 +135,17 @@ func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "rollback")
 }
 
-// peekQuery finds a row on a standby, so that a transaction follows and replaces a session that a failover has left there.
-const peekQuery = `select where pg_is_in_recovery() or (select "offset" from {table} order by "offset" limit 1) is not null`
+// peekQuery answers with its number of rows, which is 2 on a standby, 1 if messages wait, and otherwise 0.
+const peekQuery = `select generate_series(1, case when pg_is_in_recovery() then 2
+	when (select "offset" from {table} order by "offset" limit 1) is not null then 1 else 0 end)`
 
 // peek uses Exec, for which drivers prepare no statement. A prepared one would keep the plan of an empty table, and scan a backlog.
 func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	return hasChanged(conn.ExecContext(ctx, p.text(peekQuery)))
+	rows, err := tables.Affected(conn.ExecContext(ctx, p.text(peekQuery)))
+	if rows == 2 {
+		return false, errReplica
+	}
+	return rows == 1, err
 }
 
 func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {

@@ -25,6 +25,7 @@ import (
 type Publisher struct {
 	box    *Outbox
 	broker message.Publisher
+	safety safety
 
 	// stopped ends at Shutdown.
 	stopped    context.Context //nolint:containedctx // It links Shutdown to the contexts of Start.
@@ -58,7 +59,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 	if err != nil {
 		return nil, err
 	}
-	p := &Publisher{box: box, broker: broker}
+	p := &Publisher{box: box, broker: broker, safety: safetyOf(broker)}
 	p.stopped, p.stop = context.WithCancel(context.Background())
 	p.noteIdle()
 	return p, nil
@@ -70,7 +71,7 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 // handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil. [Publisher.Shutdown] says how
 // these arguments decide whether it forwards what is left.
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
-	mayFinish := func() bool { return mayGetTheRest(p.broker, router == nil && ctx.Err() == nil) }
+	mayFinish := func() bool { return p.safety.allowsTheRest(ctx, router) }
 	p.mayFinish.Store(&mayFinish)
 	p.idleSince.Store(nil)
 	p.forwarding.Go(func() {
@@ -85,8 +86,7 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 				return
 			}
 		}
-		// Forward logs its trouble, and always returns nil.
-		_ = p.box.Forward(ctx, p.broker, nil)
+		p.box.newForwarder(p.broker, nil, grace-cleanupTime).forward(outsideHandler(ctx))
 	})
 }
 

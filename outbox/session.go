@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
@@ -38,6 +39,10 @@ func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error 
 	}
 	return err
 }
+
+// errReplica says that a peek may have got a stale answer. A failover can leave a session on a replica, and proxies send queries
+// outside of transactions there.
+var errReplica = errors.New("the server is read-only")
 
 // maxPeekTime ends the wait for a locked table, as the settings of a transaction do.
 const maxPeekTime = 5 * time.Second

@@ -80,7 +80,7 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 			require.NoError(t, err)
 			return to
 		}
-		const service, job, endedJob, unstarted = "service", "job", "job whose context has ended", "publisher without Start"
+		const service, unrun, job, endedJob = "service", "service whose router never ran", "job", "job whose context has ended"
 		for _, test := range []struct {
 			process     string
 			to          message.Publisher
@@ -99,7 +99,7 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 			{job, &decorator{transformed(channel())}, false},
 			{endedJob, table(), true},
 			{endedJob, opaque{channel()}, false},
-			{unstarted, table(), false},
+			{unrun, table(), false},
 		} {
 			log := &logtest.Log{}
 			publisher := s.openPublisher(t, test.to, outbox.WithLogger(log.Logger()))
@@ -111,6 +111,8 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 				publisher.Start(ctx, router)
 				close(orders)
 				require.NoError(t, router.Run(ctx))
+			case unrun:
+				publisher.Start(ctx, message.NewDefaultRouter(nil))
 			case job, endedJob:
 				publisher.Start(ctx, nil)
 			}
@@ -127,10 +129,79 @@ func TestShutdownForwardsOnlyToSafePublishers(t *testing.T) {
 				require.Empty(t, log.All())
 			} else {
 				require.Equal(t, 2, s.waiting(t), "%+v", test)
-				require.Len(t, log.With("messages=2", "Start(context.Background(), nil)"), 1)
+				require.Len(t, log.With("messages=2"), 1)
+				if _, isOwn := test.to.(opaque); isOwn {
+					require.Len(t, log.With("Start(context.Background(), nil)"), 1)
+				}
 				s.exec(t, "delete from {table}")
 			}
 		}
+	})
+}
+
+func TestShutdownWithoutStartOnlyCloses(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, trace, log := setup(t), &tracer{}, &logtest.Log{}
+		publisher := s.traced(t, trace, outbox.WithKey(nil)).openPublisher(t, newBroker(), outbox.WithLogger(log.Logger()))
+		s.storeQuietly(t, "")
+		before := trace.statements.Load()
+
+		require.NoError(t, publisher.Shutdown())
+
+		require.Equal(t, before, trace.statements.Load())
+		require.Empty(t, log.All())
+	})
+}
+
+// Only the default logger has a level for warnings.
+func TestShutdownWarnsOnlyIfItHasFailed(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s, log := setup(t), logtest.Default()
+		failing, busy := newBroker(), newBroker()
+		failing.refuse = func(*message.Message) error { return errors.New("not connected") }
+		busy.refuse = func(*message.Message) error { s.storeQuietly(t, ""); return nil }
+		earlier := len(log.With(s.schema, "messages stay"))
+
+		for _, to := range []message.Publisher{failing, gochannel.NewGoChannel(gochannel.Config{}, nil), busy} {
+			s.exec(t, "delete from {table}")
+			publisher := s.openPublisher(t, to)
+			publisher.Start(t.Context(), nil)
+			pass(0)
+			s.storeQuietly(t, "")
+			require.NoError(t, publisher.Shutdown())
+		}
+
+		lines := log.With(s.schema, "messages stay")[earlier:]
+		require.Len(t, lines, 3)
+		for i, level := range []string{"WARN", "INFO", "INFO"} {
+			require.Contains(t, lines[i], level)
+		}
+	})
+}
+
+// The COMMIT of a lease has reached the server when Shutdown begins.
+func TestShutdownDoesNotWaitBehindItsOwnLease(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker, trace, committed := setup(t), newBroker(), &tracer{}, make(chan struct{})
+		var isArmed atomic.Bool
+		trace.before = func(ctx context.Context, statement string) {
+			if statement == "commit" && isArmed.Swap(false) {
+				require.NoError(t, trace.conn.Load().PgConn().Exec(ctx, "commit").Close())
+				close(committed)
+				<-time.After(time.Millisecond)
+			}
+		}
+		job := s.traced(t, trace, order).startJob(t, broker, order)
+		isArmed.Store(true)
+		s.storeQuietly(t, "")
+		await.Receive(t, committed)
+
+		job.end(t)
+
+		require.Len(t, broker.messages, 1)
 	})
 }
 

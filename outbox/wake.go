@@ -8,8 +8,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
+// The bell is a token bucket that may go into debt. It has five tokens, gets one back with each poll interval, and loses one with each commit.
 const (
-	// maxQuietDebt lets five commits in a row wake the forwarder, as in a chain of handlers.
+	// maxQuietDebt stands for those tokens, so that five commits in a row wake the forwarder, as in a chain of handlers.
 	maxQuietDebt = 5 * pollInterval
 	// maxDebt keeps a gap in busy traffic from counting as quiet, unless it lasts for more than two seconds.
 	maxDebt = 3 * maxQuietDebt
@@ -21,7 +22,7 @@ type bell struct {
 	rung chan struct{}
 
 	mu sync.Mutex
-	// paidAt measures the traffic. Each commit adds the time of a poll to a debt, which the passing time pays off.
+	// paidAt is the time at which the bucket is full again.
 	paidAt time.Time
 }
 
@@ -58,12 +59,16 @@ func (b *bell) clear() bool {
 	}
 }
 
-// await pauses for d, or until other has a signal. If isListening is true, a commit ends the pause, and await reports that.
-func (b *bell) await(ctx context.Context, d time.Duration, isListening bool, other <-chan struct{}) (isWoken bool) {
-	var rung <-chan struct{}
+// ringsIf returns the channel of the bell, or else nil, which never has a signal.
+func (b *bell) ringsIf(isListening bool) <-chan struct{} {
 	if isListening {
-		rung = b.rung
+		return b.rung
 	}
+	return nil
+}
+
+// pauseFor pauses for d, or until a channel has a signal. It reports whether that was rung.
+func pauseFor(ctx context.Context, d time.Duration, rung, other <-chan struct{}) (isWoken bool) {
 	select {
 	case <-rung:
 		return true

@@ -49,11 +49,14 @@ func pass(d time.Duration) {
 // tracer sees the statements of a pool.
 type tracer struct {
 	statements, transactions atomic.Int64
+	// conn has run the last statement.
+	conn atomic.Pointer[pgx.Conn]
 	// before may delay a statement.
 	before func(ctx context.Context, statement string)
 }
 
-func (r *tracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+func (r *tracer) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	r.conn.Store(conn)
 	if r.statements.Add(1); strings.HasPrefix(data.SQL, "begin") {
 		r.transactions.Add(1)
 	}
@@ -301,24 +304,35 @@ func TestWakePassesARefusedKey(t *testing.T) {
 	})
 }
 
+// lingering is a subscriber whose messages keep their contexts when the router closes, as with kafkamessage.Parallel.
+type lingering struct{ subscribed chan context.Context }
+
+func (l lingering) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
+	l.subscribed <- ctx
+	messages := make(chan *message.Message, 1)
+	messages <- message.NewMessage("1", nil)
+	context.AfterFunc(ctx, func() { close(messages) })
+	return messages, nil
+}
+
+func (lingering) Close() error { return nil }
+
 // After router.Close, the forwarder runs on until Shutdown, and a handler may still commit.
 func TestClosingRouterWakesNobody(t *testing.T) {
 	t.Parallel()
 	pgtest.Simulate(t, func(t *testing.T) {
-		s, router := setup(t), message.NewDefaultRouter(nil)
-		orders, labels := gochannel.NewGoChannel(gochannel.Config{}, nil), gochannel.NewGoChannel(gochannel.Config{}, nil)
+		s, router, orders := setup(t), message.NewDefaultRouter(nil), lingering{make(chan context.Context, 1)}
 		idem, err := idempotency.New(s.store, idempotency.WithLogger(watermill.NopLogger{}))
 		require.NoError(t, err)
 		idem.Install(router)
-		publisher, begun := s.openPublisher(t, labels), make(chan struct{})
+		publisher, begun := s.openPublisher(t, gochannel.NewGoChannel(gochannel.Config{}, nil)), make(chan struct{})
 		router.AddConsumerHandler("ship", "orders", orders, func(msg *message.Message) error {
 			close(begun)
-			<-msg.Context().Done()
+			<-(<-orders.subscribed).Done()
 			return publisher.Publish("labels", label(msg.Context(), ""))
 		})
 		publisher.Start(t.Context(), router)
 		run(t, router)
-		require.NoError(t, orders.Publish("orders", message.NewMessage("1", nil)))
 		await.Receive(t, begun)
 		pass(0)
 
@@ -327,6 +341,46 @@ func TestClosingRouterWakesNobody(t *testing.T) {
 		require.NoError(t, publisher.Shutdown())
 
 		require.Equal(t, 1, s.waiting(t))
+	})
+}
+
+// Without Install, only the message's context shows that the router closes.
+func TestEndedDeliveryWakesNobody(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := setup(t)
+		s.forward(t, newBroker())
+		pass(0)
+		idem, err := idempotency.New(s.store, idempotency.WithSubscriberID("shipping"), idempotency.WithLogger(watermill.NopLogger{}))
+		require.NoError(t, err)
+		ctx, end := context.WithCancel(t.Context())
+
+		_, err = idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			end()
+			<-msg.Context().Done()
+			return nil, s.Publish("labels", label(msg.Context(), ""))
+		})(message.NewMessageWithContext(ctx, "1", nil))
+
+		require.NoError(t, err)
+		pass(0)
+		require.Equal(t, 1, s.waiting(t))
+	})
+}
+
+// A proxy sends each query outside of a transaction to a standby. The function hides that of the server.
+func TestCommitWakesBehindAProxy(t *testing.T) {
+	t.Parallel()
+	inBothOrders(t, func(t *testing.T, order outbox.Option) {
+		s, broker := setup(t), newBroker()
+		s.traced(t, &tracer{}, order).forward(t, broker)
+		s.exec(t, "create function pg_is_in_recovery() returns boolean language sql as 'select true'")
+		defer s.exec(t, "drop function pg_is_in_recovery")
+		pass(outbox.PollInterval + time.Millisecond)
+
+		s.publish(t, "")
+
+		pass(0)
+		require.Len(t, broker.messages, 1)
 	})
 }
 
@@ -384,7 +438,8 @@ func TestIdlePollFallsBackOnATransaction(t *testing.T) {
 
 				instance.exec(t, disturb)
 
-				await.True(t, func() bool { return trace.transactions.Load() > before })
+				pass(outbox.LogAfter * 2 / 3)
+				require.Greater(t, trace.transactions.Load(), before)
 				s.publish(t, "")
 				broker.receive(t, 1)
 				stop()

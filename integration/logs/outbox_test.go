@@ -2,10 +2,10 @@ package logs
 
 import (
 	"context"
+	"database/sql"
 	"strings"
 	"testing"
 
-	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -22,43 +22,62 @@ import (
 //
 //nolint:paralleltest // The default logger belongs to the process.
 func TestShutdownLeavesNothingForTheBrokersOfTheManual(t *testing.T) {
-	for name, connect := range map[string]func(t *testing.T) message.Publisher{
-		"Kafka": func(t *testing.T) message.Publisher {
+	for name, connect := range map[string]func(t *testing.T, topic string) message.Publisher{
+		"Kafka": func(t *testing.T, _ string) message.Publisher {
 			t.Helper()
 			addresses := strings.Split(servers.Address(t, servers.Kafka), ",")
 			broker, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: addresses, Marshaler: kafka.DefaultMarshaler{}}, nil)
 			require.NoError(t, err)
 			return broker
 		},
-		"RabbitMQ": func(t *testing.T) message.Publisher {
+		"RabbitMQ": func(t *testing.T, topic string) message.Publisher {
 			t.Helper()
-			broker, err := amqpmessage.NewPublisher(amqp.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ)))
-			require.NoError(t, err)
-			return amqpmessage.AllowUnrouted(broker)
+			broker, subscriber := plainRabbitMQ(1)(t, topic)
+			require.NoError(t, subscriber.Close())
+			return broker
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
-			broker := connect(t)
+			broker := connect(t, s.topic)
 			db := stdlib.OpenDBFromPool(s.pool)
 			defer func() { require.NoError(t, db.Close()) }()
-			box := outboxtest.Open(t, db, outbox.WithSchema(s.topic))
-			publisher, err := outbox.NewPublisher(t.Context(), db, broker, outbox.WithSchema(s.topic))
-			require.NoError(t, err)
 			// The first message may wait for the broker to create its topic, and Shutdown has little time.
 			await.Value(t, nil, func() error { return broker.Publish(s.topic, message.NewMessage("first", nil)) })
-			ended, end := context.WithCancel(t.Context())
-			end()
-			publisher.Start(ended, s.router)
-			tx, err := db.BeginTx(t.Context(), nil)
-			require.NoError(t, err)
-			require.NoError(t, publisher.Publish(s.topic, message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "last", nil)))
-			require.NoError(t, tx.Commit())
 
-			require.NoError(t, publisher.Shutdown())
+			endWithAMessage(t, s, db, broker)
 
-			require.Zero(t, outboxtest.Backlog(t, box))
+			require.Zero(t, outboxtest.Backlog(t, outboxtest.Open(t, db, outbox.WithSchema(s.topic))))
 			require.Empty(t, s.log.With("outbox"))
 		})
 	}
+}
+
+// The queue of this process may have gone with its handlers, and AllowUnrouted would hide that.
+//
+//nolint:paralleltest // The default logger belongs to the process.
+func TestShutdownForwardsNothingThroughAllowUnrouted(t *testing.T) {
+	s := newService(t)
+	servers.Address(t, servers.RabbitMQ)
+	db := stdlib.OpenDBFromPool(s.pool)
+	defer func() { require.NoError(t, db.Close()) }()
+
+	endWithAMessage(t, s, db, amqpmessage.AllowUnrouted(newPublisher(t, "rabbitmq")))
+
+	require.Len(t, s.log.With("messages stay", "messages=1"), 1)
+}
+
+// endWithAMessage stores a message after the context of Start has ended, and calls Shutdown.
+func endWithAMessage(t *testing.T, s *service, db *sql.DB, broker message.Publisher) {
+	t.Helper()
+	publisher, err := outbox.OpenPublisher(t.Context(), db, broker, outbox.WithSchema(s.topic))
+	require.NoError(t, err)
+	ended, end := context.WithCancel(t.Context())
+	end()
+	publisher.Start(ended, nil)
+	tx, err := db.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	require.NoError(t, publisher.Publish(s.topic, message.NewMessageWithContext(outbox.InTx(t.Context(), tx), "last", nil)))
+	require.NoError(t, tx.Commit())
+	require.NoError(t, publisher.Shutdown())
 }

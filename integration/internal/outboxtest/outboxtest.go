@@ -50,8 +50,9 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"IsListedBesideALockedOne":         testIsListedBesideALockedOne,
 	})
 	drivers.Only("MySQL").Run(t, dbtest.Scenarios{
-		"IdlePollIsOneStatement": testIdlePollIsOneStatement,
-		"PollsWithoutAutocommit": testPollsWithoutAutocommit,
+		"IdlePollIsOneStatement":       testIdlePollIsOneStatement,
+		"PollsInAForgottenTransaction": testPollsInAForgottenTransaction,
+		"PollsWithoutAutocommit":       testPollsWithoutAutocommit,
 	})
 	runOnSQLite(t, drivers.Only("SQLite"))
 }

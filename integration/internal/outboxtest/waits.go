@@ -111,3 +111,20 @@ func testPollsWithoutAutocommit(t *testing.T, d dbtest.Driver) {
 		require.Len(t, broker.Messages, 1)
 	})
 }
+
+// The service has left a session in a transaction, whose snapshot never shows a message.
+func testPollsInAForgottenTransaction(t *testing.T, d dbtest.Driver) {
+	d.Simulate(t, func(t *testing.T) {
+		config := dbtest.MySQLConfig(t, "")
+		db, other := dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1), dbtest.OpenDB(t, "mysql", config.FormatDSN(), 1)
+		box, broker := Open(t, other), NewBroker()
+		Forward(t, Open(t, db), broker)
+		synctest.Wait()
+		dbtest.ExecuteAll(t, db, "start transaction with consistent snapshot")
+
+		Publish(t, other, box, "1")
+
+		<-time.After(12 * time.Second)
+		require.Len(t, broker.Messages, 1)
+	})
+}

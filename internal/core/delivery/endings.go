@@ -30,6 +30,10 @@ func (d *delivery) succeed(committed *handlerctx.Context, messages []*message.Me
 	outcome := event.Duplicate
 	if committed != nil {
 		outcome = event.Processed
+		// The handlers of a closing router no longer subscribe, so a GoChannel would drop what an outbox sent now.
+		if d.Ctx.Err() == nil && !wait.IsClosed(d.arrival.Closing) {
+			committed.Wake()
+		}
 		committed.RunAfterCommit(d.Ctx, limits.CleanupTimeout, d.Info)
 	}
 	if len(messages) > 0 {

@@ -270,7 +270,7 @@ func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error 
 // Waker waits for commits. It is comparable, and Wake does not block.
 type Waker interface{ Wake() }
 
-// WakeAfterCommit makes [Context.RunAfterCommit] wake w, once for a whole batch. Unlike [AfterCommit], it changes nothing that a handler
+// WakeAfterCommit makes [Context.Wake] wake w, once for a whole batch. Unlike [AfterCommit], it changes nothing that a handler
 // or a [Tracer] could see.
 func (c *Context) WakeAfterCommit(w Waker) {
 	_ = whileRunning(cmp.Or(c.First, c), func(c *Context) {
@@ -280,16 +280,16 @@ func (c *Context) WakeAfterCommit(w Waker) {
 	})
 }
 
+// Wake is called after the commit.
+func (c *Context) Wake() {
+	for _, w := range c.wakers {
+		w.Wake()
+	}
+}
+
 // RunAfterCommit runs the functions of [AfterCommit] that have not run yet, and reports whether they used up their time.
 // The commit stands, whatever they return.
 func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, info func() event.Info) (hasTimedOut bool) {
-	for _, w := range c.wakers {
-		// A router that closes has ended ctx. Its handlers no longer subscribe, so a GoChannel would drop what an outbox sent now.
-		if ctx.Err() == nil {
-			w.Wake()
-		}
-	}
-	c.wakers = nil
 	functions := c.afterCommit
 	if c.afterCommit = nil; len(functions) == 0 {
 		return false

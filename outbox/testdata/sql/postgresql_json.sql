@@ -136,7 +136,8 @@ explain with next as (
 explain delete from shop.idempotency_outbox where "offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[]))) and hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0) = any (string_to_array($2::text, ',')::bigint[]);
 
 -- peek
-select where pg_is_in_recovery() or (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null;
+select generate_series(1, case when pg_is_in_recovery() then 2
+	when (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null then 1 else 0 end);
 
 -- begin
 begin read write, isolation level read committed;

@@ -127,7 +127,8 @@ explain select from shop.idempotency_outbox order by "offset" limit 1 for update
 explain delete from shop.idempotency_outbox;
 
 -- peek
-select where pg_is_in_recovery() or (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null;
+select generate_series(1, case when pg_is_in_recovery() then 2
+	when (select "offset" from shop.idempotency_outbox order by "offset" limit 1) is not null then 1 else 0 end);
 
 -- begin
 begin read write, isolation level read committed;
