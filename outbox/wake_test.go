@@ -310,8 +310,12 @@ type lingering struct{ subscribed chan context.Context }
 func (l lingering) Subscribe(ctx context.Context, _ string) (<-chan *message.Message, error) {
 	l.subscribed <- ctx
 	messages := make(chan *message.Message, 1)
-	messages <- message.NewMessage("1", nil)
-	context.AfterFunc(ctx, func() { close(messages) })
+	lasting, end := context.WithCancel(context.WithoutCancel(ctx))
+	messages <- message.NewMessageWithContext(lasting, "1", nil)
+	context.AfterFunc(ctx, func() {
+		close(messages)
+		time.AfterFunc(time.Second, end)
+	})
 	return messages, nil
 }
 
