@@ -7,8 +7,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 )
 
-// eventContext lets kafka.MessageKeyFromCtx and the like find the event. It has the values of the subscription's context, but does
-// not end with it. Each search through [context.WithoutCancel] would allocate.
+// eventContext lets kafka.MessageKeyFromCtx and the like find the event.
 type eventContext struct {
 	context.Context //nolint:containedctx // this is a context
 	event           *sarama.ConsumerMessage
@@ -45,7 +44,7 @@ func (c *eventContext) Value(key any) any {
 	case kafkaKey{}:
 		return keyKey
 	}
-	return c.slot.member.ctx.Value(key)
+	return c.Context.Value(key)
 }
 
 // The context keys of watermill-kafka are not exported, but its functions show them to any context.
