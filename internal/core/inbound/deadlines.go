@@ -112,7 +112,7 @@ func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, 
 	}
 	handling, end := context.WithCancel(d.handlerCtx)
 	var outlasts atomic.Bool
-	stop := context.AfterFunc(d.Ctx, func() { //nolint:contextcheck // The end of d.Ctx starts this wait.
+	stop := context.AfterFunc(d.Ctx, func() {
 		if outlasts.Load() {
 			d.outlastBroker(handling, subscriberID)
 		}
