@@ -101,7 +101,9 @@ func (c *course) hasUsedItsRetries() bool {
 // wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would
 // hide that event as a duplicate, so docs/troubleshooting.md leaves it to the dead-letter queue.
 func (c *course) wasHalfDoneAndNotParked() bool {
-	mayBeRefused := c.wasRetriedFor(parked.ErrFull) || c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...)
+	// An event that has used up its hold is not retried, so only the log shows that parking was full.
+	wasFull := slices.ContainsFunc(c.all(logged), func(e entry) bool { return e.blames(parked.ErrFull) })
+	mayBeRefused := wasFull || c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...)
 	return mayBeRefused && c.hasFailedWith(fault.ErrHalfDone)
 }
 
