@@ -26,7 +26,7 @@ func (postgreSQL) statements(in tables.Filler) Statements {
 		left join {schema}idempotency_produced_message p on p.subscriber_id = c.subscriber_id and p.event_id = c.event_id
 		where c.subscriber_id = $1 and c.event_id = $2`)
 	return Statements{
-		// The time of the claim is when the transaction began, as every [Check] sees it.
+		// claimed_at defaults to now(), which is fixed for a transaction, so [Check] can compare the two.
 		// The last column becomes true again after RESET ALL.
 		Claim: in(`insert into {schema}idempotency_claim (subscriber_id, event_id, topic, fingerprint) values ($1, $2, $3, $4)
 			on conflict (subscriber_id, event_id) do nothing
