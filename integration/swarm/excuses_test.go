@@ -60,7 +60,7 @@ func (c *course) mayBeUncertain() bool {
 // mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
 func (c *course) mayFail() bool {
 	isAtFault := c.hasUsedItsRetries() || c.hasTwin() || c.age > replayHorizon
-	// These cases are in payments.md, produced-messages.md, production.md and limits.md.
+	// These cases are in payments.md, outbox.md, production.md and limits.md.
 	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
 	isRefusedByBroker := c.saw(refused, c.subject) && c.hasFailedWith(idempotency.ErrUnpublishable)
 	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.mayHaveBeenHeldUp()

@@ -13,7 +13,7 @@ import (
 
 func TestGuideMakesTheStandbySynchronous(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/guides/availability.md")
+	page, err := os.ReadFile("../../../docs/guides/stores.md")
 	require.NoError(t, err)
 	_, recipe, _ := strings.Cut(string(page), "```sql\n")
 	recipe, _, _ = strings.Cut(recipe, "```")

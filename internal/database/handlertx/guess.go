@@ -107,7 +107,7 @@ func (e *Event) restartAt(level sql.IsolationLevel) error {
 	e.levels.events.Store(e.key, level)
 	if _, isLogged := e.levels.subscribers.Swap(e.key.SubscriberID, level); !isLogged {
 		logs.To(e.logger).Error(logs.Mistake(logs.GuessedSerializable, "idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
-			"name its level with WithIsolation, see docs/guides/isolation.md"), "subscriber", e.key.SubscriberID)
+			"name its level with WithIsolation, see docs/guides/one-transaction.md#isolation-levels"), "subscriber", e.key.SubscriberID)
 	}
 	return e.Restart(errRestart)
 }
