@@ -80,7 +80,7 @@ func openShop(t *testing.T, opts ...idempotency.Option) *shop {
 		s.results = append(s.results, r)
 	}
 	var err error
-	s.Middleware, err = idempotency.New(s.ledger, append([]idempotency.Option{subscriber, idempotency.WithLogger(s.logs.Brief()), idempotency.WithObserver(observe)}, opts...)...)
+	s.Middleware, err = idempotency.New(s.ledger, append([]idempotency.Option{subscriber, idempotency.WithLogger(s.logs.Brief()), idempotency.WithObservers(observe)}, opts...)...)
 	require.NoError(t, err)
 	s.capture = idempotency.Call[payment, receipt]{Name: "capture", Do: s.charge}
 	return s

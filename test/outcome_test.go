@@ -232,7 +232,7 @@ func TestObserver(t *testing.T) {
 	t.Parallel()
 
 	inBubble(t, "CannotFailAMessage", func(t *testing.T) {
-		b := setup(t, subscriber, idempotency.WithObserver(func(context.Context, idempotency.Result) { panic("observer") }))
+		b := setup(t, subscriber, idempotency.WithObservers(func(context.Context, idempotency.Result) { panic("observer") }))
 
 		_, err := b.Middleware.Middleware(createLabel)(order("1"))
 

@@ -200,7 +200,7 @@ func TestPause(t *testing.T) {
 		var last atomic.Pointer[idempotency.Result]
 		fail := failsFor(62*time.Minute, idempotency.Unavailable(errPaper))
 		p := start(t, handlerOf(func() error { attempts.Add(1); return fail() }), idempotency.WithPause(),
-			idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { last.Store(&r) }))
+			idempotency.WithObservers(func(_ context.Context, r idempotency.Result) { last.Store(&r) }))
 		p.publish(t, "orders", order("1"))
 		wait(time.Minute)
 		require.Error(t, p.Health())
@@ -244,7 +244,7 @@ func TestPause(t *testing.T) {
 
 	inBubble(t, "ReportsOnlyMessagesThatStayExpired", func(t *testing.T) {
 		var results atomic.Int64
-		p := newPausable(t, idempotency.WithPause(), idempotency.WithObserver(func(context.Context, idempotency.Result) { results.Add(1) }))
+		p := newPausable(t, idempotency.WithPause(), idempotency.WithObservers(func(context.Context, idempotency.Result) { results.Add(1) }))
 		// This broker redelivers a message with its old context.
 		p.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true}, nil)
 		p.Install(p.Router)
