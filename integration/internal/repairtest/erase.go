@@ -59,7 +59,7 @@ func erasure(t *testing.T, d dbtest.Driver) {
 
 	dbtest.ExecuteAll(t, s.Pool, contents...)
 	requireOneRow("parked", "failure", "produced_message", "outbox", "call where request like '%example%'")
-	require.ErrorContains(t, greet("kari@example.com"), "with another request")
+	require.ErrorContains(t, greet("kari@example.com"), "its saved request was erased")
 	require.Equal(t, 2, calls)
 
 	dbtest.ExecuteAll(t, s.Pool, ids...)

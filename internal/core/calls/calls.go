@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/http/httptrace"
+	"reflect"
 	"sync/atomic"
 	"time"
 
@@ -22,11 +23,10 @@ import (
 
 var (
 	// ErrMakeCall ends a run of the handler that has asked for a new call.
-	ErrMakeCall     = errors.New("return this error; the middleware makes the call and runs the handler again")
-	errUnderWay     = errors.New("an earlier attempt or another delivery may still be making it")
-	errOtherRequest = fault.Refusal("the operation key was used before with another request, which LookupCall returns")
-	errUnused       = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
-	errNewKey       = fault.Refusal("the handler asked for the same call with a new operation key each time it ran; take the operation key from the message")
+	ErrMakeCall = errors.New("return this error; the middleware makes the call and runs the handler again")
+	errUnderWay = errors.New("an earlier attempt or another delivery may still be making it")
+	errUnused   = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
+	errNewKey   = fault.Refusal("the handler asked for the same call with a new operation key each time it ran; take the operation key from the message")
 )
 
 // ID converts to the root package's CallID.
@@ -74,6 +74,9 @@ type Waiter interface {
 type Pending struct {
 	Intent
 	Do, Find func(ctx context.Context) ([]byte, error)
+	// RequestType is the Go type of the request, from which an error takes the names of fields. It is nil for a nil interface.
+	RequestType reflect.Type
+
 	deadline time.Time
 	// isSent reports whether net/http has written a request.
 	isSent atomic.Bool
@@ -149,7 +152,7 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	case hasFailed:
 		return nil, nil
 	case saved != nil && !isSame:
-		return nil, fault.OfCall(next.ID, errOtherRequest)
+		return nil, fault.OfCall(next.ID, refuseRequest(saved.request, next))
 	}
 	switch {
 	case !c.isSuspect(next):
@@ -251,7 +254,7 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 		call.answer, err = call.run(ctx, call.Do)
 		return c.explain(ctx, call, err)
 	case !bytes.Equal(record.Request, call.Request):
-		return fault.Handler, errOtherRequest
+		return fault.Handler, refuseRequest(record.Request, call)
 	case record.Answer != nil:
 		c.answers[call.ID] = &savedAnswer{call.Request, record.Answer, c.run}
 		return 0, nil
