@@ -69,8 +69,8 @@ groups:
 
         Affected: Unless the producer is idle, events wait. The alert ends with the next finished event, or after a day.
 
-        1. Look at the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.
-        2. If none wait, check the producer and the handler's topic. A renamed handler needs its old subscriber ID, or old events count as new.
+        1. Check the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.
+        2. If none wait, check the producer and the handler's topic. After a rename, see "Rename a handler" in the manual.
         3. If it is normal that no events arrive, see "Exempt a handler that stops at night" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyquiet
   - alert: IdempotencyPausedLong
@@ -82,12 +82,12 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}"
       description: |-
-        Somebody paused the handler more than an hour ago, and has not resumed it.
+        The handler has been paused for more than an hour.
 
-        Affected: Its new and parked events wait. After a restart, so do its unpublished messages. The broker may delete events that wait too long.
+        Affected: Its new and parked events wait. After a restart, so do its returned messages that are not yet published. The broker may delete events that wait too long.
 
         1. Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.
-        2. If it is, run `idempotency resume SUBSCRIBER`. See "Pause a handler" in the manual.
+        2. If it is, run `idempotency resume SUBSCRIBER`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencypausedlong
   - alert: IdempotencyDeadLetter
     expr: |-
@@ -128,7 +128,7 @@ groups:
 
         Affected: These events are late, but not lost.
 
-        1. Find the error on the operator page. If a deploy caused it, roll back. If another service is down, repair it.
+        1. Find the error on the operator page. If a deployment caused it, roll back. If another service is down, repair it.
         2. Run `idempotency retry-all SUBSCRIBER`.
         3. If the payload is wrong, follow "Correct a malformed event" in the manual. Do not give the event a new ID, because other handlers would run twice.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedmany
@@ -178,7 +178,7 @@ groups:
 
         Affected: Nobody retries these events, and later ones may overtake them.
 
-        1. Start the handler with parking and with that subscriber ID. If you have renamed it, use `WithSubscriberIDs`.
+        1. Start the handler with parking and with that subscriber ID. After a rename, see "Rename a handler" in the manual.
         2. If nobody needs the events, discard them on the operator page.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedunserved
   - alert: IdempotencyParkingFull
@@ -340,7 +340,7 @@ groups:
 
         1. Search the log for `purge failed`. If it has `purge is still deleting` instead, the database is too slow.
         2. Check that `WithRetention` and `metrics.New` get the same retention.
-        3. If `IdempotencyUnpublished` fires, resolve that first, because unpublished messages keep their claims.
+        3. If `IdempotencyUnpublished` fires, resolve that first, because a claim stays until its returned messages are published.
         4. If the handler was removed, delete its claims with `store.Purge`.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencynotpurged
   - alert: IdempotencyRetentionTooShort
@@ -358,9 +358,9 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate shortly before its claim would have been deleted"
       description: |-
-        A duplicate arrived after more than half of the retention.
+        A duplicate arrived after more than half of the retention. One that arrives after the retention is processed again.
 
-        Affected: It was skipped, but one that arrives after the retention is processed again.
+        Affected: This duplicate was skipped, so it has done no harm.
 
         1. Stop any replay of old events, and raise the retention in `WithRetention` and `metrics.New`.
         2. When you continue, leave out events that are older than the old retention, because their claims are gone.
@@ -390,7 +390,7 @@ groups:
     annotations:
       summary: "{{ $labels.job }}: the database is unreachable from {{ $all := printf \"idempotency_store_up{cluster=%q, namespace=%q, job=%q}\" $labels.cluster $labels.namespace $labels.job }}{{ $down := print $all \" == 0\" | query | sortByLabel \"instance\" }}{{ len $down }} of {{ query $all | len }} instances:{{ range $i, $one := $down }}{{ if lt $i 5 }} {{ $one.Labels.instance }}{{ else if eq $i 5 }} and more{{ end }}{{ end }}"
       description: |-
-        For 2 minutes, at least one instance has been unable to read its metrics from the database. The summary counts them, and names up to five.
+        For 2 minutes, at least one instance has been unable to read its metrics from the database.
 
         Affected: The events of these instances may wait. Their consumers continue when they reach the database again.
 

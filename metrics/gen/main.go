@@ -112,12 +112,14 @@ func (p panel) list() string {
 //go:embed alerts.md.tmpl
 var frame string
 
-// runbook returns the manual's page of alerts.
+var severities = map[string]string{"critical": "Critical", "warning": "Warning"}
+
+// runbook returns the manual's page of alerts. It leaves out what is affected, because the reader comes from an alert that says so.
 func runbook() string {
 	var b strings.Builder
 	for _, p := range panels {
 		if p.alert != "" {
-			fmt.Fprintf(&b, "\n## %s\n\n**Severity:** %s\n\n%s\n\n**Affected:** %s\n%s\n", p.alert, p.severity, p.happened, p.affected, p.list())
+			fmt.Fprintf(&b, "\n## %s\n\n*%s.* %s\n%s\n", p.alert, severities[p.severity], p.happened, p.list())
 		}
 	}
 	return strings.Replace(frame, "{alerts}\n", b.String(), 1)

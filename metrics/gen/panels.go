@@ -94,8 +94,8 @@ var panels = []panel{
 		happened: "The handler has finished no event for 12 minutes, after about an hour of steady traffic.",
 		affected: "Unless the producer is idle, events wait. The alert ends with the next finished event, or after a day.",
 		steps: []string{
-			"Look at the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.",
-			"If none wait, check the producer and the handler's topic. A renamed handler needs its old subscriber ID, or old events count as new.",
+			"Check the broker's lag. If events wait, check that the service runs, and search its log for errors of the broker and for `messages wait for`.",
+			"If none wait, check the producer and the handler's topic. After a rename, see [Rename a handler](guides/handlers.md#rename-a-handler).",
 			"If it is normal that no events arrive, see [Exempt a handler that stops at night](#exempt-a-handler-that-stops-at-night).",
 		},
 	}, {
@@ -104,11 +104,11 @@ var panels = []panel{
 		about: "How long each handler has been paused. This graph needs the recording rules of alerts.yml.",
 		alert: "IdempotencyPausedLong", when: "> 3600", period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}",
-		happened: "Somebody paused the handler more than an hour ago, and has not resumed it.",
-		affected: "Its new and parked events wait. After a restart, so do its unpublished messages. The broker may delete events that wait too long.",
+		happened: "The handler has been paused for more than an hour.",
+		affected: "Its new and parked events wait. After a restart, so do its returned messages that are not yet published. The broker may delete events that wait too long.",
 		steps: []string{
 			"Find out who paused it with `idempotency changes SUBSCRIBER`, and ask whether the repair is finished.",
-			"If it is, run `idempotency resume SUBSCRIBER`. See [Pause a handler](guides/pause.md).",
+			"If it is, run `idempotency resume SUBSCRIBER`.",
 		},
 	}, {
 		title: "Size of batches", unit: "short",
@@ -156,7 +156,7 @@ var panels = []panel{
 		happened: "At least five events have failed, and the handler has lately parked more than a tenth of its events.",
 		affected: "These events are late, but not lost.",
 		steps: []string{
-			"Find the error on the operator page. If a deploy caused it, roll back. If another service is down, repair it.",
+			"Find the error on the operator page. If a deployment caused it, roll back. If another service is down, repair it.",
 			"Run `idempotency retry-all SUBSCRIBER`.",
 			correctStep,
 		},
@@ -194,7 +194,7 @@ var panels = []panel{
 		happened: "Events are parked under a subscriber ID that no instance has used for 15 minutes.",
 		affected: "Nobody retries these events, and later ones may overtake them.",
 		steps: []string{
-			"Start the handler with parking and with that subscriber ID. If you have renamed it, use `WithSubscriberIDs`.",
+			"Start the handler with parking and with that subscriber ID. After a rename, see [Rename a handler](guides/handlers.md#rename-a-handler).",
 			"If nobody needs the events, discard them on the operator page.",
 		},
 	}, {
@@ -314,7 +314,7 @@ var panels = []panel{
 		steps: []string{
 			"Search the log for `purge failed`. If it has `purge is still deleting` instead, the database is too slow.",
 			"Check that `WithRetention` and `metrics.New` get the same retention.",
-			"If `IdempotencyUnpublished` fires, resolve that first, because unpublished messages keep their claims.",
+			"If `IdempotencyUnpublished` fires, resolve that first, because a claim stays until its returned messages are published.",
 			"If the handler was removed, delete its claims with `store.Purge`.",
 		},
 	}, {
@@ -324,8 +324,8 @@ var panels = []panel{
 		about: "The age of the oldest duplicate of the last hour. The graph has steps, and 100 % means more than half of the retention.",
 		alert: "IdempotencyRetentionTooShort", when: "> 0.5\nunless " + outlastsRetention, period: "0m", severity: "warning",
 		summary:  "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate shortly before its claim would have been deleted",
-		happened: "A duplicate arrived after more than half of the retention.",
-		affected: "It was skipped, but one that arrives after the retention is processed again.",
+		happened: "A duplicate arrived after more than half of the retention. One that arrives after the retention is processed again.",
+		affected: "This duplicate was skipped, so it has done no harm.",
 		steps: []string{
 			"Stop any replay of old events, and raise the retention in `WithRetention` and `metrics.New`.",
 			"When you continue, leave out events that are older than the old retention, because their claims are gone.",
@@ -353,7 +353,7 @@ var panels = []panel{
 		about: "1 if the metrics can read the database.",
 		alert: "IdempotencyDatabaseDown", when: "< 1", period: "2m", severity: "critical",
 		summary:  "{{ $labels.job }}: the database is unreachable from " + cutOffInstances,
-		happened: "For 2 minutes, at least one instance has been unable to read its metrics from the database. The summary counts them, and names up to five.",
+		happened: "For 2 minutes, at least one instance has been unable to read its metrics from the database.",
 		affected: "The events of these instances may wait. Their consumers continue when they reach the database again.",
 		steps: []string{
 			"If only some instances are affected, the database is up, and `idempotency status` may show nothing. " +
