@@ -12,12 +12,14 @@ import (
 
 func TestManualHasTheDifferences(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/limits.md")
-	require.NoError(t, err)
-
 	var rows []string
-	for _, row := range regexp.MustCompile(`(?m)^\| \*\*(.+?)\*\*`).FindAllStringSubmatch(string(page), -1) {
-		rows = append(rows, row[1])
+	// The first page has the silent differences, and the second has those that show as an error.
+	for _, name := range []string{"limits.md", "troubleshooting.md"} {
+		page, err := os.ReadFile("../../../docs/" + name)
+		require.NoError(t, err)
+		for _, row := range regexp.MustCompile(`(?m)^\| \*\*(.+?)\*\*`).FindAllStringSubmatch(string(page), -1) {
+			rows = append(rows, row[1])
+		}
 	}
 
 	require.ElementsMatch(t, pooltest.Differences(), rows)
