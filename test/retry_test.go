@@ -84,6 +84,26 @@ func TestOuterRetryKeepsItsAttemptsAndLogsOneError(t *testing.T) {
 	})
 }
 
+func TestOuterRetryGetsAdviceOnlyIfTheAttemptsMultiply(t *testing.T) {
+	t.Parallel()
+	for retries, name := range []string{"WithoutOwnRetries", "WithOwnRetries"} {
+		inBubble(t, name, func(t *testing.T) {
+			b, r := setup(t, idempotency.WithRetries(retries)), newRouter(t)
+			_, poison := poisonQueue(t)
+			r.AddMiddleware(poison, middleware.Retry{MaxRetries: 1}.Middleware)
+			r.addConsumer("shipping", "orders", func(*message.Message) ([]*message.Message, error) { return nil, errPaper })
+			b.Install(r.Router)
+			r.start(t)
+
+			r.publish(t, "orders", order("1"))
+			wait(time.Minute)
+
+			require.Len(t, b.logs.With("other middleware retries it"), 1)
+			require.Len(t, b.logs.With("WithRetries(0) keeps the attempts from multiplying"), retries)
+		})
+	}
+}
+
 func TestOutageBetweenUnclearErrors(t *testing.T) {
 	t.Parallel()
 	for _, outage := range []string{"ClaimsFail", "ClaimsHang", "StatementsFail"} {

@@ -169,8 +169,11 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 	case d.arrival.IsAcked():
 		d.logLost(err)
 	case handlerctx.From(d.Ctx) == nil && d.arrival.HasFailed.Swap(true):
-		d.Logger.Info("idempotency: event failed again, because other middleware retries it; WithRetries(0) keeps the attempts from multiplying",
-			fields.Add(watermill.LogFields{"err": err.Error()}))
+		line := "idempotency: event failed again, because other middleware retries it"
+		if d.Policy.Retries > 0 {
+			line += "; WithRetries(0) keeps the attempts from multiplying"
+		}
+		d.Logger.Info(line, fields.Add(watermill.LogFields{"err": err.Error()}))
 	case times > 0:
 		// The router does not log the error of a publisher whose context was cancelled.
 		fields["hint"] = "the event keeps coming back; add parking or a PoisonQueue, or if you have one, add it after Timeout and check its publisher"
