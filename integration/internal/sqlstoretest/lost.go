@@ -17,7 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-const created = "level=INFO .*created an empty table of claims.* old events count as new"
+const created = "level=INFO .*created an empty table of claims.* has run before with this library, its old events count as new"
 
 // deployment is a service whose subscriber IDs no other test has.
 type deployment struct {
@@ -77,7 +77,7 @@ func testDroppedTables(t *testing.T, driver dbtest.Driver) {
 
 	_, err := sqlstore.New(t.Context(), d.db, d.dialect)
 	require.ErrorIs(t, err, idempotency.ErrSetup)
-	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has run before, restore", err)
+	require.Regexp(t, "table .*idempotency_claim does not exist.* if the service has run before with this library, restore", err)
 	requireLines(t, d.run(t, "", "label"), created)
 }
 

@@ -28,6 +28,8 @@ var (
 	word      = regexp.MustCompile(`[\pL\d_]+`)
 	// Flyway puts a letter before the number.
 	number = regexp.MustCompile(`^[VUB]?(\d*)`)
+	// Flyway separates the parts of a version with dots or single underscores, as in V1.1.0 or V1_2.
+	flywayParts = regexp.MustCompile(`^[VUB]\d+[._]\d.*__.*\.sql$`)
 )
 
 // downScript has a statement, because some drivers refuse an empty query.
@@ -253,6 +255,9 @@ func (f folder) leftToDo(name string) string {
 	// A folder that has only Go code and notes is still empty.
 	case f.reads != otherToolName, !slices.ContainsFunc(f.names, mayBeMigration):
 		return ""
+	// Only the team knows which part it raises next, and Flyway refuses a migration whose version is below an applied one.
+	case slices.ContainsFunc(f.names, flywayParts.MatchString):
+		return "Flyway skips the file; rename it to V<version>__idempotency.sql, with the version that your next migration would get"
 	case slices.ContainsFunc(f.names, flywayName.MatchString):
 		return "Flyway skips the file; rename it to V" + digitsOf(name) + "__idempotency.sql"
 	case mentions("migrate:up"):

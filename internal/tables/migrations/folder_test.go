@@ -153,6 +153,29 @@ func TestAdviceEndsOnceItIsFollowed(t *testing.T) {
 	require.Empty(t, adviceFor(t, dir))
 }
 
+func TestAdviceForFlywayNamesOnlyAVersionOfOnePart(t *testing.T) {
+	t.Parallel()
+	for last, want := range map[string]string{
+		"V1.1.0__a.sql":           "V<version>",
+		"V1_2__a.sql":             "V<version>",
+		"V2026.12.01.0900__a.sql": "V<version>",
+		"U1.1__a.sql":             "V<version>",
+		"B1_1__a.sql":             "V<version>",
+		"2026/V1.1__a.sql":        "V<version>",
+		"V7__2fa__v1.2.sql":       "V8",
+	} {
+		dir := folderWith(t, map[string]string{"V1__a.sql": plainFile, last: plainFile}).dir
+
+		require.Contains(t, adviceFor(t, dir), "rename it to "+want+"__idempotency.sql", last)
+
+		written, err := fs.Glob(os.DirFS(dir), "*_idempotency.sql")
+		require.NoError(t, err)
+		require.Len(t, written, 1, last)
+		require.NoError(t, os.Rename(filepath.Join(dir, written[0]), filepath.Join(dir, "V2026.12.30__idempotency.sql")))
+		require.Empty(t, adviceFor(t, dir), last)
+	}
+}
+
 // adviceFor writes the migrations, and returns what that logs.
 func adviceFor(t *testing.T, dir string) (advice string) {
 	t.Helper()

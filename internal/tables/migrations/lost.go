@@ -30,7 +30,7 @@ func noVersion(ctx context.Context, kind tables.Dialect, db *sql.DB, quoted stri
 		elsewhere = ", but there is one in " + others
 	}
 	return fmt.Errorf("%w: table %s%s does not exist%s; for a new service, run Migrate, or apply the file of idempotency write-migrations; "+
-		"if the service has run before, restore its tables or name their schema, because old events count as new in empty tables",
+		"if the service has run before with this library, restore its tables or name their schema, because old events count as new in empty tables",
 		idempotency.ErrSetup, quoted, claimTable, elsewhere)
 }
 

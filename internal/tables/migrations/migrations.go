@@ -90,8 +90,9 @@ func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables
 	isNew := err == nil && version == 0 && findClaim(ctx, db, quoted) != nil
 	if err = set.Migrate(ctx, kind, db, config); err == nil && isNew {
 		// Each new service does this once, so the line is not a warning.
-		config.Log().InfoContext(ctx, "idempotency: created an empty table of claims; if this service has run before, its old events count as new and its parked events are missing, "+
-			"so stop it and see docs/troubleshooting.md", "table", quoted+claimTable, "other_schemas", cmp.Or(nameOtherSchemas(ctx, kind, db, quoted), "none"))
+		config.Log().InfoContext(ctx, "idempotency: created an empty table of claims; if this service has run before with this library, "+
+			"its old events count as new and its parked events are missing, so stop it and see docs/troubleshooting.md",
+			"table", quoted+claimTable, "other_schemas", cmp.Or(nameOtherSchemas(ctx, kind, db, quoted), "none"))
 	}
 	return err
 }
