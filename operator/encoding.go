@@ -54,7 +54,8 @@ func isJSONDocument(text []byte) bool { return json.Valid(text) && bytes.Contain
 func beginsAsJSON(text []byte) bool { return len(text) > 0 && (text[0] == '{' || text[0] == '[') }
 
 func isBinary(payload []byte) bool {
-	// Protobuf with one string has no control character if the length is printable.
+	// A protobuf message whose only field is a string can look like text. It consists of the tag of field 1, which equals a line
+	// break, one byte for the length, and the string. If the length is 32 or more, countControls may find nothing in it.
 	isOneString := len(payload) > 1 && payload[0] == '\n' && int(payload[1]) == len(payload)-2
 	return isOneString || !beginsAsJSON(payload) && countControls(payload) > 0
 }

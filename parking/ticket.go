@@ -165,7 +165,8 @@ func (t *ticket) schedule(v parked.Verdict) parked.Failure {
 	f := parked.Failure{State: v.State, Error: fault.Shorten(v.Err).Error(), IsAside: v.IsAside, DespiteClaim: v.DespiteClaim}
 	if t.retry != nil {
 		f.Attempts, f.Failures = t.retry.Attempts, t.retry.Failures
-		// The row must remember a claim, which may be purged before the next retry.
+		// If an earlier attempt found that the event has a committed claim, the row keeps that mark. The claim may be purged before
+		// the next retry, which would otherwise process the event as a new one.
 		f.DespiteClaim = f.DespiteClaim || t.retry.DespiteClaim
 	}
 	f.Attempts++

@@ -21,7 +21,7 @@ type queue struct {
 	small   smallBatches
 }
 
-// batch is begun by its first member.
+// batch is a group of events that try to commit in one transaction. Each event is a member, and the goroutine of the first one runs the batch.
 type batch struct {
 	// members and previous are nil once the batch has begun.
 	members  []*Member
@@ -31,13 +31,15 @@ type batch struct {
 	beganAt time.Time
 	// hasWaited reports whether another batch was running when the first member joined.
 	hasWaited bool
-	// mayLend reports whether the members may give their slots to further messages.
+	// mayLend reports whether the members may stop counting against the subscriber's limit of messages in flight, so that it can
+	// deliver the events of the next batch. It is false if too many batches were running when this one began.
 	mayLend   bool
 	hasFailed bool
-	// hasProgressed shows the next batch that this one does not hang.
+	// hasProgressed is set whenever some members have finished an attempt. The next batch clears it at intervals. If it stays clear,
+	// this batch may hang, so the next one stops waiting.
 	hasProgressed atomic.Bool
 
-	// These channels are closed in this order. letNextBegin closes the second.
+	// begun is closed when this batch begins. Later, letNextBegin closes nextMayBegin, for which the next batch waits.
 	begun, nextMayBegin chan struct{}
 	letNextBegin        func()
 }

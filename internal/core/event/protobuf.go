@@ -22,7 +22,7 @@ func NewProtobufTypes[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, e
 	p := &ProtobufTypes{unmarshaler: unmarshaler, encoders: make(map[string]encoder)}
 	p.err = fault.Guard(func() error {
 		if unmarshaler == nil || marshal == nil || len(events) == 0 {
-			return errors.New("an argument is missing; give a marshaler, a function and at least one event")
+			return errors.New("an argument is missing; give a marshaler, a function and at least one event type")
 		}
 		for _, event := range events {
 			if _, ok := event.(M); !ok || reflect.TypeOf(event).Kind() != reflect.Pointer {
@@ -30,7 +30,7 @@ func NewProtobufTypes[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, e
 			}
 			name := unmarshaler.Name(event)
 			if p.encoders[name] != nil {
-				return fmt.Errorf("two events have the name %q; remove one", name)
+				return fmt.Errorf("two event types have the name %q; remove one", name)
 			}
 			p.encoders[name] = newEncoder(unmarshaler, marshal, reflect.TypeOf(event).Elem())
 			if len(events) == 1 {

@@ -10,12 +10,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Holds knows the events that wait. It does not share the lock of [Outages], because a logger may block under that one.
+// Holds records which events wait, why, and since when. It has its own lock, because a logger may block under the lock of [Outages].
 type Holds struct {
 	mu      sync.Mutex
 	events  map[holdKey]*hold
 	sweptAt time.Time
-	// hasEvents saves healthy messages the lock.
+	// hasEvents reports whether the map has any entry. Each delivery reads it first, and so needs no lock while no event waits.
 	hasEvents atomic.Bool
 }
 
@@ -33,13 +33,16 @@ type hold struct {
 	holders int
 }
 
-// ending is how a holder lets go of its event.
+// ending says how a delivery or batch has finished with an event. It decides whether [Holds.leave] forgets the event's wait, or keeps
+// it for a later step or delivery.
 type ending uint8
 
 const (
-	// done ends each wait but that for a publisher, which gets the messages after the middleware has returned.
+	// done means that the middleware has finished with the event. A wait for a publisher is kept, because the router publishes later.
 	done ending = iota
+	// published means that the publisher has given its last answer, so the wait is forgotten.
 	published
+	// returned means that the message goes back to the broker. The wait is kept, so that the redelivery continues it.
 	returned
 )
 
