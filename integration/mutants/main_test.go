@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,23 +16,22 @@ func TestMutantsFitTheCode(t *testing.T) {
 	const root = "../.."
 	mutants, err := parse(list)
 	require.NoError(t, err)
-	var misfits []string
 	tests := make(map[string]string)
 	for i, m := range mutants {
+		line := fmt.Sprintf("integration/mutants/mutants.txt:%d", i+1)
 		if i > 0 && m.file < mutants[i-1].file {
-			misfits = append(misfits, m.file+" must come before "+mutants[i-1].file)
+			t.Errorf("%s: %s must come before %s; sort the lines", line, m.file, mutants[i-1].file)
 		}
 		if _, err := m.apply(root); err != nil {
-			misfits = append(misfits, m.file+": "+err.Error())
+			t.Errorf("%s: the mutant no longer applies to %s; update this line: %v", line, m.file, err)
 		}
 		if tests[m.folder] == "" {
 			tests[m.folder] = readTests(t, filepath.Join(root, m.folder))
 		}
 		if name, _, _ := strings.Cut(m.test, "/"); !strings.Contains(tests[m.folder], "func "+strings.Trim(name, "^$")) {
-			misfits = append(misfits, m.folder+" has no "+name)
+			t.Errorf("%s: %s has no %s; name the test that finds the mutant now", line, m.folder, name)
 		}
 	}
-	require.Empty(t, strings.Join(misfits, "\n"))
 }
 
 func readTests(t *testing.T, dir string) (text string) {

@@ -55,6 +55,15 @@ func TestPartMainRunsTheSameTestsWithRaceDetector(t *testing.T) {
 	require.Equal(t, folders(words(t, "make", "-n", "test")), folders(command))
 }
 
+// A renamed variable is enough to break a mutant, so the first command that a contributor runs must notice it.
+func TestMakeTestChecksThatMutantsFitTheCode(t *testing.T) {
+	t.Parallel()
+	servers.SkipIfShort(t)
+
+	require.Contains(t, words(t, "make", "-n", "test"), "./integration/mutants")
+	require.NotContains(t, words(t, "make", "-n", "test-all", "PARTS=docs"), "./integration/mutants", "the part main already has it")
+}
+
 func folders(command []string) []string {
 	return slices.DeleteFunc(slices.Clone(command), func(word string) bool { return !strings.HasPrefix(word, "./") })
 }
