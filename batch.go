@@ -8,7 +8,7 @@ import (
 
 // AddBatchHandler is router.AddConsumerHandler for a function that writes several events with a few statements. You need it only if a
 // handler does so little for each event that transactions take most of its time, as in a counter. Call it on a
-// router that has [Middleware.Install]. The guide docs/guides/batches.md has a whole example.
+// router that has [Middleware.Install]. The [guide] has a whole example.
 //
 // handle gets only new events, in one transaction with their claims. The context of each message leads to that transaction, and the
 // messages are acked after its commit. handle must be safe for concurrent use.
@@ -29,17 +29,17 @@ import (
 //
 // # If a batch fails
 //
-// The batch is rolled back and logged. The middleware then tries half of it, and goes on halving until the bad event is alone. That
+// The batch is rolled back and logged. The middleware then tries half of it, and continues halving until the bad event is alone. That
 // takes about 10 transactions for 256 events. They run one after another, and use up no retry. Only an event that fails alone is
 // retried, parked or dead-lettered, so a bad event takes no others with it.
 //
-// An event that has been in 12 failed transactions goes on alone. Each second that those took counts as one more. Up to 32 such
+// An event that has been in 12 failed transactions continues alone. Each second that those took counts as one more. Up to 32 such
 // events run at once. They leave a connection to the next batch unless the pool has only one or two.
 //
 // The exception is a handler that executes COMMIT itself and then fails. All its events fail at once, because another attempt would
 // repeat its writes.
 //
-// Duplicates and events that wait behind a parked one do not fail a batch. It goes on without them.
+// Duplicates and events that wait behind a parked one do not fail a batch. It continues without them.
 //
 // # The events share one transaction
 //
@@ -66,6 +66,8 @@ import (
 //
 // The retry of a parked event always runs alone, because it is likely to fail again. If handle uses [Call.Once], each batch fails,
 // because no call is made inside a transaction. The events then run alone, and each call is made once.
+//
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/batches.md
 func AddBatchHandler(router *message.Router, name, topic string, subscriber message.Subscriber, handle func(msgs []*message.Message) error) *message.Handler {
 	return addBatches(router, name, topic, subscriber, batch.NewHandler(name, handle, router.Logger()))
 }

@@ -29,7 +29,7 @@ import (
 //
 // # Messages that fail or hang
 //
-// If the handler fails, it gets the message again after 100 ms, while messages with other ordering keys go on. The message does
+// If the handler fails, it gets the message again after 100 ms, while messages with other ordering keys continue. The message does
 // not go back to the queue, because later ones would overtake it. So the queue's delivery limit never ends these retries. Use
 // package parking or a PoisonQueue for that.
 //
@@ -37,7 +37,7 @@ import (
 // that fail or hang, the whole queue stops, and the subscriber logs an error.
 //
 // With package shards, these messages may wait for the database of one shard. If the queue then stands still for five seconds,
-// the subscriber fetches more, so that other shards go on. The limit is 100 × n messages, or about 64 MiB. It keeps that
+// the subscriber fetches more, so that other shards continue. The limit is 100 × n messages, or about 64 MiB. It keeps that
 // prefetch count until it reconnects. It cannot raise the count for a single active or exclusive consumer, an auto-delete queue
 // or a stream.
 //

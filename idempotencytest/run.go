@@ -20,8 +20,8 @@ import (
 )
 
 // Run tests that a service processes events once, whatever fails. It starts the service on a database of its own and delivers the
-// events, first undisturbed and then once for each possible failure. That takes about a second, or a few on MySQL. The guide
-// docs/guides/testing.md has a whole example.
+// events, first undisturbed and then once for each possible failure. That takes about a second, or a few on MySQL. The [guide]
+// has a whole example.
 //
 // server is one of these:
 //
@@ -106,6 +106,8 @@ import (
 //   - A call to another service that no fake records.
 //   - On MySQL, a race while the server stalls. Run assumes that a statement waits for a lock if it is much slower than usual.
 //   - On MySQL, a lock or a setting that the handler leaves in its session.
+//
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/testing.md
 func Run(tb testing.TB, server string, start func(s *Service) *message.Router, events ...*message.Message) {
 	tb.Helper()
 	if len(events) == 0 {

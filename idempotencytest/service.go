@@ -54,7 +54,7 @@ type Service struct {
 	crashOnce     sync.Once
 }
 
-// Handle returns a router with one handler under the middleware. The handler is a [message.HandlerFunc] or a
+// Handle returns a router with one protected handler. The handler is a [message.HandlerFunc] or a
 // [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for [idempotency.AddBatchHandler]. If
 // your service has a function that builds its router, call that instead, so that the test covers your real setup. A function for
 // [idempotency.AddOrderedBatchHandler] always needs your own router, because Handle cannot know that it must keep the order.

@@ -51,13 +51,13 @@ type Subscriber struct {
 // Two rules keep slow handlers from stopping all others:
 //
 //   - Each topic leaves room for one event of each other topic. At most a quarter of n is reserved in this way.
-//   - If n events are running and none finishes for three seconds, each partition without a running event goes on with one
+//   - If n events are running and none finishes for three seconds, each partition without a running event continues with one
 //     event at a time. These events come on top of n, and need further database connections.
 //
 // For a handler of idempotency.AddBatchHandler, n is the size of a batch. The subscriber delivers the next events while a batch
 // runs.
 //
-// With package shards, an event that waits for the database of its shard does not count toward n, so other shards go on. Each
+// With package shards, an event that waits for the database of its shard does not count toward n, so other shards continue. Each
 // partition allows 100 × n such events on top of the limit for events in progress below.
 //
 // # Settings that differ from kafka.NewSubscriber
@@ -101,7 +101,7 @@ type Subscriber struct {
 //
 // # When a partition stops
 //
-// An event that hangs or keeps failing blocks its ordering key, while the other events of its partition go on. The partition
+// An event that hangs or keeps failing blocks its ordering key, while the other events of its partition continue. The partition
 // stops reading when it reaches a limit for memory, or one of these:
 //
 //   - 4 × n events are in progress, or n + 96 if that is fewer. An event that pauses between two attempts is in progress.
@@ -111,7 +111,7 @@ type Subscriber struct {
 //     have expired by then.
 //
 // Each minute, the subscriber logs an error with the offset of that event. Package parking or a PoisonQueue removes events that
-// keep failing, so that the partition goes on.
+// keep failing, so that the partition continues.
 //
 // # Crashes and rebalances
 //
@@ -126,7 +126,7 @@ type Subscriber struct {
 //
 // A rebalance waits only a second for running handlers, so partitions move within seconds. Once it has begun, the middleware
 // starts no handler, and leaves events that wait for a batch or a retry to the next owner. A handler that is still running may
-// go on for Consumer.Group.Rebalance.Timeout, by default 60 seconds, and then its context ends. The next owner gets the same
+// continue for Consumer.Group.Rebalance.Timeout, by default 60 seconds, and then its context ends. The next owner gets the same
 // event meanwhile, and its middleware waits for the result of the first handler's transaction.
 //
 // If Kafka has expelled the consumer, for example after its machine was paused, the contexts of its handlers end at once.

@@ -74,7 +74,7 @@ var actions = map[string]action{
 		done:        "The messages were deleted.",
 		did:         "discarded the unpublished messages",
 		IsDiscard:   true,
-		takes:       "a subscriber ID and an event with unpublished messages; for a parked event, use discard-parked",
+		takes:       "a subscriber ID and an event whose returned messages are not yet published; for a parked event, use discard-parked",
 		read: func(ctx context.Context, s Store, c *change) error {
 			err := readRecord(ctx, s, c)
 			if c.Record != nil && len(c.Record.Produced) == 0 {

@@ -114,13 +114,13 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //
 // # Pausing a handler, and processing events again
 //
-// The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance goes on, or if events
+// The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance continues, or if events
 // still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
 //
 // The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
-// skipped events, and those with unpublished messages. If it has kept any of the latter, it lists them and fails.
+// skipped events, and those whose returned messages are not yet published. If it has kept any of the latter, it lists them and fails.
 // It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an
-// interruption. docs/guides/recover.md has the steps before and after it.
+// interruption. The [guide] has the steps before and after it.
 //
 // # Scripts
 //
@@ -147,6 +147,8 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // left, as after forget, the list is empty, and only the command without --json shows the changes.
 //
 // The commands parked and outbox print the first 16 KiB of a payload. With --json, parked prints 16 MiB, and outbox prints all.
+//
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/recover.md
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)

@@ -1,5 +1,5 @@
 // Package operator provides a web page and a command for people on call. Both list parked and failed events, uncertain calls,
-// unpublished messages and outboxes, and let you retry, correct, settle or discard them. The middleware works without this package. You
+// waiting returned messages and outboxes, and let you retry, correct, settle or discard them. The middleware works without this package. You
 // need it only if you want to see and repair these problems without writing SQL.
 //
 // [Handler] returns the page, which you mount in your own HTTP server:
@@ -16,5 +16,7 @@
 //
 //	err := operator.Run(ctx, store, os.Args[2:], os.Stdin, os.Stdout)
 //
-// The manual shows the everyday use: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md
+// The [manual] shows the everyday use.
+//
+// [manual]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md
 package operator

@@ -63,7 +63,7 @@ func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
 		return fmt.Errorf("%w; repeat the command before you resume the handler", err)
 	// A script must stop here, because the person has also undone these events.
 	case kept > 0:
-		return fmt.Errorf("unpublished messages keep %s; forget each by its event ID before you resume the handler", display.Plural(kept, "claim"))
+		return fmt.Errorf("returned messages that are not yet published keep %s; forget each by its event ID before you resume the handler", display.Plural(kept, "claim"))
 	}
 	return nil
 }
@@ -73,7 +73,7 @@ func (c *command) listKept(ctx context.Context, p *period, kept int64) error {
 	if kept == 0 {
 		return nil
 	}
-	fmt.Fprintf(c.out, "Caution: %s will not run again, because unpublished messages keep their claims:\n", display.Plural(kept, "event"))
+	fmt.Fprintf(c.out, "Caution: %s will not run again, because their returned messages are not yet published:\n", display.Plural(kept, "event"))
 	events, err := c.store.Unpublished(ctx, p.subscriberID, 0, maxItems)
 	for _, e := range events {
 		if !e.ClaimedAt.Before(p.since) {

@@ -80,7 +80,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //   - Calls to other services that have had no answer for 5 minutes, and so may have been executed.
 //   - Events that failed and are not parked. An event leaves this list when it is processed, or when its error expires with the
 //     retention. The store keeps 1,000 errors for each subscriber ID, and the page says how many older ones were dropped.
-//   - Events whose handler returned messages that have been unpublished for 20 minutes.
+//   - Events whose returned messages have waited for 20 minutes to be published.
 //   - Outboxes whose oldest message has waited for 5 minutes. You can discard a message that blocks one. Healthy outboxes are only listed.
 //
 // Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
@@ -93,7 +93,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // # Pausing a handler
 //
 // The page of a handler has the buttons Pause and Resume, which instances with [idempotency.WithPause] obey. The overview lists each
-// pause, and shows whether events still run or an instance goes on regardless. A paused handler is not marked as quiet.
+// pause, and shows whether events still run or an instance continues regardless. A paused handler is not marked as quiet.
 //
 // # Search
 //

@@ -120,7 +120,7 @@ func (s *status) Warnings() (warnings []string) {
 	for _, p := range s.Parking {
 		if !p.IsServed && p.Events > 0 {
 			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. "+
-				"If its subscriber ID has changed, restore that with WithSubscriberIDs, or as the first argument of parking.Subscriber or Lot.Subscriber.",
+				"If its subscriber ID has changed, restore that with WithSubscriberIDs. With a parking.Lot, restore the name that you pass to it.",
 				display.Line(p.Name), display.Plural(p.Events, "parked event")))
 		}
 		if p.IsFull {

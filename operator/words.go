@@ -32,7 +32,7 @@ Only duplicates arrive, which leave no claim. Look at the metric idempotency_att
 
 	unfinished = "These subscribers of the topic have no claim for the event. It may be waiting or running there, or be older than their retention."
 
-	stuckOutbox = "An outbox has messages that are not being published. If the broker is down or no instance calls Forward, repair that, and they follow. " +
+	stuckOutbox = "An outbox has messages that are not being published. If the broker is down or no instance has started its outbox.Publisher, repair that, and they follow. " +
 		"If the log says that the broker refuses the first message, raise the broker's limit or discard that message."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."

@@ -17,29 +17,32 @@
 //		return bus.Publish(ctx, &LabelCreated{ID: idempotency.OutgoingID(ctx, "label-created"), OrderID: event.OrderID})
 //	}
 //
-// Let the bus copy that ID into the metadata event_id, as docs/guides/cqrs.md shows. The next service then skips the copy that
+// Let the bus copy that ID into the metadata event_id, as the guide to [CQRS] shows. The next service then skips the copy that
 // follows a restored backup.
 //
 // Without a bus, call msg.SetContext(ctx) before [Publisher.Publish]. Code outside of handlers passes its own transaction with
-// [InTx], or else its messages go straight to the broker. To refuse those, use the [Outbox] itself.
+// [InTx], or else its messages go straight to the broker.
 //
 // By default, one instance at a time forwards the messages, one by one and in order. Each committed message reaches the broker
-// at least once. A repeated message keeps its UUID, so a consumer with the middleware skips it. A message that the broker
-// refuses blocks all later ones. [Outbox.Forward] has the details, and [WithKey] forwards many messages at once.
+// at least once. A repeated message keeps its UUID, so a protected handler skips it. A message that the broker
+// refuses blocks all later ones. [Publisher.Start] has the details, and [WithKey] forwards many messages at once.
 // [Publisher.Shutdown] forwards what is left when the process ends.
 //
 // The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the middleware's store, which
-// comes from package postgres or sqlstore. With package shards, call [New] and Forward for each database.
+// comes from package postgres or sqlstore. With package shards, start a Publisher for each database. Give each its own
+// publisher of the broker, because Shutdown closes it.
 //
 // # SQLite
 //
 // Give the outbox the store's pool or its DB, with write-ahead logging and a busy timeout. A database in memory works if its pool
 // has one connection.
 //
-// Forward takes the write lock only while it has messages to publish, and never holds it while the broker works. It waits for that
+// Forwarding takes the write lock only while it has messages to publish, and never holds it while the broker works. It waits for that
 // lock in turn with the pool's events, so a slow handler delays the messages. If any other transaction keeps the lock for a minute,
-// Forward logs that.
+// the outbox logs that.
 //
-// Forward sets synchronous to FULL before it writes, as the store does. So a power failure cannot undo a transaction whose message
+// The outbox sets synchronous to FULL before it writes, as the store does. So a power failure cannot undo a transaction whose message
 // was published.
+//
+// [CQRS]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/cqrs.md
 package outbox

@@ -42,66 +42,11 @@ const (
 	cleanupTime = time.Second
 )
 
-// Forward sends the stored messages to the broker, and deletes them from the table. It runs until ctx is done, so call it in a
-// goroutine, in every instance of the service. If logger is nil, it uses that of [WithLogger].
+// Forward does the work of [Publisher.Start] in the caller's goroutine, and returns nil when ctx is done. It leaves the remaining
+// messages in the table. If logger is nil, it uses that of [WithLogger].
 //
-// All messages of the outbox go to the one publisher. For a second publisher, make a second outbox with [WithName].
-//
-// Forward deletes each message for which the publisher returns nil. So the publisher must return nil only after the broker has
-// stored the message:
-//
-//   - On RabbitMQ, use amqpmessage.NewPublisher. For events that may have no subscriber, wrap it in amqpmessage.AllowUnrouted.
-//   - On Kafka, set RequiredAcks to WaitForAll, and min.insync.replicas of the topics to 2.
-//
-// # Order and speed
-//
-// A message is forwarded after all messages of its outbox that were committed before it was published. So if two handlers
-// change the same row and then publish, their messages are in the order of the changes.
-//
-// To keep that order, Forward sends one message for each round trip to the broker, however many instances run. At 10 ms, that
-// is fewer than 100 messages a second. [WithKey] is much faster, and its comment says which of the numbers below it changes.
-//
-// When the table is empty, Forward looks for new messages every 200 ms, with one statement. Every 10 seconds, it uses a transaction
-// instead, which replaces a broken session.
-//
-// In a quiet service, the commit of a handler ends the pause for the Forward of its process. If the process commits messages more than
-// five times a second, they wait for the next poll, because a group needs far fewer statements. So do those of [InTx] outside of
-// handlers, and of other processes.
-//
-// # Outages and refused messages
-//
-// While the broker or the database is down, Forward tries again every second. If that lasts for 10 seconds, it logs the reason.
-// It logs again when the reason changes, and when the trouble is over.
-//
-// The same happens if the broker refuses one message, for example because it is too large. All topics of the outbox then wait
-// behind that message, which the operator page and the metrics show. To let them go on, discard it on the page, or with the command
-// "idempotency discard-outbox" of the log line. To need no person, wrap the publisher. The wrapper sends a message that can never
-// succeed to a dead-letter topic, and returns nil.
-//
-// # Several instances
-//
-// One instance at a time forwards. It takes a lease, which is a note in the database that keeps other instances from publishing
-// the same messages. The lease expires after 10 seconds, so another instance can take over:
-//
-//   - If the instance crashes, another goes on within 10 seconds. It publishes up to 100 messages again, with the same UUIDs.
-//   - If its publisher fails, the instance gives up the lease. After a failure, or a message that took a second or more, it
-//     takes only messages that the other instances leave. So one bad connection to the broker does not slow down the outbox.
-//   - If its publisher hangs, the instance gives up the lease after 10 seconds. If the call succeeds later, the message arrives
-//     twice. If the publisher ignores its context, restart the instance after you discard that message.
-//
-// # Memory and transactions
-//
-// Forward reads up to 100 messages or 8 MiB at a time, or one message that is larger. It has no transaction open while it waits
-// for the broker.
-//
-// A transaction of your own that stays open for hours slows Forward down, because the server cannot remove deleted rows
-// meanwhile.
-//
-// # Shutdown
-//
-// When ctx is done, Forward finishes the message that it is publishing, and returns nil. If that takes more than 5 seconds, it
-// ends the message's context and returns. The next instance then publishes that message again. Forward leaves the other messages
-// in the table. To send them before a job ends, use [Publisher.Shutdown].
+// Deprecated: Pass the broker's publisher and the same options to [OpenPublisher] or [NewPublisher], and call [Publisher.Start] and
+// [Publisher.Shutdown]. The table stays the same, so old and new instances can run side by side. Shutdown closes the broker's publisher.
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
 	o.newForwarder(to, logger, grace).forward(outsideHandler(ctx))
 	return nil

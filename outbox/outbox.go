@@ -17,7 +17,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Outbox is a [message.Publisher] that stores messages in the transaction of a handler. It is safe for concurrent use.
+// Outbox is a [message.Publisher] that only stores messages. It is safe for concurrent use. Use a [Publisher] instead, except in two cases:
+//
+//   - The process has no connection to the broker.
+//   - A message without a transaction must be refused, where a Publisher sends it straight to the broker.
+//
+// The messages stay in the table until a Publisher with the same options forwards them, in this process or in another.
 type Outbox struct {
 	db      *sql.DB
 	dialect dialect
@@ -118,12 +123,7 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	return nil
 }
 
-// New returns the outbox in db, which is a pool on PostgreSQL, MySQL, MariaDB or SQLite. For a pgx pool, use
-// stdlib.OpenDBFromPool. The outbox never closes db.
-//
-// The role needs to select, insert, update and delete. New stores a message and rolls it back, so that a mistake shows at the
-// start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if nobody has run [Migrate]. On SQLite,
-// New only checks that the database is writable, so that it need not wait for a handler.
+// New returns an [Outbox], which few programs need. Most use [OpenPublisher]. The arguments and checks are those of [NewPublisher].
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)

@@ -85,7 +85,7 @@ func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (at 
 		err = fmt.Errorf("%w; want a pgx.Tx or a *sql.Tx on PostgreSQL, not a %T", idempotency.ErrNoTx, tx)
 	}
 	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
-		err = fmt.Errorf("%w: the transaction is not in the outbox's database %q; call New and Forward for each database", idempotency.ErrSetup, p.database)
+		err = fmt.Errorf("%w: the transaction is not in the outbox's database %q; open and start a Publisher for each database", idempotency.ErrSetup, p.database)
 	}
 	return at, err
 }

@@ -21,14 +21,14 @@ import (
 )
 
 // errNoTx replaces the advice of the root package, because the usual mistake here is a new message that has no context yet.
-var errNoTx = fmt.Errorf("%w; call msg.SetContext with the handler's context or with outbox.InTx, and check that the handler has the middleware",
+var errNoTx = fmt.Errorf("%w; call msg.SetContext with the handler's context or with outbox.InTx, and check that Install protects the handler",
 	idempotency.ErrNoTx)
 
 type txKey struct{}
 
 // InTx returns a context for messages that you publish outside of handlers, for example in an HTTP endpoint. Pass it to your
-// bus, or to the message's SetContext. [Outbox.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
-// commit tx yourself, so the message leaves with the next poll of [Outbox.Forward].
+// bus, or to the message's SetContext. [Publisher.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
+// commit tx yourself, so the message leaves with the next poll of the table.
 func InTx(ctx context.Context, tx any) context.Context {
 	return context.WithValue(handlerctx.WithScope(ctx, handlerctx.UserTx), txKey{}, tx)
 }
@@ -50,43 +50,8 @@ const (
 	maxInsertBytes = 1 << 20
 )
 
-// Publish stores the messages in the transaction that it finds in their context. Messages without a UUID get one. Like the
-// publisher of a broker, it works with a context that has ended. The insert then has 5 seconds.
-//
-// A CQRS bus gives the message the context that you pass to it. If you make the message yourself, call its SetContext with the
-// handler's context, or with that of [InTx]. If the context has no transaction, the error wraps [idempotency.ErrNoTx].
-//
-// In a handler with the middleware of package otel, the stored message gets the trace of its context, unless its metadata has one.
-//
-// On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
-//
-// The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, except for the delay of Watermill's
-// delay.WithContext, which moves into its metadata. So put a decorator that reads the context around the outbox, and the values that
-// the broker's marshaler needs into the metadata. The message does not pass the router's publisher decorators.
-//
-// # Errors
-//
-// Return the error from your handler. If the handler ignores it, the event still never commits in silence without the message:
-//
-//   - If the insert has failed, the attempt fails, as with [idempotency.MarkRollback].
-//   - If Publish has refused the message itself, as for its size or encoding, the event commits. The middleware logs an error with
-//     the event's ID. The same holds if the insert has failed in a transaction that the handler has begun on the plain pool.
-//
-// The middleware also logs an error if two messages of one event have the same topic and event ID, because a consumer takes only one.
-//
-// # Several databases
-//
-// With package shards, the transaction may belong to another database than the outbox. Publish then stores the messages in the
-// transaction's database, so one bus can serve all shards if their schemas have the same name. Somebody must forward that
-// database. If this process does not, Publish logs an error once. On MySQL, this check adds a round trip to
-// each insert.
-//
-// There are two exceptions:
-//
-//   - If the transaction is in another database of the same MySQL server, Publish stores the messages in the outbox's own
-//     database.
-//   - If it is in a PostgreSQL database of another name whose outbox was never used, nobody would forward the messages. Publish
-//     then fails with [idempotency.ErrSetup], and the middleware holds the event.
+// Publish stores the messages in the transaction that it finds in their context, as [Publisher.Publish] describes. If the context has no
+// transaction, the error wraps [idempotency.ErrNoTx].
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil

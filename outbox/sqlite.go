@@ -82,7 +82,7 @@ func (s *sqlite) insert(ctx context.Context, tx any, envelopes [][]byte) (place,
 	err := s.exec(ctx, handlers, "insert into {table} (envelope) values (?)"+strings.Repeat(", (?)", len(args)-1), args...)
 	// SQLite reports a missing table with its generic code, which would count as the handler's fault.
 	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-		err = fmt.Errorf("%w: %w; call Migrate, New and Forward for each database", idempotency.ErrSetup, err)
+		err = fmt.Errorf("%w: %w; open and start a Publisher for each database", idempotency.ErrSetup, err)
 	}
 	if err != nil {
 		return place{}, err

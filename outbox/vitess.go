@@ -28,7 +28,7 @@ type shardKey struct{}
 // key of the event.
 //
 // Each message is stored on the shard of its transaction. A sequence of Vitess keeps the messages in order, even when a shard
-// is split. So publishing needs that shard and the sequence, and [Outbox.Forward] waits while any shard is down.
+// is split. So publishing needs that shard and the sequence, and forwarding waits while any shard is down.
 func OnShard(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, shardKey{}, key)
 }

@@ -40,7 +40,7 @@ func (f *forwarder) register() (unregister func()) {
 	running.Unlock()
 	if hasRival {
 		f.logger.Error(logs.Mistake(logs.OutboxPublishers, "idempotency: outbox has two publishers, and each gets some of its messages; give each an outbox with WithName"),
-			fmt.Errorf("%w: Forward runs twice on table %s", idempotency.ErrSetup, f.table), nil)
+			fmt.Errorf("%w: table %s is forwarded twice", idempotency.ErrSetup, f.table), nil)
 	}
 	return func() {
 		running.Lock()
@@ -86,7 +86,7 @@ func (o *Outbox) checkPlace(ctx context.Context, p place) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(outsideHandler(ctx)), time.Minute)
 		defer cancel()
 		if isCovered, err := o.isCovered(ctx, p); !isCovered {
-			logs.To(logger).ErrorContext(ctx, logs.Mistake(logs.OutboxDatabase, "idempotency: outbox stored messages in another database; run Forward on an outbox of that database"),
+			logs.To(logger).ErrorContext(ctx, logs.Mistake(logs.OutboxDatabase, "idempotency: outbox stored messages in another database; start a Publisher on that database"),
 				"table", o.table, "database", p.database, "server", p.server, "err", err)
 		}
 	}()

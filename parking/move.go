@@ -8,7 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// checkMove keeps a handler that moves to [Subscriber] from leaving its parked events or its claims behind under another name.
+// checkMove keeps a handler that moves to [Wrap] or [Subscriber] from leaving its parked events or its claims behind under another name.
 func (l *Lot) checkMove(ctx context.Context, host *parked.Host, id string) error {
 	names, err := l.table.Names(ctx)
 	if err != nil {
@@ -19,7 +19,7 @@ func (l *Lot) checkMove(ctx context.Context, host *parked.Host, id string) error
 	for _, n := range names {
 		if n.SubscriberID != "" && n.SubscriberID != n.Name && (n.Name == id || n.SubscriberID == id && isFirstStart) {
 			return fmt.Errorf("subscriber ID %q has parked events under the name %q; keep Lot.Subscriber until they are processed or discarded, "+
-				"and then pass %[1]q to parking.Subscriber", n.SubscriberID, n.Name)
+				"and then use parking.Wrap with subscriber ID %[1]q", n.SubscriberID, n.Name)
 		}
 	}
 
@@ -33,6 +33,6 @@ func (l *Lot) checkMove(ctx context.Context, host *parked.Host, id string) error
 	if hasClaims, err := l.table.HasClaims(ctx, host.DefaultID); err != nil || !hasClaims {
 		return err
 	}
-	return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; pass that ID to "+
-		"parking.Subscriber, or rename the handler if the claims are another handler's", host.DefaultID)
+	return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; use parking.Wrap, "+
+		"which keeps that ID, or rename the handler if the claims are another handler's", host.DefaultID)
 }

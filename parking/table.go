@@ -17,7 +17,7 @@ import (
 // Table lets you list, retry and discard the parked events of a store from your own code. The operator page does the same in a
 // browser, and also records who has changed what. A Table keeps no such record, and is safe for concurrent use.
 //
-// In its methods and their results, a name is the subscriber ID that was passed to [Subscriber], or the name that was passed to
+// In its methods and their results, a name is the handler's subscriber ID. With a [Lot], it is the name that was passed to
 // [Lot.Subscriber].
 //
 // While the table does not exist or the role may not read it, the errors of all methods wrap [errors.ErrUnsupported].
@@ -81,7 +81,7 @@ func (t *Table) RetryAll(ctx context.Context, name string) (int64, error) {
 	return t.table.Retry(ctx, parked.Selection{Name: name})
 }
 
-// Discard deletes the events with these values of [Event.ID], so the events behind them go on. It returns how many events it
+// Discard deletes the events with these values of [Event.ID], so the events behind them continue. It returns how many events it
 // has deleted, even after an error. If a retry of an event is running, Discard waits for it, and does not count the event if
 // that retry succeeds.
 //
@@ -177,7 +177,7 @@ type Event struct {
 	Topic, Key string
 	State      State
 	// IsRunning reports whether an instance is retrying the event. IsAside reports whether later events with its ordering key
-	// go on without it, as they do after a conflict.
+	// continue without it, as they do after a conflict.
 	IsRunning, IsAside bool
 	// Error is the last error, and Group its [Group.ID].
 	Error, Group string

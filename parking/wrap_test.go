@@ -162,3 +162,30 @@ func TestWrapStartsBesideTheFirstClaimOfAnotherInstance(t *testing.T) {
 		require.Positive(t, queries)
 	})
 }
+
+func TestWrapKeepsClaimsAndParkedEventsAfterARename(t *testing.T) {
+	t.Parallel()
+	for name, park := range map[string]func(*shop, message.Subscriber) message.Subscriber{
+		"from Wrap":                      func(s *shop, sub message.Subscriber) message.Subscriber { return parking.Wrap(sub, s.options...) },
+		"from the deprecated Subscriber": func(s *shop, sub message.Subscriber) message.Subscriber { return s.subscriber("shop.create", sub) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pgtest.Simulate(t, func(t *testing.T) {
+				s, before, after := newShop(t), newFeed(t), newFeed(t)
+				s.middleware = []idempotency.Option{idempotency.WithSubscriberPrefix("shop.")}
+				stop := s.run(s.handler("create", park(s, before), s.failing("a1", errBroken)))
+				before.send("a0", "a1", "a2")
+				stop()
+
+				s.middleware = append(s.middleware, idempotency.WithSubscriberIDs(map[string]string{"print": "shop.create"}))
+				s.run(s.handler("print", parking.Wrap(after, s.options...), succeed))
+
+				s.awaitEffects("ship", "a0 a1 a2")
+				after.send("a0", "a3")
+				s.awaitEffects("ship", "a0 a1 a2 a3")
+				require.Len(t, s.log.With("level=ERROR"), 1)
+			})
+		})
+	}
+}

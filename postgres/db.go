@@ -16,7 +16,7 @@ import (
 )
 
 // Pool is the type to give your repositories in place of *pgxpool.Pool. Both that pool and [DB] implement it, so the same repository
-// works with and without the middleware. The code that sqlc generates accepts a Pool, and so do pgx.BeginFunc and pgx.BeginTxFunc.
+// works in protected handlers and elsewhere. The code that sqlc generates accepts a Pool, and so do pgx.BeginFunc and pgx.BeginTxFunc.
 //
 // It lacks Acquire, because a second connection cannot join the handler's transaction. Keep the real pool for that, for Ping and for Close.
 type Pool interface {
@@ -36,8 +36,8 @@ var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
 //
 // With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the level of
 // [WithIsolation]. All savepoints of a message share their locks, so do not run them in parallel. After the handler has returned, a
-// statement with its context fails with [idempotency.ErrTxEnded]. The manual lists all differences from the pool in
-// docs/limits.md#storedb. If a handler ignores an error that the pool would not have returned, the event fails, or the log names it.
+// statement with its context fails with [idempotency.ErrTxEnded]. The manual lists all [differences] from the pool.
+// If a handler ignores an error that the pool would not have returned, the event fails, or the log names it.
 //
 // With any other context, DB uses the pool. If a handler passes such a context, the middleware logs that once, because a retry would
 // repeat the statement. It does the same for a write from the handler of a store on another pool. To work outside the transaction on
@@ -45,6 +45,8 @@ var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
 //
 // To save round trips, Begin and Commit may send nothing in a handler. If the connection is lost, the next statement or the event's
 // commit notices that, and the handler runs again.
+//
+// [differences]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/limits.md#storedb
 type DB struct{ pool *pgxpool.Pool }
 
 // DB returns what repositories use instead of the pool:

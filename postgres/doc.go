@@ -15,14 +15,14 @@
 // message's context. If you want the transaction itself, [idempotency.Handler] passes it as a [pgx.Tx]. Both read all rows of a query
 // at once, so a handler can execute statements in a loop over rows.
 //
-// A failed statement aborts the transaction. If the handler can go on without that statement, run it in a savepoint, which Begin
+// A failed statement aborts the transaction. If the handler can continue without that statement, run it in a savepoint, which Begin
 // returns.
 //
 // # Pool size
 //
 // A message uses a connection from the claim to the commit. So let the pool open one for each message in flight, and one more.
 // Watermill's Kafka consumer has one message in flight for each partition, and its AMQP consumer one for each subscription. With
-// Parallel of package kafkamessage or amqpmessage, you choose the number.
+// kafkamessage.Parallel or amqpmessage.ParallelByKey, you choose the number.
 //
 // The store leaves the last connection of the pool to others, such as handlers that also use the pool. If others use all connections
 // for 10 seconds, the middleware logs that the pool is too small, and tries again. It also logs a handler that waits on a second
@@ -35,8 +35,7 @@
 //
 // The service's role needs select, insert and delete on the tables, update on idempotency_failure, and usage on their schema. For
 // [idempotency.Call], it also needs update on idempotency_call. [Migrate] needs the privilege to create tables only if they are
-// missing or out of date. [New] logs an error if row-level security may hide rows from the role. The page docs/tables.md lists all
-// grants.
+// missing or out of date. [New] logs an error if row-level security may hide rows from the role. The manual lists all [grants].
 //
 // # Search path
 //
@@ -78,4 +77,6 @@
 // If you promote an asynchronous standby, the last commits are lost, and the broker does not redeliver their events. Use synchronous
 // replication where that is not acceptable. A duplicate is then acked only if the standbys have its claim. To wait for them, the store
 // writes an empty message with the prefix "idempotency" to the WAL.
+//
+// [grants]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/tables.md
 package postgres

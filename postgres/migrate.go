@@ -12,7 +12,7 @@ import (
 )
 
 // Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
-// up to date are only read, so a role without the privilege to create is enough then. Consumers go on meanwhile.
+// up to date are only read, so a role without the privilege to create is enough then. Consumers continue meanwhile.
 //
 // If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
 // up after half of the time that ctx has left. See [RequireLatest].
@@ -20,7 +20,9 @@ import (
 // Only one instance migrates at a time, and it delays the events of the others by half a second at most. The role's timeouts do not
 // end a migration. If a migration is interrupted, the next start completes it.
 //
-// Atlas and bun's AutoMigrator drop tables that have no model. The guide docs/guides/orms.md shows how to keep them away.
+// Atlas and bun's AutoMigrator drop tables that have no model. The [guide] shows how to keep them away.
+//
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	err := access(pool)(func(db *sql.DB) error {
 		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))

@@ -20,17 +20,19 @@
 // acme and globex are stores of package postgres or sqlstore. A handler gets the transaction of its event's shard from
 // [idempotency.TxFromContext], or uses the DB of that shard's store.
 //
-// The package never moves data between databases. It works with neither package parking nor batches. The guide docs/guides/shards.md
-// says how to move a tenant.
+// The package never moves data between databases. It works with neither package parking nor batches. The [guide] says
+// how to move a tenant.
 //
 // # If a database is down
 //
 // The middleware holds the events of that shard until it is back. The same happens to events of an unknown shard, because the next
 // deployment may add it. With [NewLazy], the service can also start while a database is down.
 //
-// kafkamessage.Parallel and amqpmessage.ParallelByKey go on with the events of other shards. An event whose claim fails or takes a
+// kafkamessage.Parallel and amqpmessage.ParallelByKey continue with the events of other shards. An event whose claim fails or takes a
 // second no longer counts among the events that they run at once. A handler that is already running still counts. The held events stay
-// unacked, so other shards go on only as far as the subscriber can read ahead.
+// unacked, so other shards continue only as far as the subscriber can read ahead.
 //
 // The operator page counts the events of all shards together, so it does not mark a handler as quiet if only one shard has stalled.
+//
+// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shards.md
 package shards

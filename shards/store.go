@@ -21,7 +21,7 @@ type Shard interface {
 
 // Store is an [idempotency.Store] that consists of several. It is safe for concurrent use.
 //
-// You never call Claim, Identity, BeginCall, EndCall, SaveFailure or FindPredecessors, because the middleware does.
+// You never call Claim, Identity, BeginCall, EndCall or SaveFailure, because the middleware does.
 type Store struct {
 	members map[string]*member
 	// names is sorted, so that all instances agree on the identity and on the first shard.

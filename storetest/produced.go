@@ -39,13 +39,13 @@ func newMessages(n int) []*message.Message {
 
 func requireSame(t *testing.T, want, got []*message.Message) {
 	t.Helper()
-	require.Len(t, got, len(want), "produced messages of the record")
+	require.Len(t, got, len(want), "returned messages of the record")
 	for i := range want {
-		require.Equal(t, want[i].UUID, got[i].UUID, "UUID of produced message %d", i)
-		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "payload of produced message %d", i)
-		require.Len(t, got[i].Metadata, len(want[i].Metadata), "metadata of produced message %d", i)
+		require.Equal(t, want[i].UUID, got[i].UUID, "UUID of returned message %d", i)
+		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "payload of returned message %d", i)
+		require.Len(t, got[i].Metadata, len(want[i].Metadata), "metadata of returned message %d", i)
 		for name, value := range want[i].Metadata {
-			require.Equal(t, value, got[i].Metadata[name], "metadata %q of produced message %d", name, i)
+			require.Equal(t, value, got[i].Metadata[name], "metadata %q of returned message %d", name, i)
 		}
 	}
 }

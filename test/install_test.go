@@ -191,7 +191,7 @@ func TestInstall(t *testing.T) {
 		err = r.Run(t.Context())
 
 		require.ErrorIs(t, err, idempotency.ErrSetup)
-		require.ErrorContains(t, err, `handlers "create-label" and "notify" share subscriber ID "shipping" and would skip each other's events; give each its own with WithSubscriberID, or name both in one Install if they are one subscriber`)
+		require.ErrorContains(t, err, `handlers "create-label" and "notify" share subscriber ID "shipping" and would skip each other's events; give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs`)
 	})
 
 	// The retention of one would delete the claims of the other.

@@ -53,7 +53,7 @@ func TestWithHandlers(t *testing.T) {
 
 		r.publish(t, "orders", order("1"), order("2"))
 
-		require.Len(t, b.logs.With("no handler is covered"), 1)
+		require.Len(t, b.logs.With("no handler is protected"), 1)
 	})
 
 	inBubble(t, "AppliesWithoutInstall", func(t *testing.T) {

@@ -193,10 +193,10 @@ func TestProduced(t *testing.T) {
 			"handler returned 10001 messages; the limit is 10000":          slices.Repeat([]*message.Message{label("1")}, 10_001),
 			"handler returned 67108865 bytes; the limit is 67108864":       {message.NewMessage("1", bytes.Repeat([]byte("x"), 64<<20+1))},
 			"handler returned 67108870 bytes":                              {bigHeader},
-			"UUID of produced message 0: it has 256 bytes":                 {label(strings.Repeat("x", 256))},
-			"UUID of produced message 0: it contains a NUL byte":           {label("a\x00")},
-			"produced messages 0 and 2 have the same event ID \"1\"":       {copied("a"), label("b"), copied("c")},
-			"produced messages 0 and 1 have the same event ID \"label\", ": {label("label"), label("label")},
+			"UUID of returned message 0: it has 256 bytes":                 {label(strings.Repeat("x", 256))},
+			"UUID of returned message 0: it contains a NUL byte":           {label("a\x00")},
+			"returned messages 0 and 2 have the same event ID \"1\"":       {copied("a"), label("b"), copied("c")},
+			"returned messages 0 and 1 have the same event ID \"label\", ": {label("label"), label("label")},
 		} {
 			b := setup(t, subscriber, idempotency.WithRetries(0))
 

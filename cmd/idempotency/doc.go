@@ -1,4 +1,5 @@
-// Command idempotency lists parked and failed events, uncertain calls, unpublished messages and outboxes, and lets you repair them.
+// Command idempotency lists parked and failed events, uncertain calls, waiting returned messages and outboxes, and lets you
+// repair them.
 // It connects to your service's database, so the service does not have to run. You need it only if you want the actions of the operator
 // page in a terminal or a script. It can also create the library's tables in a migration job.
 //

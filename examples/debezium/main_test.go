@@ -42,7 +42,7 @@ func TestCopyEqualsItsSource(t *testing.T) {
 			pool := pgtest.Open(t, config)
 			subscriber := newSubscriber(t, topic, test.isParallel)
 			if test.mayPark {
-				subscriber = parking.Subscriber(topic, subscriber)
+				subscriber = parking.Wrap(subscriber)
 			}
 			router, err := newRouter(t.Context(), pool, topic, subscriber, log.Logger())
 			require.NoError(t, err)

@@ -143,7 +143,7 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*unpublished.*process 2 events again\?`, out)
 	require.True(t, s.hasClaim("label", "at"))
 	out, err = s.try("yes\n", "forget", "label", since)
-	require.ErrorContains(t, err, "unpublished messages keep 1 claim")
+	require.ErrorContains(t, err, "not yet published keep 1 claim")
 	require.Contains(t, out, "Deleted: 2 claims.")
 
 	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {

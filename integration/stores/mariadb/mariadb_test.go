@@ -54,7 +54,7 @@ func TestMySQLOutboxLogsATransactionOfAnotherServer(t *testing.T) {
 
 	outboxtest.Publish(t, other, box, "1")
 
-	log.Await(t, "run Forward on an outbox of that database", config.DBName)
+	log.Await(t, "start a Publisher on that database", config.DBName)
 }
 
 // A program has only one version of a driver, so this test builds another program. watermill-sql requires this version.

@@ -147,9 +147,9 @@ func (m *Installer) install(router *message.Router, names []string) error {
 	for _, name := range names {
 		if !slices.Contains(known, name) {
 			errs = append(errs, fmt.Errorf("%w: the router has no handler %q; it has %q; if you add that handler later or only with some settings, "+
-				"choose it with WithHandlers instead", fault.ErrSetup, name, known))
+				"protect it with WithHandlers instead", fault.ErrSetup, name, known))
 		} else if !m.isChosen(name) {
-			errs = append(errs, fmt.Errorf("%w: WithHandlers leaves out handler %q, which Install names; choose the handlers in only one place", fault.ErrSetup, name))
+			errs = append(errs, fmt.Errorf("%w: WithHandlers leaves out handler %q, which Install names; list the protected handlers in only one place", fault.ErrSetup, name))
 		}
 	}
 	tags := tagsOf(router)

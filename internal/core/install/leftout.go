@@ -24,7 +24,7 @@ type leftOut struct {
 func (l *leftOut) add(msg *message.Message, logger watermill.LoggerAdapter) {
 	if l.isEveryHandler.Load() {
 		l.log.Do(func() {
-			logger.Info("idempotency: no handler is covered so far; if one should be, correct the function of WithHandlers", nil)
+			logger.Info("idempotency: no handler is protected so far; if one should be, correct the function of WithHandlers", nil)
 		})
 	}
 	msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.LeftOut))

@@ -61,7 +61,7 @@ func (in *installation) logPredecessors(ctx context.Context, id, topic string, n
 		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) })
 	}
 	if len(ids) > 0 {
-		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs or in parking.Subscriber",
+		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs",
 			fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
 	}
 	if len(schemas) > 0 {

@@ -64,8 +64,8 @@ func (r *roster) register(m *Installer, handler, owner string, tag parked.Tag) (
 	for _, first := range registry.subscribers[entry.subscriberKey] {
 		if owner != "" && first != owner {
 			return nil, fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
-				"give each its own with WithSubscriberID, or name both in one Install if they are one subscriber; "+
-				"with parking.Subscriber, give each its own subscriber ID there", fault.ErrSetup, first, owner, id)
+				"give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs; "+
+				"if they share their claims on purpose, name both in one Install", fault.ErrSetup, first, owner, id)
 		}
 	}
 	// A handler that has stopped can be added again with another ID.

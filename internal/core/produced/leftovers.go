@@ -100,7 +100,7 @@ func (t *Tracker) leftoversPass(ctx context.Context, fields watermill.LogFields,
 		defer cancel()
 		err := fault.Guard(func() error { return search(limited) })
 		if err != nil && !lastFailed && ctx.Err() == nil {
-			t.Logger.Error("idempotency: search for unpublished messages failed; trying again each minute", err, fields)
+			t.Logger.Error("idempotency: search for returned messages that are left behind failed; trying again each minute", err, fields)
 		}
 		lastFailed = err != nil
 	}

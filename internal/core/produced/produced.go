@@ -23,7 +23,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Tracker follows the produced messages of one middleware.
+// Tracker follows the returned messages of one middleware.
 type Tracker struct {
 	// Delete deletes stored messages. Finder is nil if the store cannot find them.
 	Delete       func(ctx context.Context, keys []event.Key) error
@@ -76,12 +76,12 @@ func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.
 			msg.UUID = watermill.NewUUID()
 		}
 		if err := event.CheckID(msg.UUID, limits.MaxProducedUUID); err != nil {
-			return nil, fmt.Errorf("UUID of produced message %d: %w", i, err)
+			return nil, fmt.Errorf("UUID of returned message %d: %w", i, err)
 		}
 		// Consumers downstream probably use the default key.
 		id, _ := event.DefaultKey(msg)
 		if first, ok := ids[id]; ok {
-			return nil, fmt.Errorf("produced messages %d and %d have the same event ID %q, so a consumer would skip one; give each its own metadata %q", first, i, id, event.IDMetadata)
+			return nil, fmt.Errorf("returned messages %d and %d have the same event ID %q, so a consumer would skip one; give each its own metadata %q", first, i, id, event.IDMetadata)
 		}
 		ids[id] = i
 		if topic := message.PublishTopicFromCtx(ctx); topic != "" && topic == from.Topic {
@@ -139,7 +139,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 	return withoutTopic(record.Produced), nil
 }
 
-// returnedBy is the context key under which a produced message leads to its [Source].
+// returnedBy is the context key under which a returned message leads to its [Source].
 type returnedBy struct{}
 
 type returned struct {

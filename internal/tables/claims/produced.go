@@ -45,7 +45,7 @@ func (t *Table) DeleteProduced(ctx context.Context, keys []idempotency.Key) erro
 		return err
 	}
 	if all := t.tables.AllShards(); all != nil {
-		return tables.Describe("delete produced messages", all.Lend(ctx, nil, func(conn *sql.Conn) error { return remove(all.On(conn)) }))
+		return tables.Describe("delete returned messages", all.Lend(ctx, nil, func(conn *sql.Conn) error { return remove(all.On(conn)) }))
 	}
-	return tables.Describe("delete produced messages", t.tables.Write(ctx, remove))
+	return tables.Describe("delete returned messages", t.tables.Write(ctx, remove))
 }
