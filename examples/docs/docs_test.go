@@ -4,7 +4,6 @@
 package docs
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
 	"go/parser"
@@ -32,6 +31,7 @@ const root = "../.."
 var (
 	fence      = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
 	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|var) `)
+	areOptions = regexp.MustCompile(`\Aidempotency\.With`)
 	declared   = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
 )
 
@@ -67,51 +67,17 @@ func TestCodeBlocks(t *testing.T) {
 // TestFirstConsumer runs the program of the guide "A first consumer".
 func TestFirstConsumer(t *testing.T) {
 	t.Parallel()
-	run := build(t, "docs/guides/first-consumer.md", strings.NewReplacer())
+	code := fence.FindStringSubmatch(pages(t)["docs/guides/first-consumer.md"])[1]
 
-	lines, stop := run(nil)
+	process := build(t, code).start(nil)
 
-	require.Equal(t, "label for order O-104", await.Receive(t, lines))
+	require.Equal(t, "label for order O-104", await.Receive(t, process.lines))
 	select {
-	case line := <-lines:
+	case line := <-process.lines:
 		t.Errorf("the event took effect twice, or the program ended: %q", line)
 	case <-time.After(time.Second):
 	}
-	stop()
-}
-
-// build builds the program of a page. The result starts it with variables, and returns what it prints until it is stopped.
-func build(t *testing.T, page string, replacer *strings.Replacer) (run func(env []string) (lines <-chan string, stop func())) {
-	t.Helper()
-	servers.SkipIfShort(t)
-	_, program, _ := strings.Cut(pages(t)[page], "```go\n")
-	program, _, _ = strings.Cut(program, "```")
-	dir := t.TempDir()
-	file, binary := filepath.Join(dir, "main.go"), filepath.Join(dir, "program")
-	require.NoError(t, os.WriteFile(file, []byte(replacer.Replace(program)), 0o600))
-	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", binary, file).CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	return func(env []string) (<-chan string, func()) {
-		cmd := exec.CommandContext(t.Context(), binary)
-		cmd.Env, cmd.Dir = append(os.Environ(), env...), dir
-		stdout, err := cmd.StdoutPipe()
-		require.NoError(t, err)
-		require.NoError(t, cmd.Start())
-		lines := make(chan string)
-		go func() {
-			defer close(lines)
-			for scanner := bufio.NewScanner(stdout); scanner.Scan(); {
-				lines <- scanner.Text()
-			}
-		}()
-		return lines, func() {
-			require.NoError(t, cmd.Process.Signal(os.Interrupt))
-			for line := range lines {
-				t.Errorf("the program prints more: %q", line)
-			}
-			require.NoError(t, cmd.Wait())
-		}
-	}
+	process.stop()
 }
 
 // TestTroubleshooting looks for the messages that the guide explains in the code.
@@ -256,19 +222,17 @@ func position(t *testing.T, page string, line int) string {
 	return fmt.Sprintf("//line %s:%d\n", file, line)
 }
 
-// addBlock adds a block of code with the imports that it uses. Statements become a function.
+// addBlock adds a block of code with the imports that it uses. Statements become a function, and options become a list.
 func (o *overlay) addBlock(t *testing.T, position, code string) {
 	t.Helper()
 	var file strings.Builder
-	file.WriteString("package docs\n")
-	for name, imported := range o.imports {
-		if regexp.MustCompile(`\b` + name + `\.`).MatchString(code) {
-			fmt.Fprintf(&file, "import %s %q\n", name, imported)
-		}
-	}
-	if isTopLevel.MatchString(code) {
+	file.WriteString("package docs\n" + o.importsFor(code))
+	switch {
+	case isTopLevel.MatchString(code):
 		file.WriteString(position + code)
-	} else {
+	case areOptions.MatchString(code):
+		fmt.Fprintf(&file, "func _() {\n_ = []idempotency.Option{\n%s%s}}\n", position, code)
+	default:
 		fmt.Fprintf(&file, "func _() {\n%s%s", position, code)
 		for _, names := range declared.FindAllStringSubmatch(code, -1) {
 			fmt.Fprintf(&file, "_ = []any{%s}\n", names[1])
@@ -276,6 +240,17 @@ func (o *overlay) addBlock(t *testing.T, position, code string) {
 		file.WriteString("}\n")
 	}
 	o.addFile(t, file.String())
+}
+
+// importsFor returns the imports of given_test.go that the code uses and lacks.
+func (o *overlay) importsFor(code string) string {
+	var imports strings.Builder
+	for name, imported := range o.imports {
+		if regexp.MustCompile(`\b`+name+`\.[A-Z]`).MatchString(code) && !strings.Contains(code, "\t"+strconv.Quote(imported)+"\n") {
+			fmt.Fprintf(&imports, "import %s %q\n", name, imported)
+		}
+	}
+	return imports.String()
 }
 
 func (o *overlay) addFile(t *testing.T, code string) {

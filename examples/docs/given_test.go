@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net/http"
 	"os"
@@ -41,6 +42,8 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/jmoiron/sqlx"
 	client "github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	amqp091 "github.com/rabbitmq/amqp091-go"
 	redis "github.com/redis/go-redis/v9"
 	"github.com/riverqueue/river"
@@ -57,7 +60,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
+	"github.com/watermill-idempotency/idempotency/metrics"
 	"github.com/watermill-idempotency/idempotency/operator"
+	"github.com/watermill-idempotency/idempotency/otel"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -66,7 +71,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.Parallel, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.New, parking.Subscriber, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.ParallelByKey, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.NewPublisher, parking.Wrap, log.Fatal, prometheus.MustRegister, promhttp.Handler, otel.Observe, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -89,7 +94,10 @@ var (
 		Create(ctx context.Context, orderID string) error
 	}
 	processorConfig cqrs.EventProcessorConfig
-	subscribe       func(group string, logger watermill.LoggerAdapter) message.Subscriber
+	db              postgres.Pool
+	m               *metrics.Metrics
+	retention       time.Duration
+	sendEmail       func(context.Context, Notice) error
 	sqlDB           *sql.DB
 	onCall          []string
 )

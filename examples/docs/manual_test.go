@@ -101,6 +101,28 @@ func TestGuidesHaveAtMostThreeTraps(t *testing.T) {
 	}
 }
 
+func TestEachIdeaHasOneWord(t *testing.T) {
+	t.Parallel()
+	others := regexp.MustCompile(`(?i)\b((un)?covered|chosen)\s+handlers?|handlers?\s+(is|are)\s+covered|(produced|unpublished)\s+messages?`)
+	for name, text := range prose(t) {
+		if name != "CHANGELOG.md" {
+			require.Empty(t, others.FindAllString(text, -1), `%s must say "protected handler" and "returned message"`, name)
+		}
+	}
+}
+
+// Nobody reads a manual that grows with each feature. Words count as wc counts them, so code is included.
+func TestManualStaysShort(t *testing.T) {
+	t.Parallel()
+	words := 0
+	for name, text := range pages(t) {
+		if name == "README.md" || strings.HasPrefix(name, "docs/") {
+			words += len(strings.Fields(text))
+		}
+	}
+	require.LessOrEqual(t, words, 29_000, "leave out a fact, or move it into a doc comment; never compress a sentence")
+}
+
 // prose returns the sentences of each page that users read.
 func prose(t *testing.T) map[string]string {
 	t.Helper()

@@ -237,7 +237,8 @@ func consume(version string) {
 	if version == newVersion {
 		store, err := postgres.New(context.Background(), pool)
 		check(err)
-		idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label.v1"), idempotency.WithKey(messageID))
+		idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."),
+			idempotency.WithSubscriberIDs(map[string]string{"create-label": "shipping.create-label.v1"}), idempotency.WithKey(messageID))
 		check(err)
 		idem.Install(router)
 		handle = func(msg *message.Message) error { return createLabel(msg.Context(), store.DB(), msg) }

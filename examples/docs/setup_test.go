@@ -24,12 +24,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
 const labelTable, countLabels = "create table label (order_id text)", "select count(*)::text from label"
 
-func TestServeForwardsTheMessagesOfAHandler(t *testing.T) {
+func TestOutboxForwardsTheMessagesOfAHandler(t *testing.T) {
 	t.Parallel()
 	pool, broker := newPool(t, labelTable), gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
 	db := stdlib.OpenDBFromPool(pool)
@@ -37,26 +38,49 @@ func TestServeForwardsTheMessagesOfAHandler(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	require.NoError(t, broker.Publish("orders", message.NewMessage("1", []byte("O-104"))))
-	var labels string
-
-	err := serve(ctx, db, broker, func(publisher message.Publisher) *message.Router {
-		router := newPlainRouter(t)
-		repositories, err := protect(ctx, router, pool, "create-label")
-		require.NoError(t, err)
-		save := failOnce(repositories)
-		router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
-			return errors.Join(announce(publisher, msg), save(msg))
-		})
-		router.AddConsumerHandler("print-label", "labels", broker, func(*message.Message) error {
-			labels = query(t, pool, countLabels)
-			stop()
-			return nil
-		})
-		return router
-	})
-
+	publisher, err := outbox.OpenPublisher(ctx, db, broker)
 	require.NoError(t, err)
+	defer func() { require.NoError(t, publisher.Shutdown()) }()
+	router := newPlainRouter(t)
+	repositories, err := protect(ctx, router, pool, "create-label")
+	require.NoError(t, err)
+	save := failOnce(repositories)
+	router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
+		return errors.Join(announce(publisher, msg), save(msg))
+	})
+	var labels string
+	router.AddConsumerHandler("print-label", "labels", broker, func(*message.Message) error {
+		labels = query(t, pool, countLabels)
+		stop()
+		return nil
+	})
+	publisher.Start(ctx, router)
+
+	require.NoError(t, router.Run(ctx))
+
 	require.Equal(t, "1", labels)
+}
+
+func TestHTTPHandlerPublishesWithItsOwnTransaction(t *testing.T) {
+	t.Parallel()
+	pool := newPool(t, "create table orders (id text unique deferrable initially deferred)")
+	broker := gochannel.NewGoChannel(gochannel.Config{}, nil)
+	messages, err := broker.Subscribe(t.Context(), "orders")
+	require.NoError(t, err)
+	db := stdlib.OpenDBFromPool(pool)
+	defer func() { require.NoError(t, db.Close()) }()
+	publisher, err := outbox.OpenPublisher(t.Context(), db, broker)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, publisher.Shutdown()) }()
+
+	require.NoError(t, placeOrder(t.Context(), pool, publisher, "O-104"))
+	require.Error(t, placeOrder(t.Context(), pool, publisher, "O-104"), "the commit fails after the message was published")
+
+	require.Equal(t, "1", query(t, pool, "select count(*)::text from idempotency_outbox"))
+	publisher.Start(t.Context(), nil)
+	placed := await.Receive(t, messages)
+	placed.Ack()
+	require.Equal(t, "O-104", string(placed.Payload))
 }
 
 func TestSharedRepositoryClearsItsCacheAfterTheCommit(t *testing.T) {
@@ -143,7 +167,7 @@ func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 	for _, want := range []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate} {
 		outcomes := make(chan idempotency.Outcome, 2)
 		idem, err := idempotency.New(store, idempotency.WithKey(kafkaPosition),
-			idempotency.WithObserver(func(_ context.Context, r idempotency.Result) { outcomes <- r.Outcome }))
+			idempotency.WithObservers(func(_ context.Context, r idempotency.Result) { outcomes <- r.Outcome }))
 		require.NoError(t, err)
 		subscriber, err := newKafkaSubscriber(brokers, topic+want.String(), nil)
 		require.NoError(t, err)

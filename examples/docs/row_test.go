@@ -1,0 +1,225 @@
+//go:build !docs
+
+package docs
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+// TestGuidesInARow grows one service with the code of one page after the other. After each page, all earlier promises must still hold.
+func TestGuidesInARow(t *testing.T) {
+	t.Parallel()
+	r := &reader{service: newService(t), want: make(map[string]int), promised: map[string]int{"cache cleared": twice}}
+
+	for _, page := range []struct {
+		name   string
+		follow func()
+	}{
+		{"install", r.install},
+		{"production", r.goToProduction},
+		{"outbox", r.addOutbox},
+		{"payments", r.addPayments},
+		{"emails", r.addEmails},
+		{"batches", r.addBatches},
+		{"parallel", r.processInParallel},
+		{"traces", r.addTraces},
+		{"rename", r.rename},
+		{"off", r.takeOff},
+	} {
+		t.Log("following the page for", page.name)
+		page.follow()
+		program := r.build()
+		r.check(program, page.name+"-deployed")
+		r.check(program, page.name+"-restarted")
+	}
+}
+
+// An effect happens once, or else twice or more.
+const once, twice = 1, 2
+
+// reader follows the manual, and remembers what the pages have promised.
+type reader struct {
+	*service
+	// promised says how often each kind of effect happens for an event that is sent twice.
+	promised map[string]int
+	// want has the effects of all events so far, and orders has the orders of those events.
+	want   map[string]int
+	orders []string
+
+	isProtected, isInProduction, isParallel bool
+}
+
+func (r *reader) install() {
+	r.insert(beforeRepositories, r.block("install.md", "idem.Install"))
+	r.replace("db := ", r.block("install.md", "store.DB()"))
+	r.isProtected, r.promised["label"] = true, once
+}
+
+func (r *reader) goToProduction() {
+	r.migrate()
+	r.replace("store, err := ", r.block("production.md", "postgres.New"))
+	r.insert(beforeNew, r.block("production.md", "metrics.New"))
+	r.options += r.block("production.md", "m.Observe")
+	r.replace(`router.AddConsumerHandler("create-label"`, r.block("production.md", "parking."))
+	r.insert(beforeRun, r.block("production.md", "http.NewServeMux"))
+	r.isInProduction = true
+}
+
+func (r *reader) addOutbox() {
+	r.insert(beforeHandlers, r.block("outbox.md", "outbox.OpenPublisher"))
+	r.code += r.block("outbox.md", "func announce")
+	r.insert(beforeEndOfHandler, `if err := announce(publisher, msg); err != nil { return err }`)
+	// The next service has no middleware, but a crash is the only reason for a second copy.
+	r.insert(beforeRun, `labels, err := newKafkaSubscriber(brokers, "shipping.next", logger); check(err)
+		router.AddConsumerHandler("next-service", "labels", labels, func(msg *message.Message) error {
+			record("message", string(msg.Payload))
+			return nil
+		})`)
+	r.promised["message"] = once
+}
+
+func (r *reader) addPayments() {
+	r.code += r.block("payments.md", "func pay") + r.block("payments.md", "func captureAtProvider")
+	r.insert(beforeEndOfHandler, `if err := pay(msg.Context(), db, Payment{ID: order}); err != nil { return err }`)
+	r.promised["charge"], r.promised["payment"] = once, once
+}
+
+// addEmails sends two people the ID of a new row, which differs in each attempt.
+func (r *reader) addEmails() {
+	r.code += r.block("payments.md", "func notify") + `
+		func sendEmail(ctx context.Context, notice Notice) error {
+			_, err := outside.Exec(ctx, "insert into outside select $1, order_id from label where id::text = $2", notice.UserID, notice.LabelID)
+			return err
+		}
+		`
+	r.insert(beforeEndOfHandler, `for _, user := range []string{"email to buyer", "email to seller"} {
+			if err := notify(msg.Context(), publisher, Notice{user, labelID}); err != nil { return err }
+		}`)
+	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
+	r.promised["email to buyer"], r.promised["email to seller"] = once, once
+}
+
+func (r *reader) addBatches() {
+	r.insert(beforeRun, r.block("batches.md", "AddOrderedBatchHandler"))
+	r.promised["view"] = once
+}
+
+func (r *reader) processInParallel() {
+	r.replace("subscriber, err := newKafkaSubscriber", r.block("parallel.md", "kafkamessage.Parallel"))
+	r.isParallel = true
+}
+
+func (r *reader) addTraces() {
+	r.insert(beforeOtherMiddleware, r.block("operate.md", "otel.Middleware"))
+	r.options += r.block("operate.md", "otel.Observe")
+	r.promised["span"] = once
+}
+
+func (r *reader) rename() {
+	r.code = strings.ReplaceAll(r.code, `"create-label"`, `"make-label"`)
+	r.options += r.block("handlers.md", "WithSubscriberIDs")
+}
+
+// takeOff first fixes the cause of the bad events, and lets the renamed handler finish those that were parked under its old name.
+func (r *reader) takeOff() {
+	r.exec("alter table label drop constraint readable")
+	process := r.build().start(r.env)
+	for effect := range maps.Clone(r.want) {
+		if order, ok := strings.CutPrefix(effect, "parked: "); ok {
+			delete(r.want, effect)
+			r.expect(order, "label", "message", "charge", "payment", "email to buyer", "email to seller", "span")
+		}
+	}
+	r.awaitEffects()
+	process.stop()
+	r.exec("alter table label add check (order_id like 'O-%') not valid")
+
+	r.replace("if err := pay(", "")
+	r.replace(`idem.Install(router, "make-label")`, "")
+	r.isProtected = false
+	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "email to buyer": twice, "email to seller": twice})
+	maps.DeleteFunc(r.promised, func(kind string, _ int) bool { return kind == "charge" || kind == "payment" || kind == "span" })
+}
+
+// check starts the service, and sends a bad event, two orders and their duplicates. It also repeats the orders of all earlier runs.
+func (r *reader) check(program program, run string) {
+	process := program.start(r.env)
+	bad, first, second := "broken-"+run, "O-first-"+run, "O-second-"+run
+	var metadata []string
+	if r.isProtected {
+		metadata = []string{"fail_once", "yes"}
+		for _, order := range r.orders {
+			r.send("orders", order)
+		}
+	}
+	r.send("orders", bad)
+	if r.isProtected && r.isInProduction {
+		r.want["parked: "+bad] = once
+	} else {
+		r.want["dead letter: "+bad] = once
+	}
+	if r.isParallel {
+		metadata = append(metadata, "wait_for", second)
+	}
+	for _, order := range []string{first, first, second, second} {
+		r.send("orders", order, metadata...)
+		r.send("prices", order)
+		if r.promised["view"] > 0 {
+			r.send("views", order, "page", order)
+		}
+		r.expect(order, slices.Collect(maps.Keys(r.promised))...)
+	}
+	r.orders = append(r.orders, first, second)
+
+	r.awaitEffects()
+	if r.isInProduction {
+		r.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"processed".*\} [1-9]`)
+		r.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} [1-9]`)
+		r.awaitAnswer("/health", `^200`)
+	}
+	for line := range strings.Lines(process.stop()) {
+		if regexp.MustCompile(`(ERROR|WARN) idempotency`).MatchString(line) {
+			require.Regexp(r.t, "broken-|many events fail in a row|created an empty table", line, "the service has followed the manual, so only its bad events are worth a warning")
+		}
+	}
+}
+
+func (r *reader) expect(order string, kinds ...string) {
+	for _, kind := range kinds {
+		r.want[kind+": "+order] = r.promised[kind]
+	}
+}
+
+// awaitEffects waits until the service has had exactly the wanted effects, and names the differences if it never does.
+func (r *reader) awaitEffects() {
+	effects := "select format('%s: %s x%s', kind, subject, least(count(*), 2)) from effect group by kind, subject"
+	if r.isInProduction {
+		effects += " union all select format('parked: %s x1', convert_from(payload, 'UTF8')) from idempotency_parked"
+	}
+	read := r.query(`select concat(string_agg(effect, E'\n')) from (` + effects + `) effects (effect)`)
+	await.Value(r.t, "", func() (differences string) {
+		got := strings.Split(read(), "\n")
+		for _, effect := range slices.Sorted(maps.Keys(r.want)) {
+			line := fmt.Sprintf("%s x%d", effect, r.want[effect])
+			if at := slices.Index(got, line); at >= 0 {
+				got = slices.Delete(got, at, at+1)
+			} else {
+				differences += "\nmissing " + line
+			}
+		}
+		slices.Sort(got)
+		for _, line := range got {
+			differences += "\nunwanted " + line
+		}
+		return differences
+	})
+}

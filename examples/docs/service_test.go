@@ -1,0 +1,157 @@
+//go:build !docs
+
+package docs
+
+import (
+	"database/sql"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/examples/internal/brokertest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/tooltest"
+)
+
+// These are the beginnings of the lines in the service before which the code of pages goes.
+const (
+	beforeOtherMiddleware = "router.AddMiddleware(poisonQueue)"
+	beforeNew             = "idem, err := "
+	beforeRepositories    = "db := "
+	beforeHandlers        = "handle := "
+	beforeEndOfHandler    = "return misbehave("
+	beforeRun             = "check(router.Run("
+)
+
+var (
+	topics = []string{"orders", "prices", "labels", "notices", "views"}
+
+	// mayFail matches a statement whose error a page leaves to the reader.
+	mayFail = regexp.MustCompile(`(?m)^\w+, err := .*(\n\t.*)*(\n\}.*)?`)
+)
+
+// service is the program in testdata/shipping, which a test edits as a reader of the manual would.
+type service struct {
+	t             *testing.T
+	code, options string
+	// name is that of the service's schema, and the prefix of its topics and consumer groups.
+	name     string
+	address  string
+	env      []string
+	db       *sql.DB
+	producer sarama.SyncProducer
+}
+
+func newService(t *testing.T) *service {
+	t.Helper()
+	s := &service{t: t, name: pgtest.Schema(t), address: freeAddress(t)}
+	database, brokers := pgtest.URL(t)+"&search_path="+s.name, servers.Address(t, servers.Kafka)
+	s.env, s.db = []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + brokers}, commandtest.OpenDB(t, "pgx", database)
+	s.exec(readFile(t, "testdata/shipping/schema.sql"))
+	s.code = readFile(t, "testdata/shipping/main.go") + s.block("kafka.md", "func newKafkaSubscriber")
+
+	for _, topic := range topics {
+		brokertest.AwaitKafkaTopic(t, s.name+topic)
+	}
+	config := sarama.NewConfig()
+	config.Producer.Return.Successes, config.Producer.Partitioner = true, sarama.NewManualPartitioner
+	var err error
+	s.producer, err = sarama.NewSyncProducer(strings.Split(brokers, ","), config)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.producer.Close()) })
+	return s
+}
+
+// block returns the first Go code of a guide that contains the text.
+func (s *service) block(guide, text string) string {
+	s.t.Helper()
+	for _, match := range fence.FindAllStringSubmatch(pages(s.t)["docs/guides/"+guide], -1) {
+		if strings.Contains(match[1], text) {
+			return mayFail.ReplaceAllString(match[1], "$0\ncheck(err)")
+		}
+	}
+	require.Failf(s.t, "the code is missing", "%s has no Go code with %q", guide, text)
+	return ""
+}
+
+func (s *service) insert(before, code string) {
+	s.t.Helper()
+	s.replace(before, code+"\n"+s.line(before))
+}
+
+func (s *service) replace(beginning, code string) {
+	s.t.Helper()
+	s.code = strings.Replace(s.code, s.line(beginning), code, 1)
+}
+
+func (s *service) line(beginning string) string {
+	s.t.Helper()
+	match := regexp.MustCompile(`(?m)^\t*(` + regexp.QuoteMeta(beginning) + `.*)`).FindStringSubmatch(s.code)
+	require.NotNil(s.t, match, "no line of the service begins with %q", beginning)
+	return match[1]
+}
+
+// build compiles the service as it is now.
+func (s *service) build() program {
+	s.t.Helper()
+	own := []string{`brokers, "shipping`, `brokers, "` + s.name, `Group: "shipping`, `Group: "` + s.name, "localhost:8081", s.address}
+	for _, topic := range topics {
+		own = append(own, `"`+topic+`"`, `"`+s.name+topic+`"`)
+	}
+	code := strings.Replace(s.code, "idempotency.New(store,", "idempotency.New(store,\n"+s.options, 1)
+	code = strings.Replace(code, "import (", newOverlay(s.t).importsFor(code)+"import (", 1)
+	return build(s.t, strings.NewReplacer(own...).Replace(code))
+}
+
+// migrate runs the commands of "Go to production" in a project that has one migration.
+func (s *service) migrate() {
+	s.t.Helper()
+	path := []string{filepath.Dir(commandtest.Build(s.t).Program), filepath.Dir(tooltest.GolangMigrate(s.t, "postgres")), os.Getenv("PATH")}
+	commands := regexp.MustCompile("idempotency write-migrations[^`]*").FindString(pages(s.t)["docs/guides/production.md"])
+	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "mkdir -p db/migrations; echo 'select 1' > db/migrations/000001_shop.up.sql\n"+commands)
+	cmd.Dir, cmd.Env = s.t.TempDir(), append([]string{"PATH=" + strings.Join(path, ":")}, s.env...)
+	out, err := cmd.CombinedOutput()
+	require.NoError(s.t, err, "%s", out)
+	require.Contains(s.t, string(out), "000002_idempotency.up.sql")
+}
+
+// send publishes an event about an order, with further metadata as pairs of name and value. All events share one partition.
+func (s *service) send(topic, order string, metadata ...string) {
+	s.t.Helper()
+	record := &sarama.ProducerMessage{Topic: s.name + topic, Key: sarama.StringEncoder(order), Value: sarama.StringEncoder(order)}
+	metadata = append(metadata, "event_id", topic+"/"+order)
+	for i := 0; i < len(metadata); i += 2 {
+		record.Headers = append(record.Headers, sarama.RecordHeader{Key: []byte(metadata[i]), Value: []byte(metadata[i+1])})
+	}
+	_, _, err := s.producer.SendMessage(record)
+	require.NoError(s.t, err)
+}
+
+func (s *service) exec(statement string) {
+	s.t.Helper()
+	_, err := s.db.ExecContext(s.t.Context(), statement)
+	require.NoError(s.t, err)
+}
+
+// query returns a function that reads one text from the database.
+func (s *service) query(statement string) func() string {
+	return func() (text string) {
+		require.NoError(s.t, s.db.QueryRowContext(s.t.Context(), statement).Scan(&text))
+		return text
+	}
+}
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(name)
+	require.NoError(t, err)
+	return string(text)
+}
