@@ -33,7 +33,7 @@ const (
 //
 // It adds the message's metadata as headers. The headers kafka_topic, kafka_partition, kafka_offset and kafka_key say where the
 // event came from, and the last one is percent-encoded. A dead letter is therefore larger than its event, so give its topic a
-// higher max.message.bytes.
+// higher max.message.bytes. If your events are compressed, give the publisher Producer.Compression and a high Producer.MaxMessageBytes.
 //
 // If the event could not be decoded, the header idempotency_unreadable contains the error. When you replay such a dead letter,
 // Parallel removes that header and decodes the event again. Other marshalers store the headers of such an event with the prefix

@@ -32,6 +32,7 @@ const (
 //
 // The event keeps its event ID, metadata and place in the order, and is retried at once unless it waits behind another. Only this
 // handler and its middleware get the new payload. The original stays stored beside it, and a later copy of the original is a duplicate.
+// If the message had no event ID, it takes the one of the new payload. Until the handler has committed, you can correct that ID again.
 func WithCorrections(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), withCorrections{}, true)))

@@ -67,7 +67,7 @@
 // # PgBouncer
 //
 // Transaction pooling works. Before version 1.21, PgBouncer has no prepared statements in that mode, so add
-// default_query_exec_mode=exec to the connection string.
+// default_query_exec_mode=cache_describe to the connection string.
 //
 // # Durability
 //

@@ -46,6 +46,9 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 //
 // Keep your files out of subfolders, or their steps are written again. A formatter must keep the comments that begin with +goose.
 // If sqlc reads dir, set omit_unused_structs, or it generates models for these tables.
+//
+// Your tool must not split the file at each semicolon, as golang-migrate does with x-multi-statement. If one of your migrations comes
+// from pg_dump, it empties the search path, so name the schema with WithSchema.
 func WriteMigrations(dir string, opts ...Option) error {
 	if err := migrations.WriteAll(dir, tables.PostgreSQL{}, configOf(opts)); err != nil {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)

@@ -34,5 +34,13 @@
 //
 // The operator page counts the events of all shards together, so it does not mark a handler as quiet if only one shard has stalled.
 //
+// # Pause a handler
+//
+// A pause stops the handler for all tenants, and each database stores it. So use the operator page or operator.Run with this store, and
+// not the command with one database. With idempotency.WithPause, a starting service opens all databases.
+//
+// If a database is down, a pause or a resume takes effect on the others, and returns an error. Repeat it when that database is back, or
+// an old pause returns with it.
+//
 // [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shards.md
 package shards

@@ -29,7 +29,8 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 // WriteMigrations adds a migration to dir, which is the folder of your migration tool. The migration creates the tables of the store
 // and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
 //
-// The notes on WriteMigrations of package postgres apply to each dialect. On Vitess, use [Migrate] instead.
+// The notes on WriteMigrations of package postgres apply to each dialect. On Vitess, use [Migrate] instead. The file for an outbox
+// needs MySQL 8.0.13.
 func WriteMigrations(dir string, d Dialect, opts ...Option) error {
 	if err := migrations.WriteAll(dir, d.tables, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: WriteMigrations: %w", err)
