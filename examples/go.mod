@@ -30,9 +30,10 @@ require (
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
-	github.com/watermill-idempotency/idempotency v0.0.0-20261230100336-6f1d9c47bb17
+	github.com/watermill-idempotency/idempotency v0.0.0-20261230130323-6fcdd2fd266a
 	github.com/watermill-idempotency/idempotency/amqpmessage v0.0.0-00010101000000-000000000000
 	github.com/watermill-idempotency/idempotency/kafkamessage v0.0.0-00010101000000-000000000000
+	github.com/watermill-idempotency/idempotency/otel v0.0.0-00010101000000-000000000000
 	go.uber.org/fx v1.24.0
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2

@@ -145,6 +145,7 @@ func (r *reader) takeOff() {
 
 	r.replace("if err := pay(", "")
 	r.replace(`idem.Install(router, "make-label")`, "")
+	r.code = strings.Replace(r.code, "parking.Wrap(subscriber)", "subscriber", 1)
 	r.isProtected = false
 	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "email to buyer": twice, "email to seller": twice})
 	maps.DeleteFunc(r.promised, func(kind string, _ int) bool { return kind == "charge" || kind == "payment" || kind == "span" })
@@ -188,7 +189,7 @@ func (r *reader) check(program program, run string) {
 	}
 	for line := range strings.Lines(process.stop()) {
 		if regexp.MustCompile(`(ERROR|WARN) idempotency`).MatchString(line) {
-			require.Regexp(r.t, "broken-|many events fail in a row|created an empty table", line, "the service has followed the manual, so only its bad events are worth a warning")
+			require.Regexp(r.t, "broken-|many events fail in a row|messages wait for", line, "the service has followed the manual, so only its bad events and a slow machine are worth a warning")
 		}
 	}
 }

@@ -42,7 +42,7 @@ var (
 type service struct {
 	t             *testing.T
 	code, options string
-	// name is that of the service's schema, and the prefix of its topics and consumer groups.
+	// name is that of the service's schema, and the prefix of its topics, consumer groups and subscriber IDs.
 	name     string
 	address  string
 	env      []string
@@ -102,7 +102,7 @@ func (s *service) line(beginning string) string {
 // build compiles the service as it is now.
 func (s *service) build() program {
 	s.t.Helper()
-	own := []string{`brokers, "shipping`, `brokers, "` + s.name, `Group: "shipping`, `Group: "` + s.name, "localhost:8081", s.address}
+	own := []string{`"shipping`, `"` + s.name, "localhost:8081", s.address}
 	for _, topic := range topics {
 		own = append(own, `"`+topic+`"`, `"`+s.name+topic+`"`)
 	}
