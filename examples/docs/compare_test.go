@@ -88,7 +88,7 @@ func TestRiverPublishesLaterWithOneEventID(t *testing.T) {
 	completed, _ := jobs.Subscribe(river.EventKindJobCompleted)
 	require.NoError(t, jobs.Start(t.Context()))
 	t.Cleanup(func() { await.Receive(t, jobs.Stopped()) })
-	process := newProcess(t, pool, func(ctx context.Context, _ *postgres.DB, order Order) error {
+	process := newProcess(t, pool, func(ctx context.Context, _ postgres.Pool, order Order) error {
 		return errors.Join(remindTomorrow(ctx, jobs, order.ID), failFirst(order.Version))
 	})
 

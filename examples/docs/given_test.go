@@ -335,7 +335,7 @@ func TestHandlerMayIgnoreErrorsInSavepoints(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, labelTable) // The table of statistics is missing.
 
-	require.NoError(t, newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+	require.NoError(t, newProcess(t, pool, func(ctx context.Context, db postgres.Pool, _ Order) error {
 		countLabel(ctx, db)
 		return saveLabel(db, message.NewMessageWithContext(ctx, "1", nil))
 	})("1", "{}"))
@@ -378,7 +378,7 @@ func newPool(t *testing.T, table string) *pgxpool.Pool {
 }
 
 // newProcess returns a function that delivers an order to the handler.
-func newProcess(t *testing.T, pool *pgxpool.Pool, handler func(context.Context, *postgres.DB, Order) error) func(id, payload string) error {
+func newProcess(t *testing.T, pool *pgxpool.Pool, handler func(context.Context, postgres.Pool, Order) error) func(id, payload string) error {
 	t.Helper()
 	store, err := postgres.New(t.Context(), pool)
 	require.NoError(t, err)

@@ -40,7 +40,7 @@ func TestPaymentsAreCapturedOnce(t *testing.T) {
 	t.Cleanup(server.Close)
 	provider = server.URL
 	pool := newPool(t, "create table payment (id text primary key, status text, charge text)")
-	process := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, order Order) error {
+	process := newProcess(t, pool, func(ctx context.Context, db postgres.Pool, order Order) error {
 		return pay(ctx, db, Payment{ID: order.ID, Amount: 100})
 	})
 

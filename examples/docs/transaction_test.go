@@ -26,12 +26,12 @@ import (
 // Both events have done their work before the first one commits, unless one waits for the other's lock.
 func TestLastStepShipsTheOrder(t *testing.T) {
 	t.Parallel()
-	withLock := func(ctx context.Context, db *postgres.DB, orderID, step string) error {
+	withLock := func(ctx context.Context, db postgres.Pool, orderID, step string) error {
 		return errors.Join(lockOrder(ctx, db, orderID), finishStep(ctx, db, orderID, step))
 	}
 	for name, c := range map[string]struct {
 		level   pgx.TxIsoLevel
-		handle  func(ctx context.Context, db *postgres.DB, orderID, step string) error
+		handle  func(ctx context.Context, db postgres.Pool, orderID, step string) error
 		shipped string
 	}{
 		"NotWithoutACure": {pgx.ReadCommitted, finishStep, "false"},
@@ -65,7 +65,7 @@ func TestLastStepShipsTheOrder(t *testing.T) {
 }
 
 // finishStep is the handler that the guide describes, which writes and then counts.
-func finishStep(ctx context.Context, db *postgres.DB, orderID, step string) error {
+func finishStep(ctx context.Context, db postgres.Pool, orderID, step string) error {
 	_, err := db.Exec(ctx, "update step set done = true where order_id = $1 and name = $2", orderID, step)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func TestOnlyThePoolKeepsTheRecordOfAFailure(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table failure (source text)")
 
-	err := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+	err := newProcess(t, pool, func(ctx context.Context, db postgres.Pool, _ Order) error {
 		_, joinedErr := db.Exec(ctx, "insert into failure values ('store.DB()')")
 		_, poolErr := pool.Exec(ctx, "insert into failure values ('pool')")
 		require.NoError(t, errors.Join(joinedErr, poolErr))
@@ -181,7 +181,7 @@ func TestInterruptedCommandLeavesNothing(t *testing.T) {
 	t.Parallel()
 	pool := newPool(t, "create table account (name text primary key)")
 
-	err := newProcess(t, pool, func(ctx context.Context, db *postgres.DB, _ Order) error {
+	err := newProcess(t, pool, func(ctx context.Context, db postgres.Pool, _ Order) error {
 		ctx, interrupt := context.WithCancel(ctx)
 		_ = allOrNothing(ctx, db, func() error {
 			_, err := db.Exec(ctx, "insert into account values ('half')")
