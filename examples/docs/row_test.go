@@ -78,11 +78,11 @@ func (r *reader) addOutbox() {
 	r.insert(beforeHandlers, r.block("outbox.md", "outbox.OpenPublisher"))
 	r.code += r.block("outbox.md", "func announce")
 	r.insert(beforeEndOfHandler, `if err := announce(publisher, msg); err != nil { return err }`)
-	// The next service has no middleware, but a crash is the only reason for a second copy.
+	// The next service skips only redeliveries, so it would notice the message of a failed attempt.
 	r.insert(beforeRun, `labels, err := newKafkaSubscriber(brokers, "shipping.next", logger); check(err)
 		router.AddConsumerHandler("next-service", "labels", labels, func(msg *message.Message) error {
-			record("message", string(msg.Payload))
-			return nil
+			_, err := outside.Exec(context.Background(), "insert into message values ($1, $2) on conflict do nothing", msg.UUID, string(msg.Payload))
+			return err
 		})`)
 	r.promised["message"] = once
 }
