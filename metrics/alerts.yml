@@ -130,7 +130,7 @@ groups:
 
         1. Find the error on the operator page. If a deployment caused it, roll back. If another service is down, repair it.
         2. Run `idempotency retry-all SUBSCRIBER`.
-        3. If the payload is wrong, follow "Correct a malformed event" in the manual. Do not give the event a new ID, because other handlers would run twice.
+        3. If the payload is wrong, follow "Correct a malformed event" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedmany
   - alert: IdempotencyParkedLong
     expr: |-
@@ -147,7 +147,7 @@ groups:
         Affected: This event is late, and so are later events with the same ordering key.
 
         1. Find the error on the operator page, fix its cause, and retry the event.
-        2. If the payload is wrong, follow "Correct a malformed event" in the manual. Do not give the event a new ID, because other handlers would run twice.
+        2. If the payload is wrong, follow "Correct a malformed event" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedlong
   - alert: IdempotencyParkedStuck
     expr: |-
@@ -163,7 +163,7 @@ groups:
         Affected: The event waits for you, and later events with the same ordering key usually wait behind it.
 
         1. Find the error on the operator page, fix its cause, and retry the event. Discard it only if nobody needs it.
-        2. If the payload is wrong, follow "Correct a malformed event" in the manual. Do not give the event a new ID, because other handlers would run twice.
+        2. If the payload is wrong, follow "Correct a malformed event" in the manual.
       runbook_url: https://github.com/watermill-idempotency/idempotency/blob/main/docs/alerts.md#idempotencyparkedstuck
   - alert: IdempotencyParkedUnserved
     expr: |-

@@ -3,8 +3,8 @@
 //
 //	pool, err := pgxpool.New(ctx, url)
 //	store, err := postgres.Open(ctx, pool)
-//	idem, err := idempotency.New(store)
-//	idem.Install(router)
+//	idem, err := idempotency.New(store, idempotency.WithSubscriberPrefix("shipping."))
+//	idem.Install(router, "create-label")
 //
 // [Open] creates the library's tables beside yours, in the first schema of the search path. By default, handlers run at the pool's
 // isolation level.

@@ -15,7 +15,7 @@
 //		}
 //		return tenant + "/" + id, nil
 //	}))
-//	idem.Install(router)
+//	idem.Install(router, "create-label")
 //
 // acme and globex are stores of package postgres or sqlstore. A handler gets the transaction of its event's shard from
 // [idempotency.TxFromContext], or uses the DB of that shard's store.

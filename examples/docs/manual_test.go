@@ -57,6 +57,15 @@ func TestLinksHaveTheTitlesOfTheirTargets(t *testing.T) {
 	}
 }
 
+func TestCodeNamesOnlyPagesThatExist(t *testing.T) {
+	t.Parallel()
+	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*/*.go", "internal/*/*/*/*.go"), "")
+	all := pages(t)
+	for _, match := range regexp.MustCompile(`(docs/[\w/-]+\.md)(?:#([\w-]+))?`).FindAllStringSubmatch(code, -1) {
+		require.NotEmpty(t, titleAt(all[match[1]], match[2]), "a comment or a message names %s", match[0])
+	}
+}
+
 // titleAt returns the heading of an anchor, or the page's title for an empty one, in lower case and without the number of a step.
 func titleAt(page, anchor string) string {
 	for _, match := range heading.FindAllStringSubmatch(anyCode.ReplaceAllString(page, ""), -1) {

@@ -143,12 +143,13 @@ func (r *reader) takeOff() {
 	process.stop()
 	r.exec("alter table label add check (order_id like 'O-%') not valid")
 
-	r.replace("if err := pay(", "")
+	r.replace("if err := pay(", `if _, err := captureAtProvider(msg.Context(), "payment.capture/"+order, Payment{}); err != nil { return err }`)
 	r.replace(`idem.Install(router, "make-label")`, "")
 	r.code = strings.Replace(r.code, "parking.Wrap(subscriber)", "subscriber", 1)
 	r.isProtected = false
-	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "email to buyer": twice, "email to seller": twice})
-	maps.DeleteFunc(r.promised, func(kind string, _ int) bool { return kind == "charge" || kind == "payment" || kind == "span" })
+	maps.Copy(r.promised, map[string]int{"label": twice, "message": twice, "charge": twice, "email to buyer": twice, "email to seller": twice})
+	delete(r.promised, "payment")
+	delete(r.promised, "span")
 }
 
 // check starts the service, and sends a bad event, two orders and their duplicates. It also repeats the orders of all earlier runs.

@@ -73,8 +73,7 @@ const cutOffInstances = `{{ $all := printf "idempotency_store_up{cluster=%q, nam
 	`{{ len $down }} of {{ query $all | len }} instances:` +
 	`{{ range $i, $one := $down }}{{ if lt $i 5 }} {{ $one.Labels.instance }}{{ else if eq $i 5 }} and more{{ end }}{{ end }}`
 
-const correctStep = "If the payload is wrong, follow [Correct a malformed event](guides/correct.md). " +
-	"Do not give the event a new ID, because other handlers would run twice."
+const correctStep = "If the payload is wrong, follow [Correct a malformed event](guides/correct.md)."
 
 var panels = []panel{
 	{
