@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,11 +13,11 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
@@ -41,14 +40,15 @@ func TestOrderingKeysOfPubSubNeedParkingAndALongHold(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			pool := newPool(t, "create table seen (n serial, version text)")
-			database := newStoppableDatabase(t, pool)
-			store, err := postgres.Open(t.Context(), database.pool)
+			network, config := &nettest.Network{}, pool.Config()
+			config.ConnConfig.DialFunc = network.DialContext
+			store, err := postgres.Open(t.Context(), pgtest.Open(t, config))
 			require.NoError(t, err)
 			idem, err := idempotency.New(store, idempotency.WithMaxHold(c.hold), idempotency.WithLogger(watermill.NopLogger{}))
 			require.NoError(t, err)
 			router := newPlainRouter(t)
 			idem.Install(router, "update-status")
-			broker := &pubSubClient{afterNack: database.start, drained: make(chan struct{})}
+			broker := &pubSubClient{afterNack: network.Up, drained: make(chan struct{})}
 			var subscriber message.Subscriber = broker
 			if c.hasParking {
 				subscriber = parking.Wrap(subscriber, parking.WithKey(func(msg *message.Message) string { return msg.Metadata.Get("order_id") }))
@@ -59,9 +59,9 @@ func TestOrderingKeysOfPubSubNeedParkingAndALongHold(t *testing.T) {
 				switch {
 				case c.isOutage:
 					outage.Do(func() {
-						database.stop()
+						network.Down()
 						if c.hold == longHold {
-							time.AfterFunc(5*shortHold, database.start)
+							time.AfterFunc(5*shortHold, network.Up)
 						}
 					})
 				case version == "1" && !broker.hasContinued.Load():
@@ -128,50 +128,4 @@ func (c *pubSubClient) deliver(ctx context.Context, out chan<- *message.Message,
 		c.hasContinued.Store(true)
 	}
 	return again
-}
-
-// A stoppableDatabase has a pool whose sockets break at stop. The pool cannot connect again before start.
-type stoppableDatabase struct {
-	pool *pgxpool.Pool
-
-	mu        sync.Mutex
-	isStopped bool
-	sockets   []net.Conn
-}
-
-func newStoppableDatabase(t *testing.T, like *pgxpool.Pool) *stoppableDatabase {
-	t.Helper()
-	d := &stoppableDatabase{}
-	config := like.Config()
-	dial := config.ConnConfig.DialFunc
-	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.isStopped {
-			return nil, errors.New("the database is down")
-		}
-		socket, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		d.sockets = append(d.sockets, socket)
-		return socket, nil
-	}
-	d.pool = pgtest.Open(t, config)
-	return d
-}
-
-func (d *stoppableDatabase) stop() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.isStopped = true
-	for _, socket := range d.sockets {
-		_ = socket.Close()
-	}
-}
-
-func (d *stoppableDatabase) start() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.isStopped = false
 }
