@@ -83,7 +83,7 @@ func TestFirstConsumer(t *testing.T) {
 // TestTroubleshooting looks for the messages that the guide explains in the code.
 func TestTroubleshooting(t *testing.T) {
 	t.Parallel()
-	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*/*.go", "internal/*/*/*/*.go"), "")
+	code := libraryCode(t)
 	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(pages(t)["docs/troubleshooting.md"], -1)
 	require.Greater(t, len(rows), 10)
 	for _, row := range rows {
@@ -108,9 +108,8 @@ func TestVersions(t *testing.T) {
 	}
 	require.ElementsMatch(t, rows, regexp.MustCompile(`(?m)^.* \| v\d.*$`).FindAllString(page, -1), "docs/versions.md must have the rows of list A")
 
-	services, err := os.ReadFile(filepath.Join(root, "integration/services/compose.yml"))
-	require.NoError(t, err)
-	for _, image := range regexp.MustCompile(`image: (?:\w+/)?(\w+):(\d+(?:\.\d+)?)`).FindAllStringSubmatch(string(services), -1) {
+	services := readFile(t, filepath.Join(root, "integration/services/compose.yml"))
+	for _, image := range regexp.MustCompile(`image: (?:\w+/)?(\w+):(\d+(?:\.\d+)?)`).FindAllStringSubmatch(services, -1) {
 		if !regexp.MustCompile(`(?im)^\| ` + image[1] + `\w* \|.* ` + regexp.QuoteMeta(image[2]) + `\b`).MatchString(page) {
 			t.Errorf("docs/versions.md lacks %s %s", image[1], image[2])
 		}
@@ -139,9 +138,7 @@ func builtVersions(t *testing.T) map[string][]string {
 
 	built := list(root, "auto", compiled...)
 	for file := range strings.Lines(list(root, "auto", "-m", "-f", "{{.GoMod}}")) {
-		text, err := os.ReadFile(strings.TrimSpace(file))
-		require.NoError(t, err)
-		if !strings.Contains(string(text), "\nreplace") {
+		if !strings.Contains(readFile(t, strings.TrimSpace(file)), "\nreplace") {
 			built += list(filepath.Dir(file), "off", compiled...)
 		}
 	}
@@ -155,11 +152,7 @@ func builtVersions(t *testing.T) map[string][]string {
 
 func TestGoVersions(t *testing.T) {
 	t.Parallel()
-	read := func(name string) string {
-		text, err := os.ReadFile(filepath.Join(root, name))
-		require.NoError(t, err)
-		return string(text)
-	}
+	read := func(name string) string { return readFile(t, filepath.Join(root, name)) }
 	directive := regexp.MustCompile(`(?m)^go (\d+\.\d+)`)
 	library, clone := directive.FindStringSubmatch(read("go.mod"))[1], directive.FindStringSubmatch(read("go.work"))[1]
 
@@ -177,14 +170,19 @@ func pages(t *testing.T) map[string]string {
 		files, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		for _, file := range files {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
 			name, err := filepath.Rel(root, file)
 			require.NoError(t, err)
-			pages[filepath.ToSlash(name)] = string(text)
+			pages[filepath.ToSlash(name)] = readFile(t, file)
 		}
 	}
 	return pages
+}
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(name)
+	require.NoError(t, err)
+	return string(text)
 }
 
 // overlay adds files to this folder for the go command.

@@ -59,8 +59,7 @@ func TestLinksHaveTheTitlesOfTheirTargets(t *testing.T) {
 
 func TestCodeNamesOnlyPagesThatExist(t *testing.T) {
 	t.Parallel()
-	code := strings.Join(sources(t, "*.go", "*/*.go", "internal/*/*/*.go", "internal/*/*/*/*.go"), "")
-	all := pages(t)
+	code, all := libraryCode(t), pages(t)
 	for _, match := range regexp.MustCompile(`(docs/[\w/-]+\.md)(?:#([\w-]+))?`).FindAllStringSubmatch(code, -1) {
 		require.NotEmpty(t, titleAt(all[match[1]], match[2]), "a comment or a message names %s", match[0])
 	}

@@ -148,10 +148,3 @@ func (s *service) query(statement string) func() string {
 		return text
 	}
 }
-
-func readFile(t *testing.T, name string) string {
-	t.Helper()
-	text, err := os.ReadFile(name)
-	require.NoError(t, err)
-	return string(text)
-}

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
@@ -19,11 +18,7 @@ func TestShutdownUnderTrafficLosesNoEvent(t *testing.T) {
 	s := setup(t)
 	subscriber, err := s.subscribe(s.topic, "shipping")
 	require.NoError(t, err)
-	consumer, err := s.js.ConsumerInfo(s.topic, "shipping")
-	require.NoError(t, err)
-	consumer.Config.AckWait = time.Second // The interrupted event would otherwise wait for 30 seconds.
-	_, err = s.js.UpdateConsumer(s.topic, &consumer.Config)
-	require.NoError(t, err)
+	redeliverSoon(t, s.js, s.topic)
 	idem, err := idempotency.New(s.Store)
 	require.NoError(t, err)
 	poisonQueue, err := middleware.PoisonQueue(s.publisher, s.topic+".dead")

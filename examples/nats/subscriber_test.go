@@ -27,12 +27,8 @@ func TestRollingDeploymentKeepsTheOrder(t *testing.T) {
 	topic := brokertest.Deploy(t, servers.NATS, func(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 		publisher, subscriber, err := connect(topic, logger)
 		require.NoError(t, err)
-		// The interrupted event would otherwise wait for 30 seconds.
-		consumer, err := js.ConsumerInfo(topic, "shipping")
-		require.NoError(t, err)
-		consumer.Config.AckWait = time.Second
-		_, err = js.UpdateConsumer(topic, &consumer.Config)
-		return publisher, subscriber, err
+		redeliverSoon(t, js, topic)
+		return publisher, subscriber, nil
 	})
 	require.NoError(t, js.DeleteStream(topic))
 }
@@ -62,6 +58,16 @@ func TestProducersWithoutWatermill(t *testing.T) {
 			require.Equal(t, []string{brokertest.Broken}, s.Await("dead", 1))
 		})
 	}
+}
+
+// redeliverSoon shortens the ack deadline of the consumer "shipping", because an interrupted event would otherwise wait for 30 seconds.
+func redeliverSoon(t *testing.T, js client.JetStreamManager, stream string) {
+	t.Helper()
+	consumer, err := js.ConsumerInfo(stream, "shipping")
+	require.NoError(t, err)
+	consumer.Config.AckWait = time.Second
+	_, err = js.UpdateConsumer(stream, &consumer.Config)
+	require.NoError(t, err)
 }
 
 // service has a stream with a topic and its dead letters.
