@@ -2,8 +2,10 @@ package idempotencytest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -63,25 +65,29 @@ func openPostgreSQL(ctx context.Context, address string) (p *postgresql, err err
 		return nil, err
 	}
 	for _, config.Database = range known {
-		if p.take(config) {
+		if p.take(config) == nil {
 			return p, nil
 		}
 	}
-	config.Database = "idempotencytest_" + strings.ToLower(rand.Text())
-	if _, err := server.Exec(ctx, "create database "+config.Database); err != nil {
-		return nil, err
+	// A parallel test may find the new database, and take it first.
+	for {
+		config.Database = "idempotencytest_" + strings.ToLower(rand.Text())
+		if _, err := server.Exec(ctx, "create database "+config.Database); err != nil {
+			return nil, err
+		}
+		if err := p.take(config); !errors.Is(err, errInUse) {
+			return p, err
+		}
 	}
-	if !p.take(config) {
-		return nil, fmt.Errorf("the new database %s is in use", config.Database)
-	}
-	return p, nil
 }
 
+var errInUse = errors.New("another test uses the database")
+
 // take empties a database, unless another test uses it. DROP DATABASE would take seconds on a busy server.
-func (p *postgresql) take(config *pgx.ConnConfig) bool {
+func (p *postgresql) take(config *pgx.ConnConfig) error {
 	conn, err := pgx.ConnectConfig(p.ctx, config)
 	if err != nil {
-		return false
+		return err
 	}
 	var isFree bool
 	// The lock lasts until the connection closes.
@@ -96,10 +102,10 @@ func (p *postgresql) take(config *pgx.ConnConfig) bool {
 	}
 	if err != nil || !isFree {
 		_ = conn.Close(p.ctx)
-		return false
+		return cmp.Or(err, errInUse)
 	}
 	p.conn, p.config.Database = conn, config.Database
-	return true
+	return nil
 }
 
 func (p *postgresql) close() error { return p.conn.Close(p.ctx) }

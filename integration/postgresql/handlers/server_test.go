@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -26,22 +27,7 @@ import (
 func TestPlainRole(t *testing.T) {
 	t.Parallel()
 	pool := pgtest.Pool(t, 1)
-	role := "test_" + strings.ToLower(rand.Text())
-	_, err := pool.Exec(t.Context(), "create role "+role+" login createdb password 'secret'")
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		ctx := context.WithoutCancel(t.Context())
-		rows, _ := pool.Query(ctx, "select datname from pg_database where pg_get_userbyid(datdba) = $1", role)
-		databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
-		require.NoError(t, err)
-		for _, name := range databases {
-			_, err = pool.Exec(ctx, "drop database "+name+" with (force)")
-			require.NoError(t, err)
-		}
-		_, err = pool.Exec(ctx, "drop role "+role)
-		require.NoError(t, err)
-	})
-	config := pool.Config().ConnConfig
+	role, config := newRole(t, pool), pool.Config().ConnConfig
 	server := fmt.Sprintf("host=%s port=%d dbname=%s user=%s password=secret sslmode=disable", config.Host, config.Port, config.Database, role)
 
 	idempotencytest.Run(t, server, func(s *idempotencytest.Service) *message.Router {
@@ -54,17 +40,67 @@ func TestPlainRole(t *testing.T) {
 	}, handlertest.OrderPlaced("O-104"))
 }
 
+func TestParallelTestTakesTheNewDatabase(t *testing.T) {
+	t.Parallel()
+	pool := pgtest.Pool(t, 1)
+	role, config := newRole(t, pool), pool.Config().ConnConfig
+	var rival atomic.Pointer[pgx.Conn]
+	address := withTLS(t, net.JoinHostPort(config.Host, fmt.Sprint(config.Port)), func() {
+		if databases := databasesOf(t, pool, role); len(databases) > 0 && rival.Load() == nil {
+			first := config.Copy()
+			first.Database = databases[0]
+			conn, err := pgx.ConnectConfig(t.Context(), first)
+			if err == nil {
+				rival.Store(conn)
+				_, _ = conn.Exec(t.Context(), "select pg_advisory_lock(0)")
+			}
+		}
+	})
+	server := fmt.Sprintf("postgres://%s:secret@%s/%s?sslmode=require", role, address, config.Database)
+
+	idempotencytest.Run(t, server, plain(createLabel), handlertest.OrderPlaced("O-104"))
+
+	require.Len(t, databasesOf(t, pool, role), 2)
+	require.NoError(t, rival.Load().Close(t.Context()))
+}
+
+// newRole returns a role that may create databases. They are dropped with the test.
+func newRole(t *testing.T, pool *pgxpool.Pool) string {
+	t.Helper()
+	role := "test_" + strings.ToLower(rand.Text())
+	_, err := pool.Exec(t.Context(), "create role "+role+" login createdb password 'secret'")
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		ctx := context.WithoutCancel(t.Context())
+		for _, name := range databasesOf(t, pool, role) {
+			_, err = pool.Exec(ctx, "drop database "+name+" with (force)")
+			require.NoError(t, err)
+		}
+		_, err = pool.Exec(ctx, "drop role "+role)
+		require.NoError(t, err)
+	})
+	return role
+}
+
+func databasesOf(t *testing.T, pool *pgxpool.Pool, role string) []string {
+	t.Helper()
+	rows, _ := pool.Query(context.WithoutCancel(t.Context()), "select datname from pg_database where pg_get_userbyid(datdba) = $1", role)
+	databases, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	require.NoError(t, err)
+	return databases
+}
+
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	config := pgtest.Config(t, 1).ConnConfig
-	address := withTLS(t, net.JoinHostPort(config.Host, fmt.Sprint(config.Port)))
+	address := withTLS(t, net.JoinHostPort(config.Host, fmt.Sprint(config.Port)), func() {})
 	server := fmt.Sprintf("postgres://%s:%s@%s/%s?sslmode=require", config.User, config.Password, address, config.Database)
 
 	idempotencytest.Run(t, server, plain(createLabel), handlertest.OrderPlaced("O-104"))
 }
 
-// withTLS returns the address of a proxy that takes only connections with TLS.
-func withTLS(t *testing.T, upstream string) string {
+// withTLS returns the address of a proxy that takes only connections with TLS. It calls onAccept before it serves one.
+func withTLS(t *testing.T, upstream string, onAccept func()) string {
 	t.Helper()
 	certificate := httptest.NewTLSServer(nil)
 	config := &tls.Config{Certificates: certificate.TLS.Certificates, MinVersion: tls.VersionTLS12}
@@ -78,6 +114,7 @@ func withTLS(t *testing.T, upstream string) string {
 			if err != nil {
 				return
 			}
+			onAccept()
 			conns.Go(func() { serveTLS(client, config, upstream) })
 		}
 	})
