@@ -4,7 +4,6 @@ import (
 	"flag"
 	"maps"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -16,8 +15,11 @@ var aimedSeeds = flag.Uint64("aimed", 0, "the number of seeds that are aimed at 
 
 const (
 	noFaults = "bad-database= crashes= restarts= rebalances= lost-acks= "
-	noFlaws  = "errors= panics= sql-errors= hidden-sql-errors= unavailable= hangs= bad-events= permanent-errors= premature-events= "
+	noFlaws  = "errors= panics= sql-errors= hidden-sql-errors= unavailable= hangs= bad-events= permanent-errors= premature-events= refused-commits= "
 	pausing  = "with-pause=on pause=on long-run= long-outage= "
+
+	parkingBatches = "handler=ordered delivery=keyed parking=ordered two-handlers=on refused-commits=on retries=0 lag=on " +
+		"parking-limit= long-outage= long-run= call= outbox= left-out= bad-database= crashes= discard= skip= correct= retry= "
 )
 
 // aims has the features with which a few seeds put each rule to the test. Chance alone would take hundreds of seeds for some.
@@ -30,6 +32,8 @@ var aims = map[string]string{
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
+	"Repeat and Find settle a call without a person":                   "call=repeat|repeat|find bad-provider=on backlog=",
+	"Each ack needs a commit, a duplicate, parking or a dead letter":   pausing + noFaults + "restarts=on delivery=keyed parking= poison-queue= outer-retry=on retries= short-hold= unavailable=on bad-events=on permanent-errors=on premature-events=on refused-commits=on two-handlers= backlog=",
 	"Only the committed run publishes and runs AfterCommit":            "outbox=plain one-publisher=on errors=on backlog=",
 	"No returned message is lost":                                      "handler=plain returns=on failing-middleware=on poison-queue=on outer-retry=",
 	"No message of the outbox is lost":                                 "outbox=plain one-publisher=on ignores-errors=on restarts=on",
@@ -68,18 +72,42 @@ var aims = map[string]string{
 	keepsNoConnection:                                                  "pool= outbox= parking=",
 }
 
+// furtherAims lead to other code that can break a rule. They leave more to chance, so each gets three times as many seeds.
+var furtherAims = map[string][]string{
+	// On pgx, package sqlstore has a first and a last round trip of its own.
+	"Claim and effect commit together": {"store=sql server= own-rollbacks=on savepoints=on reads= backlog="},
+	"No event is lost":                 {"store=sql server= refused-commits=on backlog="},
+	"The events of an ordering key take effect in order": {
+		// A batch has events of a parked ordering key behind those of others.
+		parkingBatches + "backlog=on bad-events=on permanent-errors=on premature-events=on errors=on",
+		// An event leaves its batch while an earlier one is still under way.
+		parkingBatches + "backlog= bad-events=on permanent-errors=on slow-events=on errors=on",
+		// A batch begins during a COMMIT that is then refused, which SQLite's single lock rules out.
+		parkingBatches + "store=pgx|sql server= isolation= pool= two-handlers= two-instances= duplicates= conflicts= backlog=on " + noFaults + noFlaws + "refused-commits=on",
+	},
+}
+
 // A rule that cannot fail proves nothing. So each has a mutant of the library, which must break it within its aimed seeds:
 //
 //	make test-long PARTS=mutants MUTANTS=TestRules
 func TestRules(t *testing.T) {
 	rules := slices.Concat(slices.Collect(maps.Keys(eventRules)), slices.Collect(maps.Keys(serviceRules)), []string{comesToRest, shutsDownInTime, keepsNoConnection})
 	require.ElementsMatch(t, rules, slices.Collect(maps.Keys(aims)))
+	require.Subset(t, rules, slices.Collect(maps.Keys(furtherAims)))
 	mutants := string(must(os.ReadFile("../mutants/mutants.txt")))
 	for _, rule := range slices.Sorted(slices.Values(rules)) {
 		t.Run(rule, func(t *testing.T) {
 			require.Positive(t, strings.Count(mutants, " "+t.Name()+" "), "mutants.txt has no line for this rule")
-			// A pause makes a seed longer, and a discard takes events away from the rule.
-			playAll(t, *firstSeed, *aimedSeeds, runtime.GOMAXPROCS(0), "store=sqlite with-pause= discard-key= "+aims[rule], new(pairs))
+			playAimed(t, *aimedSeeds, aims[rule])
+			for _, aim := range furtherAims[rule] {
+				playAimed(t, 3**aimedSeeds, aim)
+			}
 		})
 	}
+}
+
+func playAimed(t *testing.T, seeds uint64, aim string) {
+	t.Helper()
+	// A pause makes a seed longer, and a discard takes events away from the rule.
+	playAll(t, *firstSeed, seeds, "store=sqlite with-pause= discard-key= "+aim, new(pairs))
 }

@@ -248,7 +248,7 @@ func (s *subscriber) deliverUntilAcked(ctx context.Context, t *tenure, own *turn
 		}
 		if s.deliver(ctx, t, h) {
 			switch {
-			case t.Err() != nil:
+			case t.endedAt.Load() != nil, s.alive.Err() != nil:
 				s.note("broker", "ack comes too late", own.subject, "")
 			case t.losesAcks.Load():
 				s.use(lostAcks)
@@ -288,9 +288,11 @@ func (s *subscriber) deliver(ctx context.Context, t *tenure, h *handover) bool {
 	defer freeSlot()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	givenUp := ctx.Done()
 	switch s.setup[delivery] {
 	case "keyed":
-		// As with kafkamessage and amqpmessage, a running handler keeps its context after a rebalance.
+		// As with kafkamessage and amqpmessage, a running handler keeps its context after a rebalance, and its ack counts during a shutdown.
+		givenUp = s.alive.Done()
 		ctx = context.WithValue(ctx, contract.LineKey{}, contract.OrderedLine(h))
 		ctx = context.WithValue(ctx, contract.LostKey{}, func() bool { return t.Err() != nil })
 		ctx = context.WithValue(ctx, contract.SlotKey{}, func(isNeeded bool) {
@@ -309,18 +311,20 @@ func (s *subscriber) deliver(ctx context.Context, t *tenure, h *handover) bool {
 		defer context.AfterFunc(t, cancel)()
 	}
 	h.msg.SetContext(ctx)
+	since := time.Now()
 	if t.Err() != nil || !put(t, s.out, h.msg) {
 		return false
 	}
 	h.isDelivered.Store(true)
 	s.note(s.name, received, h.subject, string(h.record.msg.Payload))
+	answer := make(chan bool, 1)
+	go func() { answer <- s.awaitAck(h.record, h.msg, since) }()
 	select {
-	case <-h.msg.Acked():
-		return true
-	case <-h.msg.Nacked():
-	case <-ctx.Done():
+	case isAcked := <-answer:
+		return isAcked
+	case <-givenUp:
+		return false
 	}
-	return false
 }
 
 // handover is one delivery of a record. It implements [contract.OrderedLine].

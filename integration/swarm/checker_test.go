@@ -155,7 +155,3 @@ func (c *course) hasFailedWith(cause error) bool {
 	// The observer does not learn of a parked event whose messages are refused, so the error in the table counts as well.
 	return slices.ContainsFunc(slices.Concat(c.find(failed, c.subject), c.find(stuck, c.subject)), func(e entry) bool { return e.blames(cause) })
 }
-
-func (c *course) wasRetriedFor(cause error) bool {
-	return slices.ContainsFunc(c.find(retried, c.subject), func(e entry) bool { return e.blames(cause) })
-}

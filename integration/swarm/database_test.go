@@ -46,13 +46,19 @@ type process struct {
 	}
 	db *sql.DB
 	// exec, execInTx and count use store.DB(), as a repository would.
-	exec, execInTx   func(ctx context.Context, statement string) error
+	exec             func(ctx context.Context, statement string) error
+	execInTx         func(ctx context.Context, statement string, end ending) error
 	count            func(ctx context.Context, query string) (int, error)
 	connectionsInUse func() int
 	close            func()
 	// isFinishing reports whether the Shutdown of its outbox.Publisher has begun.
 	isFinishing atomic.Bool
 }
+
+// ending is how a handler ends a transaction of its own whose statement has succeeded.
+type ending bool
+
+const withCommit, withRollback ending = true, false
 
 func (r *run) newProcess(name string, poolSize int) *process {
 	p := &process{run: r, name: name, logger: logger{history: &r.history, actor: name}}
@@ -118,8 +124,15 @@ func (p *process) openPgx(config *pgxpool.Config) {
 	store := must(postgres.Open(p.alive, pool, postgres.WithIsolation(level), postgres.WithLogger(p.logger)))
 	p.store, p.db = store, stdlib.OpenDBFromPool(pool)
 	p.exec = func(ctx context.Context, statement string) error { return errorOf(store.DB().Exec(ctx, statement)) }
-	p.execInTx = func(ctx context.Context, statement string) error {
-		return pgx.BeginFunc(ctx, store.DB(), func(tx pgx.Tx) error { return errorOf(tx.Exec(ctx, statement)) })
+	p.execInTx = func(ctx context.Context, statement string, end ending) error {
+		tx, err := store.DB().Begin(ctx)
+		if err != nil {
+			return err
+		}
+		if _, err := tx.Exec(ctx, statement); err != nil || end == withRollback {
+			return errors.Join(err, tx.Rollback(ctx))
+		}
+		return tx.Commit(ctx)
 	}
 	p.count = func(ctx context.Context, query string) (n int, err error) {
 		err = store.DB().QueryRow(ctx, query).Scan(&n)
@@ -137,13 +150,13 @@ func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, option
 	p.exec = func(ctx context.Context, statement string) error {
 		return errorOf(store.DB().ExecContext(ctx, statement))
 	}
-	p.execInTx = func(ctx context.Context, statement string) error {
+	p.execInTx = func(ctx context.Context, statement string, end ending) error {
 		ctx = context.WithValue(ctx, transactionKey{}, ctx)
 		tx, err := store.DB().BeginTx(ctx, nil)
 		if err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, statement); err != nil {
+		if _, err := tx.ExecContext(ctx, statement); err != nil || end == withRollback {
 			return errors.Join(err, tx.Rollback())
 		}
 		return tx.Commit()

@@ -3,10 +3,12 @@ package swarm
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -17,54 +19,77 @@ func (r *run) faultsOn(subject string) []entry {
 	return slices.Concat(r.find(cut, subject), r.all(crashed), r.all(outage), r.all(stall))
 }
 
-// wasOpenDuring reports whether an instance had a message of the subject during one of the faults. A crash and a cut strike only their own
-// instance. A stall and a hang strike all, because locks are held meanwhile.
+// wasOpenDuring reports whether an instance had a message of the subject during one of the faults.
 func (r *run) wasOpenDuring(subject string, faults ...entry) bool {
-	return slices.ContainsFunc(r.find(answered, subject), func(open entry) bool {
-		return slices.ContainsFunc(faults, func(f entry) bool {
-			return open.overlaps(f) && (f.actor == open.actor || f.kind == outage || f.kind == stall || f.kind == hung)
-		})
-	})
+	return len(r.deliveriesDuring(subject, faults...)) > 0
+}
+
+// deliveriesDuring returns the deliveries of a subject that one of the faults has struck.
+func (r *run) deliveriesDuring(subject string, faults ...entry) []entry {
+	return slices.DeleteFunc(r.find(answered, subject), func(open entry) bool { return !slices.ContainsFunc(faults, open.isStruckBy) })
+}
+
+// isStruckBy reports whether a fault concerns the time and the instance of an entry. A crash and a cut strike only their own instance.
+// A stall and a hang strike all, because locks are held meanwhile.
+func (e entry) isStruckBy(f entry) bool {
+	return e.overlaps(f) && (f.actor == e.actor || f.kind == outage || f.kind == stall || f.kind == hung)
 }
 
 // mayHaveMissedItsCommit reports whether the COMMIT may have got no answer, and the delivery ended before another claim could settle that.
 // The doc comment of AfterCommit admits this.
 func (c *course) mayHaveMissedItsCommit() bool {
 	start := c.startOfCommittedRun()
-	hasGivenUp := slices.ContainsFunc(c.bySubjectSince(start), func(e entry) bool {
-		return e.actor == start.actor && (e.detail == andParked || e.kind == answered && e.detail == "nack" && e.overlaps(start))
+	hasGivenUp := slices.ContainsFunc(c.aboutAfter(c.subject, start), func(e entry) bool {
+		return e.detail == andParked || e.kind == answered && e.detail == "nack" && e.overlaps(start)
 	})
 	return hasGivenUp && c.wasOpenDuring(c.subject, slices.Concat(c.find(cut, c.subject), c.all(crashed))...)
 }
 
-// mayBeUncertain reports whether something has happened to the event's call after which docs/guides/payments.md leaves it to a person.
-func (c *course) mayBeUncertain() bool {
-	if c.payment == "" {
-		return false
-	}
+// mayHaveLostItsAnswer reports whether the provider has not answered the event's call, or a fault has kept the result from being saved.
+// These cases are in docs/guides/payments.md and docs/limits.md.
+func (c *course) mayHaveLostItsAnswer() bool {
 	faults := c.faultsOn(c.payment)
-	// The answer waits for the only connection, as docs/limits.md says. Only with the real clock is a call's Timeout as short as a hang.
+	// The answer waits for the only connection. Only with the real clock is a call's Timeout as short as a hang.
 	if c.setup[smallPool] == "1" && c.hasRealClock() {
 		faults = append(faults, c.all(hung)...)
 	}
-	for _, handler := range c.handlers {
-		for _, e := range c.events {
-			if e.payment == c.payment && c.wasOpenDuring(handler+"/"+e.id, faults...) {
-				return true
-			}
+	return c.saw(unanswered, c.payment) || slices.ContainsFunc(c.find(asked, c.payment), func(during entry) bool {
+		// The result is saved before the handler gets it. A delivery that must end has less time than the call's Timeout for that.
+		later := c.aboutAfter(during.detail, during)
+		end := slices.IndexFunc(later, func(e entry) bool { return e.kind == gotAnswer || e.kind == answered && e.overlaps(during) })
+		if end < 0 {
+			return false
 		}
-	}
-	return c.saw(unanswered, c.payment)
+		during.until = later[end].at
+		patience := c.callTimeout()
+		if later[end].kind == answered {
+			patience = min(patience, limits.LedgerGrace)
+		}
+		return slices.ContainsFunc(faults, func(f entry) bool {
+			return during.isStruckBy(f) && (f.kind == crashed || during.until-during.from >= patience)
+		})
+	})
 }
 
 // mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.
 func (c *course) mayFail() bool {
 	isAtFault := c.hasUsedItsRetries() || c.hasTwin() || c.age > replayHorizon
-	// These cases are in payments.md, outbox.md, production.md and limits.md.
-	hasNoAnswer := c.saw(unanswered, c.payment) || c.hasFailedWith(idempotency.ErrUncertain)
+	// These cases are in payments.md, outbox.md, production.md and limits.md. The rules on calls judge whether one may be uncertain.
+	isUncertain := c.hasFailedWith(idempotency.ErrUncertain)
 	isRefusedByBroker := c.saw(refused, c.subject) && c.hasFailedWith(idempotency.ErrUnpublishable)
 	hasHung := c.has(timeout) && c.hasFailedWith(context.DeadlineExceeded) && c.mayHaveBeenHeldUp()
-	return isAtFault || hasNoAnswer || isRefusedByBroker || hasHung || c.saw(notUploaded, c.subject)
+	return isAtFault || isUncertain || isRefusedByBroker || hasHung || c.saw(notUploaded, c.subject) || c.mayBeAbandoned()
+}
+
+// mayBeAbandoned reports whether parking has given up on retries that never ended, after enough faults while the event was parked.
+// A fault can end a retry before the router sees it, as docs/troubleshooting.md says.
+func (c *course) mayBeAbandoned() bool {
+	const maxAbandoned = 5
+	return slices.ContainsFunc(c.find(stuck, c.subject), func(wait entry) bool {
+		wait.from = c.find(received, c.subject)[0].at
+		faults := slices.DeleteFunc(c.faultsOn(anyConnection), func(f entry) bool { return !f.overlaps(wait) })
+		return strings.Contains(wait.detail, "never ended") && len(faults) >= maxAbandoned
+	})
 }
 
 // mayHaveBeenHeldUp reports whether the event was open during a stall, or while another event hung with its locks. On SQLite, a handler
@@ -74,28 +99,45 @@ func (c *course) mayHaveBeenHeldUp() bool {
 	return c.wasOpenDuring(c.subject, slices.Concat(c.all(stall), others)...)
 }
 
-// hasUsedItsRetries reports whether the event's flaw has shown in as many attempts as the event gets.
+// hasUsedItsRetries reports whether the event has failed in as many attempts as it gets, apart from those that faults have taken.
 func (c *course) hasUsedItsRetries() bool {
+	failures := 0
+	if c.flaw != unavailable {
+		failures = len(c.find(shown, c.subject))
+	}
+	// With parking, a call without an answer uses up a retry, as the doc comment of Call says.
+	if c.has(parks) {
+		failures += len(c.deliveriesDuring(c.subject, c.find(unanswered, c.payment)...))
+	}
+	return failures > 0 && failures+c.lostAttempts() >= c.allowedAttempts()
+}
+
+func (c *course) allowedAttempts() int {
 	attempts := 1 + c.number(retries, 3)
 	switch {
-	case c.flaw == unavailable:
-		return false
-	case c.flaw == permanentErrors, c.flaw == earlyCommits:
-		attempts = 1
-	// Parking also counts a retry that the database or a crash has ended.
-	case c.has(parks) && c.wasOpenDuring(c.subject, c.faultsOn(c.subject)...):
-		attempts = 1
-	// An attempt that times out uses up a retry.
-	case c.has(timeout) && c.mayHaveBeenHeldUp() && (c.wasRetriedFor(context.DeadlineExceeded) || c.hasFailedWith(context.DeadlineExceeded)):
-		attempts = 1
+	case c.saw(shown, c.subject) && (c.flaw == permanentErrors || c.flaw == earlyCommits):
+		return 1
 	// Parking does not retry a hidden error.
-	case c.has(parks) && c.flaw == hiddenErrors:
-		attempts = min(attempts, 2)
+	case c.saw(shown, c.subject) && c.has(parks) && c.flaw == hiddenErrors:
+		return min(attempts, 2)
 	// An event that was parked behind another has had no attempt in place.
 	case c.has(parks):
-		attempts = 1 + parkedRetries
+		return 1 + parkedRetries
 	}
-	return len(c.find(shown, c.subject)) >= attempts
+	return attempts
+}
+
+// lostAttempts returns how many retries the faults may have used up, which is one each time that they have struck.
+func (c *course) lostAttempts() (lost int) {
+	// Parking also counts a retry that the database or a crash has ended.
+	if c.has(parks) {
+		lost = len(c.deliveriesDuring(c.subject, slices.Concat(c.faultsOn(c.subject), c.find(cut, c.payment))...))
+	}
+	if c.has(timeout) && c.mayHaveBeenHeldUp() {
+		attempts := slices.Concat(c.find(retried, c.subject), c.find(failed, c.subject))
+		lost += len(slices.DeleteFunc(attempts, func(e entry) bool { return !e.blames(context.DeadlineExceeded) }))
+	}
+	return lost
 }
 
 // wasHalfDoneAndNotParked reports whether parking has refused an event whose handler had committed part of its work. A redelivery would

@@ -61,6 +61,8 @@ var (
 	ignoresErrors = toggle("ignores-errors")
 	// The handler counts the earlier effects of its ordering key.
 	reads = toggle("reads")
+	// The handler writes in a transaction of its own, rolls that back, and goes on.
+	ownRollbacks = toggle("own-rollbacks")
 	// An event has up to three messages, which differ only in their metadata and in the ID from OutgoingID.
 	severalMessages = toggle("several-messages").onlyIf(setup.sendsMessages)
 	// A further handler consumes the messages.
@@ -89,6 +91,8 @@ var (
 	hiddenErrors = toggle("hidden-sql-errors")
 	unavailable  = toggle("unavailable")
 	hangs        = toggle("hangs").onlyIf(having(timeout))
+	// The handler succeeds, but a deferred constraint makes the database refuse the COMMIT. MariaDB has no such constraints.
+	refusedCommits = toggle("refused-commits").onlyIf(func(s setup) bool { return s[store] != "mariadb" })
 	// The handler executes COMMIT, and then fails. docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.
 	earlyCommits = toggle("early-commits").onlyIf(func(s setup) bool {
 		return s[handlerKind] == "plain" && s.takesFailures() && !slices.ContainsFunc([]*feature{badDatabase, crashes, restarts, rebalances, lostAcks}, s.has)

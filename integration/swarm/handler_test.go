@@ -12,6 +12,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
 // effect is the row that a run of the handler writes. The number of the run shows whose row and messages have survived.
@@ -65,8 +66,16 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 }
 
 func (in *instance) work(ctx context.Context, e *event, row effect) (err error) {
+	if err := in.rollBack(ctx, e, row, atFirst); err != nil {
+		return err
+	}
 	if e.payment != "" {
-		if row.receipt, err = in.payment().Once(ctx, e.payment, e.payment); !in.goesOnAfter(err) {
+		if row.receipt, err = in.payment().Once(ctx, e.payment, e.payment); err != nil {
+			in.note(in.name, asked, e.payment, row.subject)
+		} else {
+			in.note(in.name, gotAnswer, row.subject, row.run)
+		}
+		if !in.goesOnAfter(err) {
 			return err
 		}
 	}
@@ -76,6 +85,9 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 		}
 	}
 	if err := in.write(ctx, insertEffect(row)); err != nil {
+		return err
+	}
+	if err := in.rollBack(ctx, e, row, afterWrite); err != nil {
 		return err
 	}
 	if err := in.updateHotRows(ctx, e); err != nil {
@@ -101,6 +113,15 @@ func (in *instance) work(ctx context.Context, e *event, row effect) (err error) 
 	return sleep(ctx, e.takes)
 }
 
+// rollBack writes the effect once more, and undoes that. So the rules notice a rollback that undoes too much or too little.
+func (in *instance) rollBack(ctx context.Context, e *event, row effect, now moment) error {
+	if e.rollsBack != now {
+		return nil
+	}
+	in.use(ownRollbacks)
+	return in.execInTx(ctx, insertEffect(row), withRollback)
+}
+
 // goesOnAfter reports whether the handler goes on after a call of the library.
 func (in *instance) goesOnAfter(err error) bool {
 	in.use(ignoresErrors)
@@ -122,7 +143,7 @@ func (in *instance) updateHotRows(ctx context.Context, e *event) error {
 
 func (in *instance) write(ctx context.Context, statement string) error {
 	if in.has(savepoints) {
-		return in.execInTx(ctx, statement)
+		return in.execInTx(ctx, statement, withCommit)
 	}
 	return in.exec(ctx, statement)
 }
@@ -163,6 +184,9 @@ func (in *instance) fail(ctx context.Context, e *event, row effect) error {
 	case hiddenErrors:
 		_ = in.write(ctx, violation)
 		return nil
+	case refusedCommits:
+		in.note(in.name, spoilt, row.subject, row.run)
+		return in.write(ctx, "insert into deferred values (-1)")
 	case unavailable:
 		return idempotency.Unavailable(errFlaw)
 	case hangs:
@@ -198,22 +222,28 @@ func (in *instance) audit(msg *message.Message) error {
 
 // payment returns the call to the provider, whose receipt is the ID of the payment.
 func (in *instance) payment() idempotency.Call[string, string] {
-	pay := idempotency.Call[string, string]{Name: "pay", Do: in.charge}
-	if in.hasRealClock() {
-		pay.Timeout = timeLimit
-	}
+	pay := idempotency.Call[string, string]{Name: "pay", Do: in.charge, Timeout: in.callTimeout()}
 	switch in.setup[call] {
 	case "repeat":
 		pay.Repeat = 24 * time.Hour
 	case "find":
 		pay.Find = func(_ context.Context, key, payment string) (string, error) {
 			if !in.knowsKey(key, payment) {
+				in.note(in.name, notFound, payment, "")
 				return "", idempotency.ErrUncertain
 			}
 			return payment, nil
 		}
 	}
 	return pay
+}
+
+// callTimeout is shorter than the default if the clock is real.
+func (s setup) callTimeout() time.Duration {
+	if s.hasRealClock() {
+		return timeLimit
+	}
+	return limits.DefaultCallTimeout
 }
 
 // charge is a request to the provider, which takes a moment to execute it even if the caller has given up.

@@ -19,8 +19,10 @@ const (
 	received       kind = "receives"
 	started        kind = "handler started"
 	startedLate    kind = "handler started for a lost message"
+	gotAnswer      kind = "handler has the answer of its call"
 	spoilt         kind = "handler failed"
 	processed      kind = "processed"
+	duplicate      kind = "duplicate"
 	retried        kind = "retried"
 	failed         kind = "failed"
 	ranAfterCommit kind = "AfterCommit ran"
@@ -42,6 +44,8 @@ const (
 	leavesMessages kind = "logs that messages stay"
 	// answered lasts while an instance has the message. Its detail is "ack" or "nack".
 	answered kind = "router answered with"
+	// acked is what the broker sees of an ack, even if the message never reached the router. It lasts from the delivery on.
+	acked kind = "acks"
 	// disconnected has the name of an instance as its subject.
 	disconnected kind = "lost its broker"
 
@@ -55,6 +59,9 @@ const (
 	// These kinds have a payment as their subject.
 	charged    kind = "charged"
 	unanswered kind = "call got no answer"
+	notFound   kind = "Find knows nothing of it"
+	// asked is a run of the handler to which Once has given no answer. Its detail is the subject of the event.
+	asked kind = "handler asks for the call"
 
 	stuck     kind = "person sees it stuck"
 	dropped   kind = "person has discarded or skipped"
@@ -139,11 +146,16 @@ func (h *history) find(k kind, subject string) []entry {
 
 func (h *history) saw(k kind, subject string) bool { return len(h.find(k, subject)) > 0 }
 
-// bySubjectSince returns the later entries of an entry's subject.
-func (h *history) bySubjectSince(first entry) []entry {
+// about returns the entries of one subject.
+func (h *history) about(subject string) []entry {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(h.bySubject[first.subject]), func(e entry) bool { return e.number <= first.number })
+	return slices.Clone(h.bySubject[subject])
+}
+
+// aboutAfter returns the entries of a subject that the actor of first has added after it.
+func (h *history) aboutAfter(subject string, first entry) []entry {
+	return slices.DeleteFunc(h.about(subject), func(e entry) bool { return e.actor != first.actor || e.number <= first.number })
 }
 
 // all returns the entries of one kind.

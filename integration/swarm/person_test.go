@@ -37,6 +37,9 @@ func (r *run) newPerson() *person {
 	} {
 		check(p.exec(r.t.Context(), statement))
 	}
+	if r.has(refusedCommits) {
+		check(p.exec(r.t.Context(), "create table deferred (id int references total deferrable initially deferred)"))
+	}
 	return p
 }
 

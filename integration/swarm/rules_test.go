@@ -38,7 +38,10 @@ var eventRules = map[string]func(c *course) bool{
 		return !c.isDone() || c.effects[0].receipt == c.payment && (c.payment == "" || c.saw(charged, c.payment))
 	},
 	"A deployment leaves no uncertain call": func(c *course) bool {
-		return c.mayBeUncertain() || !c.hasOpenCall && !c.hasFailedWith(idempotency.ErrUncertain)
+		return !c.hasOpenCall && !c.hasFailedWith(idempotency.ErrUncertain) || c.mayHaveLostItsAnswer()
+	},
+	"Repeat and Find settle a call without a person": func(c *course) bool {
+		return !c.hasFailedWith(idempotency.ErrUncertain) || c.setup[call] == "plain" || c.saw(notFound, c.payment)
 	},
 
 	"Only the committed run publishes and runs AfterCommit": func(c *course) bool {
@@ -110,6 +113,8 @@ var eventRules = map[string]func(c *course) bool{
 
 // serviceRules return what is wrong with the service as a whole, and the subjects that it concerns.
 var serviceRules = map[string]func(s *snapshot) (problem string, subjects []string){
+	"Each ack needs a commit, a duplicate, parking or a dead letter": (*snapshot).findGroundlessAck,
+
 	"The events of an ordering key take effect in order": func(s *snapshot) (string, []string) { return s.findOvertaking(s.committed) },
 	"The outbox keeps the order of an ordering key": func(s *snapshot) (string, []string) {
 		var sent []string

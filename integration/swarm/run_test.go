@@ -17,7 +17,7 @@ import (
 	"go.uber.org/goleak"
 )
 
-// timeLimit is the Timeout of handlers. Calls have it as well if the clock is real, and otherwise their default.
+// timeLimit is the Timeout of handlers.
 const timeLimit = 4 * time.Second
 
 // run is the world of one seed.

@@ -16,7 +16,6 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/nettest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
@@ -111,15 +110,10 @@ func (b *realBroker) subscriber(p *process, handler string) message.Subscriber {
 	return must(message.MessageTransformSubscriberDecorator(func(msg *message.Message) {
 		r := b.from(must(strconv.Atoi(msg.Metadata["record"])))[0]
 		b.note(p.name, received, r.subject, string(msg.Payload))
+		since := time.Now()
 		go func() {
-			// An ack can still reach the broker in the moment of a crash.
-			ctx, cancel := wait.Outlast(p.alive, p.alive.Done(), 5*time.Second)
-			defer cancel()
-			select {
-			case <-msg.Acked():
+			if p.awaitAck(r, msg, since) {
 				r.isAcked.Store(true)
-			case <-msg.Nacked():
-			case <-ctx.Done():
 			}
 		}()
 	})(subscriber))

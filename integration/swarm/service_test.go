@@ -241,6 +241,7 @@ func (in *instance) observe(_ context.Context, result idempotency.Result) {
 			in.use(handlerKind)
 		}
 	case idempotency.Duplicate:
+		e.kind = duplicate
 		in.use(duplicates)
 	case idempotency.Failed, idempotency.Refused, idempotency.Conflict:
 		e.kind = failed

@@ -34,7 +34,8 @@ var sqliteDriver = sync.OnceValue(func() driver.Driver {
 
 func newSQLite(t *testing.T) database {
 	t.Helper()
-	file := &sqliteFile{address: "file:" + filepath.Join(t.TempDir(), "db") + "?_pragma=journal_mode(wal)&_pragma=synchronous(off)", unlocked: newSignal()}
+	const pragmas = "?_pragma=journal_mode(wal)&_pragma=synchronous(off)&_pragma=foreign_keys(on)"
+	file := &sqliteFile{address: "file:" + filepath.Join(t.TempDir(), "db") + pragmas, unlocked: newSignal()}
 	return func(p *process, size int) { p.openSQL(sql.OpenDB(sqliteConnector{file, p}), size, sqlstore.SQLite()) }
 }
 

@@ -64,15 +64,14 @@ func TestSwarm(t *testing.T) {
 	for _, lot := range []struct {
 		name, wanted string
 		seeds        uint64
-		atOnce       int
 	}{
-		{"Simulated", "store=sqlite " + *wanted, *simulatedSeeds, runtime.GOMAXPROCS(0)},
-		{"Servers", "store=pgx|sql|mariadb " + *wanted, *serverSeeds, *serverRuns},
+		{"Simulated", "store=sqlite " + *wanted, *simulatedSeeds},
+		{"Servers", "store=pgx|sql|mariadb " + *wanted, *serverSeeds},
 	} {
 		if lot.seeds > 0 {
 			lots = append(lots, lot.wanted)
 			t.Run(lot.name, func(t *testing.T) {
-				playAll(t, first, lot.seeds, lot.atOnce, lot.wanted, &met)
+				playAll(t, first, lot.seeds, lot.wanted, &met)
 				logStores(t, first, lot.seeds, lot.wanted)
 				met.checkRepairs(t, first, lot.seeds, lot.wanted)
 			})
@@ -84,10 +83,14 @@ func TestSwarm(t *testing.T) {
 }
 
 // playAll gives each seed a process, so that a panic, a leak or a hang belongs to one seed.
-func playAll(t *testing.T, first, seeds uint64, atOnce int, wanted string, met *pairs) {
+func playAll(t *testing.T, first, seeds uint64, wanted string, met *pairs) {
 	t.Helper()
-	_, err := draw(first, wanted)
+	s, err := draw(first, wanted)
 	require.NoError(t, err)
+	atOnce := runtime.GOMAXPROCS(0)
+	if s.hasRealClock() {
+		atOnce = *serverRuns
+	}
 	failFast := flag.Lookup("test.failfast").Value.String() == "true"
 	slots := make(chan struct{}, atOnce)
 	var running sync.WaitGroup

@@ -37,6 +37,8 @@ type event struct {
 	flaw     *feature
 	failures int
 	takes    time.Duration
+	// rollsBack says when the handler rolls back a transaction of its own.
+	rollsBack moment
 	// lines is the number of messages that a handler sends for the event, on each way.
 	lines int
 	// age is 0 unless the event was processed before the run. It is then sent again.
@@ -46,6 +48,15 @@ type event struct {
 	copies      []string
 	copiesAfter int
 }
+
+// moment is a place in the handler's work.
+type moment uint8
+
+const (
+	never moment = iota
+	atFirst
+	afterWrite
+)
 
 func (e *event) message(payload string) *message.Message {
 	msg := message.NewMessage(e.id, []byte(payload))
@@ -87,6 +98,9 @@ func (r *run) drawEvents() (events []*event) {
 		if flaw := pick(random, flaws); random.IntN(2*rarer) == 0 && r.has(flaw) {
 			e.flaw = flaw
 		}
+		if dice(r.seed, "refusal", i).IntN(6*rarer) == 0 && e.flaw == nil && r.has(refusedCommits) {
+			e.flaw = refusedCommits
+		}
 		switch e.flaw {
 		case badEvents, permanentErrors, prematureEvents:
 			e.failures = math.MaxInt
@@ -109,6 +123,9 @@ func (r *run) drawEvents() (events []*event) {
 		e.copiesAfter = pick(random, []int{0, 0, 0, 1, 4})
 		if e.lines = 1; r.has(severalMessages) {
 			e.lines += random.IntN(3)
+		}
+		if r.has(ownRollbacks) {
+			e.rollsBack = pick(random, []moment{never, atFirst, atFirst, afterWrite})
 		}
 		events = append(events, e)
 	}
