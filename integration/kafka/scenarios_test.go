@@ -18,9 +18,6 @@ func TestMain(m *testing.M) {
 	leaktest.Main(m, append(paritytest.Leaks,
 		// Sarama counts with go-metrics, whose one ticker never ends.
 		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"),
-		// These tests cut connections, and Sarama before 1.61.1 can forget one that it has just reopened. A client that is not closed
-		// still shows through its other goroutines, and the tests of kafkamessage find each connection that we leave open.
-		goleak.IgnoreTopFunction("github.com/IBM/sarama.(*Broker).responseReceiver"),
 	)...)
 }
 
