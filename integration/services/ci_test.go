@@ -1,0 +1,100 @@
+package services
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestCIGivesEachPartATurn(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	all := r.run(".ci/parts --all")
+	var chosen []string
+
+	for range 5 {
+		parts := r.run("git commit -qm next --allow-empty; .ci/parts")
+		require.Subset(t, parts, []string{"kafka", "rabbitmq", "kills+chaos", "core", "swarm"})
+		require.Less(t, len(parts), len(all))
+		chosen = append(chosen, parts...)
+	}
+
+	require.Subset(t, chosen, all)
+}
+
+func TestCIRunsAPartWhoseTestsHaveChanged(t *testing.T) {
+	t.Parallel()
+	for _, part := range newRepository(t).run(".ci/parts --all") {
+		// The tests of main run each time in "make test", and only the race detector waits for its turn.
+		if part == "main" {
+			continue
+		}
+		t.Run(part, func(t *testing.T) {
+			t.Parallel()
+			r := newRepository(t)
+			if slices.Contains(r.run(".ci/parts"), part) {
+				r.run("git commit -qm next --allow-empty")
+			}
+
+			for _, folder := range folders(words(t, "make", "-n", "test-all", "PARTS="+part)) {
+				// The parts modules and oldest run tests that other parts own, so they follow the files go.mod instead.
+				file := filepath.Join(strings.TrimSuffix(folder, "..."), "new_test.go")
+				if part == "modules" || part == "oldest" {
+					file = "go.mod"
+				}
+				parts := r.run("mkdir -p " + filepath.Dir(file) + "; touch " + file + "; git add .; .ci/parts; git reset -q --hard")
+				require.Contains(t, parts, part, "add %s to the table in .ci/parts", folder)
+			}
+		})
+	}
+}
+
+func TestCIFindsTheCommitsOfAChange(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	require.NotContains(t, r.run(".ci/parts"), "browser")
+	// Five commits lead to the same turn again.
+	const fourMore = "; for n in 1 2 3 4; do git commit -qm next --allow-empty; done; .ci/parts"
+
+	onMain := r.run("mkdir operator; touch operator/page.go; git add .; git commit -qm page" + fourMore)
+	nextDay := r.run("export GIT_COMMITTER_DATE=2020-01-03T00:00Z; git commit -qm next --allow-empty" + fourMore)
+	onBranch := r.run("git update-ref refs/remotes/origin/main HEAD~10; .ci/parts")
+
+	require.Contains(t, onMain, "browser")
+	require.NotContains(t, nextDay, "browser")
+	require.Contains(t, onBranch, "browser")
+}
+
+// repository has only the files that choose the parts. Their commit is a day older than all others.
+type repository struct {
+	t   *testing.T
+	dir string
+}
+
+func newRepository(t *testing.T) repository {
+	t.Helper()
+	top, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	r := repository{t, t.TempDir()}
+	require.NoError(t, os.Symlink(filepath.Join(top, "Makefile"), filepath.Join(r.dir, "Makefile")))
+	require.NoError(t, os.CopyFS(filepath.Join(r.dir, ".ci"), os.DirFS(filepath.Join(top, ".ci"))))
+	r.run("git init -q; git add .; GIT_COMMITTER_DATE=2020-01-01T00:00Z git commit -qm first; git commit -qm second --allow-empty")
+	return r
+}
+
+// run returns the words that a script prints.
+func (r repository) run(script string) []string {
+	r.t.Helper()
+	cmd := exec.CommandContext(r.t.Context(), "bash", "-ec", script)
+	cmd.Dir, cmd.Stderr = r.dir, r.t.Output()
+	cmd.Env = append(cmd.Environ(), "MAKEFLAGS=", "GIT_CONFIG_GLOBAL="+os.DevNull, "GIT_COMMITTER_DATE=2020-01-02T00:00Z",
+		"GIT_AUTHOR_NAME=test", "GIT_COMMITTER_NAME=test", "EMAIL=test@example.com")
+	out, err := cmd.Output()
+	require.NoError(r.t, err)
+	return strings.Fields(string(out))
+}
