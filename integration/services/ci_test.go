@@ -11,13 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// turns is the number of commits after which .ci/parts chooses the same parts again.
+const turns = 6
+
 func TestCIGivesEachPartATurn(t *testing.T) {
 	t.Parallel()
 	r := newRepository(t)
 	all := r.run(".ci/parts --all")
 	var chosen []string
 
-	for range 5 {
+	for range turns {
 		parts := r.run("git commit -qm next --allow-empty; .ci/parts")
 		require.Subset(t, parts, []string{"kafka", "rabbitmq", "kills+chaos", "core", "swarm"})
 		require.Less(t, len(parts), len(all))
@@ -58,12 +61,11 @@ func TestCIFindsTheCommitsOfAChange(t *testing.T) {
 	t.Parallel()
 	r := newRepository(t)
 	require.NotContains(t, r.run(".ci/parts"), "browser")
-	// Five commits lead to the same turn again.
-	const fourMore = "; for n in 1 2 3 4; do git commit -qm next --allow-empty; done; .ci/parts"
+	oneRound := strings.Repeat("git commit -qm next --allow-empty; ", turns) + ".ci/parts"
 
-	onMain := r.run("mkdir operator; touch operator/page.go; git add .; git commit -qm page" + fourMore)
-	nextDay := r.run("export GIT_COMMITTER_DATE=2020-01-03T00:00Z; git commit -qm next --allow-empty" + fourMore)
-	onBranch := r.run("git update-ref refs/remotes/origin/main HEAD~10; .ci/parts")
+	onMain := r.run("mkdir operator; touch operator/page.go; git add .; " + oneRound)
+	nextDay := r.run("export GIT_COMMITTER_DATE=2020-01-03T00:00Z; " + oneRound)
+	onBranch := r.run("git update-ref refs/remotes/origin/main $(git rev-list --max-parents=0 HEAD); .ci/parts")
 
 	require.Contains(t, onMain, "browser")
 	require.NotContains(t, nextDay, "browser")
