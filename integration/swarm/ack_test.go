@@ -35,17 +35,24 @@ func (s *snapshot) findGroundlessAck() (string, []string) {
 		if handler, _, _ := strings.Cut(ack.subject, "/"); !slices.Contains(s.handlers, handler) {
 			continue
 		}
-		if !slices.ContainsFunc(s.about(ack.subject), func(e entry) bool { return e.actor == ack.actor && e.overlaps(ack) && s.finishes(e) }) {
+		if !slices.ContainsFunc(s.about(ack.subject), func(e entry) bool { return s.allows(e, ack) }) {
 			return fmt.Sprint("nothing has finished the event before this ack:\n", ack), []string{ack.subject}
 		}
 	}
 	return "", nil
 }
 
-// finishes reports whether an entry allows an ack. The library's word for a commit counts only if the database has the effect.
-func (s *snapshot) finishes(e entry) bool {
-	if c := s.courses[e.subject]; e.kind == processed && c != nil {
-		return c.isDone()
+// allows reports whether an entry allows an ack. The library's word for a commit or a duplicate counts only if the database agrees.
+func (s *snapshot) allows(e, ack entry) bool {
+	c := s.courses[e.subject]
+	switch {
+	case e.actor != ack.actor || !e.overlaps(ack):
+		return false
+	case e.kind != processed && e.kind != duplicate:
+		return e.kind == deadLetter || e.detail == andParked
+	// A claim has no effect if a person has dropped the event, or if the handler has committed early.
+	case e.kind == duplicate && (c.isDropped || c.saw(dropped, c.subject) || c.flaw == earlyCommits), c.age > 0:
+		return true
 	}
-	return e.kind == processed || e.kind == duplicate || e.kind == deadLetter || e.detail == andParked
+	return c.isDone() && c.startOfCommittedRun().at <= ack.at
 }

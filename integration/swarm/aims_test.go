@@ -74,6 +74,8 @@ var aims = map[string]string{
 
 // furtherAims lead to other code that can break a rule. They leave more to chance, so each gets three times as many seeds.
 var furtherAims = map[string][]string{
+	// The connection breaks while the answer of a call is saved.
+	"A deployment leaves no uncertain call": {"call=plain bad-provider= parking= poison-queue=on bad-database=on cuts=on lost-commits=on crashes= backlog="},
 	// On pgx, package sqlstore has a first and a last round trip of its own.
 	"Claim and effect commit together": {"store=sql server= own-rollbacks=on savepoints=on reads= backlog="},
 	"No event is lost":                 {"store=sql server= refused-commits=on backlog="},
@@ -83,7 +85,7 @@ var furtherAims = map[string][]string{
 		// An event leaves its batch while an earlier one is still under way.
 		parkingBatches + "backlog= bad-events=on permanent-errors=on slow-events=on errors=on",
 		// A batch begins during a COMMIT that is then refused, which SQLite's single lock rules out.
-		parkingBatches + "store=pgx|sql server= isolation= pool= two-handlers= two-instances= duplicates= conflicts= backlog=on " + noFaults + noFlaws + "refused-commits=on",
+		noFaults + noFlaws + parkingBatches + "store=pgx|sql server= isolation= pool= two-handlers= two-instances= duplicates= conflicts= backlog=on",
 	},
 }
 

@@ -61,13 +61,14 @@ func (c *course) mayHaveLostItsAnswer() bool {
 			return false
 		}
 		during.until = later[end].at
-		patience := c.callTimeout()
-		if later[end].kind == answered {
-			patience = min(patience, limits.LedgerGrace)
+		deadline := during.from + c.callTimeout()
+		if later[end].kind == answered && during.until >= during.from+limits.LedgerGrace {
+			deadline = min(deadline, during.until)
 		}
-		return slices.ContainsFunc(faults, func(f entry) bool {
-			return during.isStruckBy(f) && (f.kind == crashed || during.until-during.from >= patience)
-		})
+		// The database must still have failed in the last try before that deadline.
+		lastTry := during
+		lastTry.from = max(during.from, deadline-limits.LongestPause)
+		return slices.ContainsFunc(c.all(crashed), during.isStruckBy) || deadline <= during.until && slices.ContainsFunc(faults, lastTry.isStruckBy)
 	})
 }
 
@@ -81,15 +82,29 @@ func (c *course) mayFail() bool {
 	return isAtFault || isUncertain || isRefusedByBroker || hasHung || c.saw(notUploaded, c.subject) || c.mayBeAbandoned()
 }
 
-// mayBeAbandoned reports whether parking has given up on retries that never ended, after enough faults while the event was parked.
+// mayBeAbandoned reports whether parking has given up on retries that never ended, after as many faults since the last one that did.
 // A fault can end a retry before the router sees it, as docs/troubleshooting.md says.
 func (c *course) mayBeAbandoned() bool {
 	const maxAbandoned = 5
 	return slices.ContainsFunc(c.find(stuck, c.subject), func(wait entry) bool {
-		wait.from = c.find(received, c.subject)[0].at
-		faults := slices.DeleteFunc(c.faultsOn(anyConnection), func(f entry) bool { return !f.overlaps(wait) })
+		wait.from = 0
+		for _, e := range c.about(c.subject) {
+			if e.detail == andParked && e.number < wait.number {
+				wait.from = e.at
+			}
+		}
+		faults := slices.DeleteFunc(slices.Concat(c.faultsOnRetries(), c.find(cut, anyLease)), func(f entry) bool { return !f.overlaps(wait) })
 		return strings.Contains(wait.detail, "never ended") && len(faults) >= maxAbandoned
 	})
+}
+
+// faultsOnRetries returns the faults that can end a retry of the parked event. A stall can do that only if it outlasts the lease.
+func (c *course) faultsOnRetries() []entry {
+	faults := c.faultsOn(c.subject)
+	if c.payment != "" {
+		faults = append(faults, c.find(cut, c.payment)...)
+	}
+	return slices.DeleteFunc(faults, func(f entry) bool { return f.kind == stall && f.until-f.from < hangTime })
 }
 
 // mayHaveBeenHeldUp reports whether the event was open during a stall, or while another event hung with its locks. On SQLite, a handler
@@ -129,13 +144,13 @@ func (c *course) allowedAttempts() int {
 
 // lostAttempts returns how many retries the faults may have used up, which is one each time that they have struck.
 func (c *course) lostAttempts() (lost int) {
-	// Parking also counts a retry that the database or a crash has ended.
+	// Parking also counts a retry that the database or a crash has ended, as docs/limits.md says.
 	if c.has(parks) {
-		lost = len(c.deliveriesDuring(c.subject, slices.Concat(c.faultsOn(c.subject), c.find(cut, c.payment))...))
+		lost = len(c.deliveriesDuring(c.subject, c.faultsOnRetries()...))
 	}
 	if c.has(timeout) && c.mayHaveBeenHeldUp() {
 		attempts := slices.Concat(c.find(retried, c.subject), c.find(failed, c.subject))
-		lost += len(slices.DeleteFunc(attempts, func(e entry) bool { return !e.blames(context.DeadlineExceeded) }))
+		lost += len(slices.DeleteFunc(attempts, func(e entry) bool { return !e.blames(context.DeadlineExceeded) || e.blames(errFlaw) }))
 	}
 	return lost
 }

@@ -189,8 +189,11 @@ func (s *session) follow(statement []byte, isCommit bool) {
 	s.hasEnded = s.hasEnded || isCommit || isRollback
 }
 
-// findSubject returns the subject of an effect, or the operation key of a call. The store for MySQL sends that in hexadecimal.
+// findSubject returns [anyLease], the subject of an effect, or the operation key of a call. The store for MySQL sends that in hexadecimal.
 func findSubject(statement []byte) string {
+	if bytes.Contains(statement, []byte("leases + 1")) {
+		return anyLease
+	}
 	if _, row, ok := bytes.Cut(statement, []byte("into effect ")); ok {
 		return string(bytes.SplitN(row, []byte("'"), 3)[1])
 	}

@@ -228,8 +228,10 @@ func (in *instance) payment() idempotency.Call[string, string] {
 		pay.Repeat = 24 * time.Hour
 	case "find":
 		pay.Find = func(_ context.Context, key, payment string) (string, error) {
-			if !in.knowsKey(key, payment) {
+			if !in.saw(charged, payment) {
 				in.note(in.name, notFound, payment, "")
+			}
+			if !in.knowsKey(key, payment) {
 				return "", idempotency.ErrUncertain
 			}
 			return payment, nil

@@ -59,7 +59,7 @@ const (
 	// These kinds have a payment as their subject.
 	charged    kind = "charged"
 	unanswered kind = "call got no answer"
-	notFound   kind = "Find knows nothing of it"
+	notFound   kind = "Find is asked before any charge"
 	// asked is a run of the handler to which Once has given no answer. Its detail is the subject of the event.
 	asked kind = "handler asks for the call"
 
@@ -75,6 +75,9 @@ const (
 
 // anyConnection is the subject of a further entry for each cut, whomever its connection has served.
 const anyConnection = "pool"
+
+// anyLease is the subject of a cut whose connection has taken parked events for their retries.
+const anyLease = "lease"
 
 // andParked is the detail of an outcome after which the event is in the table.
 const andParked = "and parked"
