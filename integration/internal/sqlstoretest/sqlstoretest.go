@@ -24,6 +24,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"DumpWithoutTheVersion":     testDumpWithoutTheVersion,
 		"RenamedHandler":            testRenamedHandler,
 		"IgnoredErrors":             testIgnoredErrors,
+		"CallWhoseHolderTimesOut":   testCallWhoseHolderTimesOut,
 	})
 	drivers.Only("PostgreSQL SQLite MySQL-multi").Run(t, dbtest.Scenarios{
 		"SavepointsAsSQL": testSavepointsAsSQL,

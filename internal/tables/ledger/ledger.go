@@ -35,7 +35,17 @@ func New(t *tables.Tables) (*Table, error) {
 }
 
 // BeginCall implements [idempotency.CallLedger].
-func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (record *idempotency.CallRecord, err error) {
+func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
+	record, err := t.tryToBegin(ctx, c)
+	// On MySQL and SQLite, each statement has its own time. So the other holder's time may have ended between the refusal and the
+	// reading of the record, which would make a call look uncertain although it can be repeated.
+	if err == nil && c.Repeat > 0 && record != nil && record.Answer == nil && !record.IsUnderWay {
+		return t.tryToBegin(ctx, c)
+	}
+	return record, err
+}
+
+func (t *Table) tryToBegin(ctx context.Context, c idempotency.CallIntent) (record *idempotency.CallRecord, err error) {
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
 		record = nil
 		for _, text := range t.beginCall {
