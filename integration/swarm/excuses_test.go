@@ -48,28 +48,34 @@ func (c *course) mayHaveMissedItsCommit() bool {
 // mayHaveLostItsAnswer reports whether the provider has not answered the event's call, or a fault has kept the result from being saved.
 // These cases are in docs/guides/payments.md and docs/limits.md.
 func (c *course) mayHaveLostItsAnswer() bool {
+	return c.saw(unanswered, c.payment) || slices.ContainsFunc(c.find(asked, c.payment), func(ask entry) bool {
+		// An instance can have several copies of an event at once, and the history does not show which of them has asked.
+		return slices.ContainsFunc(c.aboutAfter(ask.detail, ask), func(open entry) bool {
+			return open.kind == answered && open.overlaps(ask) && c.mayHaveFailedToSave(ask, open)
+		})
+	})
+}
+
+// mayHaveFailedToSave reports whether a fault may have kept a delivery from saving the result of a call that it has asked for.
+func (c *course) mayHaveFailedToSave(ask, open entry) bool {
 	faults := c.faultsOn(c.payment)
 	// The answer waits for the only connection. Only with the real clock is a call's Timeout as short as a hang.
 	if c.setup[smallPool] == "1" && c.hasRealClock() {
 		faults = append(faults, c.all(hung)...)
 	}
-	return c.saw(unanswered, c.payment) || slices.ContainsFunc(c.find(asked, c.payment), func(during entry) bool {
-		// The result is saved before the handler gets it. A delivery that must end has less time than the call's Timeout for that.
-		later := c.aboutAfter(during.detail, during)
-		end := slices.IndexFunc(later, func(e entry) bool { return e.kind == gotAnswer || e.kind == answered && e.overlaps(during) })
-		if end < 0 {
-			return false
-		}
-		during.until = later[end].at
-		deadline := during.from + c.callTimeout()
-		if later[end].kind == answered && during.until >= during.from+limits.LedgerGrace {
-			deadline = min(deadline, during.until)
-		}
-		// The database must still have failed in the last try before that deadline.
-		lastTry := during
-		lastTry.from = max(during.from, deadline-limits.LongestPause)
-		return slices.ContainsFunc(c.all(crashed), during.isStruckBy) || deadline <= during.until && slices.ContainsFunc(faults, lastTry.isStruckBy)
-	})
+	// The result is saved before the handler gets it.
+	later := c.aboutAfter(open.subject, ask)
+	end := later[slices.IndexFunc(later, func(e entry) bool { return e.kind == gotAnswer || e.number == open.number })]
+	during := entry{actor: ask.actor, from: ask.at, until: end.at}
+	deadline := ask.at + c.callTimeout()
+	// A delivery that must end has less time than the call's Timeout.
+	if end.kind == answered && end.at >= ask.at+limits.LedgerGrace {
+		deadline = min(deadline, end.at)
+	}
+	// The database must still have failed in the last try before that deadline.
+	lastTry := during
+	lastTry.from = max(ask.at, deadline-limits.LongestPause)
+	return slices.ContainsFunc(c.all(crashed), during.isStruckBy) || deadline <= end.at && slices.ContainsFunc(faults, lastTry.isStruckBy)
 }
 
 // mayFail reports whether the manual lets the event become a dead letter, or stay parked until a person acts.

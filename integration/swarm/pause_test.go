@@ -85,9 +85,10 @@ func (s *snapshot) isCausedByPause(e entry) bool {
 	losesBroker := s.has(crashes) || s.has(rebalances) || s.has(lostAcks)
 	switch {
 	case strings.Contains(e.detail, "pause"):
-		// The instance reports its own failed query, which may have begun a while ago.
+		// The instance reports its own failed query or subscription, which may have begun a while ago.
 		e.from -= limits.CleanupTimeout
-		return e.err == nil || !s.mayMissPause(e)
+		wasDisconnected := says("cannot subscribe") && slices.ContainsFunc(s.find(disconnected, e.actor), e.overlaps)
+		return e.err == nil || !wasDisconnected && !s.mayMissPause(e)
 	case e.blames(pause.ErrPaused), says("a message cannot be parked", "no subscriber serves"):
 		return true
 	case says("context canceled", "takes longer than the broker waits"):

@@ -143,8 +143,9 @@ func (b *realBroker) showsPause(handler string) bool { return b.countConsumers(b
 func (b *realBroker) disconnect() {
 	b.networks.Range(func(key, network any) bool {
 		if p := key.(*process); p.isExposed.Load() {
+			since := time.Now()
 			network.(*nettest.Network).Cut()
-			b.note(p.name, disconnected, p.name, "")
+			b.addSpan(entry{actor: p.name, kind: disconnected, subject: p.name}, since, 0)
 		}
 		return true
 	})
