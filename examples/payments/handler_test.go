@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -26,8 +25,7 @@ func TestOrderIsChargedOnce(t *testing.T) {
 		require.NoError(s, err)
 
 		return s.Handle(store, (&shop{once: true}).handler(store.DB(), idempotency.Call[string, receipt]{
-			Name:    "charge",
-			Timeout: time.Second,
+			Name: "charge",
 			Do: func(_ context.Context, _, order string) (receipt, error) {
 				s.Effect("", "charge of "+order)
 				return receipt{ID: order}, nil

@@ -42,6 +42,8 @@ func processIsFrozen(s *shop) {
 	s.beBusy()
 	s.ageClaims(3 * time.Hour)
 	require.NoError(s.t, s.process.Process.Signal(syscall.SIGSTOP))
+	// On a busy machine, threads go on working for a moment after the signal.
+	must(syscall.Wait4(s.process.Process.Pid, nil, syscall.WUNTRACED, nil))
 	s.send(traffic("waiting", 5)...)
 
 	s.scrapes = append(s.scrapes, scrape{takenAt: time.Now(), from: s.minutes(), minutes: 3 * 60})

@@ -179,7 +179,7 @@ func CorrectBatchesPass(t *testing.T, d Database) {
 			return errors.New("too many")
 		}, "slow: a batch of events 1 and 2 failed, so the handler got each event alone; the batch ended with: too many"},
 		"Call.Once": {func(ctx context.Context, s Shop, msgs []*message.Message) error {
-			charge := idempotency.Call[string, string]{Name: "charge", Timeout: time.Second, Do: func(_ context.Context, _, sku string) (string, error) {
+			charge := idempotency.Call[string, string]{Name: "charge", Do: func(_ context.Context, _, sku string) (string, error) {
 				s.Effect("", "charge for "+sku)
 				return "receipt", nil
 			}}

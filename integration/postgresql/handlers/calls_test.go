@@ -3,7 +3,6 @@ package handlers
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -68,8 +67,7 @@ func TestCalls(t *testing.T) {
 
 func newCall(provider func(ctx context.Context, order string) (string, error)) idempotency.Call[string, string] {
 	return idempotency.Call[string, string]{
-		Name:    "payment.capture",
-		Do:      func(ctx context.Context, _, order string) (string, error) { return provider(ctx, order) },
-		Timeout: time.Second,
+		Name: "payment.capture",
+		Do:   func(ctx context.Context, _, order string) (string, error) { return provider(ctx, order) },
 	}
 }

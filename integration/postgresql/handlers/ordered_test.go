@@ -86,7 +86,7 @@ func TestCorrectOrderedBatchesPass(t *testing.T) {
 			return s.Exec(ctx, "update stock set note = case when n - %d < 99 then '%d' end, n = n - %[1]d", len(msgs), time.Now().UnixNano())
 		}, orderUntried},
 		"Call.Once": {[]string{"A"}, func(ctx context.Context, s handlertest.Shop, msgs []*message.Message) error {
-			charge := idempotency.Call[string, string]{Name: "charge", Timeout: time.Second, Do: func(context.Context, string, string) (string, error) { return "", nil }}
+			charge := idempotency.Call[string, string]{Name: "charge", Do: func(context.Context, string, string) (string, error) { return "", nil }}
 			for _, msg := range msgs {
 				if _, err := charge.Once(ctx, msg.UUID, ""); err != nil {
 					return err
