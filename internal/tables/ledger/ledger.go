@@ -38,7 +38,7 @@ func New(t *tables.Tables) (*Table, error) {
 func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	record, err := t.tryToBegin(ctx, c)
 	// On MySQL and SQLite, each statement has its own time. So the other holder's time may have ended between the refusal and the
-	// reading of the record, which would make a call look uncertain although it can be repeated.
+	// reading of the record. The call would then look uncertain, although it can be repeated.
 	if err == nil && c.Repeat > 0 && record != nil && record.Answer == nil && !record.IsUnderWay {
 		return t.tryToBegin(ctx, c)
 	}
