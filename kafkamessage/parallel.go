@@ -215,6 +215,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 }
 
 // Close implements [message.Subscriber]. It gives running handlers a second to finish, then it ends their contexts.
+// The idempotency middleware lets its handlers go on for three seconds in all. If one commits that late, its redelivery is a duplicate.
 func (s *Subscriber) Close() error {
 	s.mu.Lock()
 	s.close()

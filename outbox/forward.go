@@ -11,6 +11,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
@@ -36,8 +37,8 @@ const (
 	// slow is the time for a message after which other instances go first. A healthy broker is much faster.
 	slow = time.Second
 
-	// grace is how long the outbox may take when the service stops. Docker kills it after 10 seconds.
-	grace = 5 * time.Second
+	// grace is how long the outbox may take when the service stops.
+	grace = limits.OutboxGrace
 	// cleanupTime is the last part of the grace, in which no message is on its way. It is for the database.
 	cleanupTime = time.Second
 )

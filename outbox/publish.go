@@ -103,7 +103,7 @@ func (o *Outbox) store(ctx context.Context, txOf func(context.Context) (any, err
 	if err != nil {
 		return err
 	}
-	// The publishers of brokers ignore an ended context, and a shutdown does not stop the commit.
+	// The publishers of brokers ignore an ended context, such as that of an errgroup after its Wait.
 	ctx, cancel := outlive(ctx)
 	defer cancel()
 	var envelopes [][]byte

@@ -27,8 +27,6 @@ const (
 	maxAbandoned = 5
 	// statementTimeout keeps a lost connection from stopping all retries.
 	statementTimeout = 30 * time.Second
-	// closeTimeout is how long a shutdown waits for retries that are running. Routers have 30 seconds to close.
-	closeTimeout = 2 * time.Second
 	// earlyAckWait is how long an acked message may take to reach the middleware, behind middleware.InstantAck.
 	earlyAckWait = 5 * time.Second
 	// logInterval keeps lasting trouble in recent logs without filling them.

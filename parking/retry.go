@@ -13,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -56,7 +57,7 @@ func (s *subscription) retryTicket(e *parked.Leased) *ticket {
 // deliver gives the event to the router and saves the result. It may return the next event of the key, with a lease.
 func (s *subscription) deliver(ctx context.Context, t *ticket, wantsNext bool) (next *parked.Leased) {
 	// A retry that ends during a shutdown is still saved, so that its key need not wait for the lease.
-	closing, cancel := wait.Outlast(ctx, ctx.Done(), closeTimeout)
+	closing, cancel := wait.Outlast(ctx, ctx.Done(), limits.ShutdownWait)
 	defer cancel()
 	isAcked := t.retry.Abandoned < maxAbandoned && s.send(ctx, closing, t)
 	state, isProcessed := t.outcome()

@@ -11,6 +11,7 @@ import (
 	watermillsql "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -151,19 +152,65 @@ func TestShutdownDuringARetryUsesUpNoRetry(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithRetries(0))
 		s.leaveParked()
-		running, setRunning := context.WithCancel(t.Context())
-		in := s.start(func(msg *message.Message) error {
-			setRunning()
-			<-msg.Context().Done()
-			return msg.Context().Err()
-		})
-		await.Receive(t, running.Done())
 
-		in.stop()
+		// If these counted as crashes, the event would be stuck.
+		for range 5 {
+			s.shutDownDuringARetry(time.Hour)
+		}
 		s.start(s.failing("", nil))
 
 		s.awaitEffects("ship", "a1 a2")
 	})
+}
+
+func TestShutdownLetsARetryFinish(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveDue("a1")
+
+		s.shutDownDuringARetry(2900 * time.Millisecond)
+
+		s.awaitEffects("ship", "a1")
+		s.awaitParked()
+	})
+}
+
+func (s *shop) shutDownDuringARetry(takes time.Duration) {
+	s.Helper()
+	running, setRunning := context.WithCancel(s.Context())
+	defer setRunning()
+	in := s.start(func(msg *message.Message) error {
+		setRunning()
+		select {
+		case <-msg.Context().Done():
+		case <-time.After(takes):
+		}
+		return msg.Context().Err()
+	})
+	await.Receive(s.T, running.Done())
+	in.stop()
+}
+
+// The context of such a handler ends only after the Close of its subscriber, which waits for the retry.
+func TestCloseEndsTheRetryOfALateHandler(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.leaveDue("a1")
+	var router *message.Router
+	s.run(func(r *message.Router) { router = r })
+	running := make(chan struct{})
+	router.AddConsumerHandler("ship", "to-ship", parking.Wrap(gochannel.NewGoChannel(gochannel.Config{}, nil)), func(msg *message.Message) error {
+		close(running)
+		<-msg.Context().Done()
+		return msg.Context().Err()
+	})
+	require.NoError(t, router.RunHandlers(t.Context()))
+	await.Receive(t, running)
+
+	require.NoError(t, router.Close())
+
+	require.Zero(t, s.abandon(1).Abandoned)
 }
 
 type publisherFunc func(*message.Message) error

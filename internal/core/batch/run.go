@@ -93,6 +93,7 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 	}
 	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
 	for i, m := range this.fresh {
+		end.LogIfCutShort(&w.events[i].ctx)
 		r.Tracer.Ended(m.Info(), end.Writes, end.Err == nil)
 		switch handler := &w.events[i].ctx; {
 		case end.Err == nil:

@@ -98,8 +98,8 @@ type delivery struct {
 
 // Deliver runs next for the event in msg, unless the event was processed before. It returns what outer middleware gets.
 func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from inbound.Subscription, next message.HandlerFunc) ([]*message.Message, error) {
-	r.Produced.Expect(1)
-	defer r.Produced.Expect(-1)
+	r.Produced.Expect(arrival, 1)
+	defer r.Produced.Expect(arrival, -1)
 	d := &delivery{Runner: r, msg: msg, next: next, from: from, arrival: arrival, handler: message.HandlerNameFromCtx(msg.Context())}
 	outer := handlerctx.From(msg.Context())
 	if compat.IsRelay(d.handler) {
@@ -313,6 +313,7 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 	d.calls.BeginRun()
 	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer, Logger: d.Logger}
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
+	end.LogIfCutShort(s)
 	d.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
 	if d.doubt = end.Doubt; end.IsHalfDone {
 		d.calls.Abandon()

@@ -21,9 +21,9 @@ type Arrival struct {
 	// Ctx ends when the broker wants the message back.
 	Ctx context.Context //nolint:containedctx // It lasts as long as the message.
 	At  time.Time
-	// Subscription has given the message to [Receive], and Closing is closed when it ends. Both are nil without Install.
+	// Subscription has given the message to [Receive]. It is nil without Install.
 	Subscription Subscription
-	Closing      <-chan struct{}
+	Shutdown
 	// Pause is nil unless the handler obeys pauses.
 	Pause *pause.Switch
 	// HasTriedBatch lasts over the calls of an outer Retry, so that a bad event breaks only one batch.
@@ -61,12 +61,12 @@ func newArrival(msg *message.Message) *Arrival {
 
 // Receive records the arrival of a message, and gives outer middleware a context that does not end. Otherwise middleware.Retry returns
 // an error without calling this middleware when the router closes, and PoisonQueue takes a healthy message.
-func Receive(ctx context.Context, subscription Subscription, msg *message.Message) {
+func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, msg *message.Message) {
 	if a, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && a.Msg == msg {
 		return
 	}
 	a := newArrival(msg)
-	a.Subscription, a.Closing, a.Pause = subscription, ctx.Done(), pause.From(ctx)
+	a.Subscription, a.Shutdown, a.Pause = subscription, shutdown, pause.From(ctx)
 	// The subscriber of watermill-redisstream resends a copy without a context.
 	if a.Ctx.Done() == nil {
 		a.Ctx = endingContext{a.Ctx, ctx}

@@ -8,7 +8,9 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
 // Deadlines decides when the contexts of a delivery end. The broker, the router and outer middleware each have a deadline.
@@ -85,16 +87,22 @@ func (d *Deadlines) AttemptContext(subscriberID string) (claiming context.Contex
 	}, func() { stopHandling(); stopClaiming(); end() }
 }
 
-// withoutInstall knows only the message's deadline, so it moves that by the time that the claim took.
+// withoutInstall knows only the message's deadline, so it moves that by the time that the claim took. It cannot see the router, so
+// each cancellation of a router's message may be a shutdown.
 func (d *Deadlines) withoutInstall() (claiming context.Context, onClaimed func() context.Context, cancel func()) {
 	deadline, isTimed := d.Ctx.Deadline()
 	left, stop := time.Until(deadline), func() {}
+	// A nested handler shares the grace of its caller.
+	hasGrace := d.Ctx.Done() != nil && message.HandlerNameFromCtx(d.Ctx) != "" && handlerctx.From(d.Ctx) == nil
 	return d.Ctx, func() context.Context {
-		if !isTimed || d.IsRecalled() {
+		if !isTimed && !hasGrace || d.IsRecalled() {
 			return d.Ctx
 		}
-		handling, end := context.WithTimeout(context.WithoutCancel(d.Ctx), left)
+		handling, end := detached(d.Ctx, isTimed, left)
 		detach := context.AfterFunc(d.Ctx, func() {
+			if hasGrace && !isRevoked(d.Ctx) {
+				wait.Sleep(handling, limits.ShutdownGrace)
+			}
 			if d.IsRecalled() {
 				end()
 			}
@@ -104,12 +112,17 @@ func (d *Deadlines) withoutInstall() (claiming context.Context, onClaimed func()
 	}, func() { stop() }
 }
 
+// detached returns a context with the values of ctx that does not end with it.
+func detached(ctx context.Context, isTimed bool, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if isTimed {
+		return context.WithTimeout(context.WithoutCancel(ctx), timeout)
+	}
+	return context.WithCancel(context.WithoutCancel(ctx))
+}
+
 // untimed returns a context that ends when the broker wants the message back, until outlast is called. The handler may take longer than
 // that, because the redelivery waits for the claim and is a duplicate.
 func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, cancel func()) {
-	if d.arrival.Closing == nil {
-		return d.Ctx, func() {}, func() {}
-	}
 	handling, end := context.WithCancel(d.handlerCtx)
 	var outlasts atomic.Bool
 	stop := context.AfterFunc(d.Ctx, func() {
@@ -119,10 +132,13 @@ func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, 
 		end()
 	})
 	// AfterFunc runs in the background, so a quick claim could overtake it.
-	if d.Ctx.Err() != nil {
-		end()
+	endIfRecalled := func() {
+		if d.Ctx.Err() != nil {
+			end()
+		}
 	}
-	return handling, func() { outlasts.Store(d.Ctx.Err() == nil) }, func() { stop(); end() }
+	endIfRecalled()
+	return handling, func() { outlasts.Store(true); endIfRecalled() }, func() { stop(); end() }
 }
 
 // Within returns a context with the values of this message, for a handler that shares the attempt of another.
@@ -130,22 +146,22 @@ func (d *Deadlines) Within(attempt context.Context) context.Context {
 	return endingContext{d.handlerCtx, attempt}
 }
 
-// outlastBroker waits until the handler has returned, the router closes or the handler has had the longest hold.
+// outlastBroker waits until the handler has returned, or has had the grace of a shutdown or the longest hold.
 func (d *Deadlines) outlastBroker(handling context.Context, subscriberID string) {
 	if isRevoked(d.arrival.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
 		return
 	}
-	// The log line waits a moment, because a closing router may end the message's context first.
-	grace, limit := time.After(limits.Noticeable), time.After(d.maxHold)
+	// A closing router may end the message's context first. So the log line waits a moment, and a short hold does not cut the grace.
+	noticed, limit := time.After(limits.Noticeable), time.After(max(d.maxHold, limits.ShutdownGrace))
 	for {
 		select {
-		case <-grace:
-			if !d.arrival.Pause.IsOn() {
+		case <-noticed:
+			if !d.arrival.Pause.IsOn() && !wait.IsClosed(d.arrival.Closing) {
 				d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
 			}
 		case <-handling.Done():
 			return
-		case <-d.arrival.Closing:
+		case <-d.arrival.overdue:
 			return
 		case <-limit:
 			return

@@ -57,8 +57,8 @@ type subscription struct {
 	publisher  *publisher
 	firstEvent sync.Once
 	closing    <-chan struct{}
-	// stop is nil unless the handler obeys pauses.
-	stop context.CancelFunc
+	// onClose has what Close must end itself, because the context of a handler that was added after router.Run may end only afterwards.
+	onClose []context.CancelFunc
 }
 
 // Subscribe implements message.Subscriber. The router ends ctx when it closes or fails to start.
@@ -76,19 +76,21 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	}
 	s.installation.innermost.subscribed(ctx)
 	s.checkHistory(ctx, topic)
-	s.closing = ctx.Done()
+	shutdown, beginShutdown := inbound.NewShutdown(ctx)
+	s.closing, s.onClose = ctx.Done(), append(s.onClose, beginShutdown)
 	context.AfterFunc(ctx, end)
 	noted := make(chan *message.Message)
 	go func() {
 		for msg := range received {
 			if s.installation.covers(message.HandlerNameFromCtx(msg.Context())) {
-				inbound.Receive(ctx, s, msg)
+				inbound.Receive(ctx, s, shutdown, msg)
 			} else {
 				s.installation.leftOut.add(msg, s.installation.m.Logger)
 			}
 			noted <- msg
 		}
 		// The router's Close may return before ctx ends, but it waits for this channel.
+		beginShutdown()
 		end()
 		close(noted)
 	}()
@@ -107,7 +109,8 @@ func (s *subscription) obeyPause(ctx context.Context) context.Context {
 	if !ok || id == "" || !in.covers(handler) {
 		return ctx
 	}
-	ctx, s.stop = context.WithCancel(ctx)
+	ctx, stop := context.WithCancel(ctx)
+	s.onClose = append(s.onClose, stop)
 	return m.Pauses.Obey(ctx, id)
 }
 
@@ -119,11 +122,10 @@ func (s *subscription) handler() (name string, ok bool) {
 	return "", false
 }
 
-// Close implements message.Subscriber. It ends the wait for a resume, because the context of a handler that was added after router.Run
-// may end only when Close has returned.
+// Close implements message.Subscriber. It begins the shutdown, and ends the wait for a resume.
 func (s *subscription) Close() error {
-	if s.stop != nil {
-		s.stop()
+	for _, end := range s.onClose {
+		end()
 	}
 	return s.Subscriber.Close()
 }

@@ -80,9 +80,6 @@ const (
 	// SaveWait is how long the dead letter waits. A database that is free takes less.
 	SaveWait = 500 * time.Millisecond
 
-	// LastSaveWait is how long a shutdown waits, of the 30 seconds that routers have to close.
-	LastSaveWait = 20 * time.Second
-
 	// MaxSaving bounds memory and connections. Further dead letters wait.
 	MaxSaving = 32
 )
@@ -129,9 +126,24 @@ const (
 	LongestCallPause = 5 * time.Minute
 )
 
-// LedgerGrace is how long a shutdown waits for each write to the record of a call. It waits at most three times for one call, and routers
-// have 30 seconds to close.
-const LedgerGrace = 5 * time.Second
+// These are the waits of a shutdown. Routers have 30 seconds to close.
+const (
+	// ShutdownGrace is how long a running handler keeps its context. Most finish much sooner, so they get no error that they could hide.
+	ShutdownGrace = 3 * time.Second
+	// ShutdownWait is how long parking and publishers wait for a running handler. After its grace, the handler must still return, and a
+	// driver may take a second to cancel a statement.
+	ShutdownWait = ShutdownGrace + 1500*time.Millisecond
+	// OutboxGrace is what the router leaves to the outbox. Docker kills the process after 10 seconds, and it needs a moment to exit.
+	OutboxGrace = 9500*time.Millisecond - ShutdownWait
+
+	// LedgerGrace is the wait for each write to the record of a call, which may need the connection or the lock of a running handler.
+	// One call has at most three such writes.
+	LedgerGrace = ShutdownGrace + 2*time.Second
+	// LastSaveWait is the wait for the errors of failed events, which may need the same.
+	LastSaveWait = ShutdownGrace + 17*time.Second
+	// CloseTimeout is the wait for recovery, and then for the last acks. The latter begins anew when the running handlers have returned.
+	CloseTimeout = time.Second
+)
 
 // MaxSuspectRuns is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
 // calls in random order needs about 200 runs.
@@ -155,8 +167,6 @@ const (
 	DeletionInterval = 100 * time.Millisecond
 	// DeletionBatch bounds the size of a transaction.
 	DeletionBatch = 500
-	// CloseTimeout is how long a shutdown waits for recovery, and then for the last acks. Routers have 30 seconds to close.
-	CloseTimeout = time.Second
 )
 
 // The middleware looks for messages that another instance has stored and not published.

@@ -33,6 +33,7 @@ type Tracker struct {
 	MaxHold      time.Duration
 	Logger       watermill.LoggerAdapter
 
+	deliveries   deliveries
 	publications publications
 	// unpublishable maps a key to the last error of a publisher that was given up.
 	unpublishable sync.Map
@@ -51,9 +52,6 @@ type Source struct {
 	// NotPublished is nil unless the event is parked. Such an event gets one try, and then waits in the table with this error.
 	NotPublished func(err error)
 }
-
-// Expect counts a message that is in the middleware, or takes it back with -1. A shutdown waits for what these may produce.
-func (t *Tracker) Expect(change int64) { t.publications.deliveries.Add(change) }
 
 // Prepare refuses messages that could not be stored, published or recognised downstream. It returns what to store.
 func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.Message) ([]*message.Message, error) {

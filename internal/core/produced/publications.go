@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -18,9 +17,6 @@ import (
 
 // publications remembers events whose stored messages the router publishes, until it has acked and the messages are deleted.
 type publications struct {
-	// deliveries counts the messages in the middleware, which may still add events.
-	deliveries atomic.Int64
-
 	mu     sync.Mutex
 	events map[event.Key]*publication
 }
@@ -134,11 +130,10 @@ func (p *publications) find(key event.Key) *publication {
 	return p.events[key]
 }
 
-// deletePublished deletes the stored messages that are out. It reports whether the router publishes others, or soon may.
+// deletePublished deletes the stored messages that are out. It reports whether the router publishes others.
 func (p *publications) deletePublished(ctx context.Context, remove func(context.Context, []event.Key) error) (areLeft bool, err error) {
 	var fresh, overdue []event.Key
 	var onUnknown []func()
-	areLeft = p.deliveries.Load() > 0
 	p.mu.Lock()
 	maps.DeleteFunc(p.events, func(key event.Key, e *publication) bool {
 		switch fate := e.fate(); {
@@ -198,16 +193,4 @@ func (t *Tracker) scheduleDeletion() {
 			t.scheduleDeletion()
 		}
 	})
-}
-
-// Flush waits a moment for the acks of the last messages, because those that stay stored would be published again.
-func (t *Tracker) Flush() error {
-	ctx, cancel := context.WithTimeout(context.Background(), limits.CloseTimeout)
-	defer cancel()
-	for {
-		areLeft, err := t.publications.deletePublished(ctx, t.Delete)
-		if !areLeft || err != nil || !wait.Backoff(ctx, limits.FirstPause, 1) {
-			return err
-		}
-	}
 }

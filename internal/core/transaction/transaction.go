@@ -4,6 +4,7 @@ package transaction
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,6 +69,17 @@ type End struct {
 	IsHalfDone bool
 	// Doubt is nil unless COMMIT got no answer.
 	Doubt *Doubt
+	// cutShort is the error that the handler's context had when the handler succeeded. It is nil after a known rollback.
+	cutShort error
+}
+
+// LogIfCutShort names an event that may have committed without all of its work. Nobody can see whether the handler has hidden an error,
+// and released programs rely on the commit. The line follows COMMIT, because a person must not repair an event that has rolled back.
+func (e End) LogIfCutShort(s *handlerctx.Context) {
+	if e.cutShort != nil {
+		s.Logger.Error("idempotency: handler returned nil after its context had ended, so work may be missing; "+
+			"check the event as docs/troubleshooting.md says", e.cutShort, s.Fields())
+	}
 }
 
 // Doubt is a transaction that may have committed. Only the next claim can show that.
@@ -112,7 +124,8 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 			msg.UUID, msg.Metadata, msg.Payload = uuid, metadata, payload
 		}
 	}()
-	err := work.Admit()
+	// A handler that began with an ended context could hide the errors of all its work.
+	err := cmp.Or(work.Admit(), s.Err())
 	if err != nil {
 		return End{Err: err}
 	}
@@ -122,17 +135,18 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	if err != nil {
 		return End{Err: tx.Explain(err)}
 	}
+	cutShort := s.Err()
 
 	// COMMIT has no time limit, because a slow one would never get through. The store notices a lost connection.
 	watch.Measure(ctx, progress.TheCommit, nil, func() { err = tx.Commit(context.WithoutCancel(ctx), stored) })
 	switch {
 	case err == nil:
 		isCommitted = true
-		return End{Produced: produced}
+		return End{Produced: produced, cutShort: cutShort}
 	case errors.Is(err, fault.ErrRolledBack), errors.Is(err, fault.ErrTxEnded):
 		return End{Err: err}
 	}
-	return End{Err: err, Doubt: &Doubt{Handler: s, claimedAt: tx.ClaimedAt()}}
+	return End{Err: err, Doubt: &Doubt{Handler: s, claimedAt: tx.ClaimedAt()}, cutShort: cutShort}
 }
 
 // handle calls the handler and checks what it returns.
