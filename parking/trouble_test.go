@@ -2,12 +2,15 @@ package parking_test
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -78,16 +81,25 @@ func (onLease) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) 
 
 func TestLeasesWithoutAnAnswerAreNotCrashes(t *testing.T) {
 	t.Parallel()
-	for name, isApplied := range map[string]bool{"the answer is lost": true, "the COMMIT is lost": false} {
+	for name, test := range map[string]struct {
+		isApplied bool
+		err       error
+	}{
+		"the answer is lost": {true, nil},
+		"the COMMIT is lost": {false, nil},
+		// These errors are numbers, like those of SQLite.
+		"the connection is reset": {true, &net.OpError{Op: "read", Err: syscall.ECONNRESET}},
+		"TLS sends an alert":      {true, tls.AlertError(80)},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			pgtest.Simulate(t, func(t *testing.T) {
-				var wire pgtest.Wire
+				wire := pgtest.Wire{Err: test.err}
 				var cuts atomic.Int64
 				config := wire.Config(t, 3)
 				config.ConnConfig.Tracer = onLease(func() {
 					cuts.Add(1)
-					wire.CutCommit(isApplied)
+					wire.CutCommit(test.isApplied)
 				})
 				s := newShopOn(t, config)
 				s.leaveDue("a1", "a2")

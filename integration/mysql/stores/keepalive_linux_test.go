@@ -3,6 +3,7 @@ package stores
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"net"
 	"syscall"
 	"testing"
@@ -31,12 +32,33 @@ func TestMySQLKeepAlive(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			testKeepAlive(t, use)
+			testKeepAlive(t, use, func(c driver.Connector) driver.Connector { return c })
+			testKeepAlive(t, use, func(c driver.Connector) driver.Connector { return tracingConnector{c} })
 		})
 	}
 }
 
-func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend)) {
+// tracingConnector wraps connections as otelsql does.
+type tracingConnector struct{ driver.Connector }
+
+func (c tracingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return tracingConn{conn, conn.(driver.ConnBeginTx), conn.(driver.ExecerContext), conn.(driver.QueryerContext)}, nil
+}
+
+type tracingConn struct {
+	driver.Conn
+	driver.ConnBeginTx
+	driver.ExecerContext
+	driver.QueryerContext
+}
+
+func (c tracingConn) Raw() driver.Conn { return c.Conn }
+
+func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend), wrap func(driver.Connector) driver.Connector) {
 	t.Helper()
 	config := dbtest.MySQLConfig(t, "")
 	var socket syscall.RawConn
@@ -49,7 +71,7 @@ func testKeepAlive(t *testing.T, use func(t *testing.T, b sqltest.Backend)) {
 	}
 	connector, err := mysql.NewConnector(config)
 	require.NoError(t, err)
-	db := sql.OpenDB(connector)
+	db := sql.OpenDB(wrap(connector))
 	db.SetMaxOpenConns(1)
 	defer func() { require.NoError(t, db.Close()) }()
 	b := sqltest.Open(t, db, sqlstore.MySQL(), config.DBName)

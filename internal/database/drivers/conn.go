@@ -62,13 +62,19 @@ func Discard(conn *sql.Conn) {
 	})
 }
 
-// onDriver is [sql.Conn.Raw], but looks through the DB of a store. It does nothing if conn is closed.
+// onDriver is [sql.Conn.Raw], but looks through the DB of a store and through otelsql. It does nothing if conn is closed.
 func onDriver(conn *sql.Conn, do func(driverConn any) error) {
-	_ = conn.Raw(func(driverConn any) error {
-		if upper, ok := driverConn.(wrapper); ok {
-			return upper.Raw(do)
+	belowTracer := func(driverConn any) error {
+		if tracer, ok := driverConn.(interface{ Raw() driver.Conn }); ok {
+			return do(tracer.Raw())
 		}
 		return do(driverConn)
+	}
+	_ = conn.Raw(func(driverConn any) error {
+		if upper, ok := driverConn.(wrapper); ok {
+			return upper.Raw(belowTracer)
+		}
+		return belowTracer(driverConn)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 )
 
 // postgresError is what the errors of pgx and lib/pq have in common.
@@ -63,14 +64,16 @@ func MySQLCode(err error) (number uint64, state string) {
 }
 
 // SQLiteCode returns the primary result code of an error of SQLite, or 0. Drivers have it in a method or a field, or their
-// error is the code itself.
+// error is the code itself. Only the name of its package distinguishes that from other numbers, such as a reset or an alert of TLS.
 func SQLiteCode(err error) int {
 	for _, err := range causes(err) {
-		code := reflect.ValueOf(err)
+		var code reflect.Value
 		if result := get(err, methodCode); result != nil {
 			code = reflect.ValueOf(result)
 		} else if value := field(err, "Code"); value.IsValid() {
 			code = value
+		} else if strings.Contains(reflect.TypeOf(err).String(), "sqlite") {
+			code = reflect.ValueOf(err)
 		}
 		switch {
 		case code.CanInt():

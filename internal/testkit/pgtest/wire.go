@@ -2,6 +2,7 @@ package pgtest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"math"
@@ -14,6 +15,9 @@ import (
 
 // Wire is the network between a pool and its server. It counts round trips and can fail.
 type Wire struct {
+	// Err is what a client reads in place of a lost answer. The default is [io.ErrUnexpectedEOF].
+	Err error
+
 	trips     atomic.Int64
 	cut       atomic.Pointer[bool]
 	losesNext atomic.Bool
@@ -120,7 +124,7 @@ func (c *wireConn) Read(data []byte) (int, error) {
 	n, err := c.Conn.Read(data)
 	if answer := c.lost.Load(); answer != nil {
 		(*answer)()
-		return 0, io.ErrUnexpectedEOF
+		return 0, cmp.Or(c.wire.Err, io.ErrUnexpectedEOF)
 	}
 	if n > 0 {
 		c.sent.Store(false)
