@@ -26,6 +26,16 @@ type wrapper struct {
 	message.Subscriber
 }
 
+// A chooser stands for a subscriber that takes some topics from another one.
+type chooser[T any] struct {
+	message.Subscriber
+	other T
+}
+
+func choose[T any](sub message.Subscriber, other T) message.Subscriber {
+	return &chooser[T]{sub, other}
+}
+
 // The library reads private fields of the adapters, so this test shows whether a new version has other ones.
 func TestKeepsEvents(t *testing.T) {
 	t.Parallel()
@@ -39,6 +49,8 @@ func TestKeepsEvents(t *testing.T) {
 	decorate := message.MessageTransformSubscriberDecorator(func(*message.Message) {})
 	version3, temporary3 := amqp3.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ)), amqp3.NewDurableQueueConfig(servers.Address(t, servers.RabbitMQ))
 	temporary3.Queue.AutoDelete = true
+	inMemory := of(broker{Kind: onGoChannel})
+	type route struct{ To message.Subscriber }
 
 	for name, test := range map[string]struct {
 		subscriber message.Subscriber
@@ -76,6 +88,15 @@ func TestKeepsEvents(t *testing.T) {
 		"decorator":                       {killtest.Must(decorate(of(broker{Kind: onKafka}))), true},
 		"decorator of NATS":               {killtest.Must(decorate(of(broker{Kind: onNATS}))), false},
 		"wrapper":                         {&wrapper{of(broker{Kind: onKafka})}, true},
+
+		"two that keep events":       {choose(of(broker{Kind: onKafka}), of(broker{Kind: onKafka})), true},
+		"second with OffsetNewest":   {choose(of(broker{Kind: onKafka}), of(broker{Kind: onKafka, Setting: "OffsetNewest"})), false},
+		"second in memory":           {choose(of(broker{Kind: onKafka}), inMemory), false},
+		"first in memory":            {choose(inMemory, of(broker{Kind: onKafka})), false},
+		"second in a map":            {choose(of(broker{Kind: onKafka}), map[string]message.Subscriber{"local": inMemory}), false},
+		"second in a list of routes": {choose(of(broker{Kind: onKafka}), []*route{{inMemory}}), false},
+		"second from a function":     {choose(of(broker{Kind: onKafka}), func(string) message.Subscriber { return inMemory }), false},
+
 		// Parking stays subscribed, and lets the subscriber inside of it leave.
 		"parking": {parking.Wrap(of(broker{Kind: onKafka})), false},
 	} {

@@ -1,7 +1,9 @@
 package compat
 
 import (
+	"context"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -15,10 +17,15 @@ const offsetOldest = -2
 // Boundary is the type of a subscriber's first field if [KeepsEvents] must not look at the subscriber inside of it.
 type Boundary struct{}
 
-// KeepsEvents reports whether the broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
+// KeepsEvents reports whether each broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
 // that, so it reads their private configuration. If a later version has other fields, the answer is false, which loses nothing.
 func KeepsEvents(sub message.Subscriber) bool {
-	adapter, config := configOf(sub)
+	configs := configsOf(reflect.ValueOf(sub), 0)
+	return configs != nil && !slices.ContainsFunc(configs, func(config reflect.Value) bool { return !keepsEvents(config) })
+}
+
+func keepsEvents(config reflect.Value) bool {
+	adapter := adapterOf(config)
 	switch adapter {
 	case "kafka":
 		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
@@ -32,22 +39,60 @@ func KeepsEvents(sub message.Subscriber) bool {
 	return adapter == "sql"
 }
 
-// CountsDeliveries reports whether the broker of sub is known to make dead letters of events that go back too often.
+// CountsDeliveries reports whether a broker of sub is known to make dead letters of events that go back too often.
 func CountsDeliveries(sub message.Subscriber) bool {
-	adapter, _ := configOf(sub)
-	return adapter == "amqp"
+	return slices.ContainsFunc(configsOf(reflect.ValueOf(sub), 0), func(config reflect.Value) bool { return adapterOf(config) == "amqp" })
 }
 
-// configOf returns the empty adapter if sub has no configuration of Watermill.
-func configOf(sub message.Subscriber) (adapter string, config reflect.Value) {
-	visitsLeft := limits.MaxWrappers
-	config, ok := findField(reflect.ValueOf(sub), func(field reflect.Value) bool {
-		return field.Type() == reflect.TypeFor[Boundary]() || adapterOf(field) != ""
-	}, &visitsLeft)
-	if !ok {
-		return "", config
+// subscribing is the type of anything that a wrapper could subscribe to.
+var subscribing = reflect.TypeFor[interface {
+	Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error)
+}]()
+
+// configsOf returns the configuration of each subscriber of Watermill inside v. If any subscriber is unknown, it returns nil, because
+// that one may get the topic. The depth ends the search if subscribers refer to each other.
+func configsOf(v reflect.Value, depth int) (configs []reflect.Value) {
+	if v.Kind() == reflect.Interface {
+		v = v.Elem()
 	}
-	return adapterOf(config), config
+	if v = reflect.Indirect(v); v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
+		return nil
+	}
+	for i := range v.NumField() {
+		switch field := v.Field(i); {
+		case adapterOf(field) != "":
+			configs = append(configs, field)
+		case field.Type().Implements(subscribing):
+			inner := configsOf(field, depth+1)
+			if inner == nil {
+				return nil
+			}
+			configs = append(configs, inner...)
+		case field.Type() == reflect.TypeFor[Boundary](), leadsToSubscriber(field.Type(), map[reflect.Type]bool{}):
+			return nil
+		}
+	}
+	return configs
+}
+
+// leadsToSubscriber reports whether a value of the type can hold or return a subscriber, as a map of topics does.
+func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	if t.Implements(subscribing) || reflect.PointerTo(t).Implements(subscribing) {
+		return true
+	}
+	switch t.Kind() { //nolint:exhaustive // The other kinds show no further types.
+	case reflect.Map, reflect.Slice, reflect.Array, reflect.Pointer:
+		return leadsToSubscriber(t.Elem(), seen)
+	case reflect.Func:
+		return t.NumOut() > 0 && leadsToSubscriber(t.Out(0), seen)
+	case reflect.Struct:
+		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool { return leadsToSubscriber(f.Type, seen) })
+	}
+	return false
 }
 
 // adapterOf returns a name such as "kafka" if v is the configuration of a subscriber of Watermill, or else "".
