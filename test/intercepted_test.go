@@ -147,6 +147,21 @@ func TestReturnedMessages(t *testing.T) {
 		require.Len(t, b.logs.With("error: other middleware has dropped or replaced returned messages"), 1)
 	})
 
+	inBubble(t, "WithAnotherContextAreNotLoggedAsDropped", func(t *testing.T) {
+		labels := &topic{}
+
+		b, _ := start(t, labels, createLabelFor, afterHandler(func(msg *message.Message, produced []*message.Message) ([]*message.Message, error) {
+			<-time.After(time.Second)
+			produced[0].SetContext(msg.Context())
+			return produced, nil
+		}))
+		wait(time.Hour)
+
+		require.Len(t, labels.uuids(), 1)
+		require.Empty(t, b.stored(t))
+		require.Empty(t, b.logs.All())
+	})
+
 	inBubble(t, "AreTheSameInEachTry", func(t *testing.T) {
 		var tries []*message.Message
 		labels := &topic{publish: func(msg *message.Message) error {

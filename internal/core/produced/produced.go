@@ -168,6 +168,7 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	// Without Install, no publisher reports, so only the ack can show that the messages are out.
 	if from.Arrival.Subscription != nil {
 		by.publication.onUnknown = func() { t.logIntercepted(info) }
+		t.publications.index(produced[0], by.publication)
 	}
 	inbound.KeepOnNack(from.Arrival.Ctx)
 	t.publications.add(from.Key, by.publication)
@@ -198,6 +199,7 @@ func (t *Tracker) Publish(pub message.Publisher, topic string, messages []*messa
 	from, isOurs := ctx.Value(returnedBy{}).(*returned)
 	// Another handler may have consumed the message and passed it on with its context.
 	if !isOurs || from.tracker != t || from.Handler != message.HandlerNameFromCtx(ctx) {
+		t.publications.noteStrays(messages)
 		return pub.Publish(topic, messages...)
 	}
 	// Other middleware may have acked by now, and a decorator of the router may hide an error or a panic.

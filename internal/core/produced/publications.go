@@ -19,6 +19,8 @@ import (
 type publications struct {
 	mu     sync.Mutex
 	events map[event.Key]*publication
+	// byFirst finds the publications under way by their first message, whose context other middleware may replace.
+	byFirst map[*message.Message]*publication
 }
 
 // publication is one attempt to publish the stored messages of an event. The mutex of [publications] guards it.
@@ -92,6 +94,27 @@ func (p *publications) addFirst(key event.Key, e *publication) bool {
 	return true
 }
 
+// index lets [publications.noteStrays] find a publication until the router has settled it.
+func (p *publications) index(first *message.Message, e *publication) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.byFirst == nil {
+		p.byFirst = make(map[*message.Message]*publication)
+	}
+	p.byFirst[first] = e
+}
+
+// noteStrays notes that returned messages have reached the publisher without their context, so they were not dropped.
+func (p *publications) noteStrays(messages []*message.Message) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, msg := range messages {
+		if e := p.byFirst[msg]; e != nil {
+			e.onUnknown = nil
+		}
+	}
+}
+
 // report notes how far the publisher has come.
 func (p *publications) report(e *publication, f fate) {
 	p.mu.Lock()
@@ -135,6 +158,7 @@ func (p *publications) deletePublished(ctx context.Context, remove func(context.
 	var fresh, overdue []event.Key
 	var onUnknown []func()
 	p.mu.Lock()
+	maps.DeleteFunc(p.byFirst, func(_ *message.Message, e *publication) bool { return e.fate() != underWay })
 	maps.DeleteFunc(p.events, func(key event.Key, e *publication) bool {
 		switch fate := e.fate(); {
 		case e.isDeleted, fate == unpublished:
