@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 
 	"github.com/ThreeDotsLabs/watermill/components/forwarder"
+	"github.com/ThreeDotsLabs/watermill/components/requeuer"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -33,5 +34,24 @@ func TestNamedForwarder(t *testing.T) {
 
 		require.Equal(t, []string{"1", "1"}, out.uuids())
 		require.Equal(t, []idempotency.Outcome{idempotency.Processed, idempotency.Duplicate}, b.outcomes())
+	})
+}
+
+// The library knows the Requeuer by the name of its handler, which Watermill does not promise.
+func TestRequeuerPassesEachCopy(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b, r, out := setup(t), newRouter(t), &topic{}
+		b.Install(r.Router)
+		_, err := requeuer.NewRequeuer(requeuer.Config{
+			Router: r.Router, Subscriber: r.channel, SubscribeTopic: "failed", Publisher: out,
+			GeneratePublishTopic: func(requeuer.GeneratePublishTopicParams) (string, error) { return "orders", nil },
+		}, nil)
+		require.NoError(t, err)
+		r.start(t)
+
+		r.publish(t, "failed", order("1"), order("1"))
+
+		require.Len(t, out.uuids(), 2, "add the Requeuer's new name to the relays of package compat")
 	})
 }

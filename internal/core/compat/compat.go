@@ -84,7 +84,12 @@ func HasNilPublisher(ctx context.Context) bool {
 	return message.PublisherNameFromCtx(ctx) == nilPublisher
 }
 
-const retryFile = "/message/router/middleware/retry.go"
+// isInRetry reports whether the frame belongs to middleware.Retry. Either its file or its function may get another name.
+func isInRetry(frame runtime.Frame) bool {
+	// The folder identifies the package, because inlining puts the caller's name in front of the function's.
+	_, file, isMiddleware := strings.Cut(frame.File, "/message/router/middleware/")
+	return isMiddleware && (file == "retry.go" || strings.Contains(frame.Function, ".Retry.Middleware"))
+}
 
 // retryCallers caches [IsRetry]. It needs no release, because it has at most one entry for each pair of call sites in the program.
 var retryCallers sync.Map
@@ -97,9 +102,8 @@ func IsRetry(callers [2]uintptr) bool {
 	// The copy keeps the argument off the heap for all later calls.
 	frames := runtime.CallersFrames(slices.Clone(callers[:]))
 	backoff, _ := frames.Next()
-	// Files identify the callers, because inlining changes the names of functions.
 	retry, _ := frames.Next()
-	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && strings.HasSuffix(retry.File, retryFile)
+	is := strings.Contains(backoff.File, "/cenkalti/backoff/") && isInRetry(retry)
 	retryCallers.Store(callers, is)
 	return is
 }
@@ -114,7 +118,7 @@ func HasInnerRetry(runsHandler any) bool {
 		if frame.Function == outermost {
 			return hasRetry
 		}
-		hasRetry = hasRetry || strings.HasSuffix(frame.File, retryFile)
+		hasRetry = hasRetry || isInRetry(frame)
 	}
 	return false
 }

@@ -1,7 +1,9 @@
 package compat
 
 import (
+	"maps"
 	"reflect"
+	"slices"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -13,7 +15,7 @@ import (
 //
 // A router shows which subscriber a handler has only in the context of a message, which is too late to refuse a wrong setup. So this
 // reads the router's private map of handlers. It finds the fields by their types, so Watermill may rename them. Call it only from a
-// plugin or from Subscribe, because the map may change at other times.
+// plugin, a decorator or Subscribe, because the map may change at other times.
 func SubscriberFields(router *message.Router, isWanted func(field reflect.Value) bool) map[string]reflect.Value {
 	found := make(map[string]reflect.Value)
 	fields := reflect.ValueOf(router).Elem()
@@ -28,6 +30,12 @@ func SubscriberFields(router *message.Router, isWanted func(field reflect.Value)
 		}
 	}
 	return found
+}
+
+// HandlerNames returns the names that [SubscriberFields] can find. The router holds its lock while it starts a handler, so
+// Router.Handlers would hang there if a later version took that lock.
+func HandlerNames(router *message.Router) []string {
+	return slices.Collect(maps.Keys(SubscriberFields(router, func(reflect.Value) bool { return true })))
 }
 
 // findField searches a struct, and the subscribers in its fields. The bound ends the search if those refer to each other.

@@ -4,15 +4,18 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"sync"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
@@ -24,7 +27,9 @@ import (
 // one handler at a time, its publisher first, so each subscriber belongs to the last publisher.
 func (in *installation) decorate(router *message.Router) {
 	var last *publisher
+	isPaired := false
 	router.AddPublisherDecorators(func(pub message.Publisher) (message.Publisher, error) {
+		isPaired = true
 		// The router compares the result with nil.
 		if pub == nil {
 			return nil, nil
@@ -38,11 +43,15 @@ func (in *installation) decorate(router *message.Router) {
 	// Decorators run after all plugins, and under the lock of the router's handlers.
 	handlers := slices.Sorted(maps.Keys(router.Handlers()))
 	router.AddSubscriberDecorators(func(sub message.Subscriber) (message.Subscriber, error) {
+		if !isPaired {
+			return nil, fmt.Errorf("idempotency: %w: this Watermill starts handlers in an unknown way, so messages could reach the wrong publisher; "+
+				"use a version from docs/versions.md", fault.ErrSetup)
+		}
 		in.innermost.beforeSubscribe()
-		in.logUnmatched(router, handlers)
-		in.leftOut.isEveryHandler.Store(!slices.ContainsFunc(slices.Collect(maps.Keys(router.Handlers())), in.covers))
+		in.logUnmatched(router, slices.Clone(handlers))
+		in.leftOut.isEveryHandler.Store(!slices.ContainsFunc(append(compat.HandlerNames(router), handlers...), in.covers))
 		s := &subscription{Subscriber: sub, installation: in, router: router, publisher: last}
-		last = nil
+		last, isPaired = nil, false
 		return s, nil
 	})
 }
@@ -66,7 +75,7 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
-	ctx = s.obeyPause(ctx)
+	ctx = s.obeyPause(ctx, topic)
 	hosting, stopHosting := parked.WithHost(ctx, s.host)
 	received, err := pause.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), s.Subscriber, topic)
 	stopHosting()
@@ -98,15 +107,20 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 }
 
 // obeyPause returns a context in which the subscription obeys the pause of its handler.
-func (s *subscription) obeyPause(ctx context.Context) context.Context {
+func (s *subscription) obeyPause(ctx context.Context, topic string) context.Context {
 	in, m := s.installation, s.installation.m
 	if !m.MayPause {
 		return ctx
 	}
 	handler, ok := s.handler()
+	if !ok {
+		m.Logger.Error(logs.Mistake(logs.CannotPause, "idempotency: WithPause cannot find a handler, which therefore ignores pauses; "+
+			"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"), nil, watermill.LogFields{"topic": topic})
+		return ctx
+	}
 	// A handler that was added after router.Run may have its ID only in its tag so far.
 	id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler))
-	if !ok || id == "" || !in.covers(handler) {
+	if id == "" || !in.covers(handler) {
 		return ctx
 	}
 	ctx, stop := context.WithCancel(ctx)

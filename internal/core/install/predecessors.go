@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
-	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -33,7 +33,7 @@ func (s *subscription) checkHistory(ctx context.Context, topic string) {
 	handler, ok := s.handler()
 	if id := in.idOf(handler); ok && id != "" && in.covers(handler) {
 		in.searchedAt = time.Now()
-		neighbours, done := s.router.Handlers(), make(chan struct{})
+		neighbours, done := compat.HandlerNames(s.router), make(chan struct{})
 		// Some drivers ignore the context while their server is silent.
 		go func() {
 			defer close(done)
@@ -48,7 +48,7 @@ func (s *subscription) checkHistory(ctx context.Context, topic string) {
 
 // logPredecessors names the claims that a deployment may have left behind. A new handler or tenant looks the same, so the lines do not
 // count as mistakes in the wiring.
-func (in *installation) logPredecessors(ctx context.Context, id, topic string, neighbours map[string]message.HandlerFunc) {
+func (in *installation) logPredecessors(ctx context.Context, id, topic string, neighbours []string) {
 	m, fields := in.m, watermill.LogFields{"subscriber": id, "topic": topic}
 	ids, schemas, err := m.History.FindPredecessors(ctx, id, topic)
 	if err != nil {
@@ -57,7 +57,7 @@ func (in *installation) logPredecessors(ctx context.Context, id, topic string, n
 	}
 	// An ID was not left behind if a handler of another router or of this one still has it.
 	ids = slices.DeleteFunc(ids, m.IsRunning)
-	for handler := range neighbours {
+	for _, handler := range neighbours {
 		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) })
 	}
 	if len(ids) > 0 {

@@ -13,6 +13,7 @@ type Label string
 const (
 	LateInstall            Label = "Install has no effect after router.Run"
 	UnknownIsolatedID      Label = "WithIsolation names a subscriber ID that no handler has"
+	CannotPause            Label = "WithPause cannot find a handler, which therefore ignores pauses"
 	ReplacedObserver       Label = "one observer has replaced another, which gets no results"
 	OneByOne               Label = "the batch handler gets its events one by one"
 	BatchWithoutMiddleware Label = "the batch handler has no middleware, so it may process an event twice"
