@@ -195,22 +195,24 @@ func (s *shop) shutDownDuringARetry(takes time.Duration) {
 // The context of such a handler ends only after the Close of its subscriber, which waits for the retry.
 func TestCloseEndsTheRetryOfALateHandler(t *testing.T) {
 	t.Parallel()
-	s := newShop(t)
-	s.leaveDue("a1")
-	var router *message.Router
-	s.run(func(r *message.Router) { router = r })
-	running := make(chan struct{})
-	router.AddConsumerHandler("ship", "to-ship", parking.Wrap(gochannel.NewGoChannel(gochannel.Config{}, nil)), func(msg *message.Message) error {
-		close(running)
-		<-msg.Context().Done()
-		return msg.Context().Err()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		s.leaveDue("a1")
+		var router *message.Router
+		s.run(func(r *message.Router) { router = r })
+		running := make(chan struct{})
+		router.AddConsumerHandler("ship", "to-ship", parking.Wrap(gochannel.NewGoChannel(gochannel.Config{}, nil)), func(msg *message.Message) error {
+			close(running)
+			<-msg.Context().Done()
+			return msg.Context().Err()
+		})
+		require.NoError(t, router.RunHandlers(t.Context()))
+		await.Receive(t, running)
+
+		require.NoError(t, router.Close())
+
+		require.Zero(t, s.abandon(1).Abandoned)
 	})
-	require.NoError(t, router.RunHandlers(t.Context()))
-	await.Receive(t, running)
-
-	require.NoError(t, router.Close())
-
-	require.Zero(t, s.abandon(1).Abandoned)
 }
 
 type publisherFunc func(*message.Message) error

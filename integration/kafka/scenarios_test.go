@@ -36,6 +36,11 @@ func TestRollingDeployments(t *testing.T) {
 	shoptest.RollingDeployments(t, watermills, 4)
 }
 
+func TestCarelessHandlersSurviveDeployments(t *testing.T) {
+	t.Parallel()
+	shoptest.CarelessDeployments(t, watermills, parallel)
+}
+
 func TestRequeuerOnTheSameRouter(t *testing.T) {
 	t.Parallel()
 	shoptest.Requeuer(t, shoptest.Setup(t, watermills))

@@ -35,6 +35,11 @@ func TestRollingDeployments(t *testing.T) {
 	shoptest.RollingDeployments(t, rabbitmqtest.Quorum, 8)
 }
 
+func TestCarelessHandlersSurviveDeployments(t *testing.T) {
+	t.Parallel()
+	shoptest.CarelessDeployments(t, rabbitmqtest.Classic, rabbitmqtest.Quorum)
+}
+
 func TestRequeuerOnTheSameRouter(t *testing.T) {
 	t.Parallel()
 	shoptest.Requeuer(t, shoptest.Setup(t, rabbitmqtest.Quorum))

@@ -18,6 +18,8 @@ const (
 	noFlaws  = "errors= panics= sql-errors= hidden-sql-errors= unavailable= hangs= bad-events= permanent-errors= premature-events= refused-commits= "
 	pausing  = "with-pause=on pause=on long-run= long-outage= "
 
+	deploying = noFaults + noFlaws + "hides-ended-context=on restarts=on two-handlers=on two-instances= timeout= call= slow-events= long-run= long-outage= "
+
 	parkingBatches = "handler=ordered delivery=keyed parking=ordered two-handlers=on refused-commits=on retries=0 lag=on " +
 		"parking-limit= long-outage= long-run= call= outbox= left-out= bad-database= crashes= discard= skip= correct= retry= "
 )
@@ -29,6 +31,8 @@ var aims = map[string]string{
 	"Claim and effect commit together":                                 "handler=plain poison-queue=on early-commits=on backlog= " + noFaults,
 	"A failed run commits nothing":                                     "handler=plain late-handlers=on poison-queue=on errors=on backlog=",
 	"An instance starts no event that it can no longer ack":            "delivery=keyed handler=plain rebalances=on slow-events=on errors=on backlog=",
+	"A deployment cuts no handler short":                               deploying + "handler=plain|batch|ordered",
+	"The log names each event that lacks work":                         deploying + "handler=plain",
 	"No payment is made twice":                                         "call=repeat bad-provider=on backlog=",
 	"An effect has the receipt of its payment":                         "call=plain backlog=",
 	"A deployment leaves no uncertain call":                            "call=plain poison-queue=on parking= bad-provider= restarts=on rebalances=on delivery=serial two-handlers=on backlog= crashes= bad-database= lag=",
@@ -76,6 +80,8 @@ var aims = map[string]string{
 var furtherAims = map[string][]string{
 	// The connection breaks while the answer of a call is saved.
 	"A deployment leaves no uncertain call": {"call=plain bad-provider= parking= poison-queue=on bad-database=on cuts=on lost-commits=on crashes= backlog="},
+	// A batch has its own code for the log line.
+	"The log names each event that lacks work": {deploying + "handler=batch|ordered delivery=keyed"},
 	// On pgx, package sqlstore has a first and a last round trip of its own.
 	"Claim and effect commit together": {"store=sql server= own-rollbacks=on savepoints=on reads= backlog="},
 	"No event is lost":                 {"store=sql server= refused-commits=on backlog="},

@@ -60,6 +60,8 @@ type course struct {
 	parked  []parking.Event
 	// stock has the role of each message that has taken effect in the next handler.
 	stock []string
+	// notices counts the rows that the handler has written for followers.
+	notices int
 	// isDropped reports whether a person's discard or skip has taken the place of the claim.
 	isClaimed, isDropped           bool
 	hasStoredMessages, hasOpenCall bool
@@ -85,6 +87,9 @@ func (r *run) look() *snapshot {
 		c := s.courses[row[0]]
 		s.committed = append(s.committed, c.subject)
 		c.effects = append(c.effects, effect{row[0], row[1], row[2], row[3], row[4], must(strconv.Atoi(row[5]))})
+	}
+	for _, row := range r.person.query("select subject from notice") {
+		s.courses[row[0]].notices++
 	}
 	for _, row := range r.person.query("select subject, role from stock") {
 		s.courses[row[0]].stock = append(s.courses[row[0]].stock, row[1])

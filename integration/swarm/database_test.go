@@ -45,10 +45,11 @@ type process struct {
 		operator.Store
 	}
 	db *sql.DB
-	// exec, execInTx and count use store.DB(), as a repository would.
+	// exec, execInTx, count and forEach use store.DB(), as a repository would.
 	exec             func(ctx context.Context, statement string) error
 	execInTx         func(ctx context.Context, statement string, end ending) error
 	count            func(ctx context.Context, query string) (int, error)
+	forEach          func(ctx context.Context, query string, row *string, do func() error) error
 	connectionsInUse func() int
 	close            func()
 	// isFinishing reports whether the Shutdown of its outbox.Publisher has begun.
@@ -138,6 +139,13 @@ func (p *process) openPgx(config *pgxpool.Config) {
 		err = store.DB().QueryRow(ctx, query).Scan(&n)
 		return n, err
 	}
+	p.forEach = func(ctx context.Context, query string, row *string, do func() error) error {
+		rows, err := store.DB().Query(ctx, query)
+		if err != nil {
+			return err
+		}
+		return errorOf(pgx.ForEachRow(rows, []any{row}, do))
+	}
 	p.connectionsInUse = func() int { return int(pool.Stat().AcquiredConns()) }
 	p.close = func() { _ = p.db.Close(); pool.Close(); p.kill() }
 }
@@ -164,6 +172,19 @@ func (p *process) openSQL(db *sql.DB, size int, dialect sqlstore.Dialect, option
 	p.count = func(ctx context.Context, query string) (n int, err error) {
 		err = store.DB().QueryRowContext(ctx, query).Scan(&n)
 		return n, err
+	}
+	p.forEach = func(ctx context.Context, query string, row *string, do func() error) error {
+		rows, err := store.DB().QueryContext(ctx, query)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = rows.Close() }()
+		for err == nil && rows.Next() {
+			if err = rows.Scan(row); err == nil {
+				err = do()
+			}
+		}
+		return errors.Join(err, rows.Err())
 	}
 	p.connectionsInUse = func() int { return db.Stats().InUse }
 	p.close = func() { _, _ = store.DB().Close(), db.Close(); p.kill() }

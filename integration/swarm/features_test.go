@@ -59,6 +59,8 @@ var (
 var (
 	// The handler goes on after an error of Publish, Call.Once or AfterCommit, and sometimes publishes with a context that has ended.
 	ignoresErrors = toggle("ignores-errors")
+	// The handler notifies followers at its end, and hides each error once its context has ended.
+	hidesEnd = choice("hides-ended-context", off, off, "on")
 	// The handler counts the earlier effects of its ordering key.
 	reads = toggle("reads")
 	// The handler writes in a transaction of its own, rolls that back, and goes on.

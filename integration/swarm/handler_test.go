@@ -62,7 +62,7 @@ func (in *instance) handleAll(handler string, msgs ...*message.Message) (produce
 		}
 		produced = append(produced, in.messages(ctx, e, row, returned)...)
 	}
-	return produced, nil
+	return produced, in.notifyCarelessly(handler, msgs)
 }
 
 func (in *instance) work(ctx context.Context, e *event, row effect) (err error) {

@@ -29,6 +29,8 @@ const (
 	returned       kind = "returned message published"
 	forwarded      kind = "outbox message published"
 	audited        kind = "left-out handler published"
+	notified       kind = "follower's message published"
+	hidError       kind = "handler hides the end of its context"
 	deadLetter     kind = "dead letter published"
 	refused        kind = "returned message not published"
 	garbled        kind = "message arrived changed"

@@ -113,8 +113,8 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 	case deadLetter:
 		p.note(p.name, way, sent.Metadata[middleware.PoisonedHandlerKey]+"/"+sent.UUID, sent.Metadata[middleware.ReasonForPoisonedKey])
 		return
-	case audited:
-		p.note(p.name, way, string(sent.Payload), "")
+	case audited, notified:
+		p.note(p.name, way, string(sent.Payload), sent.Metadata["follower"])
 		return
 	}
 	p.use(encrypts, severalMessages)

@@ -32,6 +32,7 @@ func (r *run) newPerson() *person {
 		"create table unnamed (subject text)",
 		"create table stock (subject text, role text)",
 		"create table audit (subject text)",
+		"create table notice (subject text)",
 		"create table total (id int primary key, n int)",
 		"insert into total values (0, 0), (1, 0), (2, 0)",
 	} {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
@@ -42,7 +43,7 @@ func testShutdown(t *testing.T, s *Shop) {
 			select {
 			case <-closed:
 			// If a message comes meanwhile, the router closes the publisher after the handlers. The checks hold in both cases.
-			case <-time.After(5 * time.Second):
+			case <-time.After(2 * limits.ShutdownWait):
 			}
 		}
 		// Each try meets the trouble, because the broker may redeliver the event before the router closes.
