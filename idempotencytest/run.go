@@ -44,7 +44,7 @@ import (
 //   - The process dies after a statement. The service starts again, and the broker redelivers the event. Run does that for each
 //     statement.
 //   - The database returns an error instead of executing a statement, again for each statement.
-//   - The message's context ends while the handler runs, as when the service shuts down.
+//   - The message's context ends while the handler runs, as three seconds after a shutdown has begun.
 //   - A copy of the event with another event ID is processed between two statements. [Service.RaceWith] adds events with other
 //     content.
 //   - A handler of [idempotency.AddBatchHandler] gets each event in a batch with such a copy, and in a batch with the next event. Run

@@ -217,7 +217,7 @@ func (s *Service) watch(next message.HandlerFunc) message.HandlerFunc {
 			s.mu.Unlock()
 			outer := msg.Context()
 			defer msg.SetContext(outer)
-			// The middleware would end the handler's context only if the router closed.
+			// The middleware would end the handler's context only after the grace of a shutdown.
 			ctx, cancel := context.WithCancel(outer)
 			cancel()
 			msg.SetContext(ctx)
