@@ -12,7 +12,7 @@ import (
 )
 
 // grace is how long a rebalance and Close wait for running handlers. Events that finish in this time are not redelivered. The whole
-// consumer group waits, so it is short.
+// consumer group waits, so it is short. The idempotency middleware gives its handlers longer, because their claims make an ack needless.
 const grace = time.Second
 
 // assignment is a partition that the member has in a session.

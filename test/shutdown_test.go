@@ -110,6 +110,22 @@ func TestShutdownGrace(t *testing.T) {
 			require.Empty(t, b.logs.All())
 		})
 
+		inBubble(t, name+"/LetsANestedHandlerBegin", func(t *testing.T) {
+			b, inner, r := setup(t), setup(t), newRouter(t)
+			shutDown := start(t, b, r, func(msg *message.Message) ([]*message.Message, error) {
+				<-time.After(time.Second)
+				return inner.Middleware.Middleware(skipsOnError(time.Second))(message.NewMessageWithContext(msg.Context(), "inner", nil))
+			})
+			inner.store.claimed = func() { <-time.After(step) }
+			r.publish(t, "orders", order("1"))
+
+			shutDown()
+			wait(time.Minute)
+
+			require.Len(t, inner.store.Effects(), 1)
+			require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
+		})
+
 		inBubble(t, name+"/LogsASlowerHandler", func(t *testing.T) {
 			b := shutDownDuring(t, tooSlow)
 
@@ -196,6 +212,22 @@ func TestShutdown(t *testing.T) {
 			require.Len(t, b.logs.With(cutShort), lines)
 		})
 	}
+
+	// A claim that is cancelled on its way costs the pool a connection.
+	inBubble(t, "BeforeTheClaimSendsNone", func(t *testing.T) {
+		b, r, in, ended := setup(t), newRouter(t), make(eagerSubscriber), make(chan error, 1)
+		b.store.claim = func(ctx context.Context, _ idempotency.Claim) error { ended <- ctx.Err(); return nil }
+		b.Install(r.Router)
+		r.AddHandler("shipping", "orders", in, "", nil, createLabel)
+		r.start(t)
+		msg, recall := recallable(t, "1")
+
+		recall(nil)
+		in <- msg
+		<-msg.Nacked()
+
+		require.ErrorIs(t, <-ended, context.Canceled)
+	})
 
 	for name, wire := range map[string]func(b *bundle, r *router){
 		"":               func(b *bundle, r *router) { b.Install(r.Router) },

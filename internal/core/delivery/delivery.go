@@ -120,7 +120,7 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 		d.caller = outer
 	}
 	var cancel context.CancelFunc
-	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), r.Policy.MaxHold, r.Tracer)
+	d.Deadlines, cancel = arrival.Deadlines(msg.Context(), d.caller, r.Policy.MaxHold, r.Tracer)
 	defer cancel()
 	defer batch.Leave(d.Ctx)
 	d.watch.Outages, d.watch.Subject = r.Outages, d

@@ -28,8 +28,9 @@ type SlowHandlers interface {
 }
 
 // Deadlines derives two contexts from ctx, one for the delivery and one for its handler. Call cancel when the delivery ends.
-func (a *Arrival) Deadlines(ctx context.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
-	delivery, handler, cancel := a.contexts(ctx)
+// caller is nil unless the handler is nested in another.
+func (a *Arrival) Deadlines(ctx context.Context, caller *handlerctx.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
+	delivery, handler, cancel := a.contexts(ctx, caller)
 	return Deadlines{Ctx: delivery, handlerCtx: handler, arrival: a, maxHold: maxHold, slow: slow}, cancel
 }
 
@@ -38,7 +39,7 @@ func (d *Deadlines) Timeout() time.Duration { return d.arrival.timeout }
 
 // contexts returns two contexts with the values of ctx. The one of the delivery ends when the broker wants the message back, and
 // the one of its handler does not. Both ignore the timeout of outer middleware, which must not end the hold of a message.
-func (a *Arrival) contexts(ctx context.Context) (delivery, handler context.Context, cancel context.CancelFunc) {
+func (a *Arrival) contexts(ctx context.Context, caller *handlerctx.Context) (delivery, handler context.Context, cancel context.CancelFunc) {
 	if a.outer == nil {
 		return ctx, ctx, func() {}
 	}
@@ -53,11 +54,17 @@ func (a *Arrival) contexts(ctx context.Context) (delivery, handler context.Conte
 		}
 		ctx = context.WithoutCancel(ctx)
 	}
-	if ctx.Done() == nil {
+	if ctx.Done() == nil && caller == nil {
 		return endingContext{ctx, a.Ctx}, ctx, func() {}
 	}
 	delivery, end := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.Ctx, end)
+	stop := context.AfterFunc(a.Ctx, func() {
+		// A nested handler is part of its caller's work, so it may still begin during the caller's grace.
+		if caller != nil {
+			<-caller.Done()
+		}
+		end()
+	})
 	return delivery, ctx, func() { stop(); end() }
 }
 
@@ -100,7 +107,7 @@ func (d *Deadlines) withoutInstall() (claiming context.Context, onClaimed func()
 		}
 		handling, end := detached(d.Ctx, isTimed, left)
 		detach := context.AfterFunc(d.Ctx, func() {
-			if hasGrace && !isRevoked(d.Ctx) {
+			if hasGrace && !isRevoked(d.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
 				wait.Sleep(handling, limits.ShutdownGrace)
 			}
 			if d.IsRecalled() {
