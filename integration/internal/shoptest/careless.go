@@ -71,6 +71,8 @@ type careless struct {
 	customers        *httptest.Server
 	emails, messages tally
 	running, batches atomic.Int64
+	// stall is locked while the work of all handlers is delayed.
+	stall sync.RWMutex
 }
 
 func deployCarelessly(t *testing.T, a Adapter, wiring string) harm {
@@ -79,7 +81,7 @@ func deployCarelessly(t *testing.T, a Adapter, wiring string) harm {
 	store, ok := c.Store.(*sqlstore.Store)
 	require.True(t, ok)
 	c.db = store.DB()
-	c.customers = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-time.After(carelessWork) }))
+	c.customers = httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { c.work(carelessWork) }))
 	defer c.customers.Close()
 	events := EventIDs(eventsPerDeployment * *carelessDeployments)
 
@@ -90,6 +92,11 @@ func deployCarelessly(t *testing.T, a Adapter, wiring string) harm {
 				await.Receive(t, begun)
 			}
 			<-time.After(rand.N(carelessWork))
+			// Some handlers must outlast the second that kafkamessage.Parallel gives them by itself.
+			if n%3 == 0 {
+				c.stall.Lock()
+				time.AfterFunc(1200*time.Millisecond, c.stall.Unlock)
+			}
 		})
 	}
 	for isLeft := true; isLeft; isLeft = c.Unacked(t, c.Orders) > 0 {
@@ -169,11 +176,11 @@ func (c *careless) handle(ctx context.Context, id string) error {
 	case 0:
 		return c.fanOut(ctx, id)
 	case 1:
-		<-time.After(carelessWork)
+		c.work(carelessWork)
 		_ = c.Write(ctx, "audit", id)
 		return c.publisher.Publish("done", message.NewMessageWithContext(ctx, id, nil))
 	case 2:
-		<-time.After(carelessWork)
+		c.work(carelessWork)
 		_ = c.Write(ctx, "label", id)
 	default:
 		if c.knowsCustomer(ctx) {
@@ -181,6 +188,12 @@ func (c *careless) handle(ctx context.Context, id string) error {
 		}
 	}
 	return nil
+}
+
+func (c *careless) work(d time.Duration) {
+	<-time.After(d)
+	c.stall.RLock()
+	defer c.stall.RUnlock()
 }
 
 func (c *careless) fanOut(ctx context.Context, id string) error {
@@ -193,7 +206,7 @@ func (c *careless) fanOut(ctx context.Context, id string) error {
 	}
 	defer func() { _ = rows.Close() }()
 	for n := 0; err == nil && rows.Next(); n++ {
-		<-time.After(carelessWork / followers)
+		c.work(carelessWork / followers)
 		err = c.publisher.Publish("followers", message.NewMessageWithContext(ctx, fmt.Sprint(id, "/", n), nil))
 	}
 	return err
