@@ -45,6 +45,8 @@ func (p *person) discardKey(*feature) {
 			p.note(p.name, misdiscarded, other, "was not seen behind "+subject)
 		}
 	}
+	// If the event has turned out to be a conflict meanwhile, no other waits behind it any more.
+	first.IsAside = first.IsAside || slices.ContainsFunc(present, func(e parking.Event) bool { return e.ID == first.ID && e.IsAside })
 	for _, e := range p.parkedEvents() {
 		if hasSucceeded && slices.ContainsFunc(lineFrom(first, before), func(old parking.Event) bool { return old.ID == e.ID }) {
 			p.note(p.name, misdiscarded, subjectOf(e), "stays, but was seen behind "+subject)
