@@ -214,7 +214,7 @@ func outcomeOf(kind fault.Kind, err error) event.Outcome {
 func (d *delivery) nack(err error) {
 	d.watch.Returning(err)
 	d.report(event.Returned, err)
-	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() {
+	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() && !d.arrival.Pause.IsOn() {
 		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
 	}
 	if d.arrival.Pause.IsOn() {
