@@ -48,11 +48,20 @@ func (c *course) mayHaveMissedItsCommit() bool {
 // mayHaveLostItsAnswer reports whether the provider has not answered the event's call, or a fault has kept the result from being saved.
 // These cases are in docs/guides/payments.md and docs/limits.md.
 func (c *course) mayHaveLostItsAnswer() bool {
-	return c.saw(unanswered, c.payment) || slices.ContainsFunc(c.find(asked, c.payment), func(ask entry) bool {
+	return c.saw(unanswered, c.payment) || c.wasLockedOut() || slices.ContainsFunc(c.find(asked, c.payment), func(ask entry) bool {
 		// An instance can have several copies of an event at once, and the history does not show which of them has asked.
 		return slices.ContainsFunc(c.aboutAfter(ask.detail, ask), func(open entry) bool {
 			return open.kind == answered && open.overlaps(ask) && c.mayHaveFailedToSave(ask, open)
 		})
+	})
+}
+
+// wasLockedOut reports whether a delivery has logged that it ran out of time to save the call, while handlers took SQLite's only lock.
+func (c *course) wasLockedOut() bool {
+	return c.setup[store] == "sqlite" && slices.ContainsFunc(c.all(logged), func(line entry) bool {
+		line.from -= limits.LedgerGrace
+		return strings.Contains(line.detail, "cannot save the result of a call") && line.blames(context.DeadlineExceeded) &&
+			fault.CallIn(line.err.Error()) == "pay/"+c.payment && slices.ContainsFunc(c.all(started), line.overlaps)
 	})
 }
 

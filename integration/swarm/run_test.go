@@ -94,6 +94,13 @@ func play(t *testing.T, seed uint64, s setup) {
 		r.judge(r.person.repair)
 	}
 
+	// A copy that has stalled since before a rebalance may still be parked, and then needs the person.
+	isIdle := func() bool {
+		return !slices.ContainsFunc(r.instances, func(in *instance) bool { return in.open.Load() > 0 })
+	}
+	r.await(time.Minute, isIdle)
+	r.judge(r.person.repair)
+
 	r.note("run", "the shutdown begins", "", "")
 	r.shutDown()
 	r.judge(func() {})
