@@ -53,7 +53,8 @@ func (in *instance) notify(ctx context.Context, subject string, usual time.Durat
 	var follower string
 	return in.forEach(ctx, "select '"+strings.Join(followers, "' union all select '")+"'", &follower, func() error {
 		_ = in.lookUp(ctx, usual)
-		if err := in.write(ctx, "insert into notice values ('"+subject+"')"); err != nil && ctx.Err() == nil || !in.has(usesOutbox) {
+		// A cancelled savepoint would wait for a mutex during Publish, and that stops the simulated clock.
+		if err := in.exec(ctx, "insert into notice values ('"+subject+"')"); err != nil && ctx.Err() == nil || !in.has(usesOutbox) {
 			return err
 		}
 		msg := message.NewMessageWithContext(ctx, watermill.NewUUID(), []byte(subject))
