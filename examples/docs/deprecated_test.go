@@ -79,11 +79,10 @@ func goFiles(t *testing.T) map[string]string {
 	return files
 }
 
-// pagesAndExamples leaves out the two pages that must name the older ways.
+// pagesAndExamples leaves out the page that must name the older ways.
 func pagesAndExamples(t *testing.T, files map[string]string) map[string]string {
 	t.Helper()
 	lessons := pages(t)
-	delete(lessons, "CHANGELOG.md")
 	delete(lessons, "docs/upgrading.md")
 	for file, text := range files {
 		isProgram := strings.HasPrefix(file, "examples/") && !strings.HasSuffix(file, "_test.go")
