@@ -1,4 +1,5 @@
-// Package compat has the code that depends on undocumented behaviour of Watermill. Check it when Watermill has a new version.
+// Package compat reads names, stacks and private fields that Watermill and its adapters do not document. Other packages, such as install,
+// also rely on undocumented behaviour. CONTRIBUTING.md lists the places to check when Watermill has a new version.
 package compat
 
 import (
