@@ -83,7 +83,7 @@ func (c *course) mayHaveFailedToSave(ask, open entry) bool {
 	}
 	// The database must still have failed in the last try before that deadline.
 	lastTry := during
-	lastTry.from = max(ask.at, deadline-limits.LongestPause)
+	lastTry.from = max(ask.at, deadline-limits.LongestBackoff)
 	return slices.ContainsFunc(c.all(crashed), during.isStruckBy) || deadline <= end.at && slices.ContainsFunc(faults, lastTry.isStruckBy)
 }
 

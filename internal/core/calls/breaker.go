@@ -9,9 +9,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-var errPaused = errors.New("not made yet, because several calls in a row got no answer; check the other service")
+var errBackingOff = errors.New("not made yet, because several calls in a row got no answer; check the other service")
 
-// breakers pause new calls to a service that leaves one after another uncertain, because a person has to settle each.
+// breakers hold back new calls to a service that leaves one after another uncertain, because a person has to settle each.
 type breakers struct {
 	mu sync.Mutex
 	// failing has each name with an uncertain call since its last answer.
@@ -20,10 +20,10 @@ type breakers struct {
 
 type breaker struct {
 	uncertain int
-	// pause is the length of the last pause, or 0 before the first.
-	pause time.Duration
-	until time.Time
-	// probe is the only call that may be made after a pause.
+	// backoff is the length of the last backoff, or 0 before the first.
+	backoff time.Duration
+	until   time.Time
+	// probe is the only call that may be made after a backoff.
 	probe *Pending
 }
 
@@ -32,11 +32,11 @@ func (bs *breakers) admit(call *Pending) error {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
 	b := bs.failing[call.Name]
-	if b == nil || b.pause == 0 || b.probe == call {
+	if b == nil || b.backoff == 0 || b.probe == call {
 		return nil
 	}
 	if wait := time.Until(b.until); wait > 0 || b.probe != nil {
-		return fault.Unavailable(errPaused, wait)
+		return fault.Unavailable(errBackingOff, wait)
 	}
 	b.probe = call
 	return nil
@@ -65,9 +65,9 @@ func (bs *breakers) note(call *Pending, err error) {
 		b = &breaker{}
 		bs.failing[call.Name] = b
 	}
-	// Calls that were under way when the pause began do not lengthen it.
-	if b.uncertain++; b.uncertain == limits.UncertainBeforePause || isProbe {
-		b.pause = min(max(2*b.pause, limits.FirstCallPause), limits.LongestCallPause)
-		b.until = time.Now().Add(max(b.pause, fault.RetryAfter(err)))
+	// Calls that were under way when the backoff began do not lengthen it.
+	if b.uncertain++; b.uncertain == limits.UncertainBeforeBackoff || isProbe {
+		b.backoff = min(max(2*b.backoff, limits.FirstCallBackoff), limits.LongestCallBackoff)
+		b.until = time.Now().Add(max(b.backoff, fault.RetryAfter(err)))
 	}
 }

@@ -53,7 +53,7 @@ type Record struct {
 type Ledger interface {
 	BeginCall(ctx context.Context, c Intent) (*Record, error)
 	EndCall(ctx context.Context, c Intent, answer []byte) ([]byte, error)
-	// WasBegun reports whether the call is known to have a record. A pause lets it pass, because it adds no call to settle.
+	// WasBegun reports whether the call is known to have a record. A backoff lets it pass, because it adds no call to settle.
 	WasBegun(ctx context.Context, id ID) bool
 }
 
@@ -246,7 +246,7 @@ func (c *Calls) findAnswer(ctx context.Context, call *Pending) (_ fault.Kind, er
 	case record != nil && record.IsUnderWay:
 		return fault.Handler, fault.UnavailableService(call.Name, errUnderWay)
 	case record == nil:
-		// A pause or a shutdown may have begun while the call waited for the database.
+		// A backoff or a shutdown may have begun while the call waited for the database.
 		if obstacle := cmp.Or(c.breakers.admit(call), ctx.Err()); obstacle != nil {
 			return c.explain(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, obstacle))
 		}

@@ -26,7 +26,7 @@ func (c *Calls) Close(ctx context.Context) error {
 	var errs []error
 	save := func(call Intent, result string, write func() error) {
 		err := write()
-		for n := 1; err != nil && wait.Backoff(ctx, limits.FirstHandlerPause, n); n++ {
+		for n := 1; err != nil && wait.Backoff(ctx, limits.FirstHandlerBackoff, n); n++ {
 			err = write()
 		}
 		if err != nil {
@@ -87,7 +87,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 		if n == 3 {
 			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("another delivery is making it, or has died meanwhile")))
 		}
-		if !wait.Backoff(ctx, limits.FirstHandlerPause, min(n, 3)) {
+		if !wait.Backoff(ctx, limits.FirstHandlerBackoff, min(n, 3)) {
 			return nil, ctx.Err()
 		}
 	}

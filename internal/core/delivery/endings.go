@@ -65,7 +65,7 @@ func (d *delivery) afterFailure(kind fault.Kind, err error) (mayRetry bool, _ er
 		IsDeadlock: d.result.IsDeadlock, IsSlowDeadlock: isSlowDeadlock,
 	}
 	step := d.Policy.Next(&d.history, failure, d.situation(), time.Now())
-	if d.pause(step, err) {
+	if d.backOff(step, err) {
 		return true, nil
 	}
 	if step.Action == retry.Again {
@@ -94,8 +94,8 @@ func (d *delivery) situation() retry.Situation {
 	}
 }
 
-// pause waits as the step says, and reports whether another attempt follows.
-func (d *delivery) pause(step retry.Step, err error) bool {
+// backOff waits as the step says, and reports whether another attempt follows.
+func (d *delivery) backOff(step retry.Step, err error) bool {
 	if step.TakeTurns {
 		d.Turns.Begin(d.claim.SubscriberID)
 	}
@@ -136,7 +136,7 @@ func (d *delivery) park(kind fault.Kind, cause error) (mayRetry bool, err error)
 		}
 
 		err = fmt.Errorf("cannot park the event: %w; its own error: %s", err, cause.Error())
-		mayRetry = d.pause(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)
+		mayRetry = d.backOff(d.Policy.NotParked(&d.history, cause, parked.IsFull(err), n, time.Now()), err)
 		switch isHalfDone := errors.Is(cause, fault.ErrHalfDone); {
 		case !isHalfDone && mayRetry:
 			return true, nil
@@ -185,7 +185,7 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 	d.report(outcomeOf(kind, err), err)
 	isInHandler := handlerctx.From(d.Ctx) != nil
 	d.arrival.PrepareDeadLetter(d.msg, isInHandler)
-	wait.Backoff(d.Ctx, limits.FirstHandlerPause, times)
+	wait.Backoff(d.Ctx, limits.FirstHandlerBackoff, times)
 
 	if kind == fault.Message || errors.Is(err, fault.ErrRolledBack) || errors.Is(err, fault.ErrTxEnded) {
 		err = d.Wrap(d.claim.Key, err)
@@ -227,8 +227,8 @@ func (d *delivery) nack(err error) {
 	if d.caller != nil {
 		_ = handlerctx.MarkRollback(d.caller, err)
 	}
-	// Without a pause, the event would spin on brokers that redeliver at once.
-	wait.Backoff(context.Background(), limits.FirstHandlerPause, 1)
+	// Without a backoff, the event would spin on brokers that redeliver at once.
+	wait.Backoff(context.Background(), limits.FirstHandlerBackoff, 1)
 	if !wait.IsClosed(d.msg.Nacked()) {
 		inbound.KeepOnNack(d.arrival.Ctx)
 	}

@@ -23,7 +23,7 @@ type History interface {
 // start together share one limit of time.
 func (s *subscription) checkHistory(ctx context.Context, topic string) {
 	in := s.installation
-	if time.Since(in.searchedAt) > limits.PredecessorPause {
+	if time.Since(in.searchedAt) > limits.PredecessorGap {
 		in.searched = 0
 	}
 	left := limits.PredecessorSearch - in.searched

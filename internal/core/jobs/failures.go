@@ -114,7 +114,7 @@ func (f *Failures) Flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), limits.LastSaveWait)
 	defer cancel()
 	for len(f.saving) > 0 {
-		if !wait.Backoff(ctx, limits.FirstPause, 1) {
+		if !wait.Backoff(ctx, limits.FirstBackoff, 1) {
 			return fmt.Errorf("%s: %w", notSaved, errSlowSave)
 		}
 	}

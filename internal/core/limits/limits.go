@@ -18,14 +18,14 @@ const (
 	DefaultCallTimeout = 30 * time.Second
 )
 
-// Pauses between attempts double from the first to the longest.
+// The backoff between attempts doubles from the first to the longest.
 const (
-	// FirstPause is short, because most errors of a database pass at once.
-	FirstPause = 10 * time.Millisecond
-	// FirstHandlerPause is longer, because a handler has few retries.
-	FirstHandlerPause = 100 * time.Millisecond
-	// LongestPause bounds how late a consumer notices the end of an outage.
-	LongestPause = 5 * time.Second
+	// FirstBackoff is short, because most errors of a database pass at once.
+	FirstBackoff = 10 * time.Millisecond
+	// FirstHandlerBackoff is longer, because a handler has few retries.
+	FirstHandlerBackoff = 100 * time.Millisecond
+	// LongestBackoff bounds how late a consumer notices the end of an outage.
+	LongestBackoff = 5 * time.Second
 	// MaxRetryAfter keeps a wrong Retry-After from stopping a key for days. Most rate limits begin again within an hour.
 	MaxRetryAfter = time.Hour
 )
@@ -117,13 +117,13 @@ const ManyUnused = 100
 // ManyDuplicates is how many duplicates in a row look like a replay of a whole topic. Brokers redeliver fewer after most crashes.
 const ManyDuplicates = 1000
 
-// New calls pause when several in a row are uncertain.
+// New calls back off when several in a row are uncertain.
 const (
-	// UncertainBeforePause is more than a healthy service loses in a row.
-	UncertainBeforePause = 3
-	// The pause doubles, because each call that ends one may be uncertain again. An outage of an hour leaves 19 calls to settle.
-	FirstCallPause   = 5 * time.Second
-	LongestCallPause = 5 * time.Minute
+	// UncertainBeforeBackoff is more than a healthy service loses in a row.
+	UncertainBeforeBackoff = 3
+	// The backoff doubles, because each call that ends one may be uncertain again. An outage of an hour leaves 19 calls to settle.
+	FirstCallBackoff   = 5 * time.Second
+	LongestCallBackoff = 5 * time.Minute
 )
 
 // These are the waits of a shutdown. Routers have 30 seconds to close.
@@ -194,7 +194,7 @@ const (
 	MaxRedelivered = 10_000
 
 	// ManyRedeliveries is how often an event comes back before its messages count as unpublishable, without
-	// Install. With the pauses, that takes about 12 minutes.
+	// Install. With the backoff, that takes about 12 minutes.
 	ManyRedeliveries = 200
 )
 
@@ -211,8 +211,8 @@ const (
 // takes one query of that. The limit is for a locked table, and stays below the usual patience of a readiness probe.
 const PredecessorSearch = 3 * time.Second
 
-// PredecessorPause is the time without a search after which handlers that were added later get a new [PredecessorSearch].
-const PredecessorPause = time.Minute
+// PredecessorGap is the time without a search after which handlers that were added later get a new [PredecessorSearch].
+const PredecessorGap = time.Minute
 
 // These limits concern a handler that a person has paused.
 const (

@@ -43,7 +43,7 @@ func (s *Switch) withhold(ctx context.Context, received <-chan *message.Message,
 		}
 		// The middleware would take an ack deadline that has passed during the pause for a fault. It is one if redeliveries keep it.
 		if msg.Context().Err() != nil && time.Since(resumedAt) < limits.PauseGrace {
-			wait.Sleep(ctx, limits.FirstPause)
+			wait.Sleep(ctx, limits.FirstBackoff)
 			msg.Nack()
 			continue
 		}

@@ -33,7 +33,7 @@ func (t *Tracker) Expect(a *inbound.Arrival, change int) {
 // Then it waits a moment for the last acks, because messages that stay stored would be published again.
 func (t *Tracker) Flush() error {
 	began := time.Now()
-	for end := began.Add(limits.CloseTimeout); time.Now().Before(end); wait.Backoff(context.Background(), limits.FirstPause, 1) {
+	for end := began.Add(limits.CloseTimeout); time.Now().Before(end); wait.Backoff(context.Background(), limits.FirstBackoff, 1) {
 		areRunning, areClosing := t.deliveries.look()
 		if areClosing && time.Since(began) < limits.ShutdownWait {
 			end = time.Now().Add(limits.CloseTimeout)

@@ -133,7 +133,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 	if times > 0 && times%limits.ManyRedeliveries == 0 {
 		return nil, fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
 	}
-	wait.Backoff(ctx, limits.FirstHandlerPause, times)
+	wait.Backoff(ctx, limits.FirstHandlerBackoff, times)
 	return withoutTopic(record.Produced), nil
 }
 
@@ -243,7 +243,7 @@ func (t *Tracker) publish(from Source, send func() error) (err error) {
 		case held >= limits.Noticeable:
 			from.Watch.WaitFor(fault.APublisher, err)
 		}
-		if !wait.Backoff(from.Arrival.Ctx, limits.FirstPause, n) {
+		if !wait.Backoff(from.Arrival.Ctx, limits.FirstBackoff, n) {
 			return err
 		}
 	}

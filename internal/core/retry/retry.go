@@ -128,7 +128,7 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 		// MySQL notices a deadlock at once, so turns only pay there if an event collides again.
 		step.TakeTurns = f.IsSlowDeadlock || f.IsDeadlock && h.deadlocks > 1
 		if held < p.MaxHold {
-			step.Action, step.Wait = Again, Wait{First: limits.FirstPause, N: f.Attempt}
+			step.Action, step.Wait = Again, Wait{First: limits.FirstBackoff, N: f.Attempt}
 			if step.WaitsFor = ifNoticeable(fault.AnotherSystem, held); kind == fault.Setup {
 				step.WaitsFor = fault.CorrectSetup
 			}
@@ -136,7 +136,7 @@ func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
 	case p.hasRetry(h, f.Err, s):
 		h.retries++
 		h.hasHiddenRefusal = h.hasHiddenRefusal || fault.IsHiddenRefusal(f.Err)
-		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerPause, N: h.retries, UsesRetry: true}
+		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerBackoff, N: h.retries, UsesRetry: true}
 	}
 	return step
 }
@@ -183,7 +183,7 @@ func (p Policy) NotParked(h *History, cause error, isFull bool, n int, now time.
 
 func (p Policy) longWait(asked, held time.Duration, n int) Wait {
 	left := p.MaxHold - held
-	return Wait{Asked: min(asked, left), EndsHold: asked >= left, First: limits.FirstHandlerPause, N: n, MayBeLong: true}
+	return Wait{Asked: min(asked, left), EndsHold: asked >= left, First: limits.FirstHandlerBackoff, N: n, MayBeLong: true}
 }
 
 func ifNoticeable(reason fault.Reason, wait time.Duration) fault.Reason {

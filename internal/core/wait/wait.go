@@ -14,7 +14,7 @@ func Backoff(ctx context.Context, first time.Duration, n int) bool {
 	if n == 0 {
 		return ctx.Err() == nil
 	}
-	d := min(first<<min(n-1, 20), limits.LongestPause)
+	d := min(first<<min(n-1, 20), limits.LongestBackoff)
 	return Sleep(ctx, d/2+rand.N(d/2)) //nolint:gosec // Jitter needs no secure source.
 }
 
