@@ -145,7 +145,7 @@ func (b pair) hasFailed(r *run) bool {
 // judgeFailure judges a batch that fails although its events succeed alone. That only costs speed, but an ordered handler would
 // pay it in nearly every batch. Call.Once fails each batch by design.
 func (b pair) judgeFailure(got *run) *finding {
-	failure := cmp.Or(slices.Concat(got.errors, []string{"no error of the handler, so probably at COMMIT"})...)
+	failure := cmp.Or(slices.Concat(got.errors, []string{got.callRequest, "no error of the handler, so probably at COMMIT"})...)
 	if b.kind == ordered && !strings.Contains(failure, calls.ErrMakeCall.Error()) && b.hasFailed(b.play(disturbance{}, true)) {
 		return &finding{
 			promise: b.scenario + " fails, although the same events succeed one by one",
@@ -275,7 +275,7 @@ func (b pair) play(d disturbance, isBatch bool) *run {
 	defer func() { s.stop() }()
 	r, first := s.run, s.statements
 	r.mu.Lock()
-	r.disturbance, r.handled, r.errors, r.kind = d, nil, nil, b.kind
+	r.disturbance, r.handled, r.errors, r.callRequest, r.kind = d, nil, nil, "", b.kind
 	clear(r.alone)
 	r.mu.Unlock()
 

@@ -27,8 +27,14 @@ func (f *finding) String() string {
 }
 
 const (
-	memory = "the handler did something else the second time, because only the database rolls back; if it has a throttle or a " +
-		`"seen" mark in memory, set it in idempotency.AfterCommit, or keep it in a table; do not let it decide by what it did outside`
+	// Run cannot see the memory of a service, so these causes are conditions.
+	countCure = "if a count or other state in memory decides the result, keep it in a table that the handler's transaction writes, " +
+		"because AfterCommit does not save it from a crash; if it decides a call, publish a message, and call from that message's handler"
+	orMemory = nextCause + countCure
+	memory   = "the result was different the second time; a crash loses memory, and a rollback does not undo it; " + countCure + nextCause +
+		`if a throttle or a "seen" mark only saves work, set it in idempotency.AfterCommit, or keep it in a table` + nextCause +
+		"if the handler decides by what it did in another service, keep that state in a table"
+	nextCause   = "\n       or: "
 	publishCure = "publish through outbox.OpenPublisher and give the message the handler's context, or return the message from the handler"
 )
 
@@ -38,6 +44,9 @@ func (p *proof) judgeBaseline() *finding {
 	why := r.lastError()
 	if len(r.sentTo) > 1 {
 		why += "; " + r.askForTopic()
+	}
+	if r.callRequest != "" && len(r.effects) > 0 {
+		why += nextCause + "Call.Once runs the handler again after a rollback; " + countCure
 	}
 	switch {
 	case r.reply == unsent:
@@ -93,7 +102,7 @@ func (p *proof) judgeRepetition(again *run) *finding {
 	// A column that the second run did not write at all must not pass for a random one.
 	for _, d := range p.ignored.differ(p.baseline.content, again.content) {
 		if again.content[d.table].rows == p.before[d.table].rows && len(again.crashPoints()) < len(p.baseline.crashPoints()) {
-			return &finding{promise: differs, rows: []difference{d}, cause: p.cause(again, []difference{d}) + "; reset all state outside the database in start"}
+			return &finding{promise: differs, rows: []difference{d}, cause: "reset all state outside the database in start; " + p.cause(again, []difference{d})}
 		}
 	}
 	p.ignored.learn(p.baseline.content, again.content)
@@ -129,14 +138,14 @@ func (p *proof) compare(r *run) *finding {
 	if r.reply != acked {
 		return &finding{
 			promise: "after one failure, the event is never processed",
-			cause:   r.lastError() + "; let nothing of a failed attempt stay in memory or outside the transaction",
+			cause:   r.lastError() + "; if a failed attempt leaves something outside the transaction, move that inside" + orMemory,
 		}
 	}
 	if r.content.claims() < p.baseline.content.claims() {
 		if len(r.content.parked()) > len(p.baseline.content.parked()) {
-			return &finding{promise: "after one failure, the event was parked instead of processed", cause: r.lastError()}
+			return &finding{promise: "after one failure, the event was parked instead of processed", cause: r.lastError() + orMemory}
 		}
-		return &finding{promise: "after one failure, the event was acked without a claim, so it is lost", cause: r.lastError()}
+		return &finding{promise: "after one failure, the event was acked without a claim, so it is lost", cause: r.lastError() + orMemory}
 	}
 	if r.remains != nil {
 		if rows := p.ignored.differ(r.before, r.remains); len(rows) > 0 {
@@ -149,22 +158,33 @@ func (p *proof) compare(r *run) *finding {
 	if r.isAborted {
 		return &finding{promise: "the handler returned nil although its transaction had failed", cause: ignoredError(r.ignored)}
 	}
-	lost := memory
-	if r.fault.trouble == crashAfter && r.fault.at.inEvent && r.fault.at.isCommit {
-		lost = "it happens after the commit, as in AfterCommit, so a crash loses it; make a call with Call.Once; for a message, " + publishCure
-	}
 	if want, got := topics(p.baseline.published), topics(r.published); !slices.Equal(want, got) {
-		return &finding{promise: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want), cause: lost}
-	}
-	if !slices.Equal(p.baseline.effects, r.effects) {
-		cause := "a crash before the commit repeats it, and a mark in a row rolls back; make the call with Call.Once, or give the service an idempotency key " +
-			"that is the same for each delivery; to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite"
-		if len(r.effects) < len(p.baseline.effects) {
-			cause = lost
+		return &finding{
+			promise: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want),
+			cause:   p.causeOfSent(r, len(got) < len(want), publishCure),
 		}
-		return &finding{promise: fmt.Sprintf("after one failure, the effects were %q instead of %q", r.effects, p.baseline.effects), cause: cause}
+	}
+	if want, got := p.baseline.effects, r.effects; !slices.Equal(want, got) {
+		cause := p.causeOfSent(r, len(got) < len(want), "make the call with Call.Once")
+		switch {
+		case len(got) > len(want):
+			cause = "if the handler makes the call itself, a retry repeats it, and a mark in a row rolls back; make the call with Call.Once, " +
+				"or give the service an idempotency key that is the same for each delivery; " +
+				"to keep a mark, leave the handler out of Install, or write the mark on the real pool, except on SQLite" + orMemory
+		case len(got) == len(want):
+			cause = "if the text for s.Effect has a time, a random value or a generated ID, leave that out" + nextCause + cause
+		}
+		return &finding{promise: fmt.Sprintf("after one failure, the effects were %q instead of %q", got, want), cause: cause}
 	}
 	return nil
+}
+
+// causeOfSent explains messages or effects that differ. A crash at the commit loses both later work and memory, and the two look alike.
+func (p *proof) causeOfSent(r *run, isLost bool, cure string) string {
+	if isLost && r.fault.trouble == crashAfter && r.fault.at.inEvent && r.fault.at.isCommit {
+		return "the process died right after a commit; if the service sends it after the commit, as in AfterCommit, " + cure + orMemory
+	}
+	return p.cause(r, nil)
 }
 
 // lastError explains why an event is not processed.
@@ -175,6 +195,10 @@ func (r *run) lastError() string {
 		}
 	}
 	errs := r.allErrors()
+	if len(errs) == 0 && r.reply == noReply && r.callRequest != "" {
+		return "the handler used Call.Once, and the event did not finish in " + patience.String() +
+			"; if Do fails or blocks, let the fake answer; if the operation key changes in each run, take it from the message; see the log of the service"
+	}
 	if len(errs) == 0 {
 		return cmp.Or(r.refusal, "the handler returned no error; see the log of the service")
 	}
@@ -224,10 +248,11 @@ func distinct(messages []published) (first []published) {
 // cause finds the statement that wrote to the tables without the protection of the claim.
 func (p *proof) cause(r *run, rows []difference) string {
 	if r.closesAt > 0 {
-		return "the handler returned nil although its context had ended; return the context's error"
+		return "the handler's context ended; if the handler then returns nil, return the context's error" + orMemory
 	}
 	if r.ignored != nil {
-		return ignoredError(r.ignored)
+		// The handler may expect the error, and have a savepoint already.
+		return ignoredError(r.ignored) + orMemory
 	}
 	for _, st := range slices.Concat(p.baseline.statements, r.statements) {
 		if !st.writesOutside() || !slices.ContainsFunc(rows, func(d difference) bool { return st.mentions(d.table) }) {

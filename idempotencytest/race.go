@@ -109,7 +109,7 @@ func (r race) try(points []statement, inOrder sequence) *finding {
 			rows, why := r.unexplained(atOnce, inOrder)
 			obstacle = cmp.Or(obstacle, why)
 			if len(rows) > 0 {
-				return &finding{promise: "two events at once leave what they never leave one after the other", rows: rows, cause: r.explain(st)}
+				return &finding{promise: "two events at once leave what they never leave one after the other", rows: rows, cause: r.explain(st) + orMemory}
 			}
 		}
 		if obstacle != "" {

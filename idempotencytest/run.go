@@ -16,6 +16,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
@@ -104,6 +105,8 @@ import (
 //   - Watermill's Retry inside the middleware, on PostgreSQL or after an error that is not an SQL error.
 //   - A goroutine that first uses the handler's context more than 250 ms after the ack, or that works later without that context.
 //   - A call to another service that no fake records.
+//   - A crash during [idempotency.Call.Do], which leaves the call uncertain.
+//   - The loss of state in memory, unless start creates that state and Run gets all the events that share it.
 //   - On MySQL, a race while the server stalls. Run assumes that a statement waits for a lock if it is much slower than usual.
 //   - On MySQL, a lock or a setting that the handler leaves in its session.
 //
@@ -347,6 +350,8 @@ type run struct {
 	// returned counts the handlers that returned and the events that a PoisonQueue took.
 	returned int
 	errors   []string
+	// callRequest is the last error with which Call.Once has asked for a call. It is not a failure, so errors does not have it.
+	callRequest string
 	// refusal is the last error that the middleware has returned. The handler may not have run.
 	refusal string
 	// ignored is a statement that failed although its handler returned nil. isAborted is true if it aborted the transaction.
@@ -396,6 +401,9 @@ func (r *run) leave(err error, failed *statement, isAborted bool) {
 	defer r.mu.Unlock()
 	r.returned++
 	switch {
+	// The text is compared because a handler may wrap the error with %v.
+	case err != nil && strings.Contains(err.Error(), calls.ErrMakeCall.Error()):
+		r.callRequest = err.Error()
 	case err != nil:
 		r.errors = append(r.errors, err.Error())
 	case failed == nil:

@@ -94,6 +94,8 @@ func (s *Service) Cleanup(fn func()) { s.cleanups = append(s.cleanups, fn) }
 //
 // If the other service accepts idempotency keys, pass the one that it got as key. Effects with the same idempotency key count once, as
 // at a payment provider. Otherwise, pass "", and each call counts.
+//
+// Run compares the texts and their order, so leave times, random values and generated IDs out of effect.
 func (s *Service) Effect(key, effect string) {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
