@@ -18,6 +18,7 @@ type (
 	orderKey     = struct{ IdempotencyOrder bool }
 	capacityKey  = struct{ IdempotencyCapacity bool }
 	mistakeKey   = struct{ IdempotencyMistake bool }
+	competesKey  = struct{ IdempotencyCompetes bool }
 
 	slotFunc     = func(isNeeded bool)
 	keepFunc     = func()

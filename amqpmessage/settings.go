@@ -103,8 +103,10 @@ func (s *subscription) register(ctx context.Context) (leave func()) {
 	defer readers.Unlock()
 	if readers.of[queue]++; readers.of[queue] > 1 && s.queue != "" && s.config.Queue.Arguments["x-queue-type"] != "stream" {
 		noteMistake(ctx, sharedQueue)
-		s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
-			errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
+		if ctx.Value(competesKey{}) == nil {
+			s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
+				errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
+		}
 	}
 	return func() {
 		readers.Lock()

@@ -14,6 +14,7 @@ type (
 	kafkaKey    = struct{ IdempotencyKafka bool }
 	capacityKey = struct{ IdempotencyCapacity bool }
 	mistakeKey  = struct{ IdempotencyMistake bool }
+	competesKey = struct{ IdempotencyCompetes bool }
 
 	slotFunc     = func(isNeeded bool)
 	lostFunc     = func() bool

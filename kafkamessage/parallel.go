@@ -201,8 +201,10 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	}
 	if sub.seat.number > 0 {
 		noteMistake(ctx, sharedGroup)
-		sub.logger.Error("kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events; "+
-			"give each handler a subscriber with its own ConsumerGroup", nil, nil)
+		if ctx.Value(competesKey{}) == nil {
+			sub.logger.Error("kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events; "+
+				"give each handler a subscriber with its own ConsumerGroup", nil, nil)
+		}
 	}
 	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close ends it as well
 	s.subscriptions.Go(func() { s.slots.reserve(ctx) })

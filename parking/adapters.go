@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
@@ -43,16 +41,6 @@ func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 
 func belongsTo(keyType reflect.Type, adapter string) bool {
 	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/"+adapter+"/")
-}
-
-// splitsEvents reports whether the subscriptions of a topic share one group or queue. It leaves out kafkamessage.Parallel and
-// amqpmessage.ParallelByKey, which log that themselves.
-func splitsEvents(sub message.Subscriber) bool {
-	if t := reflect.TypeOf(sub); t != nil && t.Kind() == reflect.Pointer {
-		return belongsTo(t.Elem(), "watermill-kafka") || belongsTo(t.Elem(), "watermill-amqp")
-	}
-	// The result of amqpmessage.Parallel contains any subscriber, so a comparison could panic.
-	return fmt.Sprintf("%T", sub) == "amqpmessage.parallel" && reflect.ValueOf(sub).Comparable()
 }
 
 // orderOf returns the key that the record is parked with. Kafka keeps records without one in the order of their partition.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
@@ -22,6 +23,9 @@ var parkedTexts = map[parked.State]string{
 // report logs an event that has just been parked. Its first failure is an error, and so is its last.
 func (t *ticket) report(v parked.Verdict, f parked.Failure) {
 	log, text := t.sub.log, parkedTexts[f.State]
+	if t.sub.needsOrder && errors.Is(v.Err, fault.ErrUncertain) {
+		v.Logger = v.Logger.With(watermill.LogFields{"hint": "later events with its ordering key wait behind it until you settle the call"})
+	}
 	isFirst := t.retry == nil || t.retry.Attempts == 0 || f.State == parked.Retrying && t.retry.Failures == 0
 	switch {
 	case f.State == parked.Behind:

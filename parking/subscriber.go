@@ -12,6 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -73,12 +74,12 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 	if lot.table == nil {
 		subscribe, run = sub.subscribeInMemory, sub.passThrough
 	}
+	ctx = settings.Check(ctx, settings.Handler{Name: s.name, SubscriberID: s.name, Logger: lot.logger}, s.inner, topic)
 	received, err := subscribe(ctx, s.inner)
 	if err != nil {
 		lot.subscribed.Delete(s.name)
 		return nil, err
 	}
-	logRival(ctx, reader{inner: s.inner, topic: topic, name: s.name, logger: lot.logger})
 	go func() {
 		run(ctx, received)
 		lot.subscribed.Delete(s.name)

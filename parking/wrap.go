@@ -10,6 +10,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -147,8 +148,7 @@ func (w *wrapped) Subscribe(ctx context.Context, topic string) (<-chan *message.
 	}
 	if host.IsLeftOut && w.inner != nil {
 		logLeftBehind(ctx, host)
-		logRival(ctx, reader{inner: w.inner, topic: topic})
-		return w.inner.Subscribe(ctx, topic)
+		return w.inner.Subscribe(settings.Check(ctx, settings.Handler{}, w.inner, topic), topic)
 	}
 	id := host.DefaultID
 	own := &subscriber{name: id, inner: w.inner, tag: parked.NewTag(id), lot: func(ctx context.Context) (*Lot, error) {

@@ -626,7 +626,7 @@ func TestCallOfADeadProcess(t *testing.T) {
 			err = s.deliver("1", "P-1")
 
 			require.InDelta(t, 30*time.Second, time.Since(began), float64(time.Second), "the other service may still execute it")
-			require.Contains(t, s.logs.All()[0], `call "capture/P-1": another delivery is making it, or has died meanwhile`)
+			require.Contains(t, s.logs.All()[0], `call "capture/P-1": an earlier attempt has no answer, and may be running at the other service until its Timeout has passed`)
 			if repeat == 0 {
 				require.ErrorIs(t, err, idempotency.ErrUncertain)
 				require.Empty(t, s.charges)

@@ -263,7 +263,7 @@ func TestHealth(t *testing.T) {
 		go func() { result <- s.deliver("1", "P-1") }()
 
 		wait(10 * time.Second)
-		require.ErrorContains(t, s.Health(), "another delivery is making it")
+		require.ErrorContains(t, s.Health(), "an earlier attempt has no answer")
 		require.ErrorIs(t, <-result, idempotency.ErrUncertain)
 		require.NoError(t, s.Health())
 	})

@@ -130,6 +130,7 @@ func TestSharedSubscriberIsLoggedOnce(t *testing.T) {
 				return
 			}
 			require.Len(t, s.log.With("level=ERROR", "so each gets only a part", s.topic), 1)
+			require.Len(t, s.log.With("create-label", "count-orders"), 1)
 			if name == "Kafka" {
 				require.Contains(t, idempotency.WiringMistakes(), "parking: two handlers read one topic through one subscriber, so each gets only a part of the events")
 			}
@@ -191,7 +192,7 @@ func newService(t *testing.T) *service {
 	require.NoError(t, err)
 	_, err = s.pool.Exec(t.Context(), "create table "+s.topic+".effect ()")
 	require.NoError(t, err)
-	idem, err := idempotency.New(s.store, idempotency.WithHandlers(func(name string) bool { return name != "left-out" }))
+	idem, err := idempotency.New(s.store, idempotency.WithHandlers(func(name string) bool { return name != "left-out" && name != "second" }))
 	require.NoError(t, err)
 	idem.Install(s.router)
 	return s

@@ -40,6 +40,9 @@ type CapacityKey = struct{ IdempotencyCapacity bool }
 // MistakeKey finds a [MistakeFunc], which the middleware puts into the context of Subscribe.
 type MistakeKey = struct{ IdempotencyMistake bool }
 
+// CompetesKey finds true in the context of Subscribe if the middleware has logged that the subscription competes with another one.
+type CompetesKey = struct{ IdempotencyCompetes bool }
+
 // TraceKey finds a [TraceFunc], which package otel puts into the context of a message.
 type TraceKey = struct{ IdempotencyTrace bool }
 

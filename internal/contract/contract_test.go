@@ -23,6 +23,7 @@ var released = map[string]string{
 	"kafkaKey":     "struct{IdempotencyKafka bool}",
 	"capacityKey":  "struct{IdempotencyCapacity bool}",
 	"mistakeKey":   "struct{IdempotencyMistake bool}",
+	"competesKey":  "struct{IdempotencyCompetes bool}",
 	"mistakeFunc":  "func(line string) string",
 	"positionKey":  `"idempotency.position"`,
 	"traceKey":     "struct{IdempotencyTrace bool}",

@@ -8,9 +8,11 @@ import (
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
+	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/logtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
@@ -27,6 +29,7 @@ func Run(t *testing.T, broker servers.Server, connect shipping.Connect) (topic s
 	topic = "orders-" + strings.ToLower(rand.Text())
 	publisher, subscriber, err := connect(topic, watermill.NopLogger{})
 	require.NoError(t, err)
+	requireSound(t, subscriber, topic)
 	out := &logtest.Log{}
 	router, err := shipping.NewRouter(pool, topic, publisher, subscriber, out)
 	require.NoError(t, err)
@@ -50,4 +53,14 @@ func Run(t *testing.T, broker servers.Server, connect shipping.Connect) (topic s
 	require.NoError(t, pool.QueryRow(t.Context(), "select count(distinct order_id) from label having count(*) = count(distinct order_id)").Scan(&labels))
 	require.Equal(t, orders, labels)
 	return topic
+}
+
+// requireSound fails the test if the start would log a setting of the subscriber.
+func requireSound(t *testing.T, subscriber message.Subscriber, topic string) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var log logtest.Log
+	settings.Check(ctx, settings.Handler{SubscriberID: "example", Logger: log.Logger()}, subscriber, topic)
+	require.Empty(t, log.All())
 }

@@ -48,6 +48,7 @@ func NewService(t *testing.T, connections int32) *Service {
 
 // Handle adds a handler.
 func (s *Service) Handle(name, topic string, subscriber message.Subscriber) {
+	requireSound(s.t, subscriber, topic)
 	s.router.AddConsumerHandler(name, topic, subscriber, func(msg *message.Message) error {
 		if string(msg.Payload) == Broken && msg.Metadata.Get(middleware.ReasonForPoisonedKey) == "" {
 			return errors.New("printer is out of paper")

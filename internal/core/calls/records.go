@@ -85,7 +85,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 			return record, err
 		}
 		if n == 3 {
-			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("another delivery is making it, or has died meanwhile")))
+			c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, errors.New("an earlier attempt has no answer, and may be running at the other service until its Timeout has passed")))
 		}
 		if !wait.Backoff(ctx, limits.FirstHandlerBackoff, min(n, 3)) {
 			return nil, ctx.Err()

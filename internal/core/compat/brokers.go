@@ -11,37 +11,43 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// offsetOldest is the constant of Sarama, whose package would bring further dependencies.
-const offsetOldest = -2
+// These are constants of Sarama, whose package would bring further dependencies.
+const offsetNewest, offsetOldest = -1, -2
 
-// Boundary is the type of a subscriber's first field if [KeepsEvents] must not look at the subscriber inside of it.
+// config is the private configuration of a subscriber, whose type is owner.
+type config struct {
+	reflect.Value
+	owner reflect.Type
+}
+
+// Boundary is the type of a subscriber's first field if [KeepsEvents] and [SettingsOf] must not look at the subscriber inside of it.
 type Boundary struct{}
 
 // KeepsEvents reports whether each broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
 // that, so it reads their private configuration. If a later version has other fields, the answer is false, which loses nothing.
 func KeepsEvents(sub message.Subscriber) bool {
 	configs := configsOf(reflect.ValueOf(sub), 0)
-	return configs != nil && !slices.ContainsFunc(configs, func(config reflect.Value) bool { return !keepsEvents(config) })
+	return configs != nil && !slices.ContainsFunc(configs, func(c config) bool { return !keepsEvents(c) })
 }
 
-func keepsEvents(config reflect.Value) bool {
-	adapter := adapterOf(config)
+func keepsEvents(c config) bool {
+	adapter := adapterOf(c.Value)
 	switch adapter {
 	case "kafka":
 		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
-		return has(config, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(config, "ConsumerGroup", "")
+		return has(c, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(c, "ConsumerGroup", "")
 	case "amqp":
-		isTemporary := !has(config, "Queue.AutoDelete", false) || !has(config, "Queue.Exclusive", false) ||
-			at(config, "Queue.Arguments.x-expires").IsValid()
+		isTemporary := !has(c, "Queue.AutoDelete", false) || !has(c, "Queue.Exclusive", false) ||
+			c.at("Queue.Arguments.x-expires").IsValid()
 		// A stream keeps no position for its reader, and NoRequeueOnNack drops the events that a pause hands back.
-		return !isTemporary && !has(config, "Queue.Arguments.x-queue-type", "stream") && has(config, "Consume.NoRequeueOnNack", false)
+		return !isTemporary && !has(c, "Queue.Arguments.x-queue-type", "stream") && has(c, "Consume.NoRequeueOnNack", false)
 	}
 	return adapter == "sql"
 }
 
 // CountsDeliveries reports whether a broker of sub is known to make dead letters of events that go back too often.
 func CountsDeliveries(sub message.Subscriber) bool {
-	return slices.ContainsFunc(configsOf(reflect.ValueOf(sub), 0), func(config reflect.Value) bool { return adapterOf(config) == "amqp" })
+	return slices.ContainsFunc(configsOf(reflect.ValueOf(sub), 0), func(c config) bool { return adapterOf(c.Value) == "amqp" })
 }
 
 // subscribing is the type of anything that a wrapper could subscribe to.
@@ -51,7 +57,7 @@ var subscribing = reflect.TypeFor[interface {
 
 // configsOf returns the configuration of each subscriber of Watermill inside v. If any subscriber is unknown, it returns nil, because
 // that one may get the topic. The depth ends the search if subscribers refer to each other.
-func configsOf(v reflect.Value, depth int) (configs []reflect.Value) {
+func configsOf(v reflect.Value, depth int) (configs []config) {
 	if v.Kind() == reflect.Interface {
 		v = v.Elem()
 	}
@@ -61,7 +67,7 @@ func configsOf(v reflect.Value, depth int) (configs []reflect.Value) {
 	for i := range v.NumField() {
 		switch field := v.Field(i); {
 		case adapterOf(field) != "":
-			configs = append(configs, field)
+			configs = append(configs, config{field, v.Type()})
 		case field.Type().Implements(subscribing):
 			inner := configsOf(field, depth+1)
 			if inner == nil {
@@ -106,12 +112,13 @@ func adapterOf(v reflect.Value) string {
 }
 
 // has reports whether a nested field exists and has the value.
-func has[T comparable](v reflect.Value, path string, value T) bool {
-	return at(v, path).Equal(reflect.ValueOf(value))
+func has[T comparable](c config, path string, value T) bool {
+	return c.at(path).Equal(reflect.ValueOf(value))
 }
 
 // at follows the names of fields and the keys of maps. It returns the zero Value if one is missing.
-func at(v reflect.Value, path string) reflect.Value {
+func (c config) at(path string) reflect.Value {
+	v := c.Value
 	for name := range strings.SplitSeq(path, ".") {
 		switch v = reflect.Indirect(v); {
 		case v.Kind() == reflect.Struct:

@@ -177,6 +177,10 @@ func (d *delivery) fail(kind fault.Kind, err error) error {
 	case times > 0:
 		// The router does not log the error of a publisher whose context was cancelled.
 		fields["hint"] = "the event keeps coming back; add parking or a PoisonQueue, or if you have one, add it after Timeout and check its publisher"
+		if errors.Is(err, fault.ErrUncertain) {
+			fields["hint"] = "the event keeps coming back, so later events of its queue or partition wait behind it until you settle the call; " +
+				"add parking.Wrap to let them continue, or set Repeat if a second call is better than none"
+		}
 		fallthrough
 	default:
 		d.Logger.Error("idempotency: event failed; a dead-letter queue takes it, or else the broker redelivers it", err, fields)

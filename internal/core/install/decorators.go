@@ -20,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/settings"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
@@ -76,6 +77,9 @@ type subscription struct {
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
 	ctx = s.obeyPause(ctx, topic)
+	if handler, ok := s.handler(); ok {
+		ctx = settings.Check(ctx, settings.Handler{Name: handler, SubscriberID: s.protectedID(handler), Logger: s.installation.m.Logger}, s.Subscriber, topic)
+	}
 	hosting, stopHosting := parked.WithHost(ctx, s.host)
 	received, err := pause.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), s.Subscriber, topic)
 	stopHosting()
@@ -108,7 +112,7 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 
 // obeyPause returns a context in which the subscription obeys the pause of its handler.
 func (s *subscription) obeyPause(ctx context.Context, topic string) context.Context {
-	in, m := s.installation, s.installation.m
+	m := s.installation.m
 	if !m.MayPause {
 		return ctx
 	}
@@ -118,14 +122,22 @@ func (s *subscription) obeyPause(ctx context.Context, topic string) context.Cont
 			"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"), nil, watermill.LogFields{"topic": topic})
 		return ctx
 	}
-	// A handler that was added after router.Run may have its ID only in its tag so far.
-	id := cmp.Or(tagsOf(s.router)[handler].SubscriberID, in.idOf(handler))
-	if id == "" || !in.covers(handler) {
+	id := s.protectedID(handler)
+	if id == "" {
 		return ctx
 	}
 	ctx, stop := context.WithCancel(ctx)
 	s.onClose = append(s.onClose, stop)
 	return m.Pauses.Obey(ctx, id)
+}
+
+// protectedID returns the subscriber ID of a handler, or "" if this middleware does not protect it.
+func (s *subscription) protectedID(handler string) string {
+	if !s.installation.covers(handler) {
+		return ""
+	}
+	// A handler that was added after router.Run may have its ID only in its tag so far.
+	return cmp.Or(tagsOf(s.router)[handler].SubscriberID, s.installation.idOf(handler))
 }
 
 // handler returns the name of the one handler that has this decorator. Call it only from Subscribe, as [compat.SubscriberFields] says.

@@ -14,6 +14,7 @@ const (
 	LateInstall            Label = "Install has no effect after router.Run"
 	UnknownIsolatedID      Label = "WithIsolation names a subscriber ID that no handler has"
 	CannotPause            Label = "WithPause cannot find a handler, which therefore ignores pauses"
+	CompetingHandlers      Label = "two handlers compete in one consumer group or queue, so each gets only a part of the events"
 	ReplacedObserver       Label = "one observer has replaced another, which gets no results"
 	OneByOne               Label = "the batch handler gets its events one by one"
 	BatchWithoutMiddleware Label = "the batch handler has no middleware, so it may process an event twice"

@@ -14,6 +14,7 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.LateInstall:                     "Install has no effect after router.Run",
 		logs.UnknownIsolatedID:               "WithIsolation names a subscriber ID that no handler has",
 		logs.CannotPause:                     "WithPause cannot find a handler, which therefore ignores pauses",
+		logs.CompetingHandlers:               "two handlers compete in one consumer group or queue, so each gets only a part of the events",
 		logs.ReplacedObserver:                "one observer has replaced another, which gets no results",
 		logs.OneByOne:                        "the batch handler gets its events one by one",
 		logs.BatchWithoutMiddleware:          "the batch handler has no middleware, so it may process an event twice",
