@@ -34,8 +34,9 @@
 //
 // # SQLite
 //
-// Give the outbox the store's pool or its DB, with write-ahead logging and a busy timeout. A database in memory works if its pool
-// has one connection.
+// Give the outbox the store's pool or its DB, with write-ahead logging, a busy timeout and _txlock=immediate. Without the last, a
+// transaction of yours that reads before it writes fails if the outbox writes in between. A database in memory works if its pool has one
+// connection.
 //
 // Forwarding takes the write lock only while it has messages to publish, and never holds it while the broker works. It waits for that
 // lock in turn with the pool's events, so a slow handler delays the messages. If any other transaction keeps the lock for a minute,

@@ -66,8 +66,8 @@
 //
 // # PgBouncer
 //
-// Transaction pooling works. Before version 1.21, PgBouncer has no prepared statements in that mode, so add
-// default_query_exec_mode=cache_describe to the connection string.
+// For transaction pooling, add default_query_exec_mode=cache_describe to the connection string. Before version 1.21, PgBouncer has no
+// prepared statements in that mode. In later versions, a statement that it has cached can fail after you add a column.
 //
 // # Durability
 //

@@ -17,7 +17,7 @@ import (
 // TestParcelIsAnnounced tests a handler with an outbox, and needs no server. The guide "Test a handler" has runInTest, and newAnnouncer
 // stands for your code that publishes. Import modernc.org/sqlite for the driver.
 func TestParcelIsAnnounced(t *testing.T) {
-	db, err := sql.Open("sqlite", t.TempDir()+"/test.db?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)")
+	db, err := sql.Open("sqlite", t.TempDir()+"/test.db?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)&_txlock=immediate")
 	require.NoError(t, err)
 	t.Cleanup(func() { db.Close() })
 	store, err := sqlstore.Open(t.Context(), db, sqlstore.SQLite())

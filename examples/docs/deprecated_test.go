@@ -46,11 +46,18 @@ func TestNothingTeachesADeprecatedName(t *testing.T) {
 }
 
 // An Outbox is not deprecated, because two rare uses need it. But it forwards nothing, so the messages of a user who copies it never leave.
+// A page may use it for Backlog beside a Publisher, which has no such method.
 func TestNothingTeachesTheBareOutbox(t *testing.T) {
 	t.Parallel()
 	bare := regexp.MustCompile(`\boutbox\.(New|Outbox)\b`)
 
 	for place, text := range pagesAndExamples(t, goFiles(t)) {
+		text = fence.ReplaceAllStringFunc(text, func(code string) string {
+			if strings.Contains(code, "outbox.OpenPublisher(") && strings.Contains(code, ".Backlog(") {
+				return ""
+			}
+			return code
+		})
 		if found := bare.FindString(text); found != "" {
 			t.Errorf("%s shows %s; show outbox.OpenPublisher", place, found)
 		}

@@ -98,7 +98,10 @@ var (
 	m               *metrics.Metrics
 	retention       time.Duration
 	sendEmail       func(context.Context, Notice) error
-	sqlDB           *sql.DB
+	sqlDB, secondDB *sql.DB
+	orm             *gorm.DB
+	config          kafka.SubscriberConfig
+	countOrders     func(*sql.DB) message.NoPublishHandlerFunc
 	onCall          []string
 )
 

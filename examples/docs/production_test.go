@@ -66,7 +66,7 @@ func TestProductionWithASecondHandler(t *testing.T) {
 // inProduction returns a service that has followed "Add it to a service" and "Go to production".
 func inProduction(t *testing.T) *service {
 	t.Helper()
-	r := &reader{service: newService(t), promised: make(map[string]int)}
+	r := newShipping(t)
 	r.install()
 	r.goToProduction()
 	return r.service

@@ -15,15 +15,24 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 )
 
-// TestGuidesInARow grows one service with the code of one page after the other. After each page, all earlier promises must still hold.
+// TestGuidesInARow grows two services with the code of one page after the other. After each page, all earlier promises must still hold.
 func TestGuidesInARow(t *testing.T) {
 	t.Parallel()
-	r := &reader{service: newService(t), want: make(map[string]int), promised: map[string]int{"cache cleared": twice}}
+	t.Run("Shipping", growShipping)
+	t.Run("Defaults", growDefaults)
+}
 
-	for _, page := range []struct {
-		name   string
-		follow func()
-	}{
+type page struct {
+	name   string
+	follow func()
+}
+
+// growShipping grows the service in testdata/shipping, which has the settings of the page on Kafka from the start.
+func growShipping(t *testing.T) {
+	t.Parallel()
+	r := newShipping(t)
+
+	for _, page := range []page{
 		{"install", r.install},
 		{"production", r.goToProduction},
 		{"outbox", r.addOutbox},
@@ -56,6 +65,20 @@ type reader struct {
 	orders []string
 
 	isProtected, isInProduction, isParallel bool
+}
+
+func newReader(t *testing.T, folder string) *reader {
+	t.Helper()
+	return &reader{service: newService(t, folder), want: make(map[string]int)}
+}
+
+func newShipping(t *testing.T) *reader {
+	t.Helper()
+	r := newReader(t, "shipping")
+	r.exec(readFile(t, "testdata/shipping/schema.sql"))
+	r.code += r.block("kafka.md", "func newKafkaSubscriber")
+	r.promised = map[string]int{"cache cleared": twice}
+	return r
 }
 
 func (r *reader) install() {
@@ -188,7 +211,11 @@ func (r *reader) check(program program, run string) {
 		r.awaitAnswer("/metrics", `idempotency_attempts_total\{.*"duplicate".*\} [1-9]`)
 		r.awaitAnswer("/health", `^200`)
 	}
-	for line := range strings.Lines(process.stop()) {
+	r.requireQuiet(process.stop())
+}
+
+func (r *reader) requireQuiet(log string) {
+	for line := range strings.Lines(log) {
 		if regexp.MustCompile(`(ERROR|WARN) idempotency`).MatchString(line) {
 			require.Regexp(r.t, "broken-|many events fail in a row|messages wait for", line, "the service has followed the manual, so only its bad events and a slow machine are worth a warning")
 		}

@@ -38,7 +38,7 @@ var (
 	mayFail = regexp.MustCompile(`(?m)^\w+, err := .*(\n\t.*)*(\n\}.*)?`)
 )
 
-// service is the program in testdata/shipping, which a test edits as a reader of the manual would.
+// service is a program in testdata, which a test edits as a reader of the manual would.
 type service struct {
 	t             *testing.T
 	code, options string
@@ -47,16 +47,16 @@ type service struct {
 	address  string
 	env      []string
 	db       *sql.DB
+	client   sarama.Client
 	producer sarama.SyncProducer
 }
 
-func newService(t *testing.T) *service {
+func newService(t *testing.T, folder string) *service {
 	t.Helper()
 	s := &service{t: t, name: pgtest.Schema(t), address: freeAddress(t)}
 	database, brokers := pgtest.URL(t)+"&search_path="+s.name, servers.Address(t, servers.Kafka)
 	s.env, s.db = []string{"DATABASE_URL=" + database, "KAFKA_BROKERS=" + brokers}, commandtest.OpenDB(t, "pgx", database)
-	s.exec(readFile(t, "testdata/shipping/schema.sql"))
-	s.code = readFile(t, "testdata/shipping/main.go") + s.block("kafka.md", "func newKafkaSubscriber")
+	s.code = readFile(t, "testdata/"+folder+"/main.go")
 
 	for _, topic := range topics {
 		brokertest.AwaitKafkaTopic(t, s.name+topic)
@@ -64,7 +64,10 @@ func newService(t *testing.T) *service {
 	config := sarama.NewConfig()
 	config.Producer.Return.Successes, config.Producer.Partitioner = true, sarama.NewManualPartitioner
 	var err error
-	s.producer, err = sarama.NewSyncProducer(strings.Split(brokers, ","), config)
+	s.client, err = sarama.NewClient(strings.Split(brokers, ","), config)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.client.Close()) })
+	s.producer, err = sarama.NewSyncProducerFromClient(s.client)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.producer.Close()) })
 	return s

@@ -12,17 +12,13 @@ import (
 	_ "modernc.org/sqlite"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/idempotencytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 	"github.com/watermill-idempotency/idempotency/parking"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// The guide "Test a handler" uses these variables.
-var (
-	server = os.Getenv(string(servers.PostgreSQL))
-	s      *idempotencytest.Service
-)
+// The guide "Test a handler" uses this variable.
+var server = os.Getenv(string(servers.PostgreSQL))
 
 // applyMigrations stands for the reader's migration tool.
 func applyMigrations(ctx context.Context, dsn string) error {
@@ -71,14 +67,20 @@ func (a announcer) Create(ctx context.Context, orderID string) error {
 	return a.publisher.Publish("parcels", message.NewMessageWithContext(ctx, idempotency.OutgoingID(ctx, "parcel-created"), []byte(orderID)))
 }
 
-type storedParcels struct{ db *postgres.DB }
+type storedParcels struct {
+	db      *postgres.DB
+	carrier func(key, orderID string)
+}
 
-func newParcels(db *postgres.DB) storedParcels { return storedParcels{db} }
+func newParcels(db *postgres.DB, carrier func(key, orderID string)) storedParcels {
+	return storedParcels{db, carrier}
+}
 
 func (p storedParcels) Create(ctx context.Context, orderID string) error {
 	if _, err := p.db.Exec(ctx, "update stock set n = n - 1 where sku = 'A'"); err != nil {
 		return err
 	}
+	p.carrier("pickup/"+orderID, orderID)
 	_, err := p.db.Exec(ctx, "insert into parcel values ($1)", orderID)
 	return err
 }

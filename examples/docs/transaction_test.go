@@ -16,11 +16,14 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
+	gormpostgres "gorm.io/driver/postgres"
+	"gorm.io/gorm"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/postgres"
+	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
 // Both events have done their work before the first one commits, unless one waits for the other's lock.
@@ -90,18 +93,45 @@ func TestOnlyThePoolKeepsTheRecordOfAFailure(t *testing.T) {
 	require.Equal(t, "pool", query(t, pool, "select string_agg(source, ' ') from failure"))
 }
 
-func TestGORMSetsNoSavepoints(t *testing.T) {
+// TestGuidesInARow runs the lines of "ORMs" with GORM's defaults. This test repeats them with other settings.
+func TestGORMKeepsItsSettings(t *testing.T) {
 	t.Parallel()
-	pool := newPool(t, "create table orders (id text, event_id text, status text, version int)")
-	store := openSQLStore(t, pool)
-	orm, err := openGORM(store)
-	require.NoError(t, err)
+	for name, c := range map[string]struct {
+		config gorm.Config
+		want   string
+	}{
+		"Defaults":               {gorm.Config{}, "3 rows, 3 transactions"},
+		"PrepareStmt":            {gorm.Config{PrepareStmt: true}, "3 rows, 3 transactions"},
+		"SkipDefaultTransaction": {gorm.Config{SkipDefaultTransaction: true}, "3 rows, 1 transactions"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pool := newPool(t, "create table orders (id text, event_id text, status text, version int)")
+			orm, err := gorm.Open(gormpostgres.New(gormpostgres.Config{DSN: pool.Config().ConnString(), PreferSimpleProtocol: true}), &c.config)
+			require.NoError(t, err)
+			sqlDB, err := orm.DB()
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, sqlDB.Close()) })
+			store, err := sqlstore.Open(t.Context(), sqlDB, sqlstore.PostgreSQL())
+			require.NoError(t, err)
+			orm.ConnPool, orm.Statement.ConnPool = store.DB(), store.DB()
+			require.NoError(t, orm.AutoMigrate(&Order{}))
 
-	require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
-		return errors.Join(saveOrder(orm, msg), saveOrder(orm, msg), saveOrder(orm, msg))
-	})("1", ""))
+			require.ErrorContains(t, newHandler(t, store, func(msg *message.Message) error {
+				require.NoError(t, orm.WithContext(msg.Context()).Transaction(func(tx *gorm.DB) error { return saveOrder(tx, msg) }))
+				require.NoError(t, saveOrder(orm, msg))
+				return errors.New("out of paper")
+			})("1", "O-104"), "out of paper")
+			var prepared int
+			require.NoError(t, newHandler(t, store, func(msg *message.Message) error {
+				return errors.Join(saveOrder(orm, msg), saveOrder(orm, msg), saveOrder(orm, msg),
+					orm.WithContext(msg.Context()).Raw("select count(*) from pg_prepared_statements").Scan(&prepared).Error)
+			})("1", "O-104"))
 
-	require.Equal(t, "3 rows, 1 transaction", query(t, pool, "select count(*) || ' rows, ' || count(distinct xmin::text) || ' transaction' from orders"))
+			require.Equal(t, c.want, query(t, pool, "select count(*) || ' rows, ' || count(distinct xmin::text) || ' transactions' from orders"))
+			require.Zero(t, prepared)
+		})
+	}
 }
 
 type Register struct{ Name string }

@@ -114,18 +114,11 @@ func (s *shop) now() string {
 	return now.UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// buildTools builds the command, and puts Kafka's own tool beside it. Its jars come without their start script.
+// buildTools builds the command, and puts Kafka's own tool beside it.
 func buildTools(t *testing.T) commandtest.Command {
 	t.Helper()
 	command := commandtest.Build(t)
-	jars := must(filepath.Glob(filepath.Join(must(os.UserCacheDir()), "watermill-idempotency/jars-*[0-9]/kafka-tools-[0-9]*.jar")))
-	require.NotEmpty(t, jars, "run integration/services/start.sh kafka-tools")
-	script := `#!/bin/sh
-exec java -XX:TieredStopAtLevel=1 -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "` + filepath.Dir(jars[0]) + `/*" \
-	org.apache.kafka.tools.consumer.group.ConsumerGroupCommand "$@"`
-	// If this process wrote the file, a child that another test forks at that moment would keep it busy.
-	shell := commandtest.Command{Program: "sh"}
-	shell.Succeeds(t, script, "-ec", `cat > "$0"; chmod +x "$0"`, filepath.Join(filepath.Dir(command.Program), "kafka-consumer-groups.sh"))
+	commandtest.KafkaConsumerGroups(t, filepath.Dir(command.Program))
 	return command
 }
 

@@ -1,0 +1,143 @@
+//go:build !docs
+
+package docs
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+)
+
+// growDefaults grows the service in testdata/defaults, and changes only what a page names.
+func growDefaults(t *testing.T) {
+	t.Parallel()
+	r := &literalReader{reader: newReader(t, "defaults")}
+	// A second pool is as far from the event's transaction as a second server, and its schema lets one view show all effects.
+	second := pgtest.Schema(t)
+	r.env = append(r.env, "SECOND_DATABASE_URL="+pgtest.URL(t)+"&search_path="+second)
+	r.exec(strings.ReplaceAll(readFile(t, "testdata/defaults/schema.sql"), "second_schema", second))
+	r.promised = map[string]int{"label": once, "count": once, "cache cleared": once}
+	// These events are older than the service's group, which has no offsets for their partitions. They must never take effect.
+	r.sendOrders("ancient")
+
+	for _, page := range []page{
+		{"install", r.install},
+		{"two-databases", r.splitHandler},
+		{"emails", r.addEmails},
+		{"payments", r.addPayments},
+	} {
+		t.Log("following the page for", page.name)
+		page.follow()
+		program := r.build()
+		r.check(program, page.name+"-deployed")
+		r.check(program, page.name+"-restarted")
+	}
+}
+
+// literalReader keeps each default that no page names.
+type literalReader struct {
+	*reader
+	// mayRetry reports whether all writes of the handler have joined its transaction.
+	mayRetry bool
+}
+
+func (r *literalReader) install() {
+	r.insert("return kafka.NewSubscriber(", r.block("kafka.md", "config.OverwriteSaramaConfig"))
+	r.commitOffsets("kafka.md", "orders")
+	r.commitOffsets("kafka.md", "prices")
+
+	r.insert("secondDB := ", r.block("install.md", "idem.Install"))
+	r.replace("store, err := ", r.block("orms.md", "orm.DB()"))
+	r.code = strings.ReplaceAll(r.code, "if err := orm.", "if err := orm.WithContext(msg.Context()).")
+}
+
+func (r *literalReader) splitHandler() {
+	r.replace("check(countOrders(", "")
+	r.insert(beforeRun, r.block("stores.md", "secondStore"))
+	r.commitOffsets("stores.md", "orders")
+	r.mayRetry = true
+}
+
+func (r *literalReader) addEmails() {
+	r.insert(beforeHandlers, strings.Replace(r.block("outbox.md", "outbox.OpenPublisher"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
+	r.code += r.block("payments.md", "func notify") + `func sendEmail(_ context.Context, n Notice) error { return record("email", n.UserID) }` + "\n"
+	r.insert(beforeEndOfHandler, `if err := notify(msg.Context(), publisher, Notice{UserID: label.OrderID}); err != nil { return err }`)
+	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
+	r.promised["email"] = once
+}
+
+// addPayments follows the row for a provider at which a second call does harm.
+func (r *literalReader) addPayments() {
+	forSQL := strings.NewReplacer("postgres.Pool", "*sql.DB", "db.Exec(", "db.ExecContext(")
+	r.code += forSQL.Replace(r.block("payments.md", "func pay")) + r.block("payments.md", "func captureAtProvider")
+	r.insert(beforeEndOfHandler, `if err := pay(msg.Context(), store.DB(), Payment{ID: label.OrderID}); err != nil { return err }`)
+	r.replace("Repeat: 24", "")
+	r.replace(`router.AddConsumerHandler("create-label"`, r.block("payments.md", `"create-label"`))
+	r.promised["charge"], r.promised["payment"] = once, once
+
+	r.publish("orders", "broken-payment", 0)
+	r.expect("broken-payment", "count", "charge")
+}
+
+// commitOffsets runs the command of a guide with Kafka's own tool.
+func (r *literalReader) commitOffsets(guide, topic string) {
+	command := regexp.MustCompile(`(?m)^kafka-consumer-groups\.sh (.*)`).FindStringSubmatch(pages(r.t)["docs/guides/"+guide])
+	require.NotNil(r.t, command, "%s commits no offsets", guide)
+	own := strings.NewReplacer("localhost:9092", servers.Address(r.t, servers.Kafka), "shipping", r.name, "--topic orders", "--topic "+r.name+topic)
+	out := commandtest.KafkaConsumerGroups(r.t, r.t.TempDir()).Succeeds(r.t, "", strings.Fields(own.Replace(command[1]))...)
+	require.Contains(r.t, out, r.name+topic)
+}
+
+// check sends events both before and after the start, because a subscriber may miss either.
+func (r *literalReader) check(program program, run string) {
+	await := func(orders []string) {
+		for _, order := range orders {
+			r.expect(order, slices.Collect(maps.Keys(r.promised))...)
+		}
+		r.awaitEffects()
+	}
+	backlog := r.sendOrders(run + "-backlog")
+	process := program.start(r.env)
+	await(backlog)
+	await(r.sendOrders(run))
+	r.requireQuiet(process.stop())
+}
+
+// sendOrders sends one order twice to each partition.
+func (r *literalReader) sendOrders(run string) (orders []string) {
+	partitions, err := r.client.Partitions(r.name + "orders")
+	require.NoError(r.t, err)
+	require.Greater(r.t, len(partitions), 1)
+	for _, partition := range partitions {
+		order := fmt.Sprintf("O-%s-%d", run, partition)
+		for _, topic := range []string{"orders", "orders", "prices"} {
+			r.publish(topic, order, partition)
+		}
+		orders = append(orders, order)
+	}
+	return orders
+}
+
+// publish sends the record that Watermill makes by default, which has a UUID and no key.
+func (r *literalReader) publish(topic, order string, partition int32) {
+	msg := message.NewMessage(topic+"/"+order, []byte(order))
+	if r.mayRetry {
+		msg.Metadata.Set("fail_once", "yes")
+	}
+	record, err := kafka.DefaultMarshaler{}.Marshal(r.name+topic, msg)
+	require.NoError(r.t, err)
+	record.Partition = partition
+	require.NoError(r.t, r.producer.SendMessages([]*sarama.ProducerMessage{record}))
+}
