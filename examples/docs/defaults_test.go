@@ -72,7 +72,8 @@ func (r *literalReader) splitHandler() {
 
 func (r *literalReader) addEmails() {
 	r.insert(beforeHandlers, strings.Replace(r.block("outbox.md", "outbox.OpenPublisher"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
-	r.code += r.block("payments.md", "func notify") + `func sendEmail(_ context.Context, n Notice) error { return record("email", n.UserID) }` + "\n"
+	r.code += r.block("payments.md", "func sendNotice") + r.block("payments.md", "func notify")
+	r.code += `func sendEmail(_ context.Context, n Notice) error { return record("email", n.UserID) }` + "\n"
 	r.insert(beforeEndOfHandler, `if err := notify(msg.Context(), publisher, Notice{UserID: label.OrderID}); err != nil { return err }`)
 	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
 	r.promised["email"] = once

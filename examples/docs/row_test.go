@@ -118,7 +118,7 @@ func (r *reader) addPayments() {
 
 // addEmails sends two people the ID of a new row, which differs in each attempt.
 func (r *reader) addEmails() {
-	r.code += r.block("payments.md", "func notify") + `
+	r.code += r.block("payments.md", "func sendNotice") + r.block("payments.md", "func notify") + `
 		func sendEmail(ctx context.Context, notice Notice) error {
 			_, err := outside.Exec(ctx, "insert into outside select $1, order_id from label where id::text = $2", notice.UserID, notice.LabelID)
 			return err

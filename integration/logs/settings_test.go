@@ -176,7 +176,8 @@ func TestSettingsOf(t *testing.T) {
 	require.NotEqual(t, cluster("a"), cluster("b"))
 	require.NotEqual(t, server("a", ""), server("b", ""))
 	require.NotEqual(t, server("a", "shop"), server("a", "billing"))
-	require.NotEqual(t, server("", ""), server("", ""))
+	withoutAddress := server("", "")
+	require.NotEqual(t, withoutAddress, server("", ""))
 }
 
 // Each handler has its own subscriber and middleware, as after a split for two databases.

@@ -59,9 +59,10 @@ func logCompetition(r, other *reader) {
 	}
 	label := logs.CompetingHandlers
 	// The router wraps the subscriber of each handler, so only parking can pass the same one twice. That case has a released label.
-	if reflect.ValueOf(r.sub).Comparable() && r.sub == other.sub {
+	if r.topic == other.topic && reflect.ValueOf(r.sub).Comparable() && r.sub == other.sub {
 		label = logs.SharedSubscriber
 	}
-	r.log(logs.Mistake(label, string(label)+"; give the newer handler a subscriber with its own consumer group or queue, "+
-		"as docs/guides/handlers.md#add-a-handler shows"), fmt.Errorf("handlers %q and %q both read %s", r.Name, other.Name, r.source.Name))
+	r.log(logs.Mistake(label, string(label)+"; if they do the same work, keep only one; "+
+		"otherwise, give the newer one its own consumer group or queue, as docs/guides/handlers.md#add-a-handler shows"),
+		fmt.Errorf("handlers %q and %q both read %s", r.Name, other.Name, r.source.Name))
 }

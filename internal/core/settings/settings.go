@@ -58,7 +58,8 @@ func (r *reader) logLosses(s compat.Settings) {
 			errors.New("at a shutdown or in an outage, RabbitMQ drops healthy events or makes dead letters of them"))
 	}
 	if s.HasTransientQueue {
-		r.log("the queue does not survive a restart; replace it with a durable one, as docs/guides/rabbitmq.md#replace-a-queue shows",
+		r.log("the queue does not survive a restart; replace it with a durable one that has a fixed name, "+
+			"as docs/guides/rabbitmq.md#replace-a-queue shows",
 			errors.New("without Durable, or with AutoDelete or Exclusive, RabbitMQ deletes a queue with its events"))
 	}
 }
