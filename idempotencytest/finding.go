@@ -197,7 +197,8 @@ func (r *run) lastError() string {
 	errs := r.allErrors()
 	if len(errs) == 0 && r.reply == noReply && r.callRequest != "" {
 		return "the handler used Call.Once, and the event did not finish in " + patience.String() +
-			"; if Do fails or blocks, let the fake answer; if the operation key changes in each run, take it from the message; see the log of the service"
+			"; if Do fails or blocks, let the fake answer; if Do runs SQL, let the fake replace that as well; " +
+			"if the operation key changes in each run, take it from the message; see the log of the service"
 	}
 	if len(errs) == 0 {
 		return cmp.Or(r.refusal, "the handler returned no error; see the log of the service")

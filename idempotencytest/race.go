@@ -79,7 +79,7 @@ func (p *proof) findRaceWith(partner *message.Message) *finding {
 	if inOrder.content.claims() <= p.baseline.content.claims() {
 		f := &finding{promise: "the event of RaceWith is never processed", cause: inOrder.run.lastError()}
 		if !inOrder.isNew && len(inOrder.run.allErrors()) == 0 && inOrder.run.refusal == "" {
-			f.cause = "no handler got it; check its topic, and give it an event ID of its own"
+			f.cause = "no protected handler got it; check its topic, name its handler in Install, and give it an event ID of its own"
 		}
 		return f
 	}
@@ -124,10 +124,10 @@ func (r race) explain(st statement) string {
 	if r.isNamed {
 		return fmt.Sprintf("the other event came before %q; the whole handler is one transaction, so the two events did not see each other's writes; "+
 			`let both first lock a row that they share, such as the order, with "for update" (on MySQL at Read Committed), or use Serializable; `+
-			"see docs/guides/one-transaction.md", st.short())
+			"the row must exist already; see docs/guides/one-transaction.md", st.short())
 	}
 	return fmt.Sprintf("another event came before %q and changed what the handler had read; "+
-		`lock the row with "for update", or let the database calculate`, st.short())
+		`lock the row with "for update", or let the database calculate; if the row may not exist yet, use an upsert`, st.short())
 }
 
 // unexplained returns the rows that neither order of the events leaves, or why it cannot compare them.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
@@ -54,4 +55,26 @@ func TestPaymentsAreCapturedOnce(t *testing.T) {
 		query(t, pool, "select string_agg(status || ': ' || charge, ', ' order by id) from payment"))
 	require.Equal(t, "0", query(t, pool, `select count(*)::text from idempotency_call c left join payment p on p.id = c.key
 		where c.name = 'payment.capture' and p.id is null`))
+}
+
+func TestUploadedFileIsNotStored(t *testing.T) {
+	t.Parallel()
+	type file struct {
+		Name    string
+		Content string `json:"-"`
+	}
+	var uploaded []file
+	upload := idempotency.Call[file, bool]{Name: "upload", Do: func(_ context.Context, _ string, f file) (bool, error) {
+		uploaded = append(uploaded, f)
+		return true, nil
+	}}
+	pool, image := newPool(t, labelTable), file{"label.png", "pixels"}
+
+	require.NoError(t, newProcess(t, pool, func(ctx context.Context, _ postgres.Pool, _ Order) error {
+		_, err := upload.Once(ctx, image.Name, image)
+		return err
+	})("1", "{}"))
+
+	require.Equal(t, []file{image}, uploaded)
+	require.JSONEq(t, `{"Name": "label.png"}`, query(t, pool, "select request::text from idempotency_call"))
 }

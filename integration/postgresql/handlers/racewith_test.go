@@ -90,7 +90,7 @@ func TestRaceWith(t *testing.T) {
 		"deadlock":                   {takeA + "; " + takeB, "", "2", ship + "; " + takeB + "; " + takeA, nil},
 		"time in one order":          {takeA, "", "2", "insert into shipment (order_id) select 'O-104' from stock where sku = 'A' and n = 100", nil},
 		"only one order succeeds":    {takeA, "", "2", "select 1 / (100 - n) from stock where sku = 'A'", nil},
-		"wrong topic":                {takeA, "stock", "2", takeB, []string{never, "check its topic"}},
+		"wrong topic":                {takeA, "stock", "2", takeB, []string{never, "check its topic, name its handler in Install"}},
 		"same ID":                    {takeA, "", "1", takeB, []string{never, "different content"}},
 		"error":                      {takeA, "", "2", "select 1 / 0", []string{never, "division by zero"}},
 	} {

@@ -20,7 +20,7 @@ type breakers struct {
 
 type breaker struct {
 	uncertain int
-	// backoff is the length of the last backoff, or 0 before the first.
+	// backoff is the length of the last wait, or 0 before the first.
 	backoff time.Duration
 	until   time.Time
 	// probe is the only call that may be made after a backoff.
