@@ -111,13 +111,21 @@ func TestKeepsEvents(t *testing.T) {
 // With each of these settings, the end of a subscription would lose events.
 func TestHandlerStaysSubscribed(t *testing.T) {
 	t.Parallel()
-	for setting, kind := range map[string]string{
-		"no group": onKafka, "OffsetNewest": onKafka,
-		"AutoDelete": onRabbitMQ, "x-expires": onRabbitMQ, "stream": onRabbitMQ, "NoRequeueOnNack": onRabbitMQ,
+	for setting, c := range map[string]struct {
+		kind string
+		// atStart has the errors that the start logs for each handler. The pause must add none.
+		atStart []string
+	}{
+		"no group":        {onKafka, []string{"has no consumer group", "starts at OffsetNewest"}},
+		"OffsetNewest":    {onKafka, []string{"starts at OffsetNewest"}},
+		"AutoDelete":      {onRabbitMQ, []string{"does not survive a restart"}},
+		"NoRequeueOnNack": {onRabbitMQ, []string{"has NoRequeueOnNack"}},
+		"x-expires":       {onRabbitMQ, nil},
+		"stream":          {onRabbitMQ, nil},
 	} {
 		t.Run(setting, func(t *testing.T) {
 			t.Parallel()
-			r := setup(t, service{broker: broker{Kind: kind, Setting: setting}})
+			r := setup(t, service{broker: broker{Kind: c.kind, Setting: setting}})
 			r.start()
 			// A subscription that has just begun may skip events, so these are not judged.
 			for n, topic := range []string{labels, orders} {
@@ -138,7 +146,11 @@ func TestHandlerStaysSubscribed(t *testing.T) {
 			r.resume()
 
 			r.judge(true)
-			require.Empty(t, r.errors("library"))
+			const handlers = 2
+			for _, line := range c.atStart {
+				require.Len(t, r.reported("library", line), handlers)
+			}
+			require.Len(t, r.errors("library"), handlers*len(c.atStart))
 		})
 	}
 }
