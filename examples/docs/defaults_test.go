@@ -32,18 +32,12 @@ func growDefaults(t *testing.T) {
 	// These events are older than the service's group, which has no offsets for their partitions. They must never take effect.
 	r.sendOrders("ancient")
 
-	for _, page := range []page{
+	r.follow(r.check, []page{
 		{"install", r.install},
 		{"two-databases", r.splitHandler},
 		{"emails", r.addEmails},
 		{"payments", r.addPayments},
-	} {
-		t.Log("following the page for", page.name)
-		page.follow()
-		program := r.build()
-		r.check(program, page.name+"-deployed")
-		r.check(program, page.name+"-restarted")
-	}
+	})
 }
 
 // literalReader keeps each default that no page names.

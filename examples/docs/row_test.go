@@ -32,7 +32,7 @@ func growShipping(t *testing.T) {
 	t.Parallel()
 	r := newShipping(t)
 
-	for _, page := range []page{
+	r.follow(r.check, []page{
 		{"install", r.install},
 		{"production", r.goToProduction},
 		{"outbox", r.addOutbox},
@@ -43,13 +43,7 @@ func growShipping(t *testing.T) {
 		{"traces", r.addTraces},
 		{"rename", r.rename},
 		{"off", r.takeOff},
-	} {
-		t.Log("following the page for", page.name)
-		page.follow()
-		program := r.build()
-		r.check(program, page.name+"-deployed")
-		r.check(program, page.name+"-restarted")
-	}
+	})
 }
 
 // An effect happens once, or else twice or more.
@@ -79,6 +73,17 @@ func newShipping(t *testing.T) *reader {
 	r.code += r.block("kafka.md", "func newKafkaSubscriber")
 	r.promised = map[string]int{"cache cleared": twice}
 	return r
+}
+
+// follow checks the service after each page, both at its deployment and after a restart.
+func (r *reader) follow(check func(program program, run string), pages []page) {
+	for _, page := range pages {
+		r.t.Log("following the page for", page.name)
+		page.follow()
+		program := r.build()
+		check(program, page.name+"-deployed")
+		check(program, page.name+"-restarted")
+	}
 }
 
 func (r *reader) install() {

@@ -218,10 +218,11 @@ func outcomeOf(kind fault.Kind, err error) event.Outcome {
 func (d *delivery) nack(err error) {
 	d.watch.Returning(err)
 	d.report(event.Returned, err)
-	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() && !d.arrival.Pause.IsOn() {
+	isPaused := d.arrival.Pause.IsOn()
+	if _, gotStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg); gotStuck && !d.watch.IsWaiting() && !isPaused {
 		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
 	}
-	if d.arrival.Pause.IsOn() {
+	if isPaused {
 		// The time until its next delivery does not show that the event is stuck.
 		d.Redeliveries.Forget(d.claim.Key)
 	} else if d.IsRecalled() && d.arrival.HasRetried.Swap(false) {

@@ -76,9 +76,14 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
-	ctx = s.obeyPause(ctx, topic)
-	if handler, ok := s.handler(); ok {
-		ctx = settings.Check(ctx, settings.Handler{Name: handler, SubscriberID: s.protectedID(handler), Logger: s.installation.m.Logger}, s.Subscriber, topic)
+	handler, isFound := s.handler()
+	if m := s.installation.m; isFound {
+		id := s.protectedID(handler)
+		ctx = s.obeyPause(ctx, id)
+		ctx = settings.Check(ctx, settings.Handler{Name: handler, SubscriberID: id, Logger: m.Logger}, s.Subscriber, topic)
+	} else if m.MayPause {
+		m.Logger.Error(logs.Mistake(logs.CannotPause, "idempotency: WithPause cannot find a handler, which therefore ignores pauses; "+
+			"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"), nil, watermill.LogFields{"topic": topic})
 	}
 	hosting, stopHosting := parked.WithHost(ctx, s.host)
 	received, err := pause.Subscribe(context.WithValue(hosting, contract.MistakeKey{}, logs.MistakeOfSubscriber), s.Subscriber, topic)
@@ -88,7 +93,9 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 		return nil, err
 	}
 	s.installation.innermost.subscribed(ctx)
-	s.checkHistory(ctx, topic)
+	if isFound {
+		s.checkHistory(ctx, handler, topic)
+	}
 	shutdown, beginShutdown := inbound.NewShutdown(ctx)
 	s.closing, s.onClose = ctx.Done(), append(s.onClose, beginShutdown)
 	context.AfterFunc(ctx, end)
@@ -110,20 +117,10 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	return noted, nil
 }
 
-// obeyPause returns a context in which the subscription obeys the pause of its handler.
-func (s *subscription) obeyPause(ctx context.Context, topic string) context.Context {
+// obeyPause returns a context in which the subscription obeys the pause of a subscriber ID. An unprotected handler has none.
+func (s *subscription) obeyPause(ctx context.Context, id string) context.Context {
 	m := s.installation.m
-	if !m.MayPause {
-		return ctx
-	}
-	handler, ok := s.handler()
-	if !ok {
-		m.Logger.Error(logs.Mistake(logs.CannotPause, "idempotency: WithPause cannot find a handler, which therefore ignores pauses; "+
-			"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"), nil, watermill.LogFields{"topic": topic})
-		return ctx
-	}
-	id := s.protectedID(handler)
-	if id == "" {
+	if !m.MayPause || id == "" {
 		return ctx
 	}
 	ctx, stop := context.WithCancel(ctx)

@@ -21,7 +21,7 @@ type History interface {
 
 // checkHistory runs before the handler gets a message, because the first claim would hide that there were none. The handlers that
 // start together share one limit of time.
-func (s *subscription) checkHistory(ctx context.Context, topic string) {
+func (s *subscription) checkHistory(ctx context.Context, handler, topic string) {
 	in := s.installation
 	if time.Since(in.searchedAt) > limits.PredecessorGap {
 		in.searched = 0
@@ -30,8 +30,7 @@ func (s *subscription) checkHistory(ctx context.Context, topic string) {
 	if in.m.History == nil || left <= 0 {
 		return
 	}
-	handler, ok := s.handler()
-	if id := in.idOf(handler); ok && id != "" && in.covers(handler) {
+	if id := in.idOf(handler); id != "" && in.covers(handler) {
 		in.searchedAt = time.Now()
 		neighbours, done := compat.HandlerNames(s.router), make(chan struct{})
 		// Some drivers ignore the context while their server is silent.
