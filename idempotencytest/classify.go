@@ -18,7 +18,6 @@ var (
 	controlSQL   = regexp.MustCompile(`(?i)^(begin|start|commit|end|rollback|savepoint|release|pragma|set|do)\b`)
 	commitSQL    = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
 	selectSQL    = regexp.MustCompile(`(?i)^select\b`)
-	outboxSQL    = regexp.MustCompile(`^select\b.*\bidempotency_\w*outbox`)
 	readingSQL   = regexp.MustCompile(`(?i)\b(select|call|perform)\b`)
 	writingSQL   = regexp.MustCompile(`(?i)\b(insert|update|delete|merge|replace)\b`)
 )

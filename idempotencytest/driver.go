@@ -98,9 +98,7 @@ func (s *driverStart) close() {
 	s.isClosed.Store(true)
 	var closing sync.WaitGroup
 	for c := range s.conns {
-		if !c.isForwarding.Load() {
-			closing.Go(func() { _ = c.Close() })
-		}
+		closing.Go(func() { _ = c.Close() })
 	}
 	closing.Wait()
 	clear(s.conns)
@@ -110,10 +108,8 @@ type driverConn struct {
 	driver.Conn
 	start *driverStart
 	n     int
-	// isForwarding is true while a forwarder may read rows. Close would race with that, so it is left to the forwarder.
-	isForwarding atomic.Bool
 
-	// mu is held while a statement runs.
+	// mu is held during each use of the real connection, because a crash closes it from another goroutine.
 	mu     sync.Mutex
 	isGone bool
 	status byte
@@ -137,7 +133,6 @@ func (c *driverConn) Close() error {
 func (c *driverConn) do(text string, execute func() error) error {
 	st := c.start.statements.begin(c.n, text)
 	c.mu.Lock()
-	c.isForwarding.Store(c.status == 'T' && (st == nil || !st.inEvent) && outboxSQL.MatchString(text))
 	var err error
 	switch {
 	case c.isGone || c.start.isClosed.Load():
@@ -191,16 +186,12 @@ func (c *driverConn) ExecContext(ctx context.Context, query string, args []drive
 }
 
 // QueryContext implements [driver.QueryerContext]. MySQL prepares no text with several statements.
-func (c *driverConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (rows driver.Rows, err error) {
+func (c *driverConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
 	lower, ok := c.Conn.(driver.QueryerContext)
 	if !ok || len(args) > 0 {
 		return nil, driver.ErrSkip
 	}
-	err = c.do(query, func() error {
-		rows, err = lower.QueryContext(ctx, query, nil)
-		return err
-	})
-	return rows, err
+	return c.query(query, func() (driver.Rows, error) { return lower.QueryContext(ctx, query, nil) })
 }
 
 // PrepareContext implements [driver.ConnPrepareContext].
@@ -214,7 +205,7 @@ func (c *driverConn) PrepareContext(ctx context.Context, query string) (driver.S
 	if err != nil {
 		return nil, err
 	}
-	return &driverStmt{lower, c, query}, nil
+	return &driverStmt{lower, c, query, lower.NumInput()}, nil
 }
 
 // CheckNamedValue implements [driver.NamedValueChecker].
@@ -244,9 +235,13 @@ func (t driverTx) Rollback() error { return t.conn.do("rollback", t.Tx.Rollback)
 
 type driverStmt struct {
 	driver.Stmt
-	conn  *driverConn
-	query string
+	conn   *driverConn
+	query  string
+	inputs int
 }
+
+// NumInput implements [driver.Stmt]. The real driver would ask a connection that a crash may have closed.
+func (s *driverStmt) NumInput() int { return s.inputs }
 
 // Close implements [driver.Stmt].
 func (s *driverStmt) Close() error {
@@ -268,10 +263,6 @@ func (s *driverStmt) ExecContext(ctx context.Context, args []driver.NamedValue) 
 }
 
 // QueryContext implements [driver.StmtQueryContext].
-func (s *driverStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (rows driver.Rows, err error) {
-	err = s.conn.do(s.query, func() error {
-		rows, err = s.Stmt.(driver.StmtQueryContext).QueryContext(ctx, args)
-		return err
-	})
-	return rows, err
+func (s *driverStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+	return s.conn.query(s.query, func() (driver.Rows, error) { return s.Stmt.(driver.StmtQueryContext).QueryContext(ctx, args) })
 }

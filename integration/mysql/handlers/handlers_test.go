@@ -13,9 +13,9 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
-	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
@@ -161,30 +161,7 @@ func TestHabits(t *testing.T) {
 	handlertest.Habits(t, servers.Address(t, servers.MySQL), handlertest.OnSQL("", "", sqlstore.MySQL()))
 }
 
-// A transaction of the test stands for a forwarder that is reading rows when the service ends. Closing its connection would be a data race.
-func TestRowsOfAForwarderStayOpen(t *testing.T) {
+func TestRows(t *testing.T) {
 	t.Parallel()
-	var rows *sql.Rows
-	start := onMySQL(func(s *idempotencytest.Service, _ *sql.DB) handlertest.SQLHandler {
-		if rows == nil {
-			db, err := sql.Open(s.Driver, s.DSN)
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = db.Close() })
-			require.NoError(t, outbox.Migrate(t.Context(), db))
-			tx, err := db.BeginTx(t.Context(), nil)
-			require.NoError(t, err)
-			t.Cleanup(func() { _ = tx.Rollback() })
-			rows, err = tx.QueryContext(t.Context(), "select min(id) from idempotency_outbox") //nolint:rowserrcheck,sqlclosecheck // The rows outlive this start.
-			require.NoError(t, err)
-		}
-		return func(ctx context.Context, tx *sql.Tx, _ *message.Message) error {
-			_, err := tx.ExecContext(ctx, handlertest.TakeStock)
-			return err
-		}
-	})
-
-	idempotencytest.Run(t, servers.Address(t, servers.MySQL), start, handlertest.OrderPlaced("O-104"))
-
-	require.True(t, rows.Next())
-	require.NoError(t, rows.Err())
+	handlertest.Rows(t, dbtest.Drivers{dbtest.MySQL})
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/ormtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
@@ -111,4 +112,9 @@ func TestStoredMessages(t *testing.T) {
 func TestSearch(t *testing.T) {
 	t.Parallel()
 	searchtest.Run(t, further)
+}
+
+func TestRowsOfTheTestKit(t *testing.T) {
+	t.Parallel()
+	handlertest.Rows(t, dbtest.Drivers{dbtest.Modernc, dbtest.Mattn})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/integration/internal/batchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/dbtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/handlertest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/outboxtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/parkingtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
@@ -48,4 +49,9 @@ func TestStoredMessages(t *testing.T) {
 func TestSearch(t *testing.T) {
 	t.Parallel()
 	searchtest.Run(t, drivers)
+}
+
+func TestRowsOfTheTestKit(t *testing.T) {
+	t.Parallel()
+	handlertest.Rows(t, dbtest.Drivers{dbtest.Ncruces})
 }
