@@ -72,6 +72,25 @@ func TestCIFindsTheCommitsOfAChange(t *testing.T) {
 	require.Contains(t, onBranch, "browser")
 }
 
+// Bash can forget the linter's status during a long run. A wait without arguments has the same effect, so each part begins with one.
+func TestCIFailsOnlyIfAStepHasFailed(t *testing.T) {
+	t.Parallel()
+	const makefile = "help:; @echo 'PARTS of test-all: core'\ntest demo lint test-all services-down:; @test $@ != $(BROKEN)\n"
+	for broken, want := range map[string]string{"nothing": "passed", "test": "failed", "lint": "failed", "test-all": "failed"} {
+		t.Run(broken, func(t *testing.T) {
+			t.Parallel()
+			r := newRepository(t)
+			// make prefers this file to the Makefile.
+			require.NoError(t, os.WriteFile(filepath.Join(r.dir, "GNUmakefile"), []byte(makefile), 0o600))
+
+			got := r.run(`make() { wait; command make "$@"; }; export -f make
+				BROKEN=` + broken + ` .ci/run >&2 && echo passed || echo failed`)
+
+			require.Equal(t, []string{want}, got)
+		})
+	}
+}
+
 // repository has only the files that choose the parts. Their commit is a day older than all others.
 type repository struct {
 	t   *testing.T
