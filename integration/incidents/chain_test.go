@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -38,7 +39,8 @@ const (
 	chainTables = `
 		create table label (n serial, event_id text, cents int, printed text not null default '');
 		create table refund (n serial, event_id text);
-		create table order_state (order_id text primary key, event_id text, cents int)`
+		create table parcel (event_id text, label text, cents int);
+		create table order_state (order_id text primary key, event_id text, cents int, labels int not null default 0)`
 )
 
 // These are the releases of the chain, beside [good].
@@ -64,6 +66,8 @@ func (e event) typeName() string {
 type labelCreated struct {
 	EventID string
 	Cents   int
+	// PaymentID is empty unless the second handler must pay the postage.
+	PaymentID string
 }
 
 // chain is a second service. One of its handlers consumes the messages of the other, and changes its rows.
@@ -133,7 +137,14 @@ func (c chain) createLabel(ctx context.Context, e *orderChanged) error {
 	if err := c.overwriteState(ctx, e.ID, cents); err != nil {
 		return err
 	}
-	created := message.NewMessageWithContext(ctx, watermill.NewUUID(), must(json.Marshal(labelCreated{e.ID, cents})))
+	if _, err := c.db.Exec(ctx, "update order_state set labels = labels + 1 where order_id = $1", orderOf(e.ID)); err != nil {
+		return err
+	}
+	label := labelCreated{EventID: e.ID, Cents: cents}
+	if e.IsPaid {
+		label.PaymentID = idempotency.OutgoingID(ctx, "payment")
+	}
+	created := message.NewMessageWithContext(ctx, watermill.NewUUID(), must(json.Marshal(label)))
 	created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, "label-created"))
 	return c.box.Publish(c.name+"-labels", created)
 }
@@ -169,6 +180,16 @@ func (c chain) printLabel(msg *message.Message) error {
 	}
 	if created.EventID == culprit && created.Cents != price {
 		return idempotency.Permanent(errors.New("the price does not fit on the label"))
+	}
+	if created.PaymentID != "" {
+		// The messages have no order, so each postage gets its own place in the result.
+		if _, err := capture.Once(msg.Context(), created.PaymentID, "postage-"+strings.ReplaceAll(created.EventID, "/", "-")); err != nil {
+			return err
+		}
+	}
+	key, _ := idempotency.KeyFromContext(msg.Context())
+	if _, err := c.db.Exec(msg.Context(), "insert into parcel values ($1, $2, $3)", key.EventID, created.EventID, created.Cents); err != nil {
+		return err
 	}
 	_, err := c.db.Exec(msg.Context(), "update label set printed = printed || $2 where event_id = $1", created.EventID, fmt.Sprint(created.Cents, ";"))
 	return err

@@ -17,11 +17,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/testkit/proctest"
 )
 
-// fleet is a shop with three instances of the [chain]. All fleets get the same events in the same order for each ordering key.
+// fleet is a shop with several instances of the [chain]. All fleets get the same events in the same order for each ordering key.
 type fleet struct {
 	*shop
 	atOnce    int
-	instances [3]instance
+	instances []instance
 	// coming has the traffic that the producer has not sent yet.
 	coming []event
 }
@@ -39,9 +39,9 @@ var (
 	singles     = []event{paidCulprit, newEvent(104, "packed"), {ID: numericZip.ID, Zip: []byte(`"10115"`), IsPaid: true}, newEvent(201, "packed")}
 )
 
-func newFleet(t *testing.T, command commandtest.Command) *fleet {
+func newFleet(t *testing.T, command commandtest.Command, instances int) *fleet {
 	t.Helper()
-	f := &fleet{shop: openShop(t, command), atOnce: 4, coming: traffic("day", 200)}
+	f := &fleet{shop: openShop(t, command), atOnce: 4, instances: make([]instance, instances), coming: traffic("day", 200)}
 	for i := range f.coming {
 		f.coming[i].IsRefund = i%9 == 8
 	}
@@ -117,6 +117,14 @@ func (f *fleet) awaitPrinter() {
 	f.awaitCount("idempotency_parked where subscriber_id = '"+printLabels+"'", 0)
 }
 
+// awaitIdle waits until both handlers have finished all events.
+func (f *fleet) awaitIdle() {
+	f.t.Helper()
+	f.awaitNoLag("-orders")
+	f.awaitCount("idempotency_parked", 0)
+	f.awaitPrinter()
+}
+
 // awaitParked waits until an event is parked and waits for a person. It returns the error.
 func (f *fleet) awaitParked(id string) (reason string) {
 	f.t.Helper()
@@ -133,15 +141,14 @@ func (f *fleet) finish() []string {
 	for _, e := range without(singles, f.sent) {
 		f.send(e)
 	}
-	f.awaitNoLag("-orders")
-	f.awaitCount("idempotency_parked", 0)
-	f.awaitPrinter()
+	f.awaitIdle()
 
 	// The rows of each order are in the order of their commits.
 	return must(pgx.CollectRows(must(f.pool.Query(f.t.Context(), `select line from (
 		select 'label', split_part(event_id, '/', 1), n, concat_ws(' ', 'label', event_id, cents, printed) from label union all
 		select 'refund', split_part(event_id, '/', 1), n, 'refund ' || event_id from refund union all
-		select 'state', order_id, 0, concat_ws(' ', 'state', event_id, cents) from order_state union all
+		select 'state', order_id, 0, concat_ws(' ', 'state', event_id, cents, labels) from order_state union all
+		select 'parcel', label, 0, concat_ws(' ', 'parcel', label, cents) from parcel union all
 		select 'payment', split_part(event_id, '/', 1), n, 'payment ' || event_id from payment
 	) as result (kind, order_id, n, line) order by kind, order_id, n`)), pgx.RowTo[string]))
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 
@@ -19,26 +18,31 @@ import (
 //
 //nolint:paralleltest // Beside TestIncidents, it would need more connections than the server has.
 func TestRepairs(t *testing.T) {
-	command := buildTools(t)
-	var control []string
-	controlled := make(chan struct{})
-	var all sync.WaitGroup
-	all.Go(func() {
-		defer close(controlled)
-		t.Run("Control", func(t *testing.T) { control = nothingHappens(newFleet(t, command)) })
-	})
-	for name, incident := range map[string]func(*fleet){
+	compareWithControl(t, 3, map[string]func(*fleet){
 		"WrongRowsAreCommitted":     wrongRowsAreCommitted,
 		"ChainIsRestored":           chainIsRestored,
 		"OldReleaseFailsOnANewType": oldReleaseFailsOnANewType,
 		"OldReleaseIsPaused":        oldReleaseIsPaused,
 		"OldReleaseHasIgnoredAType": oldReleaseHasIgnoredAType,
 		"OrderingKeyIsFlooded":      orderingKeyIsFlooded,
-	} {
+	})
+}
+
+func compareWithControl(t *testing.T, instances int, incidents map[string]func(*fleet)) {
+	t.Helper()
+	command := buildTools(t)
+	var control []string
+	controlled := make(chan struct{})
+	var all sync.WaitGroup
+	all.Go(func() {
+		defer close(controlled)
+		t.Run("Control", func(t *testing.T) { control = nothingHappens(newFleet(t, command, instances)) })
+	})
+	for name, incident := range incidents {
 		// The incidents mostly wait, so they run at once, whatever -parallel says.
 		all.Go(func() {
 			t.Run(name, func(t *testing.T) {
-				f := newFleet(t, command)
+				f := newFleet(t, command, instances)
 				incident(f)
 				got := f.finish()
 
@@ -59,7 +63,9 @@ func nothingHappens(f *fleet) []string {
 	refunds := f.count("refund")
 	require.NotZero(f.t, refunds)
 	require.Equal(f.t, len(f.sent)-refunds, f.count(fmt.Sprintf("label where printed = '%d;'", price)))
-	require.NotZero(f.t, f.count("payment"))
+	require.Equal(f.t, f.count("label"), f.count("parcel"))
+	require.NotZero(f.t, f.count("payment where event_id like 'postage-%'"))
+	require.Equal(f.t, f.count("payment"), 2*f.count("payment where event_id like 'postage-%'"))
 	return rows
 }
 
@@ -89,50 +95,23 @@ func wrongRowsAreCommitted(f *fleet) {
 
 	f.deploy(good)
 	f.step("recover.md", "retry-all")
-	recoverSince(f, since, rewindTo, refused)
+	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
+	r.pause()
+	r.undo()
+	f.run("forget", printLabels, refused)
+	r.forget()
+	r.rewind()
+	r.resume()
 
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)
-	quoted := find(f.t, `the event fails with "(.*?)"`, string(must(os.ReadFile("../../docs/guides/recover.md"))))
+	quoted := find(f.t, `the event fails with "(.*?)"`, string(must(os.ReadFile("../../docs/guides/replay.md"))))
 	require.Contains(f.t, f.awaitParked(culprit), quoted)
 	// The person refunds the difference at the provider.
 	right := paymentOf(culprit, price)
 	f.exec("update payment set event_id = '" + right + "' where event_id = '" + paymentOf(culprit, 100*price) + "'")
-	f.step("recover.md", "update idempotency_call", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right), "EVENT_ID="+culprit)
-}
-
-// recoverSince follows the guide from the end of step 1, including the steps for the second handler and the messages that it has discarded.
-func recoverSince(f *fleet, since, rewindTo string, discarded ...string) {
-	const guide, forget = "recover.md", "forget " + labels
-	since = "SINCE=" + since
-	for {
-		f.awaitCount("idempotency_parked", 0)
-		f.step(guide, "pause "+labels)
-		// A rebalance can park a paid event for a moment.
-		if f.count("idempotency_parked") == 0 {
-			break
-		}
-		f.step(guide, "resume "+labels)
-	}
-	claims := f.count("idempotency_claim where subscriber_id = '" + labels + "'")
-	question, err := f.tryBlock(guide, forget, "no", since)
-	require.Error(f.t, err)
-	f.awaitPrinter()
-	f.step(guide, "pause "+printLabels)
-
-	f.step(guide, "delete from label", since)
-	// The person adapts the statement to each table of the handler.
-	undo := find(f.t, `(?s)(delete from label.*?;)`, string(must(os.ReadFile("../../docs/guides/"+guide))))
-	f.exec(strings.NewReplacer("from label", "from refund", ":'since'", "'"+strings.TrimPrefix(since, "SINCE=")+"'").Replace(undo))
-	f.step(guide, forget, since)
-	require.Contains(f.t, question, fmt.Sprint(claims-f.count("idempotency_claim where subscriber_id = '"+labels+"'"), " events"))
-	f.step(guide, "forget "+printLabels, since)
-	for _, id := range discarded {
-		f.run("forget", printLabels, id)
-	}
-	f.step(guide, "resume "+printLabels)
-	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
-	f.step(guide, "resume "+labels)
+	f.step("replay.md", "update idempotency_call", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right), "EVENT_ID="+culprit)
+	r.requireComplete()
 }
 
 func chainIsRestored(f *fleet) {
@@ -168,7 +147,7 @@ func chainIsRestored(f *fleet) {
 
 	const guide = "restore.md"
 	f.stopAll()
-	f.step(guide, "to calls.csv")
+	f.step(guide, "to calls.csv", "SINCE="+rewindTo)
 	f.step(guide, "pg_restore")
 	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
 	f.step(guide, "from calls.csv")
@@ -185,6 +164,8 @@ func chainIsRestored(f *fleet) {
 	f.correct(numericZip)
 	f.awaitCount("idempotency_parked", 0)
 	f.step(guide, "resume "+printLabels)
+	f.awaitIdle()
+	require.Equal(f.t, "0\n", f.runBlock(guide, "from claims.csv"))
 }
 
 func oldReleaseFailsOnANewType(f *fleet) {
@@ -203,7 +184,7 @@ func oldReleaseFailsOnANewType(f *fleet) {
 func oldReleaseIsPaused(f *fleet) {
 	parkRefunds(f)
 
-	f.step("recover.md", "pause "+labels)
+	f.run("pause", labels)
 	f.deploy(ignoresRefunds)
 	f.goOn(60)
 	for _, in := range f.instances {
@@ -226,7 +207,9 @@ func oldReleaseHasIgnoredAType(f *fleet) {
 	require.Zero(f.t, f.count("refund"))
 
 	f.deploy(good)
-	recoverSince(f, since, rewindTo)
+	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
+	r.replay()
+	r.requireComplete()
 }
 
 // parkRefunds runs the release that the team then rolls back.

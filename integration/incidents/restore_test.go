@@ -48,7 +48,7 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	s.runBlock("restore.md", "to calls.csv")
+	s.runBlock("restore.md", "to calls.csv", "SINCE="+since)
 	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "repairs.csv"))))
 	s.runBlock("restore.md", "pg_restore")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
@@ -80,6 +80,7 @@ func backupIsRestored(s *shop) {
 	for _, msg := range s.published() {
 		require.Equal(s.t, idempotency.ShortKey(labels+"\x00"+string(msg.Payload)+"\x00label-created"), msg.Metadata.Get(idempotency.EventIDMetadata))
 	}
+	require.Equal(s.t, "0\n", s.runBlock("restore.md", "from claims.csv"))
 	s.requireCalm()
 }
 

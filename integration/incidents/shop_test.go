@@ -275,15 +275,20 @@ func (s *shop) requireShown(query string, args, patterns []string) string {
 // runBlock runs the first shell block of a guide that contains the text, confirms its question, and returns its output.
 func (s *shop) runBlock(guide, text string, variables ...string) string {
 	s.t.Helper()
-	out, err := s.tryBlock(guide, text, "yes", variables...)
+	out, err := s.shell(s.block(guide, text), "yes", variables...)
 	require.NoError(s.t, err, out)
 	return out
 }
 
-// tryBlock is [shop.runBlock] for a block that may fail.
-func (s *shop) tryBlock(guide, text, answer string, variables ...string) (string, error) {
+// block returns the first shell block of a guide that contains the text.
+func (s *shop) block(guide, text string) string {
 	s.t.Helper()
-	block := find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", string(must(os.ReadFile("../../docs/guides/"+guide))))
+	return find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", string(must(os.ReadFile("../../docs/guides/"+guide))))
+}
+
+// shell runs a block that may fail, and answers its question.
+func (s *shop) shell(block, answer string, variables ...string) (string, error) {
+	s.t.Helper()
 	shell := s.command.With(variables...).With("PATH=" + filepath.Dir(s.command.Program) + ":" + os.Getenv("PATH"))
 	shell.Program = "sh"
 	out, err := shell.Run(s.t, answer+"\n", "-ec", `cd "$0"; `+block, s.dir)

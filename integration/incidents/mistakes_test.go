@@ -1,0 +1,283 @@
+package incidents
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/IBM/sarama"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+)
+
+// TestMistakes lets a person make one mistake in a repair. Either it does no harm, or a check prints the harm and the person follows
+// its advice. Each ends with the rows and payments of a run without the incident.
+//
+//nolint:paralleltest // Beside the other tests, it would need more connections than the server has.
+func TestMistakes(t *testing.T) {
+	incidents := map[string]func(*fleet){"RestoreRewindsTooLittle": restoreRewindsTooLittle}
+	for name, mistake := range map[string]func(*badDay){
+		"RewindIsShort":        rewindIsShort,
+		"FixNeedsARecovery":    fixNeedsARecovery,
+		"EventsAreDeleted":     eventsAreDeleted,
+		"RetryIsSkipped":       retryIsSkipped,
+		"PauseIsSkipped":       pauseIsSkipped,
+		"UndoIsSkipped":        undoIsSkipped,
+		"UndoComesAfterForget": undoComesAfterForget,
+		"ForgetIsSkipped":      forgetIsSkipped,
+		"RewindIsSkipped":      rewindIsSkipped,
+		"ResumeIsSkipped":      resumeIsSkipped,
+		"EachStepIsRepeated":   eachStepIsRepeated,
+		"UndoIsRepeatedLater":  undoIsRepeatedLater,
+		"RehearsalIsObeyed":    rehearsalIsObeyed,
+	} {
+		incidents[name] = func(f *fleet) {
+			d := newBadDay(f)
+			mistake(d)
+			d.requireComplete()
+		}
+	}
+	compareWithControl(t, 1, incidents)
+}
+
+// badDay is a recovery whose fix is deployed. The bad release has left wrong rows and parked events.
+type badDay struct {
+	recovery
+	// noon lies between the events of the bad release, and offsetsAtNoon has the ends of the partitions at that time.
+	noon          string
+	offsetsAtNoon map[int32]int64
+}
+
+func newBadDay(f *fleet) *badDay {
+	d := &badDay{recovery: recovery{fleet: f, rewindTo: f.now()}, offsetsAtNoon: make(map[int32]int64)}
+	f.deploy(good)
+	f.goOn(5)
+	f.awaitIdle()
+	// The second handler lags, so it also has claims since that time for messages that no replay publishes again.
+	f.run("pause", printLabels)
+	f.goOn(5)
+	f.awaitNoLag("-orders")
+	d.since = f.now()
+	f.run("resume", printLabels)
+
+	f.deploy(overpriced)
+	f.goOn(20)
+	f.awaitNoLag("-orders")
+	d.noon = f.now()
+	for partition, commit := range f.commits(f.name+"-orders", f.name+"-orders") {
+		d.offsetsAtNoon[partition] = max(commit.Offset, 0)
+	}
+	f.goOn(20)
+	f.awaitNoLag("-orders")
+	require.NotZero(f.t, f.count("label where cents = 1200"))
+	f.deploy(good)
+	return d
+}
+
+// retry ends step 1.
+func (d *badDay) retry() {
+	d.step(recoverGuide, "retry-all")
+	d.awaitIdle()
+}
+
+func rewindIsShort(d *badDay) {
+	d.retry()
+	short := d.recovery
+	short.rewindTo = d.noon
+	short.replay()
+
+	d.requireMissing()
+	d.replay()
+}
+
+// The replayed events have new claims and old records. The person overlooks that, and still has the copies of the first recovery.
+func fixNeedsARecovery(d *badDay) {
+	fixed := d.now()
+	d.retry()
+	d.replay()
+	d.awaitIdle()
+	d.exec("update label set cents = 13 where event_id in (select event_id from idempotency_claim where claimed_at >= '" + fixed + "')")
+	second := recovery{fleet: d.fleet, since: fixed, rewindTo: fixed}
+	second.replay()
+
+	second.requireMissing()
+	second.rewindTo = d.rewindTo
+	second.replay()
+}
+
+func eventsAreDeleted(d *badDay) {
+	d.retry()
+	require.NoError(d.t, must(sarama.NewClusterAdminFromClient(d.kafka)).DeleteRecords(d.name+"-orders", d.offsetsAtNoon))
+	d.replay()
+	d.requireMissing()
+	d.replay()
+	d.requireMissing()
+
+	putBack := d.adapt("insert into label", fmt.Sprintf(countLabels, "+"), "refund", "parcel")
+	require.Contains(d.t, d.succeed(putBack), "1200;")
+	require.NotContains(d.t, d.succeed(putBack), "1200;", "a repetition puts nothing back")
+	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
+		update parcel set cents = 12 where cents = 1200; update order_state set cents = 12 where cents = 1200`)
+}
+
+func retryIsSkipped(d *badDay) {
+	out, err := d.try(d.block(recoverGuide, "pause "+labels), "yes")
+	require.Error(d.t, err)
+	require.Contains(d.t, out, "has parked events")
+
+	d.obey(out)
+	d.replay()
+}
+
+func pauseIsSkipped(d *badDay) {
+	d.retry()
+	d.undo()
+	d.awaitIdle()
+	d.obey(d.refusal())
+
+	require.NotEqual(d.t, d.undone, d.asked(), "events have run since the undo")
+	d.replay()
+}
+
+func undoIsSkipped(d *badDay) {
+	d.retry()
+	d.pause()
+	d.forgetBlindly()
+
+	d.replayDoubled(`"undone.missing" does not exist`)
+}
+
+func undoComesAfterForget(d *badDay) {
+	d.retry()
+	d.pause()
+	d.forgetBlindly()
+	d.undo()
+
+	d.replayDoubled("step 3 found no event")
+}
+
+// replayDoubled follows steps 5 and 6 for events that are forgotten but not undone, and then the advice of the check.
+func (d *badDay) replayDoubled(complaint string) {
+	d.rewind()
+	d.resume()
+	d.awaitNoLag("-orders")
+	// The second handler still has the claims of the wrong messages, so it refuses the right ones.
+	for range d.count("label where cents = 1200") {
+		const stuck = "idempotency_parked where state = 'stuck'"
+		await.True(d.t, func() bool { return d.count(stuck) > 0 })
+		var number string
+		require.NoError(d.t, d.pool.QueryRow(d.t.Context(), "select '+' || min(id) from "+stuck).Scan(&number))
+		d.run("discard-parked", printLabels, number)
+	}
+	d.awaitIdle()
+	require.Negative(d.t, d.lackingRows())
+
+	out, err := d.check()
+	require.Error(d.t, err)
+	require.Contains(d.t, out, complaint)
+	d.replay()
+}
+
+func forgetIsSkipped(d *badDay) {
+	d.retry()
+	d.pause()
+	d.undo()
+	d.rewind()
+	d.resume()
+
+	d.requireMissing()
+	d.replay()
+}
+
+func rewindIsSkipped(d *badDay) {
+	d.retry()
+	d.pause()
+	d.undo()
+	d.forget()
+	d.resume()
+
+	d.requireMissing()
+	d.replay()
+}
+
+func resumeIsSkipped(d *badDay) {
+	d.retry()
+	d.pause()
+	d.undo()
+	d.forget()
+	d.rewind()
+
+	out, err := d.check()
+	require.Error(d.t, err)
+	require.Contains(d.t, out, "events are missing; go back to step 2")
+	d.replay()
+}
+
+func eachStepIsRepeated(d *badDay) {
+	d.retry()
+	for _, step := range []func(){func() { d.pause() }, d.undo, d.forgetBlindly, d.rewind, d.resume} {
+		step()
+		step()
+	}
+}
+
+func undoIsRepeatedLater(d *badDay) {
+	d.retry()
+	d.replay()
+	d.goOn(len(d.coming))
+	d.awaitIdle()
+	d.undoFirst()
+
+	d.requireMissing()
+	d.replay()
+}
+
+func rehearsalIsObeyed(d *badDay) {
+	d.retry()
+	d.obey(d.pause())
+	d.undo()
+	d.forget()
+	d.rewind()
+	d.resume()
+}
+
+func restoreRewindsTooLittle(f *fleet) {
+	const guide = "restore.md"
+	r := &recovery{fleet: f, rewindTo: f.now()}
+	f.deploy(good)
+	f.goOn(20)
+	f.awaitIdle()
+	f.backUp()
+	f.goOn(20)
+	f.awaitIdle()
+	tooLate := f.now()
+	f.goOn(20)
+	f.awaitIdle()
+	// A pause is stored among the claims, but must not count as a missing event.
+	f.run("pause", labels)
+
+	f.stopAll()
+	for _, text := range []string{"to calls.csv", "pg_restore", "from calls.csv", "from discards.csv"} {
+		f.step(guide, text, "SINCE="+r.rewindTo)
+	}
+	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
+	f.rewind(guide, f.name+"-labels", f.name+"-labels", tooLate)
+	f.step(guide, "pause "+printLabels)
+	r.since = f.now()
+	f.deploy(good)
+	f.awaitNoLag("-orders")
+
+	out, err := f.shell(f.block(guide, "from claims.csv"), "")
+	require.Error(f.t, err)
+	require.Contains(f.t, out, labels+"|20\n")
+
+	r.pause()
+	r.undoFirst()
+	r.forget()
+	r.rewind()
+	r.resume()
+	f.awaitNoLag("-orders")
+	f.step(guide, "resume "+printLabels)
+	r.requireComplete()
+	require.Equal(f.t, "0\n", f.runBlock(guide, "from claims.csv"))
+}

@@ -1,0 +1,168 @@
+package incidents
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/stretchr/testify/require"
+)
+
+const (
+	recoverGuide, replayGuide = "recover.md", "replay.md"
+
+	// countLabels changes the handler's counter by the rows of the chosen events. Unlike a deletion, it does harm if it is repeated.
+	countLabels = `update order_state set labels = labels %s (
+		select count(*) from undone.label join chosen using (event_id, claimed_at) where split_part(event_id, '/', 1) = order_id);`
+)
+
+// recovery is a person who runs the blocks of the guide to a bad deployment under traffic, including those for the second handler.
+type recovery struct {
+	*fleet
+	since, rewindTo string
+	// undone is the number that step 3 has printed last.
+	undone string
+}
+
+// replay follows steps 2 to 5.
+func (r *recovery) replay() {
+	r.pause()
+	r.undo()
+	r.forget()
+	r.rewind()
+	r.resume()
+}
+
+// pause follows step 2, and returns the output of the rehearsal.
+func (r *recovery) pause() string {
+	for {
+		r.awaitCount("idempotency_parked", 0)
+		out, err := r.try(r.block(recoverGuide, "pause "+labels), "yes")
+		require.Error(r.t, err)
+		if strings.Contains(out, "Have you undone what it wrote?") {
+			return out
+		}
+		// A rebalance can park a paid event for a moment.
+		require.Contains(r.t, out, "has parked events")
+		r.resume()
+	}
+}
+
+// undo follows step 3 for both handlers.
+func (r *recovery) undo() {
+	r.awaitPrinter()
+	r.step(replayGuide, "pause "+printLabels)
+	r.undoFirst()
+	r.step(replayGuide, "delete from parcel")
+	r.step(replayGuide, "resume "+printLabels)
+}
+
+func (r *recovery) undoFirst() {
+	out := r.succeed(r.adapt("delete from label", fmt.Sprintf(countLabels, "-"), "refund"))
+	r.undone = find(r.t, `(\d+)\n\(1 row\)`, out)
+}
+
+// adapt returns a block of the guide with the handlers' other tables, and with one more statement.
+func (r *recovery) adapt(text, statement string, tables ...string) string {
+	block := r.block(recoverGuide, text)
+	forLabel := find(r.t, `(?s)-- Repeat this for each table.(.*)\ncommit;`, block)
+	all := []string{forLabel, statement}
+	for _, table := range tables {
+		all = append(all, strings.ReplaceAll(forLabel, "label", table))
+	}
+	return strings.Replace(block, forLabel, strings.Join(all, "\n"), 1)
+}
+
+// forget follows step 4, and requires that its question counts the undone events.
+func (r *recovery) forget() {
+	require.Equal(r.t, r.undone, r.asked())
+	r.forgetBlindly()
+}
+
+func (r *recovery) forgetBlindly() { r.succeed(r.forgetBlock()) }
+
+func (r *recovery) forgetBlock() string { return r.block(recoverGuide, `--since "\$SINCE"\n`) }
+
+// asked returns the number of events in the question of step 4.
+func (r *recovery) asked() string {
+	return find(r.t, `Have you undone\D*(\d+) events?`, r.refusal())
+}
+
+// refusal returns the output of step 4 if the person does not answer yes.
+func (r *recovery) refusal() string {
+	out, err := r.try(r.forgetBlock(), "no")
+	require.Error(r.t, err)
+	return out
+}
+
+func (r *recovery) rewind() {
+	r.fleet.rewind(recoverGuide, r.name+"-orders", r.name+"-orders", r.rewindTo)
+}
+
+func (r *recovery) resume() { r.step(recoverGuide, "resume "+labels) }
+
+// check runs the count of step 6.
+func (r *recovery) check() (string, error) {
+	return r.shell(r.block(recoverGuide, "assert"), "")
+}
+
+// requireComplete follows step 6 to its end.
+func (r *recovery) requireComplete() {
+	r.awaitIdle()
+	out, err := r.check()
+	require.NoError(r.t, err, out)
+	require.Equal(r.t, "0\n", out)
+	r.runBlock(recoverGuide, "drop schema")
+}
+
+// requireMissing checks that step 6 fails, and prints the number of rows that the two handlers lack.
+func (r *recovery) requireMissing() {
+	r.awaitIdle()
+	out, err := r.check()
+	require.Error(r.t, err)
+	require.Contains(r.t, out, "go back to step 2")
+	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `(?m)^(\d+)$`, out))
+}
+
+// lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.
+func (f *fleet) lackingRows() int {
+	rows := len(f.sent)
+	for _, e := range f.sent {
+		if !e.IsRefund {
+			rows++
+		}
+	}
+	return rows - f.count("refund") - f.count("label") - f.count("parcel")
+}
+
+// obey does the first thing that the error of forget --since advises.
+func (r *recovery) obey(out string) {
+	advice := find(r.t, `nothing was changed[^;]*; (.*)`, out)
+	switch regexp.MustCompile(`--yes|discard|run pause|resume|first undo`).FindString(advice) {
+	case "--yes":
+		r.run("forget", labels, "--since", r.since, "--yes")
+	case "run pause":
+		r.run("pause", find(r.t, `run pause "(.*?)"`, advice))
+	case "resume":
+		r.resume()
+		r.step(recoverGuide, "retry-all")
+		r.awaitIdle()
+	case "first undo":
+		r.undo()
+		r.forgetBlindly()
+	default:
+		require.Fail(r.t, "the advice is unknown, or loses events", advice)
+	}
+}
+
+func (r *recovery) try(block, answer string) (string, error) {
+	r.goOn(3)
+	return r.shell(block, answer, "SINCE="+r.since)
+}
+
+func (r *recovery) succeed(block string) string {
+	out, err := r.try(block, "yes")
+	require.NoError(r.t, err, out)
+	return out
+}
