@@ -30,6 +30,9 @@ const orders, labels = "orders", "labels"
 // slow is the payload of an event that still runs when its instance has noticed a pause and has left the broker.
 const slow, slowTime = "slow", 2 * limits.PauseInterval
 
+// hopeless is the payload of an event that never succeeds.
+const hopeless = "hopeless"
+
 var errPaper = errors.New("out of paper")
 
 // A service notes events such as "7/1" and "7/2", which have the ordering key "7".
@@ -126,6 +129,9 @@ func (s service) print(ctx context.Context, key, payload string) (bool, error) {
 }
 
 func (s service) work(ctx context.Context, payload string) error {
+	if payload == hopeless {
+		return idempotency.Permanent(errPaper)
+	}
 	duration := s.random.Duration(10 * time.Millisecond)
 	if payload == slow {
 		killtest.Report(slow, "")
