@@ -65,7 +65,8 @@ func find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set 
 	case t.isUnlogged:
 		return t, fmt.Errorf("%w: a crash of the server would empty unlogged tables; execute: alter table %s%s set logged", idempotency.ErrSetup, t.schema, table)
 	case p.hidden != "":
-		return t, fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; choose one with WithSchema, or run Migrate for new tables", idempotency.ErrSetup, table, p.hidden, p.name)
+		return t, fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; choose one with WithSchema, "+
+			"or run Migrate only for a new service, because old events count as new in empty tables", idempotency.ErrSetup, table, p.hidden, p.name)
 	case !t.exists:
 		return t, nil
 	}

@@ -101,6 +101,7 @@ func TestSearchPath(t *testing.T) {
 
 			_, err := db.Open(t)
 			require.ErrorContains(t, err, "is in schema public")
+			require.ErrorContains(t, err, "run Migrate only for a new service")
 
 			admin.Execute(t, "grant insert on all tables in schema public to "+role)
 			require.Equal(t, "public", start(t, db))
