@@ -59,7 +59,7 @@ var actions = map[string]action{
 		Question:    "Process this event again?",
 		Consequence: "The next delivery runs the handler once more. The event then runs after those that have come since, so it may overwrite newer data. To keep the order, use the command forget --since. What the handler wrote the first time stays, so undo that first. Messages that it has not published yet are deleted.",
 		Button:      "Process it again",
-		done:        "The claim was deleted, so the next delivery runs the handler, after the events that have come since. To get the event delivered, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
+		done:        "The claim was deleted, so the next delivery runs the handler, after the events that have come since. Unless a replay brings the event, publish it again with the same event ID, or move it from the dead-letter queue back to its topic.",
 		did:         "chose to process the event again",
 		takes:       "a subscriber ID and the whole event ID of a processed event",
 		read:        readRecord,
@@ -92,7 +92,7 @@ var actions = map[string]action{
 		Button:      "Take it off the list",
 		done:        "The event was taken off the list.",
 		did:         "took the event off the list",
-		takes:       "a subscriber ID and the event ID or group of a failed event; for a parked event, use discard-parked",
+		takes:       "a subscriber ID and the event ID or group of a failed event; a parked event leaves the list when its retry succeeds",
 		forGroup:    "dismiss-group",
 		read: func(ctx context.Context, s Store, c *change) error {
 			failed, _, err := readFailed(ctx, s, c.ID, maxItems)
@@ -134,7 +134,7 @@ var actions = map[string]action{
 		read: func(ctx context.Context, s Store, c *change) error {
 			err := readParkedEvent(ctx, s, c)
 			if err == nil && c.Parked != nil && !c.Parked.MayRetry() {
-				return fmt.Errorf("%w: the event waits behind an earlier one with the same ordering key; retry or discard that one", errRefused)
+				return fmt.Errorf("%w: the event waits behind an earlier one with the same ordering key; fix and retry that one", errRefused)
 			}
 			return err
 		},
@@ -158,13 +158,13 @@ var actions = map[string]action{
 		done:        "A retry was requested for",
 		did:         "retried the event with all others",
 		kind:        kindSubscriber,
-		takes:       "a subscriber ID that has parked events",
+		takes:       "a subscriber ID that has parked events; if status lists none for yours, no retry is needed",
 		read:        readParkedName,
 		apply:       followed(retryAll),
 	},
 	"discard-parked": {
 		Question:    "Discard this event?",
-		Consequence: "Its message is deleted and never processed. The events behind it go on without it. You cannot undo this.",
+		Consequence: "Its message is deleted and never processed, even in a replay. The events behind it go on without it. You cannot undo this.",
 		Button:      "Discard it",
 		done:        "The event was discarded.",
 		did:         "discarded the event",
@@ -177,7 +177,7 @@ var actions = map[string]action{
 	},
 	"discard-group": {
 		Question:    "Discard these events?",
-		Consequence: "The messages of all these events are deleted and never processed. The events behind them go on, and events that fail from now on stay parked. You cannot undo this. To keep a copy, first run the command group with --json.",
+		Consequence: "The messages of all these events are deleted and never processed, even in a replay. The events behind them go on, and events that fail from now on stay parked. You cannot undo this. To keep a copy, first run the command group with --json.",
 		Button:      "Discard them",
 		done:        "Discarded:",
 		did:         "discarded the event with its group",
@@ -188,7 +188,7 @@ var actions = map[string]action{
 		apply:       applyToGroup((*parking.Table).DiscardGroup),
 	},
 	"discard-key": {
-		Consequence: "The messages of all these events are deleted and never processed. Those behind the first were never tried, and may be healthy. Events that are parked from now on stay. You cannot undo this. To keep a copy, first run the command export.",
+		Consequence: "The messages of all these events are deleted and never processed, even in a replay. Those behind the first were never tried, and may be healthy. Events that are parked from now on stay. You cannot undo this. To keep a copy, first run the command export.",
 		Button:      "Discard them",
 		done:        "Discarded:",
 		did:         "discarded the event with the others of its ordering key",
@@ -224,7 +224,7 @@ var actions = map[string]action{
 		Question:    "Pause this handler?",
 		Consequence: "Each instance with the option WithPause stops it within seconds, and keeps it stopped through restarts. Running events finish, and the outbox goes on. Other events wait, so resume the handler before the broker deletes them.",
 		Button:      "Pause it",
-		done:        "The pause is stored, and takes hold within seconds.",
+		done:        "The pause is stored. Instances with WithPause obey it within seconds.",
 		did:         "set a pause",
 		kind:        kindHandler,
 		takes:       "a subscriber ID",
@@ -233,9 +233,9 @@ var actions = map[string]action{
 	},
 	"resume": {
 		Question:    "Resume this handler?",
-		Consequence: "All instances start it within seconds. If somebody is repairing its data, let them finish first.",
+		Consequence: "All instances start it within seconds. If somebody is repairing its data, let them finish first, including any rewind that they need.",
 		Button:      "Resume it",
-		done:        "The handler is resumed, and starts within seconds.",
+		done:        "The handler is resumed. Running instances start it within seconds.",
 		did:         "ended the pause",
 		kind:        kindHandler,
 		takes:       "the subscriber ID of a paused handler",

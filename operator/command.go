@@ -51,13 +51,13 @@ const help = legend + `  Look:
   Stop and repeat a handler:
   pause SUBSCRIBER                stop the handler in all instances that have the option WithPause, and wait for that
   resume SUBSCRIBER               start it again
-  forget SUBSCRIBER --since TIME  let a paused handler process everything since a time again, such as 2026-03-01T09:30:00Z
+  forget SUBSCRIBER --since TIME  let a paused handler process everything since a time again, such as ` + exampleTime + `
 
   Repair parked events:
   retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
   retry-group SUBSCRIBER GROUP    retry the parked events of a group now
   retry-all SUBSCRIBER            retry all parked events of a subscriber now
-  correct SUBSCRIBER ID FILE      retry a parked event with the payload in a file, or in the standard input for -
+  correct SUBSCRIBER ID FILE      retry a parked event with the payload in a file, or in the standard input for - and --yes
   discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
   discard-group SUBSCRIBER GROUP  delete the parked events of a group
   discard-key SUBSCRIBER ID       delete a parked event and all that wait behind it
@@ -117,10 +117,16 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance continues, or if events
 // still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
 //
+// For a known subscriber ID without its prefix or with white space around it, pause fails and stores nothing. It accepts other unknown
+// IDs, so that you can pause a new handler before its first start. After an hour, status counts a pause as a thing that needs you.
+//
 // The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
 // skipped events, and those whose returned messages are not yet published. If it has kept any of the latter, it lists them and fails.
 // It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an
 // interruption. The [guide] has the steps before and after it.
+//
+// The time needs a zone, as in 2026-03-01T09:30:00.000Z. You can also copy it from this command, the page, psql, git or an English date.
+// If the command refuses the name of a zone, such as the ambiguous CST, replace it with its offset.
 //
 // # Scripts
 //
@@ -187,10 +193,11 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
 	case c.isTokenEmpty && a.kind == kindKey:
 		return fmt.Errorf("%w; the token is empty, so get one from the command parked", errRefused)
-	case c.since != "" && name == "forget" && len(words) == 2:
+	case c.hasSince && name == "forget" && len(words) == 2:
 		return c.forgetSince(ctx, words[1])
 	case c.since != "":
-		return fmt.Errorf("%w; use --since only with forget, and without an event ID", errRefused)
+		return fmt.Errorf("%w: --since is for all events of a handler, so it works only with forget and without an event ID. "+
+			"For one event, leave it out. Otherwise, %s", errRefused, quoteTime)
 	case name == "pause" && len(words) == 2:
 		return c.pause(ctx, words[1])
 	case name == "correct" && len(words) == 4:
@@ -215,6 +222,8 @@ type command struct {
 	token, since                           string
 	// isTokenEmpty reports whether the flag has no value, as from an unset variable of a script.
 	isTokenEmpty bool
+	// hasSince is true even if the flag has no value.
+	hasSince bool
 	// payload is the file of a correction.
 	payload []byte
 }
@@ -231,9 +240,16 @@ func (c *command) parse(args []string) (words []string, err error) {
 		c.token, c.isTokenEmpty = token, token == ""
 		return nil
 	})
-	flags.StringVar(&c.since, "since", "", "")
+	flags.Func("since", "", func(since string) error {
+		c.since, c.hasSince = since, true
+		return nil
+	})
 	for len(args) > 0 {
 		if err := flags.Parse(args); err != nil {
+			// Without quotes, an offset such as -0700 looks like a flag.
+			if c.hasSince {
+				err = fmt.Errorf("%w; %s", err, quoteTime)
+			}
 			return nil, fmt.Errorf("%w; the commands are:\n%s", err, help)
 		}
 		if parsed := len(args) - flags.NArg(); parsed > 0 && args[parsed-1] == "--" {
@@ -337,8 +353,9 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 		if problem := change.Problem(); problem != "" {
 			fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
 		}
-		if err := c.confirm(ctx); err != nil {
-			return err
+		// The error gives no advice, because only the person knows whether yes is the right answer.
+		if !c.confirm(ctx) {
+			return fmt.Errorf("%w, because you did not answer yes", errRefused)
 		}
 		seen = change.Seen()
 		// The event or the call may have changed while the person was deciding. For a correction, the table checks that.
@@ -353,6 +370,9 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 	if err == nil || change.events > 0 {
 		log(ctx, c.store, userName(), change.Name, change.Of, change.ID, c.shown(change), nil)
 		fmt.Fprintln(c.out, change.notice(change.events))
+		if isRetryPaused(ctx, c.store, change.result()) {
+			fmt.Fprintln(c.out, retryWaits)
+		}
 	}
 	return err
 }
@@ -369,8 +389,8 @@ func (c *command) run(ctx context.Context, change *change, seen string) error {
 	return err
 }
 
-// confirm waits for an answer, or until ctx is done, as after Ctrl+C. Without a terminal, there is none.
-func (c *command) confirm(ctx context.Context) error {
+// confirm reports whether the answer is yes. There is no answer without a terminal, or if ctx ends, as after Ctrl+C.
+func (c *command) confirm(ctx context.Context) bool {
 	fmt.Fprintf(c.out, "Type yes to continue: ")
 	line := make(chan string, 1)
 	go func() {
@@ -379,13 +399,11 @@ func (c *command) confirm(ctx context.Context) error {
 	}()
 	select {
 	case text := <-line:
-		if text == "yes" {
-			return nil
-		}
+		return text == "yes"
 	case <-ctx.Done():
 		fmt.Fprintln(c.out)
+		return false
 	}
-	return fmt.Errorf("%w; confirm with yes, or use --yes", errRefused)
 }
 
 // userName returns who runs the command. In a container, the user may only have a number.

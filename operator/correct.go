@@ -81,7 +81,7 @@ func (c *correction) check() error {
 	}
 	switch {
 	case len(c.after) == 0:
-		return fmt.Errorf("%w: the new payload is empty; to drop the event, discard it", errRefused)
+		return fmt.Errorf("%w: the new payload is empty; enter the whole corrected payload", errRefused)
 	case len(c.after) > c.limit:
 		return fmt.Errorf("%w: the new payload is above the limit of %d MiB; shorten it", errRefused, c.limit>>20)
 	case bytes.Equal(c.after, c.before):
@@ -162,7 +162,7 @@ func (c *command) correct(ctx context.Context, of, id, path string) error {
 		defer func() { _ = file.Close() }()
 		from = file
 	case !c.isSure || from == nil:
-		return fmt.Errorf("%w: the standard input cannot bring both the payload and your answer; name a file, or use --yes", errRefused)
+		return fmt.Errorf("%w: the standard input cannot bring both the payload and your answer; name a file, so that you see the difference first", errRefused)
 	}
 	payload, err := io.ReadAll(io.LimitReader(from, maxCorrection+1))
 	if err != nil {

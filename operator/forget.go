@@ -21,6 +21,9 @@ const (
 
 	forgetSinceConsequence = "Their claims are deleted, so the handler runs once more for each event that the broker delivers again. " +
 		"What it wrote the first time stays, and no list of these events is left. Discarded and skipped events keep their claims, and calls keep their answers."
+
+	// undoNewWrites ends each error after which the handler may have run. An event that is forgotten but not undone takes effect twice.
+	undoNewWrites = "If you have already undone its writes, undo any newer ones before you repeat the command"
 )
 
 // period is all that a subscriber has processed since a time.
@@ -46,24 +49,33 @@ func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
 		return err
 	}
 	fmt.Fprintf(c.out, "%s has processed %s since %s.\n", display.Line(subscriberID), display.Plural(events+kept, "event"), display.ExactTime(p.since))
+	if events+kept == 0 {
+		fmt.Fprintln(c.out, "Caution: unless you have forgotten these events before, check the subscriber ID and the time.")
+	}
 	if err := c.listKept(ctx, p, kept); err != nil {
 		return err
 	}
 	if !c.isSure {
 		fmt.Fprintf(c.out, "Have you undone what it wrote? Then process %s again?\n%s\n", display.Plural(events, "event"), forgetSinceConsequence)
-		if err := c.confirm(ctx); err != nil {
-			return err
+		// The claims must stay until the undo has found its rows by them.
+		if !c.confirm(ctx) {
+			return fmt.Errorf("%w; first undo what the handler wrote, unless you have done so, and then repeat the command and answer yes", errRefused)
 		}
 	}
 	deleted, kept, err := p.forget(audit.WithAuthor(ctx, newAuthor(ctx, c.store, userName(), forgetSince)))
 	log(ctx, c.store, userName(), forgetSince, subscriberID, c.since, nil, err)
-	fmt.Fprintf(c.out, "Deleted: %s. Their events run again when the broker delivers them.\n", display.Plural(deleted, "claim"))
+	if err == nil || deleted > 0 {
+		fmt.Fprintf(c.out, "Deleted: %s. An event without a claim runs again only if the broker delivers it again.\n", display.Plural(deleted, "claim"))
+	}
 	switch {
+	case errors.Is(err, errRefused):
+		return err
 	case err != nil:
-		return fmt.Errorf("%w; repeat the command before you resume the handler", err)
+		return fmt.Errorf("%w; the handler must be paused until this command has succeeded. %s", err, undoNewWrites)
 	// A script must stop here, because the person has also undone these events.
 	case kept > 0:
-		return fmt.Errorf("returned messages that are not yet published keep %s; forget each by its event ID before you resume the handler", display.Plural(kept, "claim"))
+		return fmt.Errorf("returned messages that are not yet published keep %s; if you have undone those events, forget each by its event ID before you resume the handler. "+
+			"That deletes their messages, so leave out an event that the replay does not bring back", display.Plural(kept, "claim"))
 	}
 	return nil
 }
@@ -84,10 +96,9 @@ func (c *command) listKept(ctx context.Context, p *period, kept int64) error {
 }
 
 func newPeriod(ctx context.Context, s Store, subscriberID, text string) (*period, error) {
-	// A time without a zone could be hours off, and would then leave events out.
-	since, err := time.Parse(time.RFC3339, text)
-	if err != nil || since.After(time.Now()) || since.Unix() < 0 {
-		return nil, fmt.Errorf("%w: --since takes a past time with its zone, such as 2026-03-01T09:30:00Z", errRefused)
+	since, err := parseSince(text)
+	if err != nil {
+		return nil, err
 	}
 	databases, err := databasesOf(ctx, s, "")
 	if err == nil && len(databases) == 0 {
@@ -117,16 +128,16 @@ func (p *period) checkStopped(ctx context.Context) (*pausedHandler, error) {
 		return nil, err
 	case paused == nil:
 		return nil, fmt.Errorf("%w: the handler is not paused, so new events could overtake the forgotten ones; "+
-			"run pause %q first, even if the service is stopped", errRefused, p.subscriberID)
+			"run pause %q first, even if the service is stopped. %s", errRefused, p.subscriberID, undoNewWrites)
 	case !paused.hasStopped():
-		return nil, fmt.Errorf("%w: the handler %s Try again when it has stopped", errRefused, paused.State())
+		return nil, fmt.Errorf("%w: the handler %s Wait until it stops. %s", errRefused, paused.State(), undoNewWrites)
 	}
 	return paused, onParking(p.store, func(table *parking.Table) error {
 		events, err := table.List(ctx, parking.Query{SubscriberID: p.subscriberID, Limit: 1})
 		switch {
 		case len(events) > 0:
 			return fmt.Errorf("%w: the handler has parked events, which would overtake the forgotten ones; "+
-				"discard them, or resume it until they are processed", errRefused)
+				"resume it, retry them until they are processed, and pause it again. %s", errRefused, undoNewWrites)
 		case errors.Is(err, parked.ErrClosed):
 			return fmt.Errorf("%w: this database user cannot see parked events; use that of the service", errRefused)
 		}

@@ -46,7 +46,7 @@ func findChange(ctx context.Context, s Store, name, of, id, answer string, isSur
 			return c, err
 		}
 	}
-	return nil, fmt.Errorf("%w: there is nothing to change; run status, and enter %s", errRefused, a.takes)
+	return nil, fmt.Errorf("%w: there is nothing to change; check your spelling with status. The command takes %s", errRefused, a.takes)
 }
 
 // numberOf returns the number of the subscriber's parked event that has id as its number or event ID, or "".

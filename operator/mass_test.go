@@ -75,8 +75,8 @@ func TestRetryAll(t *testing.T) {
 
 	s.AwaitParked(t, "other")
 	require.Contains(t, s.get(t, result), "The retry of 2 events has ended, and none failed.")
-	s.refuses(t, "enter a subscriber ID that has parked events", "retry-all", "ship")
-	s.refuses(t, "enter a subscriber ID that has parked events", "retry-all", "")
+	s.refuses(t, "takes a subscriber ID that has parked events", "retry-all", "ship")
+	s.refuses(t, "takes a subscriber ID that has parked events", "retry-all", "")
 	s.refuses(t, "wrong number of arguments", "retry-all", "billing", "other")
 }
 
@@ -114,7 +114,7 @@ func TestCommandsTakePrintedIDs(t *testing.T) {
 	require.Contains(t, s.run(t, "event", group), id)
 
 	s.refuses(t, "use discard-parked", "discard", "billing", id)
-	s.refuses(t, "use discard-parked", "dismiss", "billing", id)
+	s.refuses(t, "when its retry succeeds", "dismiss", "billing", id)
 	s.refuses(t, "a group of parked events", "discard-group", "billing", id)
 	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "shipping", id)
 	s.refuses(t, "ID, number or group of a parked event", "discard-parked", "billing", "")
@@ -275,7 +275,7 @@ func TestParkedConflictOffersWhatHelps(t *testing.T) {
 	s.Send(t, "placed/1", "O-1", "14 EUR")
 	check("", link(t, s.get(t, ""), "?group="))
 
-	require.Contains(t, s.run(t, "retry", "ship", "1"), "a retry fails again")
+	require.Regexp(t, "a retry fails again.*If it corrects the first one.*then discard it", s.run(t, "retry", "ship", "1"))
 }
 
 func TestSearchDoesNotDenyAProcessedEvent(t *testing.T) {

@@ -94,6 +94,7 @@ type Authorise func(r *http.Request) (user string, ok bool)
 //
 // The page of a handler has the buttons Pause and Resume, which instances with [idempotency.WithPause] obey. The overview lists each
 // pause, and shows whether events still run or an instance continues regardless. A paused handler is not marked as quiet.
+// After an hour, the headline counts the pause as a thing that needs you. Resume first shows who paused the handler, and when.
 //
 // # Search
 //
@@ -205,7 +206,7 @@ func (v view) Page(number int) string {
 // AwaitsRetry reports whether the page should reload, because the result of the person's retry is about to appear.
 func (v view) AwaitsRetry() bool {
 	isAbandoned := func(p parking.Stats) bool { return p.Name == v.query.Get("of") && !p.IsServed }
-	return v.isRetryPending && !v.Status.IsPaused(v.query.Get("of")) && !slices.ContainsFunc(v.Status.Parking, isAbandoned)
+	return v.isRetryPending && !slices.ContainsFunc(v.Status.Parking, isAbandoned)
 }
 
 // ServeHTTP implements [http.Handler].

@@ -119,13 +119,14 @@ func (s *status) readParkedEvents(ctx context.Context, store Store, q parking.Qu
 func (s *status) Warnings() (warnings []string) {
 	for _, p := range s.Parking {
 		if !p.IsServed && p.Events > 0 {
-			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service. "+
+			warnings = append(warnings, fmt.Sprintf("No running subscriber serves %s, which has %s. Start the service, unless it is stopped for a repair. "+
 				"If its subscriber ID has changed, restore that with WithSubscriberIDs. With a parking.Lot, restore the name that you pass to it.",
 				display.Line(p.Name), display.Plural(p.Events, "parked event")))
 		}
 		if p.IsFull {
-			warnings = append(warnings, "Parking is full for "+display.Line(p.Name)+", or a message is too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
-				"Retry or discard events, or raise the limit that the log names. The command discard-key removes a flood with one ordering key.")
+			warnings = append(warnings, "Parking was full for "+display.Line(p.Name)+" within the last minute, or a message was too large for it. Messages that cannot be parked are held, and block those behind them at the broker. "+
+				"If this warning stays, fix and retry the parked events, or raise the limit that the log names. "+
+				"If nobody needs a flood with one ordering key, copy it with the command export, and delete it with discard-key.")
 		}
 	}
 	return warnings
@@ -332,7 +333,7 @@ func (e parkedEvent) Advice() string {
 		return parkedConflict(e.Error)
 	case e.IsAside:
 		return "This event was refused and is parked. It does not block later events. " +
-			"A new event ID reaches every handler of the topic, so publish it with one only if it has had no effect in any of them. Then discard this one."
+			"A new event ID reaches every handler of the topic, so publish it with one only if it has had no effect in any of them. Discard this one only when its work is done, or if nobody needs it."
 	}
 	return "This event is parked and waits for you. Fix the cause of the error, then retry it. " +
 		"If its payload is wrong, let the handler tolerate that, or correct the event. Do not send it again with a new event ID, because the other handlers would run twice."

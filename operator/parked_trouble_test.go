@@ -62,7 +62,7 @@ func TestFullParkingNeedsAPerson(t *testing.T) {
 
 	for _, out := range []string{s.get(t, ""), s.run(t, "status")} {
 		require.Contains(t, out, "thing needs you")
-		require.Contains(t, out, "Parking is full for billing")
+		require.Contains(t, out, "Parking was full for billing within the last minute")
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,8 +16,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
@@ -24,6 +27,8 @@ const (
 	stopWait = 30 * time.Second
 	// An instance that has ignored a pause counts as stopped after ignoredFor without an event.
 	ignoredFor = time.Minute
+	// pausePatience is how long a pause may last before it needs a person. The alert has the same limit.
+	pausePatience = time.Hour
 )
 
 // pausedHandler is a pause, and what the database shows of the handler's work since.
@@ -96,6 +101,8 @@ func (p pausedHandler) IsIgnored() bool {
 
 func (p pausedHandler) wasIgnored() bool { return p.LastProcessed.Sub(p.PausedAt) > limits.PauseGrace }
 
+func (p pausedHandler) isLong() bool { return time.Since(p.PausedAt) > pausePatience }
+
 // lastSign returns the latest time at which an event may have been running.
 func (p pausedHandler) lastSign() time.Time {
 	return slices.MaxFunc([]time.Time{p.PausedAt, p.RunningAt, p.LastProcessed}, time.Time.Compare)
@@ -114,6 +121,10 @@ func (p pausedHandler) State() string {
 			"Each instance needs WithPause and Install, or else its log says that it goes on."
 	case !p.hasStopped():
 		return text + "It has not stopped yet, because events may still be running."
+	case p.LastProcessed.IsZero():
+		return text + "No processed event is on record for this subscriber ID. If a handler has it, its events wait."
+	case p.isLong():
+		return text + "Its events wait, including the parked ones, and the broker may delete old events. Ask the person who paused it whether their repair is finished."
 	}
 	return text + "Its events wait, including the parked ones."
 }
@@ -122,23 +133,88 @@ func readPause(ctx context.Context, s Store, c *change) error {
 	if err := event.CheckID(c.Of, limits.MaxSubscriberIDLength-len(pause.RunningPrefix)); err != nil {
 		return fmt.Errorf("%w: a pause cannot be stored for this subscriber ID, because %w", errRefused, err)
 	}
-	// A new handler can be paused before its first start, so this is only a caution.
-	if stats, err := s.Stats(ctx); err == nil && statsOf(stats, c.Of).Claims == 0 {
+	if known, err := knownSubscribers(ctx, s); err == nil && !slices.Contains(known, c.Of) {
+		if meant := meantBy(c.Of, known); len(meant) > 0 {
+			return fmt.Errorf("%w: the subscriber ID %q is unknown; if you mean %s, enter exactly that", errRefused, c.Of, strings.Join(meant, " or "))
+		}
+		// A new handler can be paused before its first start, so this is only a caution.
 		c.Caution = unknownSubscriber
 	}
 	c.isOfHandler = true
 	return nil
 }
 
+// knownSubscribers returns the subscriber IDs that have claims, failed events or parked events. It ignores errors of the last two,
+// because a pause needs only the table of claims.
+func knownSubscribers(ctx context.Context, s Store) (ids []string, _ error) {
+	stats, err := s.Stats(ctx)
+	for _, stat := range stats {
+		ids = append(ids, stat.SubscriberID)
+	}
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	defer cancel()
+	failed, _, _ := readFailed(ctx, s, "", maxItems)
+	for _, f := range failed {
+		ids = append(ids, f.SubscriberID)
+	}
+	_ = onParking(s, func(*parking.Table) error {
+		names, err := innerTable(s).Names(ctx)
+		for _, name := range names {
+			ids = append(ids, name.SubscriberID)
+		}
+		return err
+	})
+	slices.Sort(ids)
+	return slices.DeleteFunc(slices.Compact(ids), func(id string) bool { return id == "" || pause.Owns(id) }), err
+}
+
+// meantBy returns the known IDs, in quotes, that differ from the typed one only in their prefix or in white space around it.
+func meantBy(typed string, known []string) (meant []string) {
+	for _, id := range known {
+		prefix, ok := strings.CutSuffix(id, strings.TrimSpace(typed))
+		// Dashes and underscores also join the words of a name, so they end a prefix only if all IDs have it.
+		separators := ".:/-_"
+		if slices.ContainsFunc(known, func(other string) bool { return !strings.HasPrefix(other, prefix) }) {
+			separators = ".:/"
+		}
+		if ok && (prefix == "" || strings.TrimRight(prefix, separators) != prefix) {
+			meant = append(meant, strconv.Quote(id))
+		}
+	}
+	return meant
+}
+
 // readResume accepts a handler that runs, so that a script can be repeated. A mistyped ID must not look like a success.
 func readResume(ctx context.Context, s Store, c *change) error {
 	stats, err := s.Stats(ctx)
 	c.pausedAt = statsOf(stats, pause.Prefix+c.Of).Oldest
+	if !c.pausedAt.IsZero() {
+		c.Caution = whoPaused(ctx, s, c.Of, c.pausedAt)
+	} else if err == nil {
+		c.Caution = "This handler is not paused, so it may have been running."
+	}
 	// If a shard is down, the answers of the others come with the error.
 	if c.isOfHandler = !c.pausedAt.IsZero() || statsOf(stats, c.Of).Claims > 0; c.isOfHandler {
 		return nil
 	}
 	return err
+}
+
+// whoPaused names each person who relies on the pause, or has forgotten events during it.
+func whoPaused(ctx context.Context, s Store, subscriberID string, pausedAt time.Time) string {
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	defer cancel()
+	// The error is ignored, because a handler can be resumed without the record of changes.
+	changes, _ := listChanges(ctx, s, subscriberID, maxItems)
+	changes = slices.DeleteFunc(changes, func(c audit.Change) bool {
+		return c.ChangedAt.Before(pausedAt) || c.Action != "pause" && c.Action != forgetSince
+	})
+	slices.Reverse(changes)
+	sentences := []string{"The handler has been paused since " + display.ExactTime(pausedAt) + "."}
+	for _, c := range onPage(changes, 1) {
+		sentences = append(sentences, fmt.Sprintf("%s ran %s at %s.", cmp.Or(display.Line(c.User), "Somebody"), c.Action, display.ExactTime(c.ChangedAt)))
+	}
+	return strings.Join(sentences, " ")
 }
 
 func applyPause(ctx context.Context, s Store, c *change) (bool, error) {
@@ -169,11 +245,16 @@ func (c *command) pause(ctx context.Context, subscriberID string) error {
 		return err
 	}
 	p, err := awaitSilence(ctx, c.store, subscriberID)
-	if err != nil {
-		return fmt.Errorf("%w; to wait again, repeat the command", err)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w; leave its data alone, and repeat the command to wait again", err)
+	case p.wasIgnored():
+		c.cautionIfIgnored(p)
+	case p.LastProcessed.IsZero():
+		_, err = fmt.Fprintln(c.out, "No handler was seen to stop, because no processed event is on record for this subscriber ID. Unless it is new, look it up with status.")
+	default:
+		_, err = fmt.Fprintln(c.out, "The handler has stopped. An idle instance without WithPause cannot be seen, and would go on with its next event.")
 	}
-	c.cautionIfIgnored(p)
-	_, err = fmt.Fprintln(c.out, "The handler has stopped. An idle instance without WithPause cannot be seen, and would go on with its next event.")
 	return err
 }
 
@@ -194,7 +275,7 @@ func awaitSilence(ctx context.Context, s Store, subscriberID string) (*pausedHan
 			return nil, fmt.Errorf("cannot see whether the handler has stopped: %w", err)
 		}
 		if p == nil {
-			return nil, fmt.Errorf("%w: the handler is not paused any more", errRefused)
+			return nil, errors.New("the handler is not paused any more, because somebody has resumed it")
 		}
 		if !isFree || p.lastSign().After(lastSign) {
 			lastSign, silentSince = p.lastSign(), time.Now()

@@ -3,13 +3,17 @@ package operator
 import (
 	"context"
 	"net/url"
+	"slices"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 // This file says how a retry has ended. The queries come from [change.result].
+
+const retryWaits = "The handler is paused, so the retry waits until the pause ends."
 
 // followRetry returns no notice unless the query is that of a retry. It ignores errors, because the page below the notice reports them.
 func followRetry(ctx context.Context, s Store, query url.Values) (notice string, isPending bool) {
@@ -23,7 +27,26 @@ func followRetry(ctx context.Context, s Store, query url.Values) (notice string,
 		}
 		return err
 	})
+	if isPending && isRetryPaused(ctx, s, query) {
+		return notice + " " + retryWaits, false
+	}
 	return notice, isPending
+}
+
+// isRetryPaused reports whether the query is that of a retry whose handler is paused. It ignores errors, because the retry is stored.
+func isRetryPaused(ctx context.Context, s Store, query url.Values) bool {
+	table, err := parking.TableOf(s)
+	if err != nil || !query.Has("of") {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+	defer cancel()
+	// The name of parked events may differ from their subscriber ID.
+	events, _ := table.List(ctx, parking.Query{Name: query.Get("of"), Limit: 1})
+	return slices.ContainsFunc(events, func(e parking.Event) bool {
+		record, _ := s.Lookup(ctx, idempotency.Key(pause.Key(e.SubscriberID)))
+		return record != nil
+	})
 }
 
 func followOne(ctx context.Context, s Store, table *parking.Table, query url.Values) (notice string, isPending bool, _ error) {

@@ -231,7 +231,7 @@ func (s *status) trouble() string {
 	parked, n := s.countParked()
 	n += len(s.UncertainCalls) + len(s.Failed) + len(s.Unpublished) + len(s.Dropped) + len(s.StuckOutboxes())
 	for _, p := range s.Pauses {
-		if p.IsIgnored() {
+		if p.IsIgnored() || p.isLong() {
 			n++
 		}
 	}

@@ -33,7 +33,7 @@ Only duplicates arrive, which leave no claim. Look at the metric idempotency_att
 	unfinished = "These subscribers of the topic have no claim for the event. It may be waiting or running there, or be older than their retention."
 
 	stuckOutbox = "An outbox has messages that are not being published. If the broker is down or no instance has started its outbox.Publisher, repair that, and they follow. " +
-		"If the log says that the broker refuses the first message, raise the broker's limit or discard that message."
+		"If the log says that the broker refuses the first message, raise the broker's limit. Discard that message only if nobody needs it."
 
 	answerFields = "In the code, the idempotency.Call with this name has a result type, whose JSON fields are those of the answer. A field with another name stays empty."
 
@@ -60,7 +60,8 @@ func conflict(errorText, remove string) string {
 	}
 	return "Another event with this event ID was processed, so a retry fails again. Ask the producer whether the two are the same. " +
 		"If copies differ in a field such as a time, name that in WithIgnoredFields. " +
-		"Only if they are different events, publish this one with an event ID of its own. In any case, then " + remove + "." + newID
+		"Only if they are different events, publish this one with an event ID of its own. " +
+		"If it corrects the first one, as after a producer's recovery, repair this handler's rows by it. In any case, then " + remove + "." + newID
 }
 
 func parkedConflict(errorText string) string { return conflict(errorText, "discard it here") }

@@ -47,6 +47,7 @@ func TestPauseInBrowser(t *testing.T) {
 	b.click("placed/1")
 	require.Equal(t, "Paused handlers", b.eval("document.querySelector('h2').textContent"))
 	b.click("Retry")
+	require.Contains(t, b.text(), "the retry waits until the pause ends")
 
 	b.open(site.ReadOnlyURL)
 	require.Contains(t, b.text(), "ship paused")
@@ -60,6 +61,7 @@ func TestPauseInBrowser(t *testing.T) {
 		return strings.Contains(b.text(), "Its events wait, including the parked ones.")
 	})
 	b.click("Resume")
+	require.Regexp(t, `ann ran pause at [\d :-]+ UTC`, b.text())
 	require.Equal(t, []string{"placed/2"}, processed())
 	b.click("Resume it")
 	require.NotContains(t, b.text(), "Paused handlers")
@@ -81,6 +83,24 @@ func TestPauseInBrowser(t *testing.T) {
 	require.NotContains(t, processed(), "sent/2")
 	b.enter("Resume it")
 	await.Value(t, 5, func() int { return len(processed()) })
+}
+
+func TestForgottenAndMistypedPausesInBrowser(t *testing.T) {
+	t.Parallel()
+	site, b := operatortest.NewSite(t), startBrowser(t)
+	b.call("Emulation.setDeviceMetricsOverride", object{"width": 375, "height": 740, "deviceScaleFactor": 1, "mobile": true})
+	site.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call;
+		insert into idempotency_claim values ('shop.label', '1', now() - interval '9 days', 'orders'), ('(paused) shop.label', 'pause@0', now() - interval '8 days', '')`)
+
+	b.open(site.URL)
+	require.Regexp(t, "(?s)1 thing needs you.*Ask the person who paused it", b.text())
+	b.click("Resume")
+	require.Contains(t, b.text(), "The handler has been paused since", "the record of the change has expired")
+
+	b.open(site.URL + "?changes=label")
+	b.click("Pause")
+	require.Contains(t, b.text(), `if you mean "shop.label"`)
+	b.requireNoButtons()
 }
 
 func TestDiscardOfAKeyInBrowser(t *testing.T) {

@@ -52,6 +52,8 @@ func pauseHoldsParkedEvents(t *testing.T, d dbtest.Driver) {
 	require.NotRegexp(t, `\(paus|No running subscriber`, s.run("status"))
 	require.NotContains(t, s.run("event", "pause"), "(paus")
 
+	_, question := s.page("do=resume&of=label", nil)
+	require.Contains(t, question, "ran pause at")
 	s.confirm("do=resume&of=label")
 	awaitAll("label")
 	require.Equal(t, []string{"resume", "correct 2", "pause"}, s.changes("label"))
@@ -59,6 +61,7 @@ func pauseHoldsParkedEvents(t *testing.T, d dbtest.Driver) {
 
 func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
 	s := newService(t, d)
+	s.insertClaim("label", "old", "orders", "2001-07-01T00:00:00.000")
 	var out logtest.Log
 	ended := make(chan struct{})
 	go func() {
@@ -143,7 +146,8 @@ func forgetSince(t *testing.T, d dbtest.Driver) {
 	require.Regexp(t, `(?s)3 events since 2001-06-01 12:00:00 UTC.*1 event will not run again.*unpublished.*process 2 events again\?`, out)
 	require.True(t, s.hasClaim("label", "at"))
 	out, err = s.try("yes\n", "forget", "label", since)
-	require.ErrorContains(t, err, "not yet published keep 1 claim")
+	require.ErrorContains(t, err, "not yet published keep 1 claim; if you have undone those events")
+	require.ErrorContains(t, err, "deletes their messages")
 	require.Contains(t, out, "Deleted: 2 claims.")
 
 	for id, want := range map[string]bool{"before": true, "at": false, "later": false, "unpublished": true, "discarded": true, "skipped": true} {
@@ -228,7 +232,7 @@ func forgetSinceCanBeRepeated(t *testing.T, d dbtest.Driver) {
 		interrupt()
 	}
 
-	require.ErrorContains(t, await.Receive(t, ended), "repeat the command")
+	require.ErrorContains(t, await.Receive(t, ended), "undo any newer ones before you repeat the command")
 	require.NoError(t, lock.Rollback())
 	s.run("forget", "label", since)
 

@@ -1,0 +1,91 @@
+package operator_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+const (
+	since     = "--since=2020-03-01T09:30:00.000Z"
+	undoAgain = "undo any newer ones before you repeat the command"
+)
+
+func TestRefusalsAdviseNoHarm(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	s.stick(t, "placed", "no rate", "old")
+	s.storePause(t, "billing.capture")
+	s.storePause(t, "hostile")
+
+	for line, want := range map[string]string{
+		"forget " + label + " " + since:    "first undo what the handler wrote",
+		"forget shipping " + since:         `run pause "shipping".*` + undoAgain,
+		"forget hostile " + since:          "may go on regardless.*" + undoAgain,
+		"forget billing.capture " + since:  "has parked events.*resume.*pause it again.*" + undoAgain,
+		"forget shipping order/1 " + since: "For one event, leave it out",
+		"forget shipping order/1":          "you did not answer yes$",
+		"discard-parked billing placed":    "you did not answer yes$",
+		"resume " + label:                  "you did not answer yes$",
+		"resume other":                     "check your spelling",
+		"retry-all shipping":               "no retry is needed",
+		"dismiss billing placed":           "when its retry succeeds",
+		"correct billing placed -":         "name a file",
+		"correct --yes billing placed -":   "is empty",
+		"pause --yes hostile":              "leave its data alone",
+	} {
+		_, err := s.answer(t, "", strings.Fields(line)...)
+		require.Error(t, err, line)
+		require.Regexp(t, want, err.Error(), line)
+		require.NotRegexp(t, "--yes|discard", err.Error(), line)
+	}
+}
+
+func TestAdviceNamesItsCondition(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.BlockOutbox(t, "large")
+	require.NoError(t, s.park(t.Context(), "refused", parked.Failure{State: parked.Stuck, IsAside: true}))
+	require.ErrorIs(t, s.park(t.Context(), "next", parked.Failure{State: parked.Stuck}), parked.ErrFull)
+	s.Exec(t, "update idempotency_parked_name set served_at = 0")
+
+	require.Regexp(t, "(?s)unless it is stopped for a repair.*If nobody needs a flood.*Discard that message only if nobody needs it", s.run(t, "status"))
+	require.Contains(t, s.run(t, "parked", "refused"), "Discard this one only when its work is done")
+	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
+	require.NotContains(t, s.run(t, "status"), "Parking was full")
+	require.Contains(t, s.run(t, "forget", "shipping", "order/1"), "Unless a replay brings the event")
+}
+
+func TestForgetSinceReportsNoDeletionAfterAResume(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	var out strings.Builder
+
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, []string{"forget", label, since}, yesAfter(func() { s.run(t, "resume", label) }), &out)
+
+	require.ErrorContains(t, err, undoAgain)
+	require.NotContains(t, out.String(), "Deleted:")
+}
+
+func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.storePause(t, "shipper")
+
+	out, _ := s.answer(t, "", "forget", "shipper", since)
+
+	require.Contains(t, out, "check the subscriber ID and the time")
+}
+
+// yesAfter lets something happen while the question is open.
+type yesAfter func()
+
+func (do yesAfter) Read(p []byte) (int, error) {
+	do()
+	return copy(p, "yes\n"), nil
+}

@@ -1,0 +1,123 @@
+package operator_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/operator"
+)
+
+const label = "shop.create-label"
+
+// newPausedSite has a handler with one event, which was paused ten minutes ago.
+func newPausedSite(t *testing.T) *site {
+	t.Helper()
+	s := newQuietSite(t)
+	s.Exec(t, `insert into idempotency_claim values ('`+label+`', '1', now() - interval '9 days', 'orders')`)
+	s.storePause(t, label)
+	return s
+}
+
+func (s *site) storePause(t *testing.T, id string) {
+	t.Helper()
+	s.Exec(t, `insert into idempotency_claim values ('(paused) `+id+`', 'pause@0', now() - interval '10 minutes', '')`)
+}
+
+func (s *site) answer(t *testing.T, input string, args ...string) (string, error) {
+	t.Helper()
+	var out strings.Builder
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, args, strings.NewReader(input), &out)
+	return out.String(), err
+}
+
+func TestMistypedPauseStoresNothing(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	s.stick(t, "placed", "no rate", "")
+	s.Exec(t, `delete from idempotency_claim where subscriber_id = 'billing';
+		insert into idempotency_claim values ('mail/create-label', '1', now(), 'orders')`)
+	s.fail(t, "failed", "timeout")
+
+	for typed, meant := range map[string]string{
+		"create-label": `mail/create-label" or "` + label, label + "\r": label, " " + label: label, "capture ": "billing.capture", "billing\t": "billing",
+	} {
+		s.refuses(t, `if you mean "`+meant+`",`, "pause", typed)
+	}
+	require.Equal(t, 1, strings.Count(s.run(t, "status"), "has been paused"))
+
+	// An earlier release has stored such pauses.
+	for _, typed := range []string{"create-label", label + " "} {
+		s.storePause(t, typed)
+		s.refuses(t, "if you mean", "pause", typed)
+		require.Contains(t, s.run(t, "status"), "No processed event is on record for this subscriber ID")
+		s.run(t, "resume", typed)
+	}
+	require.Equal(t, 1, strings.Count(s.run(t, "status"), "has been paused"))
+}
+
+func TestDashEndsAPrefixThatAllSubscribersHave(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	s.Exec(t, `update idempotency_claim set subscriber_id = 'shop-' || subscriber_id`)
+
+	s.refuses(t, `"shop-billing"`, "pause", "billing")
+}
+
+func TestPauseOfANewHandlerReportsNoStop(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+
+	out := s.run(t, "pause", "label")
+
+	require.Regexp(t, "(?s)The pause is stored.*No handler was seen to stop", out)
+	require.NotContains(t, out, "has stopped")
+}
+
+func TestLongPauseNeedsAPerson(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	require.Regexp(t, "^Nothing here needs you", s.run(t, "status"))
+
+	s.Exec(t, `update idempotency_claim set claimed_at = now() - interval '61 minutes' where event_id = 'pause@0'`)
+
+	require.Regexp(t, "(?s)^1 thing needs you.*Ask the person who paused it", s.run(t, "status"))
+}
+
+func TestResumeShowsWhoPaused(t *testing.T) {
+	t.Parallel()
+	s := newPausedSite(t)
+	const query = "?do=pause&of=" + label
+	s.post(t, query, s.look(t, query))
+	s.Exec(t, `update idempotency_change set changed_by = 'bob', changed_at = now() - interval '1 day'`)
+	s.post(t, query, s.look(t, query))
+	s.run(t, "forget", label, since)
+
+	out := s.run(t, "resume", label)
+
+	require.Regexp(t, `(?s)paused since .* ann ran pause .* ran forget-since .*Type yes`, out)
+	require.NotContains(t, out, "bob ran", "that was an earlier pause")
+	require.Contains(t, s.run(t, "resume", "billing"), "This handler is not paused")
+}
+
+func TestRetryDuringAPauseSaysThatItWaits(t *testing.T) {
+	t.Parallel()
+	const waits = "the retry waits until the pause ends"
+	s := newPausedSite(t)
+	s.stick(t, "placed", "no rate", "old")
+	require.NotContains(t, s.run(t, "retry", "billing", "placed"), waits)
+
+	s.storePause(t, "billing.capture")
+
+	require.Contains(t, s.run(t, "retry", "billing", "placed"), waits)
+	require.Contains(t, s.run(t, "retry-all", "billing"), waits)
+	out, err := s.answer(t, "new", "correct", "--yes", "billing", "placed", "-")
+	require.NoError(t, err)
+	require.Contains(t, out, waits)
+	_, body := s.post(t, "?do=retry-all&of=billing", nil)
+	require.Contains(t, body, waits)
+	require.NotContains(t, body, `data-refresh="2"`)
+	require.NotContains(t, s.run(t, "forget", label, "1"), waits)
+}
