@@ -57,6 +57,8 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 	require.Regexp(t, "(?s)unless it is stopped for a repair.*If nobody needs a flood.*Discard that message only if nobody needs it", s.run(t, "status"))
 	require.Contains(t, s.run(t, "parked", "refused"), "Discard this one only when its work is done")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
+	// An empty name is listed only while a subscriber serves it.
+	require.NoError(t, s.table().Serve(t.Context(), "billing"))
 	require.NotContains(t, s.run(t, "status"), "Parking was full")
 	require.Contains(t, s.run(t, "forget", "shipping", "order/1"), "Unless a replay brings the event")
 }
