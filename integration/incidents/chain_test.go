@@ -68,6 +68,8 @@ type labelCreated struct {
 	Cents   int
 	// PaymentID is empty unless the second handler must pay the postage.
 	PaymentID string
+	// Postage depends on the order's earlier labels, so a replay that misses some asks for a wrong amount.
+	Postage int
 }
 
 // chain is a second service. One of its handlers consumes the messages of the other, and changes its rows.
@@ -119,6 +121,13 @@ func (c chain) createLabel(ctx context.Context, e *orderChanged) error {
 	if err := json.Unmarshal(e.Zip, new(string)); err != nil {
 		return idempotency.Permanent(err)
 	}
+	var earlier int
+	if err := c.db.QueryRow(ctx, "select count(*) from label where event_id like $1", orderOf(e.ID)+"/%").Scan(&earlier); err != nil {
+		return err
+	}
+	if strings.HasSuffix(e.ID, "/packed") && earlier == 0 {
+		return idempotency.Permanent(errors.New("the order was not placed"))
+	}
 	cents, amount := price, price
 	if c.release == overpriced {
 		cents *= 100
@@ -143,6 +152,9 @@ func (c chain) createLabel(ctx context.Context, e *orderChanged) error {
 	label := labelCreated{EventID: e.ID, Cents: cents}
 	if e.IsPaid {
 		label.PaymentID = idempotency.OutgoingID(ctx, "payment")
+	}
+	if strings.HasSuffix(e.ID, "/shipped") {
+		label.Postage = earlier
 	}
 	created := message.NewMessageWithContext(ctx, watermill.NewUUID(), must(json.Marshal(label)))
 	created.Metadata.Set(idempotency.EventIDMetadata, idempotency.OutgoingID(ctx, "label-created"))
@@ -183,7 +195,8 @@ func (c chain) printLabel(msg *message.Message) error {
 	}
 	if created.PaymentID != "" {
 		// The messages have no order, so each postage gets its own place in the result.
-		if _, err := capture.Once(msg.Context(), created.PaymentID, "postage-"+strings.ReplaceAll(created.EventID, "/", "-")); err != nil {
+		request := paymentOf("postage-"+strings.ReplaceAll(created.EventID, "/", "-"), created.Postage)
+		if _, err := capture.Once(msg.Context(), created.PaymentID, request); err != nil {
 			return err
 		}
 	}

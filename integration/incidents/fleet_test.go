@@ -36,7 +36,12 @@ type instance struct {
 var (
 	paidCulprit = event{ID: culprit, Zip: []byte(`"10115"`), IsPaid: true}
 	numericZip  = withNumericZip(201)
-	singles     = []event{paidCulprit, newEvent(104, "packed"), {ID: numericZip.ID, Zip: []byte(`"10115"`), IsPaid: true}, newEvent(201, "packed")}
+	// The events packed and shipped read the rows of the earlier ones.
+	placed, packed = newEvent(300, "placed"), newEvent(300, "packed")
+	shipped        = event{ID: "O-300/shipped", Zip: []byte(`"10115"`), IsPaid: true}
+	singles        = []event{
+		paidCulprit, newEvent(104, "packed"), {ID: numericZip.ID, Zip: []byte(`"10115"`), IsPaid: true}, newEvent(201, "packed"), placed, packed, shipped,
+	}
 )
 
 func newFleet(t *testing.T, command commandtest.Command, instances int) *fleet {

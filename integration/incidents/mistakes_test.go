@@ -1,13 +1,16 @@
 package incidents
 
 import (
-	"fmt"
+	"encoding/json"
+	"slices"
 	"testing"
 
 	"github.com/IBM/sarama"
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
 // TestMistakes lets a person make one mistake in a repair. Either it does no harm, or a check prints the harm and the person follows
@@ -17,19 +20,22 @@ import (
 func TestMistakes(t *testing.T) {
 	incidents := map[string]func(*fleet){"RestoreRewindsTooLittle": restoreRewindsTooLittle}
 	for name, mistake := range map[string]func(*badDay){
-		"RewindIsShort":        rewindIsShort,
-		"FixNeedsARecovery":    fixNeedsARecovery,
-		"EventsAreDeleted":     eventsAreDeleted,
-		"RetryIsSkipped":       retryIsSkipped,
-		"PauseIsSkipped":       pauseIsSkipped,
-		"UndoIsSkipped":        undoIsSkipped,
-		"UndoComesAfterForget": undoComesAfterForget,
-		"ForgetIsSkipped":      forgetIsSkipped,
-		"RewindIsSkipped":      rewindIsSkipped,
-		"ResumeIsSkipped":      resumeIsSkipped,
-		"EachStepIsRepeated":   eachStepIsRepeated,
-		"UndoIsRepeatedLater":  undoIsRepeatedLater,
-		"RehearsalIsObeyed":    rehearsalIsObeyed,
+		"RewindIsShort":              rewindIsShort,
+		"ShortRewindParksAnEvent":    shortRewindParksAnEvent,
+		"ParkedEventIsDiscarded":     parkedEventIsDiscarded,
+		"ShortRewindChangesAPayment": shortRewindChangesAPayment,
+		"FixNeedsARecovery":          fixNeedsARecovery,
+		"EventsAreDeleted":           eventsAreDeleted,
+		"RetryIsSkipped":             retryIsSkipped,
+		"PauseIsSkipped":             pauseIsSkipped,
+		"UndoIsSkipped":              undoIsSkipped,
+		"UndoComesAfterForget":       undoComesAfterForget,
+		"ForgetIsSkipped":            forgetIsSkipped,
+		"RewindIsSkipped":            rewindIsSkipped,
+		"ResumeIsSkipped":            resumeIsSkipped,
+		"EachStepIsRepeated":         eachStepIsRepeated,
+		"UndoIsRepeatedLater":        undoIsRepeatedLater,
+		"RehearsalIsObeyed":          rehearsalIsObeyed,
 	} {
 		incidents[name] = func(f *fleet) {
 			d := newBadDay(f)
@@ -61,6 +67,7 @@ func newBadDay(f *fleet) *badDay {
 	f.run("resume", printLabels)
 
 	f.deploy(overpriced)
+	f.send(placed)
 	f.goOn(20)
 	f.awaitNoLag("-orders")
 	d.noon = f.now()
@@ -80,14 +87,76 @@ func (d *badDay) retry() {
 	d.awaitIdle()
 }
 
-func rewindIsShort(d *badDay) {
-	d.retry()
+// replayFromNoon leaves out the older half of the undone events.
+func (d *badDay) replayFromNoon() {
 	short := d.recovery
 	short.rewindTo = d.noon
 	short.replay()
+}
+
+func rewindIsShort(d *badDay) {
+	d.retry()
+	d.replayFromNoon()
 
 	d.requireMissing()
 	d.replay()
+}
+
+func shortRewindParksAnEvent(d *badDay) {
+	d.parkByShortRewind()
+	out, err := d.check()
+	require.Error(d.t, err)
+	require.Contains(d.t, out, "events are missing")
+
+	d.putBack()
+	d.retry()
+	d.replay()
+}
+
+func parkedEventIsDiscarded(d *badDay) {
+	d.parkByShortRewind()
+	d.run("discard-parked", labels, packed.ID)
+
+	d.requireMissing()
+	d.run("forget", labels, packed.ID)
+	d.replay()
+}
+
+func (d *badDay) parkByShortRewind() {
+	d.send(packed)
+	d.retry()
+	d.replayFromNoon()
+	d.awaitParked(packed.ID)
+	d.awaitNoLag("-orders")
+	d.awaitPrinter()
+}
+
+// A new event runs without the rows of its order, and its message asks for too little postage.
+func shortRewindChangesAPayment(d *badDay) {
+	d.send(packed)
+	d.retry()
+	replayFrom := func(time string) (missing string) {
+		d.undoBoth()
+		d.forget()
+		d.fleet.rewind(recoverGuide, d.name+"-orders", d.name+"-orders", time)
+		d.resume()
+		d.awaitNoLag("-orders")
+		d.awaitCount("idempotency_parked", 0)
+		return d.runBlock(replayGuide, "-Atc")
+	}
+	tooLate := d.now()
+	d.pause()
+	d.send(shipped)
+	require.NotEqual(d.t, "0\n", replayFrom(tooLate))
+
+	d.pause()
+	require.True(d.t, slices.ContainsFunc(d.published(), func(msg *message.Message) bool {
+		var label labelCreated
+		return json.Unmarshal(msg.Payload, &label) == nil && label.EventID == shipped.ID && label.Postage == 0
+	}))
+	d.fleet.rewind(replayGuide, d.name+"-labels", d.name+"-labels", "")
+	require.Equal(d.t, "0\n", replayFrom(d.rewindTo))
+	d.step(replayGuide, "resume "+printLabels)
 }
 
 // The replayed events have new claims and old records. The person overlooks that, and still has the copies of the first recovery.
@@ -113,9 +182,8 @@ func eventsAreDeleted(d *badDay) {
 	d.replay()
 	d.requireMissing()
 
-	putBack := d.adapt("insert into label", fmt.Sprintf(countLabels, "+"), "refund", "parcel")
-	require.Contains(d.t, d.succeed(putBack), "1200;")
-	require.NotContains(d.t, d.succeed(putBack), "1200;", "a repetition puts nothing back")
+	require.Contains(d.t, d.putBack(), "1200;")
+	require.NotContains(d.t, d.putBack(), "1200;", "a repetition puts nothing back")
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update parcel set cents = 12 where cents = 1200; update order_state set cents = 12 where cents = 1200`)
 }
@@ -194,6 +262,8 @@ func rewindIsSkipped(d *badDay) {
 	d.pause()
 	d.undo()
 	d.forget()
+	// The person takes the list of the old offsets for the rewind.
+	require.Contains(d.t, d.runBlock(recoverGuide, "--describe", "KAFKA_BROKERS="+servers.Address(d.t, servers.Kafka), "GROUP="+d.name+"-orders"), "CURRENT-OFFSET")
 	d.resume()
 
 	d.requireMissing()
@@ -257,7 +327,7 @@ func restoreRewindsTooLittle(f *fleet) {
 	f.run("pause", labels)
 
 	f.stopAll()
-	for _, text := range []string{"to calls.csv", "pg_restore", "from calls.csv", "from discards.csv"} {
+	for _, text := range []string{"to saved/calls.csv", "pg_restore", "from saved/calls.csv", "from saved/discards.csv"} {
 		f.step(guide, text, "SINCE="+r.rewindTo)
 	}
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
@@ -267,7 +337,7 @@ func restoreRewindsTooLittle(f *fleet) {
 	f.deploy(good)
 	f.awaitNoLag("-orders")
 
-	out, err := f.shell(f.block(guide, "from claims.csv"), "")
+	out, err := f.shell(f.block(guide, "from saved/claims.csv"), "")
 	require.Error(f.t, err)
 	require.Contains(f.t, out, labels+"|20\n")
 
@@ -279,5 +349,5 @@ func restoreRewindsTooLittle(f *fleet) {
 	f.awaitNoLag("-orders")
 	f.step(guide, "resume "+printLabels)
 	r.requireComplete()
-	require.Equal(f.t, "0\n", f.runBlock(guide, "from claims.csv"))
+	require.Equal(f.t, "0\n", f.runBlock(guide, "from saved/claims.csv"))
 }

@@ -51,11 +51,16 @@ func (r *recovery) pause() string {
 
 // undo follows step 3 for both handlers.
 func (r *recovery) undo() {
+	r.undoBoth()
+	r.step(replayGuide, "resume "+printLabels)
+}
+
+// undoBoth leaves the second handler paused.
+func (r *recovery) undoBoth() {
 	r.awaitPrinter()
 	r.step(replayGuide, "pause "+printLabels)
 	r.undoFirst()
 	r.step(replayGuide, "delete from parcel")
-	r.step(replayGuide, "resume "+printLabels)
 }
 
 func (r *recovery) undoFirst() {
@@ -123,6 +128,11 @@ func (r *recovery) requireMissing() {
 	require.Error(r.t, err)
 	require.Contains(r.t, out, "go back to step 2")
 	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `(?m)^(\d+)$`, out))
+}
+
+// putBack restores the missing events, and returns the printed rows.
+func (r *recovery) putBack() string {
+	return r.succeed(r.adapt("insert into label", fmt.Sprintf(countLabels, "+"), "refund", "parcel"))
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.

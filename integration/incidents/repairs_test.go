@@ -147,11 +147,11 @@ func chainIsRestored(f *fleet) {
 
 	const guide = "restore.md"
 	f.stopAll()
-	f.step(guide, "to calls.csv", "SINCE="+rewindTo)
+	f.step(guide, "to saved/calls.csv", "SINCE="+rewindTo)
 	f.step(guide, "pg_restore")
 	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
-	f.step(guide, "from calls.csv")
-	f.step(guide, "from discards.csv")
+	f.step(guide, "from saved/calls.csv")
+	f.step(guide, "from saved/discards.csv")
 	f.step(guide, "retry-all")
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
 	f.rewind(guide, f.name+"-labels", f.name+"-labels", rewindTo)
@@ -165,7 +165,7 @@ func chainIsRestored(f *fleet) {
 	f.awaitCount("idempotency_parked", 0)
 	f.step(guide, "resume "+printLabels)
 	f.awaitIdle()
-	require.Equal(f.t, "0\n", f.runBlock(guide, "from claims.csv"))
+	require.Equal(f.t, "0\n", f.runBlock(guide, "from saved/claims.csv"))
 }
 
 func oldReleaseFailsOnANewType(f *fleet) {

@@ -48,11 +48,13 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	s.runBlock("restore.md", "to calls.csv", "SINCE="+since)
-	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "repairs.csv"))))
+	s.runBlock("restore.md", "to saved/calls.csv", "SINCE="+since)
+	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "saved", "repairs.csv"))))
 	s.runBlock("restore.md", "pg_restore")
+	_, err := s.shell(s.block("restore.md", "to saved/calls.csv"), "", "SINCE="+since)
+	require.Error(s.t, err, "a repetition of step 1 must not overwrite the calls")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
-	s.runBlock("restore.md", "from calls.csv")
+	s.runBlock("restore.md", "from saved/calls.csv")
 	s.run("executed", capture.Name, unanswered.ID, "true")
 	// This is the way of a person who has no discards.csv. [chainIsRestored] uses that file.
 	for _, e := range []event{discarded, skipped} {
@@ -80,7 +82,7 @@ func backupIsRestored(s *shop) {
 	for _, msg := range s.published() {
 		require.Equal(s.t, idempotency.ShortKey(labels+"\x00"+string(msg.Payload)+"\x00label-created"), msg.Metadata.Get(idempotency.EventIDMetadata))
 	}
-	require.Equal(s.t, "0\n", s.runBlock("restore.md", "from claims.csv"))
+	require.Equal(s.t, "0\n", s.runBlock("restore.md", "from saved/claims.csv"))
 	s.requireCalm()
 }
 
@@ -127,7 +129,8 @@ func buildTools(t *testing.T) commandtest.Command {
 func (s *shop) rewind(guide, group, topic, to string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {
-		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "TOPIC="+topic, "REWIND_TO="+to)
+		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "REWIND_TO="+to,
+			"GROUP="+group, "TOPIC="+topic, "SECOND_GROUP="+group, "SECOND_TOPIC="+topic)
 		return strings.Contains(out, topic+" ")
 	})
 	for _, commit := range s.commits(group, topic) {
