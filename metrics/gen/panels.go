@@ -296,7 +296,7 @@ var panels = []panel{
 		summary:  "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}",
 		happened: "A call to another service got no answer, so it may have been executed.",
 		affected: "The events that need the answer are parked or in the dead-letter queue.",
-		steps:    []string{"Follow [Settle uncertain calls](guides/payments.md#settle-uncertain-calls)."},
+		steps:    []string{"Follow [Settle uncertain calls](guides/operate.md#settle-uncertain-calls)."},
 	}, {
 		title: "Stored claims", unit: "short",
 		query: `max by (` + serviceLabels + `, subscriber) (idempotency_claims)`,
