@@ -235,7 +235,7 @@ var actions = map[string]action{
 		Question:    "Resume this handler?",
 		Consequence: "All instances start it within seconds. If somebody is repairing its data, let them finish first, including any rewind that they need.",
 		Button:      "Resume it",
-		done:        "The handler is resumed. Running instances start it within seconds.",
+		done:        "The handler with exactly this subscriber ID is resumed. Running instances start it within seconds.",
 		did:         "ended the pause",
 		kind:        kindHandler,
 		takes:       "the subscriber ID of a paused handler",

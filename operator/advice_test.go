@@ -24,10 +24,10 @@ func TestRefusalsAdviseNoHarm(t *testing.T) {
 	s.storePause(t, "hostile")
 
 	for line, want := range map[string]string{
-		"forget " + label + " " + since:    "first undo what the handler wrote",
+		"forget " + label + " " + since:    "first undo what the handler wrote for each.*" + undoAgain,
 		"forget shipping " + since:         `run pause "shipping".*` + undoAgain,
 		"forget hostile " + since:          "may go on regardless.*" + undoAgain,
-		"forget billing.capture " + since:  "has parked events.*resume.*pause it again.*" + undoAgain,
+		"forget billing.capture " + since:  "has parked events.*put them back first.*resume.*as the command parked advises",
 		"forget shipping order/1 " + since: "For one event, leave it out",
 		"forget shipping order/1":          "you did not answer yes$",
 		"discard-parked billing placed":    "you did not answer yes$",

@@ -157,7 +157,7 @@ func (c *command) correct(ctx context.Context, of, id, path string) error {
 	case path != "-":
 		file, err := os.Open(path) //nolint:gosec // Users may name any file.
 		if err != nil {
-			return fmt.Errorf("%w: %w; name a file with the new payload, or - for the standard input", errRefused, err)
+			return fmt.Errorf("%w: %w; name a file with the new payload", errRefused, err)
 		}
 		defer func() { _ = file.Close() }()
 		from = file

@@ -59,7 +59,7 @@ func (c *command) forgetSince(ctx context.Context, subscriberID string) error {
 		fmt.Fprintf(c.out, "Have you undone what it wrote? Then process %s again?\n%s\n", display.Plural(events, "event"), forgetSinceConsequence)
 		// The claims must stay until the undo has found its rows by them.
 		if !c.confirm(ctx) {
-			return fmt.Errorf("%w; first undo what the handler wrote, unless you have done so, and then repeat the command and answer yes", errRefused)
+			return fmt.Errorf("%w; first undo what the handler wrote for each of these events. %s", errRefused, undoNewWrites)
 		}
 	}
 	deleted, kept, err := p.forget(audit.WithAuthor(ctx, newAuthor(ctx, c.store, userName(), forgetSince)))
@@ -137,7 +137,7 @@ func (p *period) checkStopped(ctx context.Context) (*pausedHandler, error) {
 		switch {
 		case len(events) > 0:
 			return fmt.Errorf("%w: the handler has parked events, which would overtake the forgotten ones; "+
-				"resume it, retry them until they are processed, and pause it again. %s", errRefused, undoNewWrites)
+				"if you have undone its writes, put them back first. Then resume it, repair each event as the command parked advises, and begin again with the pause", errRefused)
 		case errors.Is(err, parked.ErrClosed):
 			return fmt.Errorf("%w: this database user cannot see parked events; use that of the service", errRefused)
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -19,7 +18,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
-	"github.com/watermill-idempotency/idempotency/parking"
 )
 
 const (
@@ -118,13 +116,13 @@ func (p pausedHandler) State() string {
 	switch {
 	case p.wasIgnored():
 		return text + "But it processed an event " + display.Ago(p.LastProcessed) + ", so an instance may go on regardless. " +
-			"Each instance needs WithPause and Install, or else its log says that it goes on."
+			"Each instance needs WithPause and Install, or else its log says that it goes on. Stop such an instance before you change the handler's data."
 	case !p.hasStopped():
 		return text + "It has not stopped yet, because events may still be running."
+	case p.isLong():
+		return text + "Meanwhile, the broker may delete old events. Ask the person who paused it whether their repair is finished."
 	case p.LastProcessed.IsZero():
 		return text + "No processed event is on record for this subscriber ID. If a handler has it, its events wait."
-	case p.isLong():
-		return text + "Its events wait, including the parked ones, and the broker may delete old events. Ask the person who paused it whether their repair is finished."
 	}
 	return text + "Its events wait, including the parked ones."
 }
@@ -133,55 +131,8 @@ func readPause(ctx context.Context, s Store, c *change) error {
 	if err := event.CheckID(c.Of, limits.MaxSubscriberIDLength-len(pause.RunningPrefix)); err != nil {
 		return fmt.Errorf("%w: a pause cannot be stored for this subscriber ID, because %w", errRefused, err)
 	}
-	if known, err := knownSubscribers(ctx, s); err == nil && !slices.Contains(known, c.Of) {
-		if meant := meantBy(c.Of, known); len(meant) > 0 {
-			return fmt.Errorf("%w: the subscriber ID %q is unknown; if you mean %s, enter exactly that", errRefused, c.Of, strings.Join(meant, " or "))
-		}
-		// A new handler can be paused before its first start, so this is only a caution.
-		c.Caution = unknownSubscriber
-	}
 	c.isOfHandler = true
-	return nil
-}
-
-// knownSubscribers returns the subscriber IDs that have claims, failed events or parked events. It ignores errors of the last two,
-// because a pause needs only the table of claims.
-func knownSubscribers(ctx context.Context, s Store) (ids []string, _ error) {
-	stats, err := s.Stats(ctx)
-	for _, stat := range stats {
-		ids = append(ids, stat.SubscriberID)
-	}
-	ctx, cancel := context.WithTimeout(ctx, partTimeout)
-	defer cancel()
-	failed, _, _ := readFailed(ctx, s, "", maxItems)
-	for _, f := range failed {
-		ids = append(ids, f.SubscriberID)
-	}
-	_ = onParking(s, func(*parking.Table) error {
-		names, err := innerTable(s).Names(ctx)
-		for _, name := range names {
-			ids = append(ids, name.SubscriberID)
-		}
-		return err
-	})
-	slices.Sort(ids)
-	return slices.DeleteFunc(slices.Compact(ids), func(id string) bool { return id == "" || pause.Owns(id) }), err
-}
-
-// meantBy returns the known IDs, in quotes, that differ from the typed one only in their prefix or in white space around it.
-func meantBy(typed string, known []string) (meant []string) {
-	for _, id := range known {
-		prefix, ok := strings.CutSuffix(id, strings.TrimSpace(typed))
-		// Dashes and underscores also join the words of a name, so they end a prefix only if all IDs have it.
-		separators := ".:/-_"
-		if slices.ContainsFunc(known, func(other string) bool { return !strings.HasPrefix(other, prefix) }) {
-			separators = ".:/"
-		}
-		if ok && (prefix == "" || strings.TrimRight(prefix, separators) != prefix) {
-			meant = append(meant, strconv.Quote(id))
-		}
-	}
-	return meant
+	return checkSpelling(ctx, s, c)
 }
 
 // readResume accepts a handler that runs, so that a script can be repeated. A mistyped ID must not look like a success.

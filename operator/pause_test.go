@@ -46,6 +46,7 @@ func TestMistypedPauseStoresNothing(t *testing.T) {
 	} {
 		s.refuses(t, `if you mean "`+meant+`",`, "pause", typed)
 	}
+	s.refuses(t, "if you mean", "skip", "create-label", "order/9")
 	require.Equal(t, 1, strings.Count(s.run(t, "status"), "has been paused"))
 
 	// An earlier release has stored such pauses.

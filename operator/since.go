@@ -32,7 +32,8 @@ var timeLayouts = []string{
 var zoneOffsets = map[string]string{
 	"UTC": "+00", "GMT": "+00", "WET": "+00", "WEST": "+01", "CET": "+01", "CEST": "+02", "EET": "+02", "EEST": "+03",
 	"EST": "-05", "EDT": "-04", "MST": "-07", "MDT": "-06", "PDT": "-07",
-	"JST": "+09", "AEST": "+10", "AEDT": "+11", "NZST": "+12", "NZDT": "+13",
+	"MSK": "+03", "SAST": "+02", "HKT": "+08", "JST": "+09", "KST": "+09",
+	"AWST": "+08", "ACST": "+09:30", "ACDT": "+10:30", "AEST": "+10", "AEDT": "+11", "NZST": "+12", "NZDT": "+13",
 }
 
 // afterOffset matches the name of the zone and the monotonic clock, which [time.Time.String] adds to the offset.
@@ -53,5 +54,5 @@ func parseSince(text string) (time.Time, error) {
 		}
 	}
 	return time.Time{}, fmt.Errorf("%w: --since takes a past time with its zone, such as %s, and got %q. "+
-		"Z means UTC; for another zone, write its offset, such as -06:00, because a name such as CST can mean several", errRefused, exampleTime, text)
+		"Z means UTC; for another zone, write its offset, which date +%%z prints, because a name such as CST can mean several", errRefused, exampleTime, text)
 }

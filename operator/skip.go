@@ -42,12 +42,12 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 		return err
 	}
 	c.Skip = &skip{maxWait: skipWaitOfPage}
-	// These are only cautions, because the only handler of an event can crash, even at its first one.
+	// This is only a caution, because the only handler of an event can crash.
 	if others, err := s.Find(ctx, c.ID); err == nil && len(others) == 0 {
 		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
 	}
-	if stats, err := s.Stats(ctx); err == nil && statsOf(stats, c.Of).Claims == 0 {
-		c.Caution = unknownSubscriber
+	if err := checkSpelling(ctx, s, c); err != nil {
+		return err
 	}
 	events, err := parkedWith(ctx, s, c)
 	switch {
