@@ -14,7 +14,7 @@ var (
 	parkedBytes   = gauge("parked_bytes", "Size of the parked messages.", "name")
 	oldestParked  = gauge("oldest_parked_timestamp_seconds", "When the oldest parked event was parked.", "name")
 	parkingServed = gauge("parking_served", "1 if a subscriber with this subscriber ID ran in the last minute, else 0.", "name")
-	parkingFull   = gauge("parking_full", "1 if a limit kept a message from being parked in the last minute and since the last discard, else 0.", "name")
+	parkingFull   = gauge("parking_full", "1 if a limit kept a message from being parked in the last minute, else 0. A discard or an emptied parking resets it.", "name")
 )
 
 // readParked returns nothing while the store has no table of parked events.
