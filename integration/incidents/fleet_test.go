@@ -119,7 +119,11 @@ func (f *fleet) awaitPrinter() {
 	f.t.Helper()
 	f.awaitCount("idempotency_outbox", 0)
 	f.awaitNoLag("-labels")
-	f.awaitCount("idempotency_parked where subscriber_id = '"+printLabels+"'", 0)
+	f.awaitCount(parkedOf(printLabels), 0)
+}
+
+func parkedOf(subscriberID string) string {
+	return "idempotency_parked where subscriber_id = '" + subscriberID + "'"
 }
 
 // awaitIdle waits until both handlers have finished all events.

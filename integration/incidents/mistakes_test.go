@@ -9,7 +9,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -24,6 +23,7 @@ func TestMistakes(t *testing.T) {
 		"ShortRewindParksAnEvent":    shortRewindParksAnEvent,
 		"ParkedEventIsDiscarded":     parkedEventIsDiscarded,
 		"ShortRewindChangesAPayment": shortRewindChangesAPayment,
+		"TemporaryClaimsAreLeft":     temporaryClaimsAreLeft,
 		"FixNeedsARecovery":          fixNeedsARecovery,
 		"EventsAreDeleted":           eventsAreDeleted,
 		"RetryIsSkipped":             retryIsSkipped,
@@ -104,9 +104,7 @@ func rewindIsShort(d *badDay) {
 
 func shortRewindParksAnEvent(d *badDay) {
 	d.parkByShortRewind()
-	out, err := d.check()
-	require.Error(d.t, err)
-	require.Contains(d.t, out, "events are missing")
+	d.requireComplaint("events are missing")
 
 	d.putBack()
 	d.retry()
@@ -136,7 +134,8 @@ func shortRewindChangesAPayment(d *badDay) {
 	d.send(packed)
 	d.retry()
 	replayFrom := func(time string) (missing string) {
-		d.undoBoth()
+		d.undo()
+		d.step(replayGuide, "pause "+printLabels)
 		d.forget()
 		d.fleet.rewind(recoverGuide, d.name+"-orders", d.name+"-orders", time)
 		d.resume()
@@ -154,7 +153,6 @@ func shortRewindChangesAPayment(d *badDay) {
 		var label labelCreated
 		return json.Unmarshal(msg.Payload, &label) == nil && label.EventID == shipped.ID && label.Postage == 0
 	}))
-	d.fleet.rewind(replayGuide, d.name+"-labels", d.name+"-labels", "")
 	require.Equal(d.t, "0\n", replayFrom(d.rewindTo))
 	d.step(replayGuide, "resume "+printLabels)
 }
@@ -177,8 +175,7 @@ func fixNeedsARecovery(d *badDay) {
 func eventsAreDeleted(d *badDay) {
 	d.retry()
 	require.NoError(d.t, must(sarama.NewClusterAdminFromClient(d.kafka)).DeleteRecords(d.name+"-orders", d.offsetsAtNoon))
-	d.replay()
-	d.requireMissing()
+	firstReplay := d.now()
 	d.replay()
 	d.requireMissing()
 
@@ -186,20 +183,25 @@ func eventsAreDeleted(d *badDay) {
 	require.NotContains(d.t, d.putBack(), "1200;", "a repetition puts nothing back")
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update parcel set cents = 12 where cents = 1200; update order_state set cents = 12 where cents = 1200`)
+	d.since = firstReplay
+	d.replay()
 }
 
+// The person also overlooks that the rehearsal has not reached its question.
 func retryIsSkipped(d *badDay) {
 	out, err := d.try(d.block(recoverGuide, "pause "+labels), "yes")
 	require.Error(d.t, err)
 	require.Contains(d.t, out, "has parked events")
+	d.undo()
 
-	d.obey(out)
+	d.obey(d.refusal())
 	d.replay()
 }
 
 func pauseIsSkipped(d *badDay) {
 	d.retry()
 	d.undo()
+	d.goOn(5)
 	d.awaitIdle()
 	d.obey(d.refusal())
 
@@ -210,9 +212,11 @@ func pauseIsSkipped(d *badDay) {
 func undoIsSkipped(d *badDay) {
 	d.retry()
 	d.pause()
+	d.undoSecond()
+	d.admitMessages()
 	d.forgetBlindly()
 
-	d.replayDoubled(`"undone.missing" does not exist`)
+	d.replayDoubled()
 }
 
 func undoComesAfterForget(d *badDay) {
@@ -221,28 +225,33 @@ func undoComesAfterForget(d *badDay) {
 	d.forgetBlindly()
 	d.undo()
 
-	d.replayDoubled("step 3 found no event")
+	d.replayDoubled()
 }
 
 // replayDoubled follows steps 5 and 6 for events that are forgotten but not undone, and then the advice of the check.
-func (d *badDay) replayDoubled(complaint string) {
+func (d *badDay) replayDoubled() {
 	d.rewind()
 	d.resume()
 	d.awaitNoLag("-orders")
-	// The second handler still has the claims of the wrong messages, so it refuses the right ones.
-	for range d.count("label where cents = 1200") {
-		const stuck = "idempotency_parked where state = 'stuck'"
-		await.True(d.t, func() bool { return d.count(stuck) > 0 })
-		var number string
-		require.NoError(d.t, d.pool.QueryRow(d.t.Context(), "select '+' || min(id) from "+stuck).Scan(&number))
-		d.run("discard-parked", printLabels, number)
-	}
-	d.awaitIdle()
+	d.awaitCount("idempotency_outbox", 0)
+	d.awaitNoLag("-labels")
 	require.Negative(d.t, d.lackingRows())
 
-	out, err := d.check()
-	require.Error(d.t, err)
-	require.Contains(d.t, out, complaint)
+	d.requireComplaint("step 3 undid no event")
+	d.replay()
+}
+
+func temporaryClaimsAreLeft(d *badDay) {
+	d.retry()
+	d.pause()
+	d.undoSecond()
+	d.undoFirst()
+	d.forget()
+	d.rewind()
+	d.resume()
+	d.awaitIdle()
+
+	d.requireComplaint("has skipped the right messages")
 	d.replay()
 }
 
@@ -277,9 +286,7 @@ func resumeIsSkipped(d *badDay) {
 	d.forget()
 	d.rewind()
 
-	out, err := d.check()
-	require.Error(d.t, err)
-	require.Contains(d.t, out, "events are missing; go back to step 2")
+	d.requireComplaint("events are missing")
 	d.replay()
 }
 
@@ -313,7 +320,7 @@ func rehearsalIsObeyed(d *badDay) {
 
 func restoreRewindsTooLittle(f *fleet) {
 	const guide = "restore.md"
-	r := &recovery{fleet: f, rewindTo: f.now()}
+	r := &recovery{fleet: f, rewindTo: f.now(), isAfterRestore: true}
 	f.deploy(good)
 	f.goOn(20)
 	f.awaitIdle()
@@ -331,7 +338,7 @@ func restoreRewindsTooLittle(f *fleet) {
 		f.step(guide, text, "SINCE="+r.rewindTo)
 	}
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
-	f.rewind(guide, f.name+"-labels", f.name+"-labels", tooLate)
+	f.rewind(guide, f.name+"-labels", f.name+"-labels", r.rewindTo)
 	f.step(guide, "pause "+printLabels)
 	r.since = f.now()
 	f.deploy(good)
@@ -341,13 +348,7 @@ func restoreRewindsTooLittle(f *fleet) {
 	require.Error(f.t, err)
 	require.Contains(f.t, out, labels+"|20\n")
 
-	r.pause()
-	r.undoFirst()
-	r.forget()
-	r.rewind()
-	r.resume()
-	f.awaitNoLag("-orders")
-	f.step(guide, "resume "+printLabels)
+	r.replay()
 	r.requireComplete()
 	require.Equal(f.t, "0\n", f.runBlock(guide, "from saved/claims.csv"))
 }

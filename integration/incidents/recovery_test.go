@@ -21,6 +21,7 @@ const (
 type recovery struct {
 	*fleet
 	since, rewindTo string
+	isAfterRestore  bool
 	// undone is the number that step 3 has printed last.
 	undone string
 }
@@ -37,7 +38,7 @@ func (r *recovery) replay() {
 // pause follows step 2, and returns the output of the rehearsal.
 func (r *recovery) pause() string {
 	for {
-		r.awaitCount("idempotency_parked", 0)
+		r.awaitCount(parkedOf(labels), 0)
 		out, err := r.try(r.block(recoverGuide, "pause "+labels), "yes")
 		require.Error(r.t, err)
 		if strings.Contains(out, "Have you undone what it wrote?") {
@@ -49,28 +50,40 @@ func (r *recovery) pause() string {
 	}
 }
 
-// undo follows step 3 for both handlers.
+// undo follows the end of step 2, and step 3.
 func (r *recovery) undo() {
-	r.undoBoth()
-	r.step(replayGuide, "resume "+printLabels)
+	r.undoSecond()
+	r.admitMessages()
+	r.undoFirst()
 }
 
-// undoBoth leaves the second handler paused.
-func (r *recovery) undoBoth() {
-	r.awaitPrinter()
+// undoSecond returns when the second handler has skipped the wrong messages.
+func (r *recovery) undoSecond() {
+	r.runBlock(recoverGuide, "create schema")
+	r.awaitCount("idempotency_outbox", 0)
 	r.step(replayGuide, "pause "+printLabels)
-	r.undoFirst()
-	r.step(replayGuide, "delete from parcel")
+	block := r.block(replayGuide, "delete from parcel")
+	if r.isAfterRestore {
+		block = strings.Replace(block, "-- After a restore, add: ", "", 1)
+	}
+	r.succeed(block)
+	if r.count(parkedOf(printLabels)) > 0 {
+		r.run("retry-all", printLabels)
+	}
+	r.step(replayGuide, "resume "+printLabels)
+	r.awaitPrinter()
 }
+
+// admitMessages deletes the temporary claims of the second handler.
+func (r *recovery) admitMessages() { r.runBlock(replayGuide, `-c "delete`) }
 
 func (r *recovery) undoFirst() {
-	out := r.succeed(r.adapt("delete from label", fmt.Sprintf(countLabels, "-"), "refund"))
+	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), fmt.Sprintf(countLabels, "-"), "refund"))
 	r.undone = find(r.t, `(\d+)\n\(1 row\)`, out)
 }
 
 // adapt returns a block of the guide with the handlers' other tables, and with one more statement.
-func (r *recovery) adapt(text, statement string, tables ...string) string {
-	block := r.block(recoverGuide, text)
+func (r *recovery) adapt(block, statement string, tables ...string) string {
 	forLabel := find(r.t, `(?s)-- Repeat this for each table.(.*)\ncommit;`, block)
 	all := []string{forLabel, statement}
 	for _, table := range tables {
@@ -124,15 +137,21 @@ func (r *recovery) requireComplete() {
 // requireMissing checks that step 6 fails, and prints the number of rows that the two handlers lack.
 func (r *recovery) requireMissing() {
 	r.awaitIdle()
+	out := r.requireComplaint("events are missing")
+	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `(?m)^(\d+)$`, out))
+}
+
+// requireComplaint checks that step 6 fails with the text, and returns its output.
+func (r *recovery) requireComplaint(text string) string {
 	out, err := r.check()
 	require.Error(r.t, err)
-	require.Contains(r.t, out, "go back to step 2")
-	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `(?m)^(\d+)$`, out))
+	require.Regexp(r.t, text+".*; go back to step 2", out)
+	return out
 }
 
 // putBack restores the missing events, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.adapt("insert into label", fmt.Sprintf(countLabels, "+"), "refund", "parcel"))
+	return r.succeed(r.adapt(r.block("../troubleshooting.md", "insert into label"), fmt.Sprintf(countLabels, "+"), "refund", "parcel"))
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.
@@ -149,12 +168,15 @@ func (f *fleet) lackingRows() int {
 // obey does the first thing that the error of forget --since advises.
 func (r *recovery) obey(out string) {
 	advice := find(r.t, `nothing was changed[^;]*; (.*)`, out)
-	switch regexp.MustCompile(`--yes|discard|run pause|resume|first undo`).FindString(advice) {
+	switch regexp.MustCompile(`--yes|discard|run pause|put them back|first undo`).FindString(advice) {
 	case "--yes":
 		r.run("forget", labels, "--since", r.since, "--yes")
 	case "run pause":
 		r.run("pause", find(r.t, `run pause "(.*?)"`, advice))
-	case "resume":
+	case "put them back":
+		if r.undone != "" {
+			r.putBack()
+		}
 		r.resume()
 		r.step(recoverGuide, "retry-all")
 		r.awaitIdle()

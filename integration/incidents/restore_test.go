@@ -129,8 +129,7 @@ func buildTools(t *testing.T) commandtest.Command {
 func (s *shop) rewind(guide, group, topic, to string) {
 	s.t.Helper()
 	await.True(s.t, func() bool {
-		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "REWIND_TO="+to,
-			"GROUP="+group, "TOPIC="+topic, "SECOND_GROUP="+group, "SECOND_TOPIC="+topic)
+		out := s.runBlock(guide, "--reset-offsets", "KAFKA_BROKERS="+servers.Address(s.t, servers.Kafka), "GROUP="+group, "TOPIC="+topic, "REWIND_TO="+to)
 		return strings.Contains(out, topic+" ")
 	})
 	for _, commit := range s.commits(group, topic) {
