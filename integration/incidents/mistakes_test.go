@@ -3,12 +3,14 @@ package incidents
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -24,6 +26,7 @@ func TestMistakes(t *testing.T) {
 		"ParkedEventIsDiscarded":     parkedEventIsDiscarded,
 		"ShortRewindChangesAPayment": shortRewindChangesAPayment,
 		"TemporaryClaimsAreLeft":     temporaryClaimsAreLeft,
+		"RoleIsWrong":                roleIsWrong,
 		"FixNeedsARecovery":          fixNeedsARecovery,
 		"EventsAreDeleted":           eventsAreDeleted,
 		"RetryIsSkipped":             retryIsSkipped,
@@ -182,9 +185,13 @@ func eventsAreDeleted(d *badDay) {
 	require.Contains(d.t, d.putBack(), "1200;")
 	require.NotContains(d.t, d.putBack(), "1200;", "a repetition puts nothing back")
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
-		update parcel set cents = 12 where cents = 1200; update order_state set cents = 12 where cents = 1200`)
+		update order_state set cents = 12 where cents = 1200`)
 	d.since = firstReplay
 	d.replay()
+
+	d.requireMissing()
+	d.succeed(strings.NewReplacer(labels, printLabels, "label", "parcel").Replace(d.putBackBlock()))
+	d.exec("update parcel set cents = 12 where cents = 1200")
 }
 
 // The person also overlooks that the rehearsal has not reached its question.
@@ -238,6 +245,20 @@ func (d *badDay) replayDoubled() {
 	require.Negative(d.t, d.lackingRows())
 
 	d.requireComplaint("step 3 undid no event")
+	d.replay()
+}
+
+func roleIsWrong(d *badDay) {
+	d.retry()
+	d.pause()
+	d.runBlock(recoverGuide, "create schema")
+	d.step(replayGuide, "pause "+printLabels)
+	block, sample := d.block(replayGuide, "delete from parcel"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
+	d.succeed(strings.Replace(block, "'label-created'", "'payment'", 1))
+
+	require.NotContains(d.t, d.runBlock(replayGuide, "select topic", sample), "(discarded) until the replay")
+	d.succeed(block)
+	require.Contains(d.t, d.runBlock(replayGuide, "select topic", sample), "(discarded) until the replay")
 	d.replay()
 }
 
@@ -335,7 +356,7 @@ func restoreRewindsTooLittle(f *fleet) {
 
 	f.stopAll()
 	for _, text := range []string{"to saved/calls.csv", "pg_restore", "from saved/calls.csv", "from saved/discards.csv"} {
-		f.step(guide, text, "SINCE="+r.rewindTo)
+		f.step(guide, text, "SAVE_FROM="+r.rewindTo)
 	}
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
 	f.rewind(guide, f.name+"-labels", f.name+"-labels", r.rewindTo)

@@ -149,9 +149,13 @@ func (r *recovery) requireComplaint(text string) string {
 	return out
 }
 
-// putBack restores the missing events, and returns the printed rows.
+// putBack restores the missing events of the first handler, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.adapt(r.block("../troubleshooting.md", "insert into label"), fmt.Sprintf(countLabels, "+"), "refund", "parcel"))
+	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+"), "refund"))
+}
+
+func (r *recovery) putBackBlock() string {
+	return r.block("../troubleshooting.md", "insert into label")
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.

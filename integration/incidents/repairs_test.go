@@ -147,7 +147,7 @@ func chainIsRestored(f *fleet) {
 
 	const guide = "restore.md"
 	f.stopAll()
-	f.step(guide, "to saved/calls.csv", "SINCE="+rewindTo)
+	f.step(guide, "to saved/calls.csv", "SAVE_FROM="+rewindTo)
 	f.step(guide, "pg_restore")
 	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
 	f.step(guide, "from saved/calls.csv")

@@ -48,10 +48,10 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	s.runBlock("restore.md", "to saved/calls.csv", "SINCE="+since)
+	s.runBlock("restore.md", "to saved/calls.csv", "SAVE_FROM="+since)
 	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "saved", "repairs.csv"))))
 	s.runBlock("restore.md", "pg_restore")
-	_, err := s.shell(s.block("restore.md", "to saved/calls.csv"), "", "SINCE="+since)
+	_, err := s.shell(s.block("restore.md", "to saved/calls.csv"), "", "SAVE_FROM="+since)
 	require.Error(s.t, err, "a repetition of step 1 must not overwrite the calls")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
 	s.runBlock("restore.md", "from saved/calls.csv")
