@@ -389,7 +389,7 @@ func (c *command) run(ctx context.Context, change *change, seen string) error {
 	return err
 }
 
-// confirm reports whether the answer is yes. There is no answer without a terminal, or if ctx ends, as after Ctrl+C.
+// confirm reports whether the user types yes. It returns false if the input is empty or ctx is cancelled, for example by Ctrl+C.
 func (c *command) confirm(ctx context.Context) bool {
 	fmt.Fprintf(c.out, "Type yes to continue: ")
 	line := make(chan string, 1)
