@@ -66,9 +66,10 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 func TestForgetSinceReportsNoDeletionAfterAResume(t *testing.T) {
 	t.Parallel()
 	s := newPausedSite(t)
+	person := slowPerson{strings.NewReader("yes\n"), func() { s.run(t, "resume", label) }}
 	var out strings.Builder
 
-	err := operator.Run(await.Unhurried(t.Context()), s.Store, []string{"forget", label, since}, yesAfter(func() { s.run(t, "resume", label) }), &out)
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, []string{"forget", label, since}, person, &out)
 
 	require.ErrorContains(t, err, undoAgain)
 	require.NotContains(t, out.String(), "Deleted:")
@@ -82,12 +83,4 @@ func TestForgetSinceCautionsIfItFindsNoEvent(t *testing.T) {
 	out, _ := s.answer(t, "", "forget", "shipper", since)
 
 	require.Contains(t, out, "check the subscriber ID and the time")
-}
-
-// yesAfter lets something happen while the question is open.
-type yesAfter func()
-
-func (do yesAfter) Read(p []byte) (int, error) {
-	do()
-	return copy(p, "yes\n"), nil
 }

@@ -21,9 +21,17 @@ import (
 // run runs a command that must succeed.
 func (s *site) run(t *testing.T, args ...string) string {
 	t.Helper()
+	out, err := s.answer(t, "yes\n", args...)
+	require.NoError(t, err, out)
+	return out
+}
+
+// answer runs a command that may fail, and gives it the input.
+func (s *site) answer(t *testing.T, input string, args ...string) (string, error) {
+	t.Helper()
 	var out strings.Builder
-	require.NoError(t, operator.Run(await.Unhurried(t.Context()), s.Store, args, strings.NewReader("yes\n"), &out), out.String())
-	return out.String()
+	err := operator.Run(await.Unhurried(t.Context()), s.Store, args, strings.NewReader(input), &out)
+	return out.String(), err
 }
 
 // deliver gives an event to the handler of billing, as a broker would.

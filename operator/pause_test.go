@@ -5,9 +5,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/watermill-idempotency/idempotency/internal/testkit/await"
-	"github.com/watermill-idempotency/idempotency/operator"
 )
 
 const label = "shop.create-label"
@@ -24,13 +21,6 @@ func newPausedSite(t *testing.T) *site {
 func (s *site) storePause(t *testing.T, id string) {
 	t.Helper()
 	s.Exec(t, `insert into idempotency_claim values ('(paused) `+id+`', 'pause@0', now() - interval '10 minutes', '')`)
-}
-
-func (s *site) answer(t *testing.T, input string, args ...string) (string, error) {
-	t.Helper()
-	var out strings.Builder
-	err := operator.Run(await.Unhurried(t.Context()), s.Store, args, strings.NewReader(input), &out)
-	return out.String(), err
 }
 
 func TestMistypedPauseStoresNothing(t *testing.T) {

@@ -78,17 +78,14 @@ func (r *recovery) undoSecond() {
 func (r *recovery) admitMessages() { r.runBlock(replayGuide, `-c "delete`) }
 
 func (r *recovery) undoFirst() {
-	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), fmt.Sprintf(countLabels, "-"), "refund"))
+	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), fmt.Sprintf(countLabels, "-")))
 	r.undone = find(r.t, `(\d+)\n\(1 row\)`, out)
 }
 
-// adapt returns a block of the guide with the handlers' other tables, and with one more statement.
-func (r *recovery) adapt(block, statement string, tables ...string) string {
+// adapt returns a block of the guide that also covers the table of refunds, and has one more statement.
+func (r *recovery) adapt(block, statement string) string {
 	forLabel := find(r.t, `(?s)-- Repeat this for each table.(.*)\ncommit;`, block)
-	all := []string{forLabel, statement}
-	for _, table := range tables {
-		all = append(all, strings.ReplaceAll(forLabel, "label", table))
-	}
+	all := []string{forLabel, statement, strings.ReplaceAll(forLabel, "label", "refund")}
 	return strings.Replace(block, forLabel, strings.Join(all, "\n"), 1)
 }
 
@@ -151,7 +148,7 @@ func (r *recovery) requireComplaint(text string) string {
 
 // putBack restores the missing events of the first handler, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+"), "refund"))
+	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+")))
 }
 
 func (r *recovery) putBackBlock() string {
