@@ -77,7 +77,7 @@ func TestFirstConsumer(t *testing.T) {
 		t.Errorf("the event took effect twice, or the program ended: %q", line)
 	case <-time.After(time.Second):
 	}
-	process.stop()
+	require.NotContains(t, process.stop(), "label for order")
 }
 
 // TestTroubleshooting looks for the messages that the guide explains in the code.

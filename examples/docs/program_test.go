@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -71,15 +72,16 @@ func (p program) start(env []string) *process {
 	return running
 }
 
-// stop interrupts the program, and returns its log.
+// stop interrupts the program, and returns its log with the printed lines that the test has not read. GORM logs by printing.
 func (p *process) stop() string {
 	p.t.Helper()
 	require.NoError(p.t, p.cmd.Process.Signal(os.Interrupt))
+	var unread []string
 	for line := range p.lines {
-		p.t.Errorf("the program prints more: %q", line)
+		unread = append(unread, line)
 	}
 	err := p.cmd.Wait()
-	log := readFile(p.t, p.log)
+	log := readFile(p.t, p.log) + strings.Join(unread, "\n")
 	require.NoError(p.t, err, log)
 	return log
 }

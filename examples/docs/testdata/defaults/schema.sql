@@ -13,3 +13,6 @@ create view effect (kind, subject) as
 	union all select 'payment', id from payment
 	union all select kind, subject from outside where kind <> 'cache cleared'
 	union all select distinct kind, subject from outside where kind = 'cache cleared';
+
+-- One insert takes long enough for GORM's default logger to print it, as any insert can on a busy machine.
+alter table labels add check (case id when 1 then pg_sleep(0.25) is not null end);
