@@ -182,7 +182,9 @@ func eventsAreDeleted(d *badDay) {
 	d.replay()
 	d.requireMissing()
 
-	require.Contains(d.t, d.putBack(), "1200;")
+	printed := d.putBack()
+	require.Contains(d.t, printed, "1200;")
+	require.Contains(d.t, printed, "\n "+placed.ID+"\n", "the event IDs have their own list, because an event may have no row")
 	require.NotContains(d.t, d.putBack(), "1200;", "a repetition puts nothing back")
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update order_state set cents = 12 where cents = 1200`)
@@ -244,6 +246,7 @@ func (d *badDay) replayDoubled() {
 	d.awaitNoLag("-labels")
 	require.Negative(d.t, d.lackingRows())
 
+	require.Empty(d.t, d.runBlock(replayGuide, "-Atc"), "a 0 would let a second handler pay for the doubled rows")
 	d.requireComplaint("step 3 undid no event")
 	d.replay()
 }
