@@ -86,7 +86,7 @@ func newBadDay(f *fleet) *badDay {
 
 // retry ends step 1.
 func (d *badDay) retry() {
-	d.step(recoverGuide, "retry-all")
+	d.retryAll(labels)
 	d.awaitIdle()
 }
 

@@ -35,6 +35,14 @@ func (r *recovery) replay() {
 	r.resume()
 }
 
+// retryAll runs the command of step 1. It may find nothing, because parking itself releases an event that has been given a claim.
+func (r *recovery) retryAll(subscriberID string) {
+	out, err := r.try(strings.Replace(r.block(recoverGuide, "retry-all"), labels, subscriberID, 1), "yes")
+	if err != nil {
+		require.Contains(r.t, out, "no retry is needed")
+	}
+}
+
 // pause follows step 2, and returns the output of the rehearsal.
 func (r *recovery) pause() string {
 	for {
@@ -67,9 +75,7 @@ func (r *recovery) undoSecond() {
 		block = strings.Replace(block, "-- After a restore, add: ", "", 1)
 	}
 	r.succeed(block)
-	if r.count(parkedOf(printLabels)) > 0 {
-		r.run("retry-all", printLabels)
-	}
+	r.retryAll(printLabels)
 	r.step(replayGuide, "resume "+printLabels)
 	r.awaitPrinter()
 }
@@ -179,7 +185,7 @@ func (r *recovery) obey(out string) {
 			r.putBack()
 		}
 		r.resume()
-		r.step(recoverGuide, "retry-all")
+		r.retryAll(labels)
 		r.awaitIdle()
 	case "first undo":
 		r.undo()
