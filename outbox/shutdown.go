@@ -10,6 +10,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
@@ -140,7 +141,6 @@ var storing = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill-((kafka|
 	`watermill-idempotency/idempotency/amqpmessage\.publisher)$`)
 
 const (
-	goChannel = "github.com/ThreeDotsLabs/watermill/pubsub/gochannel.GoChannel"
 	// transformer gives each message to its publisher. A decorator of the user might send some topics elsewhere.
 	transformer = "github.com/ThreeDotsLabs/watermill/message.messageTransformPublisherDecorator"
 	// maxDecorators ends the search if publishers refer to each other.
@@ -152,7 +152,7 @@ func safetyOf(to message.Publisher) safety {
 	v, isKnown := reflect.Indirect(reflect.ValueOf(to)), true
 	for n := 0; n < maxDecorators && v.Kind() == reflect.Struct; n++ {
 		name := v.Type().PkgPath() + "." + v.Type().Name()
-		if name == goChannel {
+		if compat.IsGoChannel(v) {
 			return dropsMessages
 		}
 		if isKnown && storing.MatchString(name) {

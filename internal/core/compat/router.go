@@ -23,7 +23,7 @@ func SubscriberFields(router *message.Router, isWanted func(field reflect.Value)
 		if handlers := fields.Field(i); handlers.Kind() == reflect.Map && handlers.Type().Key().Kind() == reflect.String {
 			for name, handler := range handlers.Seq2() {
 				visitsLeft := limits.MaxWrappers
-				if field, ok := findField(handler, isWanted, &visitsLeft); ok {
+				if field, ok := findField(handler, reflect.TypeFor[message.Subscriber](), isWanted, &visitsLeft); ok {
 					found[name.String()] = field
 				}
 			}
@@ -38,12 +38,10 @@ func HandlerNames(router *message.Router) []string {
 	return slices.Collect(maps.Keys(SubscriberFields(router, func(reflect.Value) bool { return true })))
 }
 
-// findField searches a struct, and the subscribers in its fields. The bound ends the search if those refer to each other.
-func findField(v reflect.Value, isWanted func(field reflect.Value) bool, visitsLeft *int) (reflect.Value, bool) {
-	if v.Kind() == reflect.Interface {
-		v = v.Elem()
-	}
-	v = reflect.Indirect(v)
+// findField searches a struct, and those of its fields that implement the interface wrapped.
+// The bound ends the search if wrappers refer to each other.
+func findField(v reflect.Value, wrapped reflect.Type, isWanted func(field reflect.Value) bool, visitsLeft *int) (reflect.Value, bool) {
+	v = concrete(v)
 	if *visitsLeft--; *visitsLeft < 0 || v.Kind() != reflect.Struct {
 		return v, false
 	}
@@ -51,11 +49,19 @@ func findField(v reflect.Value, isWanted func(field reflect.Value) bool, visitsL
 		switch field := v.Field(i); {
 		case isWanted(field):
 			return field, true
-		case field.Type().Implements(reflect.TypeFor[message.Subscriber]()):
-			if inner, ok := findField(field, isWanted, visitsLeft); ok {
+		case field.Type().Implements(wrapped):
+			if inner, ok := findField(field, wrapped, isWanted, visitsLeft); ok {
 				return inner, true
 			}
 		}
 	}
 	return v, false
+}
+
+// concrete returns the value behind an interface and a pointer, or the zero Value if either is nil.
+func concrete(v reflect.Value) reflect.Value {
+	if v.Kind() == reflect.Interface {
+		v = v.Elem()
+	}
+	return reflect.Indirect(v)
 }

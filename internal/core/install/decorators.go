@@ -98,6 +98,9 @@ func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *mes
 	}
 	shutdown, beginShutdown := inbound.NewShutdown(ctx)
 	s.closing, s.onClose = ctx.Done(), append(s.onClose, beginShutdown)
+	if !isFound || s.installation.covers(handler) {
+		s.guardGoChannel(shutdown.Closing)
+	}
 	context.AfterFunc(ctx, end)
 	noted := make(chan *message.Message)
 	go func() {
@@ -147,6 +150,7 @@ func (s *subscription) handler() (name string, ok bool) {
 
 // Close implements message.Subscriber. It begins the shutdown, and ends the wait for a resume.
 func (s *subscription) Close() error {
+	s.installation.isRouterClosing.Store(true)
 	for _, end := range s.onClose {
 		end()
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"weak"
 
@@ -194,6 +195,9 @@ type installation struct {
 	// handler at a time.
 	searched   time.Duration
 	searchedAt time.Time
+	// isRouterClosing is set before the router closes its first subscriber. It closes them
+	// concurrently, so one handler's subscriber may be gone before another's shutdown begins.
+	isRouterClosing atomic.Bool
 
 	mu            sync.Mutex
 	subscriptions int

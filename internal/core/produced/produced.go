@@ -5,6 +5,7 @@ package produced
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
+
+// ErrMaybeDropped means that a publisher's success can't be trusted, so the messages must stay stored.
+var ErrMaybeDropped = errors.New("idempotency: the GoChannel may have no subscribers left during the shutdown; " +
+	"the returned messages stay stored, and are published again when the event is redelivered")
 
 // Tracker follows the returned messages of one middleware.
 type Tracker struct {
@@ -173,6 +178,21 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 	inbound.KeepOnNack(from.Arrival.Ctx)
 	t.publications.add(from.Key, by.publication)
 	t.scheduleDeletion()
+
+	// The nack wins over the router's ack, so the messages stay stored for the redelivery.
+	if mayBeDroppedUnseen(from.Arrival) {
+		received.Nack()
+	}
+}
+
+// mayBeDroppedUnseen reports whether returned messages are about to go to a GoChannel whose
+// subscribers may have stopped, with no publisher of Install to return [ErrMaybeDropped].
+// Without Install, a canceled context is the only sign of a shutdown.
+func mayBeDroppedUnseen(arrival *inbound.Arrival) bool {
+	if arrival.Subscription != nil {
+		return false
+	}
+	return errors.Is(arrival.Ctx.Err(), context.Canceled) && compat.PublishesToGoChannel(arrival.Ctx)
 }
 
 // TakeBack keeps the messages stored that were handed over for a consumed message which is now parked. An outer Retry has dropped them
@@ -236,6 +256,8 @@ func (t *Tracker) publish(from Source, send func() error) (err error) {
 			return nil
 		case from.NotPublished != nil:
 			from.NotPublished(err)
+			return err
+		case errors.Is(err, ErrMaybeDropped):
 			return err
 		case held >= t.MaxHold:
 			t.unpublishable.Store(from.Key, err)
