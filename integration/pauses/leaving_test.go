@@ -7,10 +7,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	amqp3 "github.com/ThreeDotsLabs/watermill-amqp/v3/pkg/amqp"
 	sql3 "github.com/ThreeDotsLabs/watermill-sql/v3/pkg/sql"
+	"github.com/ThreeDotsLabs/watermill/components/cqrs"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 	"github.com/watermill-idempotency/idempotency/amqpmessage/amqpv3"
 	"github.com/watermill-idempotency/idempotency/integration/internal/killtest"
@@ -18,6 +20,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
+	"github.com/watermill-idempotency/idempotency/outbox"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
@@ -96,6 +99,14 @@ func TestKeepsEvents(t *testing.T) {
 		"second in a map":            {choose(of(broker{Kind: onKafka}), map[string]message.Subscriber{"local": inMemory}), false},
 		"second in a list of routes": {choose(of(broker{Kind: onKafka}), []*route{{inMemory}}), false},
 		"second from a function":     {choose(of(broker{Kind: onKafka}), func(string) message.Subscriber { return inMemory }), false},
+
+		"beside a router":           {choose(of(broker{Kind: onKafka}), message.NewDefaultRouter(nil)), true},
+		"beside an embedded router": {choose(of(broker{Kind: onKafka}), struct{ *message.Router }{}), true},
+		"beside handlers":           {choose(of(broker{Kind: onKafka}), []*message.Handler{}), true},
+		"beside a CQRS processor":   {choose(of(broker{Kind: onKafka}), &cqrs.EventProcessor{}), true},
+		"beside the middleware":     {choose(of(broker{Kind: onKafka}), &idempotency.Middleware{}), true},
+		"beside the outbox":         {choose(of(broker{Kind: onKafka}), &outbox.Publisher{}), true},
+		"second from a CQRS config": {choose(of(broker{Kind: onKafka}), cqrs.EventProcessorConfig{}), false},
 
 		// Parking stays subscribed, and lets the subscriber inside of it leave.
 		"parking": {parking.Wrap(of(broker{Kind: onKafka})), false},

@@ -58,10 +58,8 @@ var subscribing = reflect.TypeFor[interface {
 // configsOf returns the configuration of each subscriber of Watermill inside v. If any subscriber is unknown, it returns nil, because
 // that one may get the topic. The depth ends the search if subscribers refer to each other.
 func configsOf(v reflect.Value, depth int) (configs []config) {
-	if v.Kind() == reflect.Interface {
-		v = v.Elem()
-	}
-	if v = reflect.Indirect(v); v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
+	v = concrete(v)
+	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
 		return nil
 	}
 	for i := range v.NumField() {
@@ -96,9 +94,17 @@ func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
 	case reflect.Func:
 		return t.NumOut() > 0 && leadsToSubscriber(t.Out(0), seen)
 	case reflect.Struct:
-		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool { return leadsToSubscriber(f.Type, seen) })
+		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool {
+			return !isPrivateToWatermill(f) && leadsToSubscriber(f.Type, seen)
+		})
 	}
 	return false
+}
+
+// isPrivateToWatermill reports whether f is an unexported field of a type such as a router, a handler
+// or a CQRS processor. These hold subscribers but never hand them out, so a wrapper can't use them.
+func isPrivateToWatermill(f reflect.StructField) bool {
+	return strings.HasPrefix(f.PkgPath, "github.com/ThreeDotsLabs/watermill/")
 }
 
 // adapterOf returns a name such as "kafka" if v is the configuration of a subscriber of Watermill, or else "".
