@@ -65,3 +65,66 @@ func TestUncertainCallIsNotMadeAgainIfItsEventCannotBeParked(t *testing.T) {
 		})
 	}
 }
+
+func TestOtherKeysContinueAfterAKillDuringACall(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		// Without retries, the event would be stuck if its wait counted as a failure.
+		s := newShop(t, parking.WithRetries(0))
+		var charges atomic.Int64
+		in := s.start(payForOrder(&charges))
+		call := s.beginCallElsewhere("a")
+
+		in.ship.send("a1", "a2", "b1")
+
+		s.awaitEffects("ship", "b1")
+		s.awaitParked(parking.Unavailable, parking.Behind)
+
+		_, err := s.store.AnswerCall(t.Context(), call, []byte(`"paid"`))
+		require.NoError(t, err)
+
+		s.awaitEffects("ship", "b1 a1 a2")
+		require.EqualValues(t, 1, charges.Load(), "only order b needed a call")
+	})
+}
+
+func TestEventThatSharesAHealthyCallIsNotParked(t *testing.T) {
+	t.Parallel()
+	pgtest.Simulate(t, func(t *testing.T) {
+		s := newShop(t)
+		var charges atomic.Int64
+		in := s.start(payForOrder(&charges))
+		call := s.beginCallElsewhere("a")
+
+		msg := in.ship.offer("a1")
+		<-time.After(100 * time.Millisecond)
+		_, err := s.store.AnswerCall(t.Context(), call, []byte(`"paid"`))
+		require.NoError(t, err)
+		await.Receive(t, msg.Acked())
+
+		s.awaitEffects("ship", "a1")
+		require.Zero(t, charges.Load())
+		require.Empty(t, s.log.With("may still be making it"))
+	})
+}
+
+// payForOrder returns a handler that makes one call for each ordering key.
+func payForOrder(charges *atomic.Int64) message.NoPublishHandlerFunc {
+	pay := idempotency.Call[string, string]{Name: "pay", Do: func(context.Context, string, string) (string, error) {
+		charges.Add(1)
+		return "paid", nil
+	}}
+	return func(msg *message.Message) error {
+		_, err := pay.Once(msg.Context(), msg.UUID[:1], "")
+		return err
+	}
+}
+
+// beginCallElsewhere leaves the record of another instance that is making a call, or has died making it.
+func (s *shop) beginCallElsewhere(key string) idempotency.CallID {
+	s.Helper()
+	id := idempotency.CallID{Name: "pay", Key: key}
+	_, err := s.store.BeginCall(s.Context(), idempotency.CallIntent{CallID: id, Request: []byte(`""`), Holder: "other", Timeout: time.Hour})
+	require.NoError(s, err)
+	return id
+}

@@ -281,10 +281,7 @@ func TestRetryDoesNotWaitForACallThatIsUnderWay(t *testing.T) {
 		s := newShop(t)
 		s.leaveDue("a1", "b1")
 		pay := idempotency.Call[string, string]{Name: "pay", Do: func(context.Context, string, string) (string, error) { return "paid", nil }}
-		// Another instance has died in this call.
-		id := idempotency.CallID{Name: "pay", Key: "a1"}
-		_, err := s.store.BeginCall(t.Context(), idempotency.CallIntent{CallID: id, Request: []byte(`""`), Holder: "other", Timeout: time.Hour})
-		require.NoError(t, err)
+		id := s.beginCallElsewhere("a1")
 
 		s.start(func(msg *message.Message) error {
 			_, err := pay.Once(msg.Context(), msg.UUID, "")
@@ -294,7 +291,7 @@ func TestRetryDoesNotWaitForACallThatIsUnderWay(t *testing.T) {
 		s.awaitEffects("ship", "b1")
 		require.Contains(t, s.awaitParked(parking.Unavailable)[0].Error, "may still be making it")
 
-		_, err = s.store.AnswerCall(t.Context(), id, []byte(`"paid"`))
+		_, err := s.store.AnswerCall(t.Context(), id, []byte(`"paid"`))
 		require.NoError(t, err)
 
 		s.awaitEffects("ship", "b1 a1")

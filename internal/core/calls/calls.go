@@ -90,8 +90,8 @@ type Pending struct {
 type Calls struct {
 	*Client
 	Waiter Waiter
-	// IsParkedRetry makes the event wait in the table while its call is under way elsewhere.
-	IsParkedRetry bool
+	// CanPark and IsParkedRetry decide how long the event waits for a call that is under way elsewhere.
+	CanPark, IsParkedRetry bool
 	// Closing is closed when the router closes. It is nil without Install.
 	Closing <-chan struct{}
 

@@ -52,7 +52,8 @@ func (c *Calls) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// begin asks for permission to call. It waits while somebody else is calling, or has died while calling. A parked event does not.
+// begin asks for permission to call. While another delivery is making the call, or has died making it,
+// begin waits until the event should be parked instead.
 func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -60,6 +61,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 	// A COMMIT that is cancelled can still succeed, and nobody would know when to delete its record.
 	saving, cancel := wait.Outlast(ctx, ctx.Done(), limits.LedgerGrace)
 	defer cancel()
+	began := time.Now()
 	for n := 1; ; n++ {
 		// The deadline is set first, so that it passes before others may call.
 		call.deadline = time.Now().Add(call.Timeout)
@@ -81,7 +83,7 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 			call.Request = record.Request
 			continue
 		}
-		if err != nil || record == nil || !record.IsUnderWay || c.IsParkedRetry {
+		if err != nil || record == nil || !record.IsUnderWay || c.shouldPark(time.Since(began)) {
 			return record, err
 		}
 		if n == 3 {
@@ -91,6 +93,16 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (record *Record, err e
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// shouldPark reports whether an event should stop waiting for another delivery's call. A dead caller
+// looks like a slow one until the call's Timeout, so waiting in place could stall the queue that long.
+// A new event still waits a moment, so that events which share a healthy call aren't parked.
+func (c *Calls) shouldPark(waited time.Duration) bool {
+	if c.IsParkedRetry {
+		return true
+	}
+	return c.CanPark && waited >= limits.CallWaitBeforeParking
 }
 
 // markUnmade notes that this attempt has not made the call. The intent allows no repetition, because the ledger would count that as

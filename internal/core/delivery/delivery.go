@@ -134,7 +134,13 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 		return nil, nil
 	}
 	d.watch.ReceivedAt, d.watch.IsParkedRetry = arrival.At, d.parker.IsRetry()
-	d.calls = calls.Calls{Client: r.Calls, Waiter: &d.watch, IsParkedRetry: d.parker.IsRetry(), Closing: arrival.Closing}
+	d.calls = calls.Calls{
+		Client:        r.Calls,
+		Waiter:        &d.watch,
+		CanPark:       d.parker.CanPark(),
+		IsParkedRetry: d.parker.IsRetry(),
+		Closing:       arrival.Closing,
+	}
 	defer func() {
 		if err := d.calls.Close(d.Ctx); err != nil {
 			r.Logger.Error("idempotency: cannot save the result of a call; settle it if it is listed as uncertain", err, d.Info().Fields())

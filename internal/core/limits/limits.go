@@ -41,6 +41,10 @@ const (
 	// serialization failure or a stale connection passes sooner, and the table would be polled no sooner.
 	MaxParkedHold = time.Second
 
+	// CallWaitBeforeParking is how long a new event waits for another delivery's call before it's parked.
+	// Most healthy calls finish sooner, and a parked event wouldn't be retried any sooner.
+	CallWaitBeforeParking = time.Second
+
 	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. PostgreSQL takes a second to notice one, in
 	// which so many quick handlers finish.
 	TurnsAfterDeadlock = 100
