@@ -56,7 +56,14 @@ type joined struct {
 }
 
 func (j joined) run(ctx context.Context, text string, execute func() error) error {
-	err := j.eventTx.Run(ctx, j.source, text, nil, func() (bool, error) { return false, execute() })
+	err := j.eventTx.Run(ctx, j.source, text, nil, func() (bool, error) {
+		err := execute()
+		// The session doesn't import pgx, and must know that a deferred Rollback after Commit is harmless.
+		if errors.Is(err, pgx.ErrTxClosed) {
+			return false, sql.ErrTxDone
+		}
+		return false, err
+	})
 	if errors.Is(err, sql.ErrTxDone) {
 		return pgx.ErrTxClosed
 	}

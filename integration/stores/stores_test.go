@@ -72,3 +72,8 @@ func TestSearch(t *testing.T) {
 	t.Parallel()
 	searchtest.Run(t, drivers)
 }
+
+func TestCanceledStatements(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.PGXPool, dbtest.PGX, dbtest.Modernc})
+}

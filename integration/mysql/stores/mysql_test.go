@@ -87,3 +87,8 @@ func TestSearch(t *testing.T) {
 	t.Parallel()
 	searchtest.Run(t, drivers)
 }
+
+func TestCanceledStatements(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.MySQL})
+}

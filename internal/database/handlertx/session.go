@@ -11,6 +11,7 @@ import (
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
@@ -42,6 +43,8 @@ type Session struct {
 	fault       idempotency.Fault
 	// expired says that a statement's context has ended, which makes drivers close the connection.
 	expired bool
+	// isCanceledByHandler is set instead of expired if the handler canceled a statement because of an error of its own.
+	isCanceledByHandler bool
 	// hazards counts the calls after which RELEASE might fail.
 	hazards int
 
@@ -70,13 +73,48 @@ func (s *Session) Do(ctx context.Context, statement func() error) error {
 	if s.isAftermath(err) {
 		return err
 	}
+	isOwnCancellation := s.isOwnCancellation(ctx, err)
 	// A call that never reaches the server, such as a deferred Rollback after Commit, must not hide why the transaction is aborted.
 	if isFromServer := drivers.PostgreSQLState(err) != ""; isFromServer || (!s.isAborted && !errors.Is(err, sql.ErrTxDone)) {
 		s.failure, s.isAborted = err, isFromServer
 	}
+	if isOwnCancellation {
+		s.isCanceledByHandler = true
+		return err
+	}
 	s.expired = s.expired || ctx.Err() != nil
 	s.note(err)
 	return err
+}
+
+// isOwnCancellation reports whether a statement failed only because the handler canceled it.
+// Call it before err is saved as the session's failure.
+func (s *Session) isOwnCancellation(ctx context.Context, err error) bool {
+	if !isCanceledWithCause(ctx) || s.Judge(err) == idempotency.FaultDatabase {
+		return false
+	}
+	if s.isCanceledByHandler {
+		return true
+	}
+
+	// An earlier error without a code may be a broken connection, and the very reason for the cancellation.
+	return s.failure == nil || sqlstate.Of(s.failure) != "" || drivers.SQLiteCode(s.failure) != 0
+}
+
+// isCanceledWithCause reports whether the handler canceled ctx and gave an error as the cause, as an
+// errgroup does. A deadline doesn't count, since the database may be too slow to meet it. Neither does
+// a cancellation without a cause, which may be a hand-written timeout.
+func isCanceledWithCause(ctx context.Context) bool {
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		return false
+	}
+
+	// A shutdown or a rebalance can have a cause too, but cancels the handler's whole context.
+	handler := handlerctx.From(ctx)
+	if handler == nil || handler.Err() != nil {
+		return false
+	}
+	return context.Cause(ctx) != context.Canceled //nolint:errorlint // An error that wraps it is a cause.
 }
 
 // Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.
@@ -125,6 +163,10 @@ func (s *Session) isAftermath(err error) bool {
 // Lost notes that the connection is lost.
 func (s *Session) Lost() {
 	if s.isClosedByDriver {
+		return
+	}
+	// Most drivers close the connection in order to cancel a statement.
+	if s.isCanceledByHandler && !s.expired {
 		return
 	}
 	s.isLost = true

@@ -14,6 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/integration/internal/searchtest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/sqlstoretest"
 	"github.com/watermill-idempotency/idempotency/integration/internal/storedtest"
+	"github.com/watermill-idempotency/idempotency/integration/internal/unprotectedtest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/leaktest"
 )
 
@@ -54,4 +55,9 @@ func TestSearch(t *testing.T) {
 func TestRowsOfTheTestKit(t *testing.T) {
 	t.Parallel()
 	handlertest.Rows(t, dbtest.Drivers{dbtest.Ncruces})
+}
+
+func TestCanceledStatements(t *testing.T) {
+	t.Parallel()
+	unprotectedtest.RunCanceledStatements(t, dbtest.Drivers{dbtest.Ncruces})
 }
