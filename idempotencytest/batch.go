@@ -146,7 +146,7 @@ func (b pair) hasFailed(r *run) bool {
 // pay it in nearly every batch. Call.Once fails each batch by design.
 func (b pair) judgeFailure(got *run) *finding {
 	failure := cmp.Or(slices.Concat(got.errors, []string{got.callRequest, "no error of the handler, so probably at COMMIT"})...)
-	if b.kind == ordered && !strings.Contains(failure, calls.ErrMakeCall.Error()) && b.hasFailed(b.play(disturbance{}, true)) {
+	if b.kind == ordered && !strings.Contains(failure, calls.ErrPending.Error()) && b.hasFailed(b.play(disturbance{}, true)) {
 		return &finding{
 			promise: b.scenario + " fails, although the same events succeed one by one",
 			cause: failure + "; an ordered batch often has several events for one row, so most batches would fail; " + mergeInOrder +

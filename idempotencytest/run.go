@@ -402,7 +402,7 @@ func (r *run) leave(err error, failed *statement, isAborted bool) {
 	r.returned++
 	switch {
 	// The text is compared because a handler may wrap the error with %v.
-	case err != nil && strings.Contains(err.Error(), calls.ErrMakeCall.Error()):
+	case err != nil && strings.Contains(err.Error(), calls.ErrPending.Error()):
 		r.callRequest = err.Error()
 	case err != nil:
 		r.errors = append(r.errors, err.Error())

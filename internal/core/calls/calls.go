@@ -22,8 +22,9 @@ import (
 )
 
 var (
-	// ErrMakeCall ends a run of the handler that has asked for a new call.
-	ErrMakeCall = errors.New("return this error; the middleware makes the call and runs the handler again")
+	// ErrPending ends a run of the handler that has asked for a new call.
+	ErrPending  = errors.New("return this error; the middleware makes the call and runs the handler again")
+	errSkipped  = errors.New("not made, because this attempt has already failed")
 	errUnderWay = errors.New("an earlier attempt or another delivery may still be making it")
 	errUnused   = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
 	errNewKey   = fault.Refusal("the handler asked for the same call with a new operation key each time it ran; take the operation key from the message")
@@ -139,7 +140,8 @@ func (c *Calls) MustAskAgain() (must bool) {
 func (c *Calls) Abandon() { c.next, c.mustAskAgain = nil, false }
 
 // Ask returns a saved answer. Without one, it returns the cause that ends the attempt, so that the call can be made.
-func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) {
+// earlier is nil unless the attempt is already bound to roll back.
+func (c *Calls) Ask(next *Pending, earlier error) (answer []byte, cause error) {
 	saved := c.answers[next.ID]
 	isSame := saved != nil && isSameRequest(saved.request, next.Request)
 	if isSame {
@@ -148,9 +150,12 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	switch {
 	case isSame && saved.json != nil:
 		return saved.json, nil
+	// A run causes one call at most, so the next run asks for this one again.
+	case errors.Is(earlier, ErrPending):
+		return nil, fault.OfCall(next.ID, ErrPending)
 	// An attempt that has already failed must not cause a call.
-	case hasFailed:
-		return nil, nil
+	case earlier != nil:
+		return nil, fault.OfCall(next.ID, errSkipped)
 	case saved != nil && !isSame:
 		return nil, fault.OfCall(next.ID, refuseRequest(saved.request, next))
 	}
@@ -162,7 +167,7 @@ func (c *Calls) Ask(next *Pending, hasFailed bool) (answer []byte, cause error) 
 	default:
 		return nil, fault.OfCall(next.ID, errNewKey)
 	}
-	return nil, ErrMakeCall
+	return nil, fault.OfCall(next.ID, ErrPending)
 }
 
 // isSameRequest compares JSON by value, because versions of Go spell the same request differently.

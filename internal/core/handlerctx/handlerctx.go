@@ -246,16 +246,20 @@ func MarkRollback(ctx context.Context, cause error) error {
 	})
 }
 
-// Ask returns the saved answer of a call to another service. If there is none yet, it returns nil and marks the transaction for a
-// rollback. The middleware then makes the call outside of a transaction, and runs the handler again.
+// Ask returns the saved answer of a call to another service. If there is none, it marks the
+// transaction for a rollback and returns an error that names the call. After [calls.ErrPending],
+// the middleware makes the call outside of a transaction, and runs the handler again.
 func Ask(ctx context.Context, call *calls.Pending) (answer []byte, err error) {
-	err = whileRunning(ctx, func(c *Context) {
+	notRunning := whileRunning(ctx, func(c *Context) {
 		c.Tracer.TxUsed(c)
-		var cause error
-		if answer, cause = c.Calls.Ask(call, c.cause != nil); cause != nil {
-			c.cause = cause
+		answer, err = c.Calls.Ask(call, c.cause)
+		if c.cause == nil {
+			c.cause = err
 		}
 	})
+	if notRunning != nil {
+		return nil, fault.OfCall(call.ID, notRunning)
+	}
 	return answer, err
 }
 
