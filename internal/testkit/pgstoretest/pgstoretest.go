@@ -46,6 +46,7 @@ func Run(t *testing.T, open Open) {
 		{"ProducedMessagesAreStoredInAnyEncoding", testProducedEncoding},
 		{"SynchronousCommitIsOnForTheCommit", testSynchronousCommit},
 		{"VanishedHostsAreNoticed", testKeepAlive},
+		{"ServerOnMacOSGetsNoKeepAlive", testNoKeepAliveOnMacOS},
 		{"DeferredErrorIsARollback", testDeferredError},
 		{"LostCommitAnswer", testLostCommit},
 		{"SessionEndsInThePool", testSessionEndsInThePool},
