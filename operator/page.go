@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	_ "embed"
-	"encoding/base64"
 	"errors"
 	"html/template"
 	"maps"
@@ -34,17 +32,12 @@ var (
 	//go:embed parts.html
 	partsHTML string
 
-	page                = parsePage(display.Payload)
-	pageWithoutPayloads = parsePage(func(int, []byte) string { return hidden })
+	embedded = newAssets(strings.TrimSpace(partsHTML)+pageHTML, pageCSS, pageJS)
 
-	contentPolicy = "default-src 'none'; style-src " + hashSource(pageCSS) + "; script-src " + hashSource(pageJS) +
-		"; connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
+	page                = parsePage(embedded, display.Payload)
+	pageWithoutPayloads = parsePage(embedded, func(int, []byte) string { return hidden })
+	contentPolicy       = embedded.contentPolicy()
 )
-
-func hashSource(text string) string {
-	sum := sha256.Sum256([]byte(text))
-	return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
-}
 
 // Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name goes into the
 // record of each change. A user for whom ok is false can still read the page.
@@ -364,7 +357,7 @@ func write(w http.ResponseWriter, v view) {
 }
 
 // parsePage returns a template that passes all payloads through show.
-func parsePage(show func(limit int, text []byte) string) *template.Template {
+func parsePage(files assets, show func(limit int, text []byte) string) *template.Template {
 	return template.Must(template.New("page").Funcs(template.FuncMap{
 		"ago": display.Ago, "amount": display.Amount, "claimCount": claimCount, "chart": display.Chart, "time": display.ExactTime,
 		"visible": display.Line, "name": eventName, "summary": display.Summary, "headers": display.Headers, "moreErrors": moreErrors,
@@ -379,7 +372,7 @@ func parsePage(show func(limit int, text []byte) string) *template.Template {
 		"plural":      func(n reflect.Value, noun string) string { return display.Plural(n.Int(), noun) },
 		"first":       func(n int, list reflect.Value) reflect.Value { return list.Slice(0, min(n, list.Len())) },
 		"beyond":      func(n int, list reflect.Value) int64 { return int64(max(list.Len()-n, 0)) },
-		"css":         func() template.CSS { return template.CSS(pageCSS) }, //nolint:gosec // it is embedded
-		"script":      func() template.JS { return template.JS(pageJS) },    //nolint:gosec // it is embedded
-	}).Parse(strings.TrimSpace(partsHTML) + pageHTML))
+		"css":         func() template.CSS { return template.CSS(files.css) }, //nolint:gosec // it is embedded
+		"script":      func() template.JS { return template.JS(files.js) },    //nolint:gosec // it is embedded
+	}).Parse(files.html))
 }

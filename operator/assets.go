@@ -1,0 +1,28 @@
+package operator
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"strings"
+)
+
+// assets holds the web UI's template, style sheet and script.
+type assets struct{ html, css, js string }
+
+// newAssets converts CRLF line endings, which the files may have in a copy made on Windows. Browsers do the same
+// before they hash an inline style or script, and block it unless that hash is in the content security policy.
+func newAssets(html, css, js string) assets {
+	toLF := strings.NewReplacer("\r\n", "\n")
+
+	return assets{html: toLF.Replace(html), css: toLF.Replace(css), js: toLF.Replace(js)}
+}
+
+func (a assets) contentPolicy() string {
+	return "default-src 'none'; style-src " + hashSource(a.css) + "; script-src " + hashSource(a.js) +
+		"; connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
+}
+
+func hashSource(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
+}
