@@ -18,12 +18,41 @@ func asMeant(text, old []byte) (meant []byte, problem string) {
 		if len(finalBreaks(old)) == 0 {
 			text = bytes.TrimRight(text, "\r\n")
 		}
-	case len(finalBreaks(text)) > len(finalBreaks(old)):
-		problem = "ends with a line break that the old one lacks; remove it"
-	case bytes.Contains(text, []byte("\r\n")) && !bytes.Contains(old, []byte("\r\n")):
-		problem = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
+	default:
+		problem = changedLineBreaks(text, old)
 	}
 	return text, problem
+}
+
+// changedLineBreaks says what an editor seems to have done to the line breaks of old, or nothing.
+func changedLineBreaks(text, old []byte) string {
+	const (
+		windows = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
+		extra   = "ends with a line break that the old one lacks; remove it"
+	)
+	crlf := []byte("\r\n")
+
+	hasNewCRLF := bytes.Contains(text, crlf) && !bytes.Contains(old, crlf)
+	hasLongerEnd := len(finalBreaks(text)) > len(finalBreaks(old))
+	if !hasNewCRLF && !hasLongerEnd {
+		return ""
+	}
+
+	// CRLF makes the end longer without adding a line break.
+	if countFinalBreaks(text) <= countFinalBreaks(old) {
+		return windows
+	}
+
+	// If the extra line break is the only CRLF, removing it is enough.
+	if hasNewCRLF && bytes.Contains(bytes.TrimSuffix(text, crlf), crlf) {
+		return windows + ". It also " + extra
+	}
+	return extra
+}
+
+func countFinalBreaks(text []byte) int {
+	breaks := finalBreaks(text)
+	return len(breaks) - bytes.Count(breaks, []byte("\r\n"))
 }
 
 // misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts each fault that old has.

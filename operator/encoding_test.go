@@ -79,6 +79,31 @@ func TestCorrectionNamesANewLineBreak(t *testing.T) {
 	}
 }
 
+func TestCorrectionTellsCRLFFromAnExtraLineBreak(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+
+	for _, test := range []struct {
+		old, file       string
+		isCRLF, isExtra bool
+	}{
+		{old: "<a>\n1</a>\n", file: "<a>\r\n2</a>\r\n", isCRLF: true},
+		{old: "1\n", file: "2\r\n", isCRLF: true},
+		{old: "a\r\n1\n", file: "a\r\n2\r\n", isCRLF: true},
+		{old: "a\n1", file: "a\r\n2\r\n", isCRLF: true, isExtra: true},
+		{old: "1\n", file: "2\r\n\r\n", isCRLF: true, isExtra: true},
+		{old: "1", file: "2\r\n", isExtra: true},
+		{old: "a\r\n1", file: "a\r\n2\r\n", isExtra: true},
+	} {
+		saved, err := s.correct(t, test.old, test.file, "--yes")
+
+		require.Error(t, err, "%q", test.file)
+		require.Equal(t, test.isCRLF, strings.Contains(err.Error(), "CRLF"), "%q: %v", test.file, err)
+		require.Equal(t, test.isExtra, strings.Contains(err.Error(), "ends with a line break"), "%q: %v", test.file, err)
+		require.Empty(t, saved)
+	}
+}
+
 func TestCorrectionKeepsOneThatWasSavedDuringTheQuestion(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
