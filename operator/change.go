@@ -107,7 +107,8 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 		return nil, fmt.Errorf("%w: the call has an answer, so it was executed; if the answer is wrong, replace it", errRefused)
 	case c.Call.Answer != nil:
 		c.Question = "Replace the answer to this call?"
-		c.Consequence = "A handler may have used the old answer. If so, also correct what it wrote."
+		c.Consequence = "A handler may have used the old answer. If so, also correct what it wrote. " +
+			"A new answer does not help an event that failed because its request differs from the saved one."
 		c.Button = "Replace the answer"
 	}
 	return c, nil

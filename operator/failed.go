@@ -22,6 +22,9 @@ type failure struct {
 	Call string
 	// Group is the same for errors that differ only in IDs and numbers.
 	Group string
+
+	// callAdvice says what to do about Call. It is empty in lists.
+	callAdvice string
 }
 
 // readFailed returns failed events, and reports whether the store keeps them. Older tables do not.
@@ -36,7 +39,7 @@ func readFailed(ctx context.Context, s Store, eventID string, limit int) (_ []fa
 	}
 	failed := make([]failure, len(events))
 	for i, e := range events {
-		failed[i] = failure{e, fault.CallIn(e.Error), parked.GroupOf(e.Error)}
+		failed[i] = failure{FailedEvent: e, Call: fault.CallIn(e.Error), Group: parked.GroupOf(e.Error)}
 		failed[i].Error = fault.ForOperators(e.Error)
 	}
 	return failed, true, err
@@ -75,8 +78,8 @@ func (f failure) Advice() string {
 		next = "The next delivery then succeeds. With parking, it would only block events with the same ordering key."
 	}
 	switch {
-	case f.Call != "":
-		return "Settle the call " + display.Line(f.Call) + " first. " + next
+	case f.callAdvice != "":
+		return f.callAdvice + " " + next
 	case f.Outcome == idempotency.Conflict:
 		return conflict(f.Error, "take it off the list")
 	}

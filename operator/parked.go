@@ -226,6 +226,9 @@ type parkedEvent struct {
 	// Ahead is the first event of the ordering key, if that is another one. Next has the first events behind this one.
 	Ahead *parkedEvent  `json:",omitempty"`
 	Next  []parkedEvent `json:",omitempty"`
+
+	// callAdvice says what to do about Call. It is empty in lists.
+	callAdvice string
 }
 
 func listParked(ctx context.Context, table *parking.Table, q parking.Query) ([]parkedEvent, error) {
@@ -327,8 +330,8 @@ func (e parkedEvent) Advice() string {
 	case fault.IsHalfDone(e.Error):
 		return "The handler committed the claim and only a part of its work for this event, so a retry would skip it. " +
 			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
-	case e.Call != "":
-		return "This event is parked and waits for you. Settle the call " + display.Line(e.Call) + " first, then retry it."
+	case e.callAdvice != "":
+		return "This event is parked and waits for you. " + e.callAdvice + " Then retry the event."
 	case e.IsConflict():
 		return parkedConflict(e.Error)
 	case e.IsAside:

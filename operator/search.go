@@ -8,7 +8,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
@@ -152,7 +151,8 @@ func (f *found) readEvent(ctx context.Context) {
 		// For an empty ID, the store returns all failed events.
 		f.Failed = slices.DeleteFunc(f.Failed, func(e failure) bool { return f.Text == "" && e.EventID != "" || e.IsOverflow() })
 		for i := range f.Failed {
-			f.Failed[i].Call = f.confirmCall(ctx, f.Failed[i].Call)
+			e := &f.Failed[i]
+			e.Call, e.callAdvice = f.explainCall(ctx, e.Error)
 		}
 		return err
 	})
@@ -164,7 +164,8 @@ func (f *found) readParked(ctx context.Context, q parking.Query) {
 		f.Parked, err = listParked(ctx, table, q)
 		for i := 0; i < len(f.Parked) && err == nil; i++ {
 			e := &f.Parked[i]
-			e.Call, err = f.confirmCall(ctx, fault.CallIn(e.Error)), e.readDetails(ctx, table, f.payloadBytes)
+			e.Call, e.callAdvice = f.explainCall(ctx, e.Error)
+			err = e.readDetails(ctx, table, f.payloadBytes)
 		}
 		return err
 	})
@@ -194,14 +195,6 @@ func (by finder) findCalls(ctx context.Context, id string) (calls []call, _ erro
 		}
 	}
 	return calls, nil
-}
-
-// confirmCall returns "" if the store knows that there is no such call. A handler's own error may read like that of a call.
-func (by finder) confirmCall(ctx context.Context, id string) string {
-	if calls, err := by.findCalls(ctx, id); err == nil && len(calls) == 0 {
-		return ""
-	}
-	return id
 }
 
 func (f *found) hasExact() bool {

@@ -1,0 +1,129 @@
+package operator_test
+
+import (
+	"context"
+	"errors"
+	"html"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// charge returns a handler that makes the call capture/P-1, to which the provider responds with providerErr.
+func charge(amount int, providerErr error) func(context.Context) error {
+	capture := idempotency.Call[int, string]{
+		Name: "capture",
+		Do:   func(context.Context, string, int) (string, error) { return "ch_1", providerErr },
+	}
+
+	return func(ctx context.Context) error {
+		_, err := capture.Once(ctx, "P-1", amount)
+		return err
+	}
+}
+
+// failAndPark leaves the events "failed" and "parked" with the library's real error, and ends the call's Timeout.
+func (s *site) failAndPark(t *testing.T, handle func(context.Context) error) {
+	t.Helper()
+
+	err := s.deliver(t, "failed", "", handle)
+	require.Error(t, err)
+
+	s.stick(t, "parked", err.Error(), "")
+	s.Exec(t, `update idempotency_call set held_until = now()`)
+}
+
+// requireCallAdvice checks each place where the CLI or the web UI advises on the events of failAndPark.
+func (s *site) requireCallAdvice(t *testing.T, want string) {
+	t.Helper()
+
+	for _, out := range []string{
+		s.run(t, "event", "failed"),
+		s.run(t, "event", "parked"),
+		s.run(t, "parked", "parked"),
+		s.get(t, "?event=failed"),
+		s.get(t, "?parked=1"),
+	} {
+		require.Contains(t, html.UnescapeString(out), want)
+		require.Equal(t, strings.Contains(want, "Settle"), strings.Contains(strings.ToLower(out), "settle"), out)
+	}
+}
+
+func TestAdviceToSettleEndsWithTheAnswer(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+
+	s.failAndPark(t, charge(500, errors.New("connection reset")))
+	s.requireCallAdvice(t, "Settle the call capture/P-1 first.")
+
+	s.run(t, "executed", "capture", "P-1", `"ch_1"`)
+	s.requireCallAdvice(t, "has an answer now")
+	require.NoError(t, s.deliver(t, "failed", "", charge(500, nil)))
+}
+
+func TestAdviceForACallNamesARepairThatWorks(t *testing.T) {
+	t.Parallel()
+
+	for name, test := range map[string]struct{ damage, advice, repair string }{
+		"OtherRequest": {
+			damage: `update idempotency_call set request = '5000'`,
+			advice: "changing its answer won't help",
+			repair: `update idempotency_call set request = '500'`,
+		},
+		"OtherRequestWithoutAnswer": {
+			damage: `update idempotency_call set request = '5000', answer = null, held_until = now()`,
+			advice: "marking it as not executed lets the new request through",
+			repair: `delete from idempotency_call`,
+		},
+		"UndecodableAnswer": {
+			damage: `update idempotency_call set answer = '1'`,
+			advice: "replace the answer if somebody mistyped it",
+			repair: `update idempotency_call set answer = '"ch_1"'`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newQuietSite(t)
+			require.NoError(t, s.deliver(t, "first", "", charge(500, nil)))
+			s.Exec(t, test.damage)
+
+			s.failAndPark(t, charge(500, nil))
+			s.requireCallAdvice(t, test.advice)
+
+			s.Exec(t, test.repair)
+			require.NoError(t, s.deliver(t, "failed", "", charge(500, nil)))
+		})
+	}
+}
+
+func TestAdviceForAnErasedRequest(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	require.NoError(t, s.deliver(t, "first", "", charge(500, nil)))
+	s.Exec(t, `update idempotency_call set request = '"erased"'`)
+
+	s.failAndPark(t, charge(500, nil))
+
+	s.requireCallAdvice(t, "remove the event instead of retrying it")
+	require.Contains(t, s.get(t, "?do=executed&of=capture&id=P-1"), "A new answer does not help")
+}
+
+func TestAdviceForAnUnusedAnswer(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+
+	hasAsked := false
+	s.failAndPark(t, func(ctx context.Context) error {
+		if hasAsked {
+			return nil
+		}
+
+		hasAsked = true
+		return charge(500, nil)(ctx)
+	})
+
+	s.requireCallAdvice(t, "every run uses the same operation key")
+}
