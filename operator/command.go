@@ -133,6 +133,9 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The flag --yes skips the question before a change. Two changes still need the question, so --yes refuses them. One is to replace the
 // answer of a call. The other is to save an answer whose fields differ from those of other answers.
 //
+// Commands warn about stray whitespace in an ID, such as the CR from a file saved on Windows, but a change always
+// uses the ID as you passed it. Commands that print JSON only add the warning to their error, if they fail.
+//
 // The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
 // to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
 // messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
@@ -165,10 +168,35 @@ func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.W
 	if err != nil {
 		return err
 	}
-	name := ""
-	if len(words) > 0 {
-		name = words[0]
+	if len(words) == 0 {
+		return errUsage
 	}
+
+	warning := strings.Join(whitespaceWarnings(words[0], words[1:]), "\n")
+	if warning == "" {
+		return c.dispatch(ctx, words)
+	}
+
+	if !c.printsJSON(words[0]) {
+		fmt.Fprintln(out, warning)
+		return c.dispatch(ctx, words)
+	}
+
+	// A warning in the output would break the program that parses it.
+	if err := c.dispatch(ctx, words); err != nil {
+		return fmt.Errorf("%w\n%s", err, warning)
+	}
+	return nil
+}
+
+func (c *command) printsJSON(name string) bool {
+	_, isAction := actions[name]
+	return name == "export" || c.asJSON && !isAction
+}
+
+// dispatch runs the command that the first word names.
+func (c *command) dispatch(ctx context.Context, words []string) error {
+	name := words[0]
 	a, isAction := actions[name]
 	switch {
 	case name == "status" && len(words) == 1:

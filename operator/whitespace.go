@@ -1,0 +1,62 @@
+package operator
+
+import (
+	"fmt"
+	"strings"
+	"unicode"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// WhitespaceWarnings points out stray whitespace in the IDs of a change.
+func (c *change) WhitespaceWarnings() []string {
+	return whitespaceWarnings(c.Name, []string{c.Of, c.ID})
+}
+
+// whitespaceWarnings returns a warning for each ID among a command's arguments that has stray whitespace. A real ID
+// can contain any of these characters, so trimming the ID could change the wrong event.
+func whitespaceWarnings(command string, args []string) []string {
+	var warnings []string
+	for i, label := range idLabels(command) {
+		if i >= len(args) || !hasStrayWhitespace(args[i]) {
+			continue
+		}
+
+		warnings = append(warnings, fmt.Sprintf(
+			"Caution: the %s %q contains whitespace or an invisible character. "+
+				"Check that it belongs there, since it often comes from pasting or from a file with CRLF line endings.",
+			label, display.Cut(args[i], display.MaxLine)))
+	}
+	return warnings
+}
+
+// idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an answer.
+func idLabels(command string) []string {
+	a, isAction := actions[command]
+
+	switch {
+	case command == "event", command == "parked":
+		return []string{"ID"}
+	case command == "export", command == "changes", !a.needsID():
+		return []string{"subscriber ID"}
+	case command == "group", a.kind == kindGroup:
+		return []string{"subscriber ID", "group"}
+	case command == "outbox", a.kind == kindOutbox:
+		return []string{"outbox name", "message number"}
+	case a.kind == kindCall:
+		return []string{"call name", "operation key"}
+	case isAction:
+		return []string{"subscriber ID", "event ID"}
+	}
+	return nil
+}
+
+// hasStrayWhitespace allows plain spaces inside an ID, because the event ID of every CloudEvent has one.
+func hasStrayWhitespace(id string) bool {
+	return strings.Trim(id, " ") != id || strings.ContainsFunc(id, isInvisible)
+}
+
+// isInvisible is true for all whitespace but the plain space, and for characters such as the byte order mark.
+func isInvisible(r rune) bool {
+	return r != ' ' && unicode.In(r, unicode.White_Space, unicode.Cc, unicode.Cf)
+}
