@@ -53,6 +53,8 @@ type change struct {
 	IsRefused bool
 	// Caution is empty unless the person may have made a mistake.
 	Caution string
+	// mayBeMistyped is set for a pause or a skip whose IDs may not match any handler or event.
+	mayBeMistyped bool
 
 	// One of these is set. An interface would not help, because the template and the actions need the fields of each type.
 	Record        *idempotency.Record
@@ -117,6 +119,9 @@ func newChange(ctx context.Context, s Store, name, of, id, answer string) (*chan
 // result returns the query of the page that shows what the change did.
 func (c *change) result() url.Values {
 	query := url.Values{"done": {c.Name}}
+	if c.mayBeMistyped {
+		query.Set("unverified", "1")
+	}
 	if c.Name == "retry" || c.Correction != nil && c.Parked.MayRetry() {
 		query.Set("of", c.Parked.Name)
 		query.Set("subscriber", c.Parked.SubscriberID)

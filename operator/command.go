@@ -117,8 +117,9 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 // The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance continues, or if events
 // still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
 //
-// For a known subscriber ID without its prefix or with white space around it, pause and skip fail and store nothing. They accept other
-// unknown IDs, so that you can pause a new handler before its first start. After an hour, status counts a pause as a thing that needs you.
+// Both pause and skip accept an unknown subscriber ID, because it may belong to a new handler. They warn, name any
+// similar IDs, and print the command that takes the change back. After an hour, status counts a pause as a thing
+// that needs you.
 //
 // The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
 // skipped events, and those whose returned messages are not yet published. If it has kept any of the latter, it lists them and fails.
@@ -397,7 +398,7 @@ func (c *command) change(ctx context.Context, name, of, id, answer string) error
 	// An error may come after a part of a group was changed.
 	if err == nil || change.events > 0 {
 		log(ctx, c.store, userName(), change.Name, change.Of, change.ID, c.shown(change), nil)
-		fmt.Fprintln(c.out, change.notice(change.events))
+		fmt.Fprintln(c.out, change.commandNotice())
 		if isRetryPaused(ctx, c.store, change.result()) {
 			fmt.Fprintln(c.out, retryWaits)
 		}

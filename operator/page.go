@@ -189,7 +189,7 @@ type view struct {
 // Page returns the address of another page of the same lists.
 func (v view) Page(number int) string {
 	query := maps.Clone(v.query)
-	for _, name := range []string{"done", "attempts", "since"} {
+	for _, name := range []string{"done", "unverified", "attempts", "since"} {
 		query.Del(name)
 	}
 	query.Set("page", strconv.Itoa(number))
@@ -297,7 +297,7 @@ func errorView(err error) view {
 func (h *handler) look(ctx context.Context, v *view) {
 	// The retry is read first, so that the rest of the page is not older than its result.
 	v.Notice, v.isRetryPending = followRetry(ctx, h.store, v.query)
-	v.Notice = cmp.Or(v.Notice, actions[v.query.Get("done")].notice(parseNumber(v.query.Get("events"))))
+	v.Notice = cmp.Or(v.Notice, pageNotice(v.query))
 	number, _ := strconv.Atoi(v.query.Get("page"))
 	find := finder{store: h.store, page: min(max(number, 1), maxItems)}
 	if !v.HidesPayloads {

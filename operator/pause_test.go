@@ -1,7 +1,6 @@
 package operator_test
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -21,40 +20,6 @@ func newPausedSite(t *testing.T) *site {
 func (s *site) storePause(t *testing.T, id string) {
 	t.Helper()
 	s.Exec(t, `insert into idempotency_claim values ('(paused) `+id+`', 'pause@0', now() - interval '10 minutes', '')`)
-}
-
-func TestMistypedPauseStoresNothing(t *testing.T) {
-	t.Parallel()
-	s := newPausedSite(t)
-	s.stick(t, "placed", "no rate", "")
-	s.Exec(t, `delete from idempotency_claim where subscriber_id = 'billing';
-		insert into idempotency_claim values ('mail/create-label', '1', now(), 'orders')`)
-	s.fail(t, "failed", "timeout")
-
-	for typed, meant := range map[string]string{
-		"create-label": `mail/create-label" or "` + label, label + "\r": label, " " + label: label, "capture ": "billing.capture", "billing\t": "billing",
-	} {
-		s.refuses(t, `if you mean "`+meant+`",`, "pause", typed)
-	}
-	s.refuses(t, "if you mean", "skip", "create-label", "order/9")
-	require.Equal(t, 1, strings.Count(s.run(t, "status"), "has been paused"))
-
-	// An earlier release has stored such pauses.
-	for _, typed := range []string{"create-label", label + " "} {
-		s.storePause(t, typed)
-		s.refuses(t, "if you mean", "pause", typed)
-		require.Contains(t, s.run(t, "status"), "No processed event is on record for this subscriber ID")
-		s.run(t, "resume", typed)
-	}
-	require.Equal(t, 1, strings.Count(s.run(t, "status"), "has been paused"))
-}
-
-func TestDashEndsAPrefixThatAllSubscribersHave(t *testing.T) {
-	t.Parallel()
-	s := newQuietSite(t)
-	s.Exec(t, `update idempotency_claim set subscriber_id = 'shop-' || subscriber_id`)
-
-	s.refuses(t, `"shop-billing"`, "pause", "billing")
 }
 
 func TestPauseOfANewHandlerReportsNoStop(t *testing.T) {

@@ -46,9 +46,10 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 	if others, err := s.Find(ctx, c.ID); err == nil && len(others) == 0 {
 		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
 	}
-	if err := checkSpelling(ctx, s, c); err != nil {
-		return err
-	}
+
+	c.mayBeMistyped = hasStrayWhitespace(c.ID)
+	checkSpelling(ctx, s, c)
+
 	events, err := parkedWith(ctx, s, c)
 	switch {
 	case isClosed(err):
@@ -57,6 +58,8 @@ func readSkip(ctx context.Context, s Store, c *change) error {
 		return fmt.Errorf("%w: %d parked messages have this event ID, and a skip would drop them all; use discard-parked with one of these:%s",
 			errRefused, len(events), choices(events))
 	case len(events) == 1:
+		// The parked event proves that both IDs are real.
+		c.mayBeMistyped = false
 		c.Parked, c.Caution = &events[0], "This event is parked. A skip deletes its message, as a discard does."
 		return onParking(s, func(table *parking.Table) error { return c.Parked.readDetails(ctx, table, 0) })
 	case !errors.Is(err, errors.ErrUnsupported):

@@ -7,35 +7,63 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// checkSpelling refuses a known subscriber ID that is mistyped, because a pause or a skip would be stored and have no effect.
-func checkSpelling(ctx context.Context, s Store, c *change) error {
-	if known, err := knownSubscribers(ctx, s); err == nil && !slices.Contains(known, c.Of) {
-		if meant := meantBy(c.Of, known); len(meant) > 0 {
-			return fmt.Errorf("%w: the subscriber ID %q is unknown; if you mean %s, enter exactly that", errRefused, c.Of, strings.Join(meant, " or "))
-		}
-		// A new handler has left no trace yet, so this is only a caution.
-		c.Caution = unknownSubscriber
+// checkSpelling warns if the database has no trace of a handler with the change's subscriber ID. It never refuses,
+// because a typo looks the same as a new handler, or one whose first event hangs.
+func checkSpelling(ctx context.Context, s Store, c *change) {
+	// If a shard is down, the statistics of the others come with the error.
+	stats, err := s.Stats(ctx)
+	similar := similarSubscribers(ctx, s, stats, c.Of)
+	if slices.Contains(similar, c.Of) {
+		return
 	}
-	return nil
+
+	c.mayBeMistyped = true
+	c.Caution = unknownSubscriber
+	if err != nil {
+		c.Caution = "The known subscriber IDs could not be read, so check the spelling of this one yourself."
+	}
+	if len(similar) == 0 {
+		return
+	}
+
+	var quoted []string
+	for _, id := range onPage(similar, 1) {
+		quoted = append(quoted, strconv.Quote(id))
+	}
+	c.Caution += fmt.Sprintf(" It is similar to %s, but a similar ID can belong to a different handler, "+
+		"so go by the ID in your service's code or log.", strings.Join(quoted, " and "))
 }
 
-// knownSubscribers returns the subscriber IDs that have claims, failed events or parked events. It ignores errors of the last two,
+// similarSubscribers returns the IDs of real handlers that equal or resemble the typed ID. It ignores errors,
 // because a pause or a skip needs only the table of claims.
-func knownSubscribers(ctx context.Context, s Store) (ids []string, _ error) {
-	stats, err := s.Stats(ctx)
-	for _, stat := range stats {
-		ids = append(ids, stat.SubscriberID)
-	}
+func similarSubscribers(ctx context.Context, s Store, stats []idempotency.SubscriberStats, typed string) []string {
 	ctx, cancel := context.WithTimeout(ctx, partTimeout)
 	defer cancel()
+
+	var ids []string
+	for _, stat := range stats {
+		if pause.Owns(stat.SubscriberID) || !isSimilar(typed, stat.SubscriberID) {
+			continue
+		}
+
+		// A mistyped skip leaves a claim too, so only a processed event proves that the handler exists.
+		lastProcessed := stat.Newest
+		_ = readLastProcessed(ctx, s, stat.SubscriberID, &lastProcessed)
+		if !lastProcessed.IsZero() {
+			ids = append(ids, stat.SubscriberID)
+		}
+	}
+
 	failed, _, _ := readFailed(ctx, s, "", maxItems)
 	for _, f := range failed {
 		ids = append(ids, f.SubscriberID)
 	}
+
 	_ = onParking(s, func(*parking.Table) error {
 		names, err := innerTable(s).Names(ctx)
 		for _, name := range names {
@@ -43,22 +71,45 @@ func knownSubscribers(ctx context.Context, s Store) (ids []string, _ error) {
 		}
 		return err
 	})
+
 	slices.Sort(ids)
-	return slices.DeleteFunc(slices.Compact(ids), func(id string) bool { return id == "" || pause.Owns(id) }), err
+	ids = slices.Compact(ids)
+	return slices.DeleteFunc(ids, func(id string) bool { return id == "" || !isSimilar(typed, id) })
 }
 
-// meantBy returns the known IDs, in quotes, that differ from the typed one only in their prefix or in white space around it.
-func meantBy(typed string, known []string) (meant []string) {
-	for _, id := range known {
-		prefix, ok := strings.CutSuffix(id, strings.TrimSpace(typed))
-		// Dashes and underscores also join the words of a name, so they end a prefix only if all IDs have it.
-		separators := ".:/-_"
-		if slices.ContainsFunc(known, func(other string) bool { return !strings.HasPrefix(other, prefix) }) {
-			separators = ".:/"
-		}
-		if ok && (prefix == "" || strings.TrimRight(prefix, separators) != prefix) {
-			meant = append(meant, strconv.Quote(id))
-		}
+// isSimilar reports whether two IDs differ only in case, separators, whitespace, a prefix, a suffix or one typo.
+func isSimilar(a, b string) bool {
+	a = normalizeID(a)
+	b = normalizeID(b)
+	if len(a) > len(b) {
+		a, b = b, a
 	}
-	return meant
+
+	if strings.HasSuffix(b, " "+a) || strings.HasPrefix(b, a+" ") {
+		return true
+	}
+	return isWithinOneTypo([]rune(a), []rune(b))
+}
+
+// normalizeID returns the words of an ID in lower case, with one space between them.
+func normalizeID(id string) string {
+	words := strings.FieldsFunc(strings.ToLower(id), func(r rune) bool {
+		return strings.ContainsRune(" .:/-_", r) || isInvisible(r)
+	})
+	return strings.Join(words, " ")
+}
+
+// isWithinOneTypo allows one missing, extra or wrong character, or two swapped ones.
+func isWithinOneTypo(a, b []rune) bool {
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+
+	if len(a) == 2 && len(b) == 2 {
+		return a[0] == b[1] && a[1] == b[0]
+	}
+	return len(a) <= 1 && len(b) <= 1
 }

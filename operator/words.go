@@ -26,7 +26,8 @@ Only duplicates arrive, which leave no claim. Look at the metric idempotency_att
 		"Try the whole event ID, such as order-placed/O-104. For a CloudEvent, that is its source, a space and its id. " +
 		"For a call, try its name and operation key, such as payment.capture/O-104."
 
-	unknownSubscriber = "This subscriber ID has processed no event so far. Check its spelling, including the prefix."
+	unknownSubscriber = "Caution: this subscriber ID has processed no event so far, so it is either new or mistyped. " +
+		"Check its spelling, including the prefix."
 
 	maybeDropped = " The event may also have failed and been dropped from a full list."
 

@@ -99,8 +99,9 @@ func TestForgottenAndMistypedPausesInBrowser(t *testing.T) {
 
 	b.open(site.URL + "?changes=label")
 	b.click("Pause")
-	require.Contains(t, b.text(), `if you mean "shop.label"`)
-	b.requireNoButtons()
+	require.Contains(t, b.text(), `similar to "shop.label"`)
+	b.click("Pause it")
+	require.Contains(t, b.text(), "it only affects a handler with exactly this subscriber ID")
 }
 
 func TestDiscardOfAKeyInBrowser(t *testing.T) {

@@ -41,6 +41,7 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"CorrectionGivesAnID":             correctionGivesAnID,
 		"CorrectionAfterADiscard":         correctionAfterADiscard,
 		"Skip":                            skip,
+		"SkipWithASimilarID":              skipWithASimilarID,
 		"SkipOfAHeldEvent":                skipOfAHeldEvent,
 		"EachChangeIsRecorded":            eachChangeIsRecorded,
 		"RecordEndsWithTheRetention":      recordEndsWithTheRetention,

@@ -42,6 +42,23 @@ func skip(t *testing.T, d dbtest.Driver) {
 	s.requireShown("parked", "skipped the event for label")
 }
 
+func skipWithASimilarID(t *testing.T, d dbtest.Driver) {
+	s := newService(t, d)
+	s.start()
+	s.send("first", "first")
+
+	// Some collations ignore case and trailing spaces, which would make these skips hit the real handler.
+	for _, typed := range []string{"label ", "Label"} {
+		require.Contains(t, s.run("skip", "--yes", typed, "second"), `similar to "label",`)
+		require.Contains(t, s.run("skip", "--yes", typed, "first"), `similar to "label",`)
+		s.run("forget", typed, "first")
+	}
+
+	s.send("first", "first")
+	s.send("second", "second")
+	s.awaitSeen("label", "first", "second")
+}
+
 func skipOfAHeldEvent(t *testing.T, d dbtest.Driver) {
 	for _, end := range []string{"restart", "commit", "no restart"} {
 		t.Run(end, func(t *testing.T) {
