@@ -26,6 +26,7 @@ func TestMistakes(t *testing.T) {
 		"ParkedEventIsDiscarded":     parkedEventIsDiscarded,
 		"ShortRewindChangesAPayment": shortRewindChangesAPayment,
 		"TemporaryClaimsAreLeft":     temporaryClaimsAreLeft,
+		"DownstreamIsOverlooked":     downstreamIsOverlooked,
 		"RoleIsWrong":                roleIsWrong,
 		"FixNeedsARecovery":          fixNeedsARecovery,
 		"EventsAreDeleted":           eventsAreDeleted,
@@ -168,11 +169,13 @@ func fixNeedsARecovery(d *badDay) {
 	d.awaitIdle()
 	d.exec("update label set cents = 13 where event_id in (select event_id from idempotency_claim where claimed_at >= '" + fixed + "')")
 	second := recovery{fleet: d.fleet, since: fixed, rewindTo: fixed}
+	second.succeed(d.block(troubleshooting, "set since"))
 	second.replay()
 
 	second.requireMissing()
 	second.rewindTo = d.rewindTo
 	second.replay()
+	d.since = fixed
 }
 
 func eventsAreDeleted(d *badDay) {
@@ -189,6 +192,7 @@ func eventsAreDeleted(d *badDay) {
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update order_state set cents = 12 where cents = 1200`)
 	d.since = firstReplay
+	d.succeed(d.block(troubleshooting, "set since"))
 	d.replay()
 
 	d.requireMissing()
@@ -249,12 +253,35 @@ func (d *badDay) replayDoubled() {
 	require.Empty(d.t, d.runBlock(replayGuide, "-Atc"), "a 0 would let a second handler pay for the doubled rows")
 	d.requireComplaint("step 3 undid no event")
 	d.replay()
+
+	// The undo has removed the rows of both runs.
+	d.acceptDifferences("label", "refund")
+}
+
+func downstreamIsOverlooked(d *badDay) {
+	d.retry()
+	d.pause()
+	d.createSchema()
+	d.undoFirst()
+	d.forget()
+	d.rewind()
+	d.resume()
+	d.awaitNoLag("-orders")
+	d.awaitCount(parkedOf(labels), 0)
+	d.awaitCount("idempotency_outbox", 0)
+	d.awaitNoLag("-labels")
+
+	out, err := d.check()
+	require.Error(d.t, err)
+	require.Contains(d.t, out, "conflicts are parked for "+printLabels)
+
+	d.replay()
 }
 
 func roleIsWrong(d *badDay) {
 	d.retry()
 	d.pause()
-	d.runBlock(recoverGuide, "create schema")
+	d.createSchema()
 	d.step(replayGuide, "pause "+printLabels)
 	block, sample := d.block(replayGuide, "delete from parcel"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
 	d.succeed(strings.Replace(block, "'label-created'", "'payment'", 1))

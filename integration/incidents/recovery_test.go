@@ -11,6 +11,10 @@ import (
 
 const (
 	recoverGuide, replayGuide = "recover.md", "replay.md"
+	troubleshooting           = "../troubleshooting.md"
+
+	// markedPart matches the statements that a reader repeats for each table.
+	markedPart = `(?s)-- Repeat this for each table.\n(.*)\ncommit;`
 
 	// countLabels changes the handler's counter by the rows of the chosen events. Unlike a deletion, it does harm if it is repeated.
 	countLabels = `update order_state set labels = labels %s (
@@ -65,9 +69,11 @@ func (r *recovery) undo() {
 	r.undoFirst()
 }
 
+func (r *recovery) createSchema() { r.runBlock(recoverGuide, "create schema", "SINCE="+r.since) }
+
 // undoSecond returns when the second handler has skipped the wrong messages.
 func (r *recovery) undoSecond() {
-	r.runBlock(recoverGuide, "create schema")
+	r.createSchema()
 	r.awaitCount("idempotency_outbox", 0)
 	r.step(replayGuide, "pause "+printLabels)
 	block := r.block(replayGuide, "delete from parcel")
@@ -84,14 +90,14 @@ func (r *recovery) undoSecond() {
 func (r *recovery) admitMessages() { r.runBlock(replayGuide, `-c "delete`) }
 
 func (r *recovery) undoFirst() {
-	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), fmt.Sprintf(countLabels, "-")))
-	r.undone = find(r.t, `(\d+)\n\(1 row\)`, out)
+	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), "", fmt.Sprintf(countLabels, "-")))
+	r.undone = find(r.t, `undone\s+-+\s+(\d+)`, out)
 }
 
-// adapt returns a block of the guide that also covers the table of refunds, and has one more statement.
-func (r *recovery) adapt(block, statement string) string {
-	forLabel := find(r.t, `(?s)-- Repeat this for each table.(.*)\ncommit;`, block)
-	all := []string{forLabel, statement, strings.ReplaceAll(forLabel, "label", "refund")}
+// adapt returns a block of the guide that also covers the table of refunds, with extra statements before and after the tables.
+func (r *recovery) adapt(block, before, after string) string {
+	forLabel := find(r.t, markedPart, block)
+	all := []string{before, forLabel, strings.ReplaceAll(forLabel, "label", "refund"), after}
 	return strings.Replace(block, forLabel, strings.Join(all, "\n"), 1)
 }
 
@@ -125,7 +131,7 @@ func (r *recovery) resume() { r.step(recoverGuide, "resume "+labels) }
 
 // check runs the count of step 6.
 func (r *recovery) check() (string, error) {
-	return r.shell(r.block(recoverGuide, "assert"), "")
+	return r.shell(r.block(recoverGuide, "assert"), "", "SINCE="+r.since)
 }
 
 // requireComplete follows step 6 to its end.
@@ -133,15 +139,26 @@ func (r *recovery) requireComplete() {
 	r.awaitIdle()
 	out, err := r.check()
 	require.NoError(r.t, err, out)
-	require.Equal(r.t, "0\n", out)
-	r.runBlock(recoverGuide, "drop schema")
+	r.runBlock(recoverGuide, "drop schema", "SINCE="+r.since)
+}
+
+// acceptDifferences checks that step 6 stops for exactly these tables, and accepts their row counts.
+func (r *recovery) acceptDifferences(tables ...string) {
+	r.awaitIdle()
+	out, err := r.check()
+	require.Error(r.t, err)
+	require.Contains(r.t, out, "row counts differ in "+strings.Join(tables, ", ")+";")
+
+	for _, table := range tables {
+		r.succeed(strings.ReplaceAll(r.block(troubleshooting, "set accepted"), "label", table))
+	}
 }
 
 // requireMissing checks that step 6 fails, and prints the number of rows that the two handlers lack.
 func (r *recovery) requireMissing() {
 	r.awaitIdle()
 	out := r.requireComplaint("events are missing")
-	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `(?m)^(\d+)$`, out))
+	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `missing_events\s+-+\s+(\d+)`, out))
 }
 
 // requireComplaint checks that step 6 fails with the text, and returns its output.
@@ -154,11 +171,11 @@ func (r *recovery) requireComplaint(text string) string {
 
 // putBack restores the missing events of the first handler, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+")))
+	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+"), ""))
 }
 
 func (r *recovery) putBackBlock() string {
-	return r.block("../troubleshooting.md", "insert into label")
+	return r.block(troubleshooting, "insert into label")
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.

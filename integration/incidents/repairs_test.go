@@ -209,6 +209,7 @@ func oldReleaseHasIgnoredAType(f *fleet) {
 	f.deploy(good)
 	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
 	r.replay()
+	r.acceptDifferences("refund")
 	r.requireComplete()
 }
 
