@@ -1,0 +1,470 @@
+package incidents
+
+import (
+	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/commandtest"
+	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
+	"github.com/watermill-idempotency/idempotency/postgres"
+)
+
+const (
+	returnLabels = "shipping.create-return-label"
+
+	// These statements stand for releases of a handler. They get the event ID and the subscriber ID.
+	insertLabel = "insert into label (event_id, subscriber_id, cents) "
+	rightLabel  = insertLabel + "values ($1, $2, 12)"
+	wrongLabel  = insertLabel + "values ($1, $2, 1200)"
+	twoLabels   = rightLabel + ", ($1, $2, 12)"
+
+	sharedTableComment = "-- In a shared table, add: "
+)
+
+// TestRecoverySQL runs the recovery guide's SQL on the kinds of tables that the fleet doesn't have.
+//
+//nolint:paralleltest // Beside the other tests, it would need more connections than the server has.
+func TestRecoverySQL(t *testing.T) {
+	for name, scenario := range map[string]func(*drill){
+		"OutputIsAsShown":             outputIsAsShown,
+		"SharedTableStopsTheUndo":     sharedTableStopsTheUndo,
+		"SharedTableStopsTheCheck":    sharedTableStopsTheCheck,
+		"DownstreamTableIsShared":     downstreamTableIsShared,
+		"RestoredRowsAreNotForeign":   restoredRowsAreNotForeign,
+		"ConditionMatchesNothing":     conditionMatchesNothing,
+		"WrongColumnIsCorrected":      wrongColumnIsCorrected,
+		"TableIsAddedTooLate":         tableIsAddedTooLate,
+		"DifferencesCancelOut":        differencesCancelOut,
+		"FixWritesFewerRows":          fixWritesFewerRows,
+		"PolicyHidesRows":             policyHidesRows,
+		"CopiesAreLeftOver":           copiesAreLeftOver,
+		"HandlerOnlyUpdates":          handlerOnlyUpdates,
+		"EventIDIsAUUID":              eventIDIsAUUID,
+		"GeneratedColumnsArePutBack":  generatedColumnsArePutBack,
+		"ChildTableIsInAnotherSchema": childTableIsInAnotherSchema,
+		"OnlyRecentConflictsCount":    onlyRecentConflictsCount,
+	} {
+		t.Run(name, func(t *testing.T) { scenario(newDrill(t)) })
+	}
+}
+
+func outputIsAsShown(d *drill) {
+	var events []string
+	for i := range 20 {
+		events = append(events, fmt.Sprint("O-", i))
+	}
+	d.deliver(labels, wrongLabel, events...)
+	d.undo()
+
+	events = append(events, "new")
+	d.deliver(labels, rightLabel, events...)
+
+	shown := find(d.t, "```text\n([^`]*)```", d.guide())
+	require.Equal(d.t, strings.Fields(shown), strings.Fields(d.succeed(d.checkBlock())))
+	d.finish([]string{labels}, events...)
+}
+
+func sharedTableStopsTheUndo(d *drill) {
+	d.deliver(labels, wrongLabel, "a", "b")
+	d.deliver(returnLabels, rightLabel, "a", "b")
+	d.createSchema()
+
+	d.fail(d.undoBlock(), "rows written by "+returnLabels)
+	require.Equal(d.t, 4, d.count("label"))
+
+	d.undo(sharedTableComment, "")
+	d.deliver(labels, rightLabel, "a", "b")
+	d.finish([]string{labels, returnLabels}, "a", "b")
+}
+
+func sharedTableStopsTheCheck(d *drill) {
+	d.deliver(labels, wrongLabel, "a", "b")
+	d.deliver(returnLabels, rightLabel, "a", "b")
+	// After an update, the undo can't tell who inserted a row.
+	d.exec("update label set cents = cents")
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.requireStop("label | 4 | 2 | 2")
+
+	// A second pass writes as many rows as it removes, which must not hide the loss.
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.requireStop("row counts differ in label")
+	require.Contains(d.t, d.runBlock(troubleshooting, "Removed rows"), returnLabels)
+
+	d.runBlock(troubleshooting, returnLabels)
+	require.Contains(d.t, d.runBlock(troubleshooting, returnLabels), "INSERT 0 0")
+	d.finish([]string{labels, returnLabels}, "a", "b")
+}
+
+func downstreamTableIsShared(d *drill) {
+	const insertParcel = "insert into parcel values ($1, $2)"
+	id := idempotency.ShortKey(labels + "\x00a\x00label-created")
+	d.exec("create table parcel (event_id uuid, subscriber_id text)")
+	d.deliver(labels, wrongLabel, "a")
+	d.deliver(printLabels, insertParcel, id)
+	d.deliver(returnLabels, insertParcel, id)
+	want := d.rows("parcel")
+
+	d.createSchema()
+	undoDownstream := d.block(replayGuide, "delete from parcel")
+	d.fail(undoDownstream, "rows written by "+returnLabels)
+
+	d.exec("update parcel set event_id = event_id")
+	d.succeed(undoDownstream)
+	d.runBlock(replayGuide, `-c "delete`)
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.deliver(printLabels, insertParcel, id)
+	d.requireStop("row counts differ in parcel")
+
+	d.succeed(strings.NewReplacer(returnLabels, returnLabels, "label", "parcel").Replace(d.block(troubleshooting, returnLabels)))
+	require.Equal(d.t, want, d.rows("parcel"))
+	d.finish([]string{labels}, "a")
+}
+
+// A restore gives the same transaction ID to all rows and claims.
+func restoredRowsAreNotForeign(d *drill) {
+	d.deliver(labels, wrongLabel, "a")
+	d.deliver(history, "select $1::text, $2::text", "a")
+	d.backUp()
+	d.runBlock("restore.md", "pg_restore")
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.finish([]string{labels}, "a")
+}
+
+func conditionMatchesNothing(d *drill) {
+	d.deliver(labels, wrongLabel, "a", "b")
+	d.undo("\n  returning", "\n and t.subscriber_id = 'typo' returning")
+	d.deliver(labels, rightLabel, "a", "b")
+	d.requireStop("label | 0 | 2 | 2")
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func wrongColumnIsCorrected(d *drill) {
+	d.deliver(labels, wrongLabel, "a")
+	d.createSchema()
+	wrongUndo := strings.NewReplacer("'label'", "'label', 't.id'", "t.event_id", "t.id").Replace(d.undoBlock())
+	require.Regexp(d.t, `label +\| +0\n`, d.succeed(wrongUndo))
+
+	d.runBlock(troubleshooting, "insert into label")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.finish([]string{labels}, "a")
+}
+
+func tableIsAddedTooLate(d *drill) {
+	d.deliver(labels, wrongLabel, "a")
+	d.undo(find(d.t, markedPart, d.undoBlock()), "")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.requireStop("label | 0 | 1 | 1")
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.finish([]string{labels}, "a")
+}
+
+func differencesCancelOut(d *drill) {
+	d.deliver(labels, wrongLabel, "a", "b")
+	d.undo()
+	d.deliver(labels, twoLabels, "a")
+	d.deliver(labels, "select $1::text, $2::text", "b")
+	d.requireStop("label | 2 | 2 | 2")
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func fixWritesFewerRows(d *drill) {
+	d.deliver(labels, twoLabels, "a", "b")
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.requireStop("label | 4 | 2 | 2")
+
+	d.runBlock(troubleshooting, "set accepted")
+	d.succeed(d.checkBlock())
+
+	// Neither the accepted difference nor the passed check covers a later loss.
+	d.exec("delete from label where event_id = 'a'")
+	d.fail(d.dropBlock(), "row counts differ")
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.requireStop("row counts differ")
+
+	d.runBlock(troubleshooting, "set accepted")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func policyHidesRows(d *drill) {
+	const refusal = "query would be affected by row-level security policy"
+	role := d.name
+	d.exec(fmt.Sprintf(`create table parcel (event_id text);
+		alter table parcel enable row level security;
+		alter table label enable row level security;
+		create role %[1]s;
+		grant create on database %[2]s to %[1]s;
+		grant all on all tables in schema public to %[1]s`, role, d.name))
+	defer d.exec(fmt.Sprintf("drop owned by %[1]s cascade; drop role %[1]s", role))
+	d.command = d.command.With("PGOPTIONS=-c role=" + role)
+	d.deliver(labels, wrongLabel, "a")
+
+	d.createSchema()
+	d.fail(d.block(replayGuide, "delete from parcel"), refusal)
+	d.fail(d.undoBlock(), refusal)
+
+	d.exec("alter role " + role + " bypassrls")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+
+	d.exec("alter role " + role + " nobypassrls")
+	d.requireStop(refusal)
+
+	d.exec("alter role " + role + " bypassrls")
+	d.finish([]string{labels}, "a")
+}
+
+func copiesAreLeftOver(d *drill) {
+	const refusal = "Copies from an earlier recovery"
+	d.deliver(labels, wrongLabel, "a")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.succeed(d.checkBlock())
+
+	// The next recovery skips the undo.
+	d.startIncident()
+	d.deliver(labels, wrongLabel, "b")
+	d.forget()
+	d.deliver(labels, rightLabel, "b")
+	d.requireStop(refusal)
+	d.fail(d.block(recoverGuide, "create schema"), refusal)
+	d.fail(d.undoBlock(), refusal)
+
+	// Copies that have no recorded SINCE are refused too.
+	d.exec("drop table undone.this_recovery")
+	d.fail(d.block(recoverGuide, "create schema"), refusal)
+
+	require.Contains(d.t, d.runBlock(troubleshooting, "select since"), labels)
+	d.runBlock(troubleshooting, "rename to")
+	d.undo()
+	d.deliver(labels, rightLabel, "b")
+	d.runBlock(troubleshooting, "set accepted")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func handlerOnlyUpdates(d *drill) {
+	const update = "update label set cents = 12 where event_id = $1 and subscriber_id = $2"
+	marked := find(d.t, markedPart, d.undoBlock())
+	d.deliver(labels, wrongLabel, "a")
+	d.undo(marked, "")
+	d.requireStop("events are missing")
+
+	d.deliver(labels, update, "a")
+	d.succeed(d.checkBlock())
+
+	// The next recovery has the same SINCE and skips the undo, which no row count can show.
+	d.createSchema()
+	d.forget()
+	d.deliver(labels, update, "a")
+	d.requireStop("step 3 undid no event")
+
+	d.undo(marked, "")
+	d.deliver(labels, update, "a")
+	d.finish([]string{labels}, "a")
+}
+
+func eventIDIsAUUID(d *drill) {
+	events := []string{"a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "B0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11", "c0eebc999c0b4ef8bb6d6bb9bd380a11"}
+	d.exec("alter table label alter event_id type uuid using event_id::uuid")
+	d.deliver(labels, wrongLabel, events...)
+	d.undo()
+	d.requireStop("label | 3 | 0 | 3")
+
+	d.deliver(labels, rightLabel, events...)
+	d.finish([]string{labels}, events...)
+}
+
+func generatedColumnsArePutBack(d *drill) {
+	d.deliver(labels, wrongLabel, "a", "b")
+	want := d.rows("label")
+	d.createSchema()
+	d.succeed(d.undoBlock())
+
+	d.runBlock(troubleshooting, "insert into label")
+	require.Equal(d.t, want, d.rows("label"))
+
+	d.undo()
+	d.deliver(labels, rightLabel, "a", "b")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func childTableIsInAnotherSchema(d *drill) {
+	const insert = "with parent as (" + rightLabel + " returning id) insert into shipping.item select id from parent"
+	d.exec(`create schema shipping;
+		create table shipping.item (label_id int references label on delete cascade) partition by list (label_id);
+		create table shipping.other_item partition of shipping.item default`)
+	d.command = d.command.With("PGOPTIONS=" + find(d.t, "PGOPTIONS='(.*?)'", d.guide()))
+	d.deliver(labels, insert, "a", "b")
+
+	eventID := find(d.t, "a subquery like `(.*?)`", d.guide())
+	forLabel := find(d.t, markedPart, d.undoBlock())
+	forItem := strings.NewReplacer("'label'", "'item', '"+eventID+"'", "t.event_id", eventID, "label", "item").Replace(forLabel)
+	d.undo(forLabel, forItem+forLabel)
+	d.deliver(labels, insert, "a")
+	d.requireStop("item | 2 | 1 | 1")
+
+	d.deliver(labels, insert, "b")
+	d.finish([]string{labels}, "a", "b")
+}
+
+func onlyRecentConflictsCount(d *drill) {
+	d.deliver(labels, rightLabel, "old")
+	d.parkConflict("old")
+	d.startIncident()
+	d.deliver(labels, wrongLabel, "a")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.succeed(d.checkBlock())
+
+	d.parkConflict("a")
+	d.requireStop("conflicts are parked for " + labels)
+
+	// The check must also work for a service that has no table for parking.
+	d.exec("alter table idempotency_parked rename to hidden")
+	d.finish([]string{labels}, "old", "a")
+}
+
+// drill is a recovery without a broker or a running service, which keeps it cheap. It hands events straight to the middleware.
+type drill struct {
+	*shop
+	store *postgres.Store
+	since string
+}
+
+func newDrill(t *testing.T) *drill {
+	t.Helper()
+	database := must(url.Parse(pgtest.URL(t)))
+	database.Path = pgtest.Database(t, "")
+
+	s := &shop{t: t, name: database.Path, dir: t.TempDir()}
+	s.command = commandtest.Command{}.With("DATABASE_URL=" + database.String())
+	s.pool = pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))
+	s.exec(`create table label (
+		id int generated always as identity primary key, event_id text, subscriber_id text, cents int,
+		euros numeric generated always as (cents / 100.0) stored, "Printed At" date, dropped int);
+		alter table label drop dropped`)
+
+	d := &drill{shop: s, store: must(postgres.Open(t.Context(), s.pool))}
+	d.startIncident()
+	return d
+}
+
+// startIncident sets SINCE to the microsecond, so that it can't include the previous event.
+func (d *drill) startIncident() {
+	require.NoError(d.t, d.pool.QueryRow(d.t.Context(), "select now()::text").Scan(&d.since))
+}
+
+func (d *drill) deliver(subscriberID, statement string, events ...string) {
+	idem := must(idempotency.New(d.store, idempotency.WithSubscriberID(subscriberID)))
+	handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		key, _ := idempotency.KeyFromContext(msg.Context())
+		_, err := d.store.DB().Exec(msg.Context(), statement, key.EventID, key.SubscriberID)
+		return nil, err
+	})
+
+	for _, id := range events {
+		msg := message.NewMessage(id, nil)
+		msg.Metadata.Set(idempotency.EventIDMetadata, id)
+		_, err := handle(msg)
+		require.NoError(d.t, err)
+	}
+}
+
+func (d *drill) parkConflict(eventID string) {
+	e := parked.Event{Name: labels, SubscriberID: labels, EventID: eventID, Message: message.NewMessage("", []byte("other"))}
+	failure := parked.Failure{State: parked.Stuck, Error: idempotency.ErrConflict.Error(), IsAside: true, DespiteClaim: true}
+	require.NoError(d.t, parked.Store(d.store).ParkingTable().Park(d.t.Context(), e, failure, parked.Limits{}))
+}
+
+func (d *drill) guide() string { return string(must(os.ReadFile("../../docs/guides/" + recoverGuide))) }
+
+func (d *drill) undoBlock() string { return d.block(recoverGuide, "delete from label") }
+
+func (d *drill) checkBlock() string { return d.block(recoverGuide, "assert") }
+
+func (d *drill) dropBlock() string { return d.block(recoverGuide, "drop schema") }
+
+func (d *drill) createSchema() { d.succeed(d.block(recoverGuide, "create schema")) }
+
+// undo follows steps 2 to 4. The edits are pairs of old and new text for the block of step 3.
+func (d *drill) undo(edits ...string) {
+	d.createSchema()
+	d.succeed(strings.NewReplacer(edits...).Replace(d.undoBlock()))
+	d.forget()
+}
+
+// forget stands in for the CLI, which would wait for a pause.
+func (d *drill) forget() {
+	d.exec(fmt.Sprintf("delete from idempotency_claim where subscriber_id = '%s' and claimed_at >= '%s'", labels, d.since))
+}
+
+// requireStop checks that step 6 fails with the text, and that the copies survive a reader who carries on.
+func (d *drill) requireStop(text string) {
+	d.t.Helper()
+	d.fail(d.checkBlock(), text)
+	d.fail(d.dropBlock(), "ERROR")
+	require.NotZero(d.t, d.count("undone.claim"))
+}
+
+// finish follows step 6, and compares the labels with those of a control run in which the handlers never had a bug.
+func (d *drill) finish(handlers []string, events ...string) {
+	d.t.Helper()
+	const content = "(select event_id, subscriber_id, cents, euros from label)"
+	d.succeed(d.checkBlock())
+	d.succeed(d.dropBlock())
+	require.Zero(d.t, d.count("pg_namespace where nspname = 'undone'"))
+	got := d.rows(content)
+
+	d.exec("delete from label; delete from idempotency_claim")
+	for _, subscriberID := range handlers {
+		d.deliver(subscriberID, rightLabel, events...)
+	}
+	require.Equal(d.t, d.rows(content), got)
+}
+
+func (d *drill) rows(from string) []string {
+	rows := must(d.pool.Query(d.t.Context(), "select t::text from "+from+" t order by 1"))
+	return must(pgx.CollectRows(rows, pgx.RowTo[string]))
+}
+
+func (d *drill) succeed(block string) string {
+	d.t.Helper()
+	out, err := d.shell(block, "", "SINCE="+d.since)
+	require.NoError(d.t, err, out)
+	return out
+}
+
+// fail checks that a block fails and prints the text, ignoring psql's padding.
+func (d *drill) fail(block, text string) {
+	d.t.Helper()
+	out, err := d.shell(block, "", "SINCE="+d.since)
+	require.Error(d.t, err, out)
+	require.Contains(d.t, strings.Join(strings.Fields(out), " "), text)
+}
