@@ -69,7 +69,7 @@ func (c call) advice(errorText string) string {
 			"Fix the handler so that every run uses the same operation key. " +
 			"Check what the other service has already done, because a new operation key makes the call again."
 
-	case isAnswered && strings.Contains(errorText, fault.ForOperators(fault.ErrUncertain.Error())):
+	case isAnswered && isUncertain(errorText):
 		return "The call " + id + " has an answer now, so leave the call as it is."
 
 	case isAnswered:
@@ -82,4 +82,8 @@ func (c call) advice(errorText string) string {
 	}
 
 	return "Settle the call " + id + " first."
+}
+
+func isUncertain(errorText string) bool {
+	return strings.Contains(errorText, fault.ForOperators(fault.ErrUncertain.Error()))
 }

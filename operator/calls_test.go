@@ -6,10 +6,12 @@ import (
 	"html"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
 // charge returns a handler that makes the call capture/P-1, to which the provider responds with providerErr.
@@ -126,4 +128,25 @@ func TestAdviceForAnUnusedAnswer(t *testing.T) {
 	})
 
 	s.requireCallAdvice(t, "every run uses the same operation key")
+}
+
+func TestEventWithRetriesLeftNeedsSettlingOnlyIfItsCallIsUncertain(t *testing.T) {
+	t.Parallel()
+	s := newQuietSite(t)
+	uncertain := s.deliver(t, "failed", "", charge(500, errors.New("connection reset")))
+	require.ErrorIs(t, uncertain, idempotency.ErrUncertain)
+
+	// The second error is that of a call with Repeat, which the next retry makes again.
+	for text, want := range map[string]bool{uncertain.Error(): true, `call "capture/P-1": timeout`: false} {
+		failure := parked.Failure{State: parked.Retrying, Error: text, Attempts: 1, Delay: time.Hour}
+		require.NoError(t, s.park(t.Context(), "parked", failure))
+
+		out := s.run(t, "parked", "parked")
+
+		require.Contains(t, out, "until its next retry")
+		require.Equal(t, want, strings.Contains(out, "Settle the call"), out)
+
+		s.run(t, "discard-parked", "billing", "parked")
+		s.run(t, "forget", "billing", "parked")
+	}
 }

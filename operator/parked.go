@@ -325,6 +325,9 @@ func (e parkedEvent) Advice() string {
 		return "This event is parked behind an earlier one with the same ordering key. It runs when that one is processed or discarded."
 	case e.State == parking.Unavailable:
 		return "This event is parked because another service is unavailable. It is retried until that service is back."
+	// Retries can fix the other errors of a call, but an uncertain call fails until somebody settles it.
+	case e.State == parking.Retrying && e.callAdvice != "" && isUncertain(e.Error):
+		return "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + ". " + e.callAdvice
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + "."
 	case fault.IsHalfDone(e.Error):
