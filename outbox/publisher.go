@@ -190,6 +190,7 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 //     the event's ID. The same holds if the insert has failed in a transaction that the handler has begun on the plain pool.
 //
 // The middleware also logs an error if two messages of one event have the same topic and event ID, because a consumer takes only one.
+// It does the same if a handler publishes its own event ID to its own topic, since the handler will never process that message.
 //
 // # Several databases
 //

@@ -44,6 +44,10 @@ func Run(t *testing.T, drivers dbtest.Drivers) {
 		"IgnoredRefusalIsReported":          testIgnoredRefusalIsReported,
 		"OutboxReportsMessagesOutsideTheTx": testOutboxReportsMessagesOutsideTheTx,
 		"SameOutgoingIDIsReported":          testSameOutgoingIDIsReported,
+
+		"RepublishedEventIsReported": testRepublishedEventIsReported,
+		"RepublishedEventWithKey":    testRepublishedEventWithKey,
+		"RepublishedBatchIsReported": testRepublishedBatchIsReported,
 	})
 	// SQLite has one writer, so a write beside the event's transaction waits for it.
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{

@@ -35,12 +35,13 @@ type handled struct {
 
 func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, members []*Member) *work {
 	w, raw := &work{Runner: r, handler: h, members: members, events: make([]handled, len(members))}, tx.Raw()
+	eventIDs := eventIDsOf(members)
 	for i, m := range members {
 		e := &w.events[i]
 		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
 		e.ctx = handlerctx.Context{
 			Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer, Logger: r.Logger,
-			First: &w.events[0].ctx,
+			First: &w.events[0].ctx, BatchIDs: eventIDs, Events: r.Events,
 		}
 		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It has the values of its own message, and ends with ctx.
 	}
@@ -58,7 +59,7 @@ func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err erro
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
 	}
-	w.Tracer.BatchStarting(w.members[0].Info(), eventIDsOf(w.members))
+	w.Tracer.BatchStarting(w.members[0].Info(), first.BatchIDs)
 	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
 		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
 	})

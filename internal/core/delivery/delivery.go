@@ -317,7 +317,10 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 		defer stop()
 	}
 	d.calls.BeginRun()
-	s := &handlerctx.Context{Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(), Calls: &d.calls, Tracer: d.Tracer, Logger: d.Logger}
+	s := &handlerctx.Context{
+		Context: ctx, Handler: d.handler, Key: d.claim.Key, Msg: d.msg, Tx: tx.Raw(),
+		Calls: &d.calls, Events: d.Events, Tracer: d.Tracer, Logger: d.Logger,
+	}
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
 	end.LogIfCutShort(s)
 	d.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)

@@ -35,6 +35,10 @@ type Context struct {
 	Logger watermill.LoggerAdapter
 	// First is the context of a batch's first event, or nil.
 	First *Context
+	// BatchIDs has the event IDs of the whole batch. It's nil for an event that runs alone.
+	BatchIDs []string
+	// Events reads the event IDs of outgoing messages the way this handler would.
+	Events *event.Reader
 
 	mu    sync.Mutex
 	ended bool

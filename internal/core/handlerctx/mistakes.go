@@ -57,6 +57,36 @@ func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message
 	}
 }
 
+// NoteRepublished reports a message that takes the handler's own event ID back to its own topic.
+// The claim will have committed by the time that message arrives, so the handler never gets it.
+// c may be nil.
+func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
+	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
+		return
+	}
+
+	var ownIDs []string
+	for _, msg := range messages {
+		// The copy has no context, where a key function could find the consumed record's position.
+		id, _, err := c.Events.ID(msg.Copy())
+		if err != nil {
+			continue
+		}
+		if id == c.Key.EventID || slices.Contains(c.BatchIDs, id) {
+			ownIDs = append(ownIDs, id)
+		}
+	}
+
+	// These bypass note, which would keep only the first event of a batch.
+	const advice = "return an error to retry the event, or give the message a new event ID with OutgoingID"
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, id := range ownIDs {
+		cause := fmt.Errorf("event %q was published to topic %q", id, topic)
+		c.mistakes = append(c.mistakes, mistake{logs.RepublishedEvent, advice, cause})
+	}
+}
+
 // LogMistakes is called just before the commit, so that no crash can hide a mistake. A failed attempt has an error of its own.
 // Each event gets its lines, because a person needs all IDs for the repair.
 func (c *Context) LogMistakes() {

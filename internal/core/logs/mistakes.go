@@ -34,6 +34,7 @@ const (
 	RefusedMessage         Label = "outbox refused a message, and its handler went on without it"
 	RefusedStatement       Label = "statement or transaction was refused, and its handler went on without it"
 	SameOutgoingID         Label = "two messages of one event have the same topic and event ID, so a consumer takes only one"
+	RepublishedEvent       Label = "handler published its own event ID to its own topic, where it is skipped as a duplicate or refused"
 	OverlappingTx          Label = "a rollback also undid a committed transaction inside it"
 	GuessedSerializable    Label = "events now run as Serializable, which can repeat and deadlock their handler"
 	NoIsolation            Label = "no default isolation level is named, so handlers may run again as Serializable and deadlock"

@@ -31,6 +31,7 @@ func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 		logs.NoMessageContext:                "message was published without the handler's context, so it leaves before the commit",
 		logs.TooLate:                         "statement or message was refused, because its handler had returned, and the event counts as processed",
 		logs.RefusedMessage:                  "outbox refused a message, and its handler went on without it",
+		logs.RepublishedEvent:                "handler published its own event ID to its own topic, where it is skipped as a duplicate or refused",
 		logs.SameOutgoingID:                  "two messages of one event have the same topic and event ID, so a consumer takes only one",
 		logs.RefusedWithoutContext:           "outbox refused a message without the handler's context",
 		logs.RefusedStatement:                "statement or transaction was refused, and its handler went on without it",
