@@ -101,7 +101,8 @@ func (s Set) read(kind tables.Dialect) ([]step, error) {
 		if err != nil {
 			return nil, err
 		}
-		next.source = string(content)
+		// Statements are split at line ends, which a vendored copy on Windows may have as CRLF.
+		next.source = strings.ReplaceAll(string(content), "\r\n", "\n")
 		if previous > 0 {
 			next.record = "\n" + dialectOf(kind, nil).record(s, previous, next.version) + ";\n"
 		}

@@ -68,3 +68,14 @@ func TestFirstVersionNeedsNoComment(t *testing.T) {
 
 	require.NoError(t, set.Migrate(t.Context(), tables.MySQL{}, server.DB, tables.Config{RequireLatest: true}))
 }
+
+func TestStepsWithCRLFAreReadWithLF(t *testing.T) {
+	t.Parallel()
+	set := Parking
+	set.Files = fstest.MapFS{"parking/mysql/1_tables.sql": {Data: []byte("select 1;\r\nselect 2;\r\n")}}
+
+	steps, err := set.Steps(tables.MySQL{}, "")
+
+	require.NoError(t, err)
+	require.Equal(t, []string{"select 1;\nselect 2;\n"}, steps)
+}
