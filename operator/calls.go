@@ -9,14 +9,6 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// Parked and failed events keep only the text of their error, so these phrases identify the errors of package calls.
-const (
-	otherRequestText  = "the operation key was used before with another request"
-	erasedRequestText = "its saved request was erased"
-	unusedAnswerText  = "the handler did not ask for the answer again"
-	changingKeyText   = "with a new operation key each time"
-)
-
 const otherRequestRepair = "If the request changed by mistake, make the handler send the saved request again. " +
 	"If it changed on purpose, as when a fix corrects an amount, make up the difference at the other service " +
 	"and update the saved request, as " +
@@ -50,26 +42,26 @@ func (c call) advice(errorText string) string {
 	isAnswered := c.Answer != nil
 
 	switch {
-	case strings.Contains(errorText, erasedRequestText):
+	case strings.Contains(errorText, fault.ErasedRequestText):
 		return "The saved request of the call " + id + " was erased, so no request matches it. " +
 			"If this event repeats that call and its work is done, remove the event instead of retrying it. " +
 			"If it is a separate operation, give it its own operation key, which makes a new call."
 
-	case strings.Contains(errorText, otherRequestText) && isAnswered:
+	case strings.Contains(errorText, fault.OtherRequestText) && isAnswered:
 		return "The call " + id + " was already made with a different request, and changing its answer won't help. " +
 			"Look up the call to see the saved request. " + otherRequestRepair
 
-	case strings.Contains(errorText, otherRequestText):
+	case strings.Contains(errorText, fault.OtherRequestText):
 		return "The call " + id + " was begun with a different request and has no answer, so ask the other service. " +
 			"If the call was not executed, marking it as not executed lets the new request through. " +
 			"If it was executed, enter its answer, but the requests must also match. " + otherRequestRepair
 
-	case strings.Contains(errorText, unusedAnswerText), strings.Contains(errorText, changingKeyText):
+	case strings.Contains(errorText, fault.UnusedAnswerText), strings.Contains(errorText, fault.ChangingKeyText):
 		return "The handler doesn't ask for the call " + id + " each time it runs. " +
 			"Fix the handler so that every run uses the same operation key. " +
 			"Check what the other service has already done, because a new operation key makes the call again."
 
-	case isAnswered && isUncertain(errorText):
+	case isAnswered && fault.IsUncertain(errorText):
 		return "The call " + id + " has an answer now, so leave the call as it is."
 
 	case isAnswered:
@@ -82,8 +74,4 @@ func (c call) advice(errorText string) string {
 	}
 
 	return "Settle the call " + id + " first."
-}
-
-func isUncertain(errorText string) bool {
-	return strings.Contains(errorText, fault.ForOperators(fault.ErrUncertain.Error()))
 }

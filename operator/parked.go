@@ -326,7 +326,7 @@ func (e parkedEvent) Advice() string {
 	case e.State == parking.Unavailable:
 		return "This event is parked because another service is unavailable. It is retried until that service is back."
 	// Retries can fix the other errors of a call, but an uncertain call fails until somebody settles it.
-	case e.State == parking.Retrying && e.callAdvice != "" && isUncertain(e.Error):
+	case e.State == parking.Retrying && e.callAdvice != "" && fault.IsUncertain(e.Error):
 		return "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + ". " + e.callAdvice
 	case e.State == parking.Retrying:
 		return "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + "."

@@ -26,8 +26,8 @@ var (
 	ErrPending  = errors.New("return this error; the middleware makes the call and runs the handler again")
 	errSkipped  = errors.New("not made, because this attempt has already failed")
 	errUnderWay = errors.New("an earlier attempt or another delivery may still be making it")
-	errUnused   = fault.Refusal("the handler did not ask for the answer again; record the call by hand, or undo it")
-	errNewKey   = fault.Refusal("the handler asked for the same call with a new operation key each time it ran; take the operation key from the message")
+	errUnused   = fault.Refusal(fault.UnusedAnswerText + "; record the call by hand, or undo it")
+	errNewKey   = fault.Refusal(fault.ChangingKeyText + "; take the operation key from the message")
 )
 
 // ID converts to the root package's CallID.

@@ -19,9 +19,9 @@ const erased = `"erased"`
 
 // refuseRequest returns the error for a call whose operation key was saved with another request.
 func refuseRequest(saved []byte, call *Pending) error {
-	problem := "the operation key was used before with another request"
+	problem := fault.OtherRequestText
 	if string(saved) == erased {
-		return fault.Refusal(problem + ", or its saved request was erased; discard the event if it repeats that call")
+		return fault.Refusal(problem + ", or " + fault.ErasedRequestText + "; discard the event if it repeats that call")
 	}
 	if path := difference(call.RequestType, canonical.JSON(saved), canonical.JSON(call.Request)); path != "" {
 		problem += ", which differs in $" + path

@@ -42,6 +42,17 @@ const uncertainText = "the call may have been executed"
 // ErrUncertain is exported and documented by the root package.
 var ErrUncertain = errors.New(uncertainText + "; look it up and settle it with AnswerCall or ForgetCall")
 
+// IsUncertain reports whether a stored error is [ErrUncertain].
+func IsUncertain(text string) bool { return strings.Contains(text, uncertainText) }
+
+// These phrases identify the ways in which a call is refused. Each needs a different repair.
+const (
+	OtherRequestText  = "the operation key was used before with another request"
+	ErasedRequestText = "its saved request was erased"
+	UnusedAnswerText  = "the handler did not ask for the answer again"
+	ChangingKeyText   = "the handler asked for the same call with a new operation key each time it ran"
+)
+
 // ForOperators removes the advice for programmers from a stored [ErrUncertain].
 func ForOperators(text string) string {
 	return strings.ReplaceAll(text, ErrUncertain.Error(), uncertainText)
