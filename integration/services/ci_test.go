@@ -75,19 +75,35 @@ func TestCIFindsTheCommitsOfAChange(t *testing.T) {
 // Bash can forget the linter's status during a long run. A wait without arguments has the same effect, so each part begins with one.
 func TestCIFailsOnlyIfAStepHasFailed(t *testing.T) {
 	t.Parallel()
-	const makefile = "help:; @echo 'PARTS of test-all: core'\ntest demo lint test-all services-down:; @test $@ != $(BROKEN)\n"
 	for broken, want := range map[string]string{"nothing": "passed", "test": "failed", "lint": "failed", "test-all": "failed"} {
 		t.Run(broken, func(t *testing.T) {
 			t.Parallel()
 			r := newRepository(t)
-			// make prefers this file to the Makefile.
-			require.NoError(t, os.WriteFile(filepath.Join(r.dir, "GNUmakefile"), []byte(makefile), 0o600))
+			r.fakeMakefile()
 
 			got := r.run(`make() { wait; command make "$@"; }; export -f make
 				BROKEN=` + broken + ` .ci/run >&2 && echo passed || echo failed`)
 
 			require.Equal(t, []string{want}, got)
 		})
+	}
+}
+
+func TestCIChecksTheCLIOnlyOnMain(t *testing.T) {
+	t.Parallel()
+	for checkOut, want := range map[string]string{
+		"git switch -qC main":                                      "failed",
+		"git switch -q --detach":                                   "failed",
+		"git switch -qC feature":                                   "passed",
+		"git switch -qC ci; export GITHUB_REF=refs/heads/main":     "failed",
+		"git switch -qC main; export GITHUB_REF=refs/pull/7/merge": "passed",
+	} {
+		r := newRepository(t)
+		r.fakeMakefile()
+
+		got := r.run(checkOut + "; BROKEN=check-cli .ci/run >&2 && echo passed || echo failed")
+
+		require.Equal(t, []string{want}, got, checkOut)
 	}
 }
 
@@ -108,12 +124,20 @@ func newRepository(t *testing.T) repository {
 	return r
 }
 
+// fakeMakefile makes each target succeed at once, except the one that the variable BROKEN names.
+func (r repository) fakeMakefile() {
+	r.t.Helper()
+	const makefile = "help:; @echo 'PARTS of test-all: core'\ncheck-cli test demo lint test-all services-down:; @test $@ != $(BROKEN)\n"
+	// make prefers this file to the Makefile.
+	require.NoError(r.t, os.WriteFile(filepath.Join(r.dir, "GNUmakefile"), []byte(makefile), 0o600))
+}
+
 // run returns the words that a script prints.
 func (r repository) run(script string) []string {
 	r.t.Helper()
 	cmd := exec.CommandContext(r.t.Context(), "bash", "-ec", script)
 	cmd.Dir, cmd.Stderr = r.dir, r.t.Output()
-	cmd.Env = append(cmd.Environ(), "MAKEFLAGS=", "GIT_CONFIG_GLOBAL="+os.DevNull, "GIT_COMMITTER_DATE=2020-01-02T00:00Z",
+	cmd.Env = append(cmd.Environ(), "MAKEFLAGS=", "GITHUB_REF=", "GIT_CONFIG_GLOBAL="+os.DevNull, "GIT_COMMITTER_DATE=2020-01-02T00:00Z",
 		"GIT_AUTHOR_NAME=test", "GIT_COMMITTER_NAME=test", "EMAIL=test@example.com")
 	out, err := cmd.Output()
 	require.NoError(r.t, err)
