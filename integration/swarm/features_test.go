@@ -51,6 +51,8 @@ var (
 	onePublisher = toggle("one-publisher").onlyIf(having(usesOutbox))
 	// Start gets no router and a context that outlasts it, so Shutdown forwards what is left to the unknown publisher.
 	finishes = choice("shutdown-forwards", off, "on", "on").onlyIf(having(onePublisher))
+	// Like a GoChannel, the publisher silently drops returned messages once the router's context has ended.
+	goChannel = choice("gochannel", off, off, "on").onlyIf(having(returns))
 	// WithHandlers leaves out a further handler, which shares the store's DB, the publisher and parking.Wrap.
 	leftOut = choice("left-out", off, off, "on")
 )
@@ -93,6 +95,8 @@ var (
 	hiddenErrors = toggle("hidden-sql-errors")
 	unavailable  = toggle("unavailable")
 	hangs        = toggle("hangs").onlyIf(having(timeout))
+	// A plain error comes from an errgroup, which cancels a query because of it.
+	canceledQueries = toggle("canceled-queries").onlyIf(having(plainErrors))
 	// The handler succeeds, but a deferred constraint makes the database refuse the COMMIT. MariaDB has no such constraints.
 	refusedCommits = toggle("refused-commits").onlyIf(func(s setup) bool { return s[store] != "mariadb" })
 	// The handler executes COMMIT, and then fails. docs/limits.md admits a loss if a crash or a second consumer comes before the claim is withdrawn.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
@@ -194,8 +195,35 @@ func (in *instance) fail(ctx context.Context, e *event, row effect) error {
 		return errors.Join(errFlaw, sleep(ctx, 2*timeLimit))
 	case permanentErrors:
 		return idempotency.Permanent(errFlaw)
+	case plainErrors:
+		if in.has(canceledQueries) {
+			return in.failInErrgroup(ctx)
+		}
 	}
 	return errFlaw
+}
+
+// failInErrgroup fails while another goroutine is running a query, or is about to.
+func (in *instance) failInErrgroup(ctx context.Context) error {
+	in.use(canceledQueries)
+	query := "select 1"
+	switch in.setup[store] {
+	case "pgx", "sql":
+		query = "select pg_sleep(0.02)"
+	case "mariadb":
+		query = "select sleep(0.02)"
+	}
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error {
+		<-time.After(in.upTo(canceledQueries, 10*time.Millisecond))
+		return in.exec(ctx, query)
+	})
+	group.Go(func() error {
+		<-time.After(5 * time.Millisecond)
+		return errFlaw
+	})
+	return group.Wait()
 }
 
 // isOvertaken reports whether the handler has processed a later event with the same ordering key.

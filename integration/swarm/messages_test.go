@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 
 	"github.com/watermill-idempotency/idempotency"
 )
@@ -133,6 +135,25 @@ func (p publisher) arrive(way kind, sent *message.Message) {
 	} else if p.has(nextHandler) {
 		p.onward.send(stockHandler, msg)
 	}
+}
+
+// inMemoryPublisher sends returned messages to a GoChannel without subscribers during a shutdown.
+type inMemoryPublisher struct {
+	publisher
+	stopped    *gochannel.GoChannel
+	isStopping *atomic.Bool
+}
+
+func (p inMemoryPublisher) Publish(topic string, msgs ...*message.Message) error {
+	if kind(topic) != returned {
+		return p.publisher.Publish(topic, msgs...)
+	}
+
+	p.use(goChannel)
+	if p.isStopping.Load() {
+		return p.stopped.Publish(topic, msgs...)
+	}
+	return p.publisher.Publish(topic, msgs...)
 }
 
 const stockHandler = "stock"

@@ -13,6 +13,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
+	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -31,6 +32,8 @@ type instance struct {
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
+	// isStopping reports whether a graceful shutdown has ended the subscriptions.
+	isStopping atomic.Bool
 	// open counts the messages that the router is working on.
 	open atomic.Int64
 }
@@ -195,7 +198,10 @@ func (in *instance) addHandler(router *message.Router, name string) *message.Han
 
 // openPublishers returns what the service calls to start the forwarding, and what it calls when router.Run has returned.
 func (in *instance) openPublishers(ctx context.Context, router *message.Router) (forward func(), shutDown func() error) {
-	toBroker := publisher{in.process}
+	var toBroker message.Publisher = publisher{in.process}
+	if in.has(goChannel) {
+		toBroker = inMemoryPublisher{publisher{in.process}, gochannel.NewGoChannel(gochannel.Config{}, nil), &in.isStopping}
+	}
 	in.publisher = toBroker
 	options := []outbox.Option{outbox.WithLogger(in.logger)}
 	if in.setup[usesOutbox] == "keyed" {
@@ -273,6 +279,7 @@ func (in *instance) stop() {
 	const closeTimeout = 30 * time.Second
 	in.note(in.name, shutsDown, "", "")
 	in.cancel()
+	in.isStopping.Store(true)
 	late := time.AfterFunc(closeTimeout, func() {
 		if in.alive.Err() == nil {
 			in.breakRule(shutsDownInTime, fmt.Sprint(in.name, " has ", in.open.Load(), " open messages"))
