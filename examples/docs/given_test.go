@@ -14,9 +14,11 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -71,7 +73,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.ParallelByKey, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.NewPublisher, parking.Wrap, log.Fatal, prometheus.MustRegister, promhttp.Handler, otel.Observe, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, signal.NotifyContext, syscall.SIGTERM, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.ParallelByKey, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.NewPublisher, parking.Wrap, log.Fatal, prometheus.MustRegister, promhttp.Handler, otel.Observe, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
 
 // Variables that the documentation does not declare.
 var (
@@ -102,6 +104,7 @@ var (
 	orm             *gorm.DB
 	config          kafka.SubscriberConfig
 	countOrders     func(*sql.DB) message.NoPublishHandlerFunc
+	addHandlers     func(context.Context, *message.Router, message.Subscriber, message.Publisher, postgres.Pool)
 	onCall          []string
 )
 
