@@ -125,10 +125,45 @@ func TestMessagesReturnedToAGoChannel(t *testing.T) {
 		b, p := setup(t, subscriber), newPipeline(t)
 		p.AddMiddleware(b.Middleware.Middleware)
 
-		require.Equal(t, "nack", p.run(t, duringTheHandler))
+		p.run(t, duringTheHandler)
 
 		require.Len(t, b.stored(t), 1)
 	})
+
+	inBubble(t, "AreNotKeptForACanceledRequestWithoutInstall", func(t *testing.T) {
+		b, r := setup(t, subscriber), newRouter(t)
+		r.channel = gochannel.NewGoChannel(gochannel.Config{PreserveContext: true}, nil)
+		msg, cancelRequest := recallable(t, "1")
+		r.AddMiddleware(b.Middleware.Middleware)
+		r.AddHandler("create-label", "orders", r.channel, "labels", r.channel, func(*message.Message) ([]*message.Message, error) {
+			cancelRequest(nil)
+			return []*message.Message{label("1")}, nil
+		})
+		r.start(t)
+
+		r.publish(t, "orders", msg)
+		wait(time.Minute)
+
+		require.Equal(t, []idempotency.Outcome{idempotency.Processed}, b.outcomes())
+		require.Empty(t, b.stored(t))
+	})
+
+	for stopsAt, reply := range map[time.Duration]string{afterTheHandler: "nack", duringTheHandler: "ack"} {
+		// A reader that stopped earlier is gone on purpose, and must not block the topic.
+		inBubble(t, "AreKeptOnlyIfAReaderStopsDuringPublish/"+reply, func(t *testing.T) {
+			b, p := setup(t), newPipeline(t)
+			b.Install(p.Router, "create-label")
+			reader := p.AddConsumerHandler("archive", "labels", p.local, func(msg *message.Message) error {
+				return lookUp(msg.Context(), time.Hour)
+			})
+			time.AfterFunc(stopsAt, func() {
+				<-p.Running()
+				reader.Stop()
+			})
+
+			require.Equal(t, reply, p.run(t, time.Minute))
+		})
+	}
 
 	inBubble(t, "SurviveARecoveryDuringAShutdown", func(t *testing.T) {
 		b, p := setup(t, subscriber), newPipeline(t)

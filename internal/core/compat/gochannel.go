@@ -9,6 +9,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
+// goChannelName is the router's name for a GoChannel.
+const goChannelName = "gochannel.GoChannel"
+
 // publishing is the type of anything that a wrapper could publish to.
 var publishing = reflect.TypeFor[interface {
 	Publish(topic string, messages ...*message.Message) error
@@ -43,5 +46,10 @@ func ReachesGoChannel(pub message.Publisher) bool {
 // PublishesToGoChannel reports whether the router names a GoChannel as the publisher of the
 // handler that ctx belongs to. Unlike [ReachesGoChannel], it can't see through wrappers.
 func PublishesToGoChannel(ctx context.Context) bool {
-	return message.PublisherNameFromCtx(ctx) == "gochannel.GoChannel"
+	return message.PublisherNameFromCtx(ctx) == goChannelName
+}
+
+// ReadsFromGoChannel is [PublishesToGoChannel] for the handler's subscriber.
+func ReadsFromGoChannel(ctx context.Context) bool {
+	return message.SubscriberNameFromCtx(ctx) == goChannelName
 }

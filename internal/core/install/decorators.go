@@ -76,6 +76,7 @@ type subscription struct {
 //nolint:contextcheck // Messages and background jobs have their own contexts.
 func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	end := s.installation.subscribe(topic)
+	s.installation.readers.add(ctx, topic)
 	handler, isFound := s.handler()
 	if m := s.installation.m; isFound {
 		id := s.protectedID(handler)

@@ -1,6 +1,10 @@
 package install
 
 import (
+	"context"
+	"slices"
+	"sync"
+
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
@@ -42,14 +46,51 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 	case <-g.closing:
 	}
 
+	readers := g.installation.readers.active(topic)
+
 	// Publish even during a shutdown, since a subscriber outside the router may still be listening.
 	if err := g.Publisher.Publish(topic, messages...); err != nil {
 		return err
 	}
 
 	// Check afterwards, because a shutdown also ends a Publish that is waiting for an ack.
-	if wait.IsClosed(g.closing) || g.installation.isRouterClosing.Load() {
+	// The router stops its handlers one by one, so a reader may be gone before this handler notices.
+	isShuttingDown := wait.IsClosed(g.closing) || g.installation.isRouterClosing.Load()
+	if isShuttingDown || slices.ContainsFunc(readers, wait.IsClosed) {
 		return produced.ErrMaybeDropped
 	}
 	return nil
+}
+
+// topicReaders tracks a router's subscriptions by the Done channels of their contexts.
+type topicReaders struct {
+	mu      sync.Mutex
+	byTopic map[string][]<-chan struct{}
+}
+
+// add tracks a subscription until ctx is canceled.
+func (r *topicReaders) add(ctx context.Context, topic string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byTopic == nil {
+		r.byTopic = make(map[string][]<-chan struct{})
+	}
+	r.byTopic[topic] = append(r.byTopic[topic], ctx.Done())
+
+	context.AfterFunc(ctx, func() { r.removeStopped(topic) })
+}
+
+func (r *topicReaders) removeStopped(topic string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byTopic[topic] = slices.DeleteFunc(r.byTopic[topic], wait.IsClosed)
+	if len(r.byTopic[topic]) == 0 {
+		delete(r.byTopic, topic)
+	}
+}
+
+func (r *topicReaders) active(topic string) []<-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.byTopic[topic])
 }

@@ -198,6 +198,7 @@ type installation struct {
 	// isRouterClosing is set before the router closes its first subscriber. It closes them
 	// concurrently, so one handler's subscriber may be gone before another's shutdown begins.
 	isRouterClosing atomic.Bool
+	readers         topicReaders
 
 	mu            sync.Mutex
 	subscriptions int

@@ -26,7 +26,7 @@ import (
 
 // ErrMaybeDropped means that a publisher's success can't be trusted, so the messages must stay stored.
 var ErrMaybeDropped = errors.New("idempotency: the GoChannel may have no subscribers left during the shutdown; " +
-	"the returned messages stay stored, and are published again when the event is redelivered")
+	"the returned messages stay stored, and will be published again")
 
 // Tracker follows the returned messages of one middleware.
 type Tracker struct {
@@ -175,14 +175,12 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 		by.publication.onUnknown = func() { t.logIntercepted(info) }
 		t.publications.index(produced[0], by.publication)
 	}
+	if mayBeDroppedUnseen(from.Arrival) {
+		by.publication.reported = unpublished
+	}
 	inbound.KeepOnNack(from.Arrival.Ctx)
 	t.publications.add(from.Key, by.publication)
 	t.scheduleDeletion()
-
-	// The nack wins over the router's ack, so the messages stay stored for the redelivery.
-	if mayBeDroppedUnseen(from.Arrival) {
-		received.Nack()
-	}
 }
 
 // mayBeDroppedUnseen reports whether returned messages are about to go to a GoChannel whose
@@ -190,6 +188,10 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 // Without Install, a canceled context is the only sign of a shutdown.
 func mayBeDroppedUnseen(arrival *inbound.Arrival) bool {
 	if arrival.Subscription != nil {
+		return false
+	}
+	// A GoChannel may pass on its publisher's context, whose cancellation isn't a shutdown.
+	if compat.ReadsFromGoChannel(arrival.Ctx) {
 		return false
 	}
 	return errors.Is(arrival.Ctx.Err(), context.Canceled) && compat.PublishesToGoChannel(arrival.Ctx)
