@@ -22,6 +22,7 @@ import (
 func RunCanceledStatements(t *testing.T, drivers dbtest.Drivers) {
 	drivers.Run(t, dbtest.Scenarios{"ByAnErrgroup": testCanceledByAnErrgroup})
 	drivers.Only("PostgreSQL MySQL").Run(t, dbtest.Scenarios{"ByAnOutage": testCanceledByAnOutage})
+	drivers.Only("pgxpool").Run(t, dbtest.Scenarios{"BeforeAnOutage": testCanceledBeforeAnOutage})
 }
 
 // cancelAfter usually falls in the middle of [database.slowQuery]. The tests also pass if a slow
@@ -141,6 +142,26 @@ func testCanceledByAnOutage(t *testing.T, d dbtest.Driver) {
 			return db.exec(ctx, read)
 		})
 		return errors.New(group.Wait().Error())
+	})
+
+	require.NoError(t, err)
+	dbtest.RequireEffects(t, db.Backend, map[string]int{"label": 1})
+}
+
+// pgx keeps its connection if a statement is canceled before it's sent, so the handler can carry on.
+func testCanceledBeforeAnOutage(t *testing.T, d dbtest.Driver) {
+	db := open(t, d)
+
+	err := db.deliverFailingOnce(t, func(ctx context.Context) error {
+		canceled, cancel := context.WithCancelCause(ctx)
+		cancel(errPaper)
+		require.Error(t, db.exec(canceled, read))
+		require.NoError(t, db.exec(ctx, read))
+
+		tx, err := idempotency.TxFromContext[pgx.Tx](ctx)
+		require.NoError(t, err)
+		require.NoError(t, tx.Conn().PgConn().Conn().Close())
+		return db.exec(ctx, read)
 	})
 
 	require.NoError(t, err)

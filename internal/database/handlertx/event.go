@@ -135,6 +135,10 @@ func (e *Event) Run(ctx context.Context, from Source, text string, args []any, e
 
 		isEmpty, err := execute()
 		err = sqlstate.Explain(err)
+		if err == nil {
+			// The connection has survived any earlier cancellation, so that can't explain a later loss.
+			e.isCanceledByHandler = false
+		}
 		if effects.NeedsNoTx {
 			e.refused = cmp.Or(e.refused, err)
 		}

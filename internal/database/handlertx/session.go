@@ -103,7 +103,7 @@ func (s *Session) isOwnCancellation(ctx context.Context, err error) bool {
 
 // isCanceledWithCause reports whether the handler canceled ctx and gave an error as the cause, as an
 // errgroup does. A deadline doesn't count, since the database may be too slow to meet it. Neither does
-// a cancellation without a cause, which may be a hand-written timeout.
+// a cancellation without a more specific cause, which may be a hand-written timeout.
 func isCanceledWithCause(ctx context.Context) bool {
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		return false
@@ -114,7 +114,9 @@ func isCanceledWithCause(ctx context.Context) bool {
 	if handler == nil || handler.Err() != nil {
 		return false
 	}
-	return context.Cause(ctx) != context.Canceled //nolint:errorlint // An error that wraps it is a cause.
+
+	cause := context.Cause(ctx)
+	return cause != context.Canceled && cause != context.DeadlineExceeded //nolint:errorlint // An error that wraps either comes from other work.
 }
 
 // Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.

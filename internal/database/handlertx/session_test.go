@@ -44,6 +44,7 @@ func TestFaultOfACanceledStatement(t *testing.T) {
 		"timeout":                   {[]statement{byTimeout}, idempotency.FaultUnclear},
 		"after a timeout":           {[]statement{byTimeout, byErrgroup}, idempotency.FaultUnclear},
 		"before a timeout":          {[]statement{byErrgroup, byTimeout}, idempotency.FaultUnclear},
+		"hand-written timeout":      {[]statement{{canceled(handler, context.DeadlineExceeded), context.Canceled}}, idempotency.FaultUnclear},
 		"no cause":                  {[]statement{{canceled(handler, nil), context.Canceled}}, idempotency.FaultUnclear},
 		"shutdown":                  {[]statement{byShutdown}, idempotency.FaultUnclear},
 		"another context":           {[]statement{{canceled(t.Context(), cause), context.Canceled}}, idempotency.FaultUnclear},
