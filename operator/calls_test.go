@@ -15,14 +15,14 @@ import (
 )
 
 // charge returns a handler that makes the call capture/P-1, to which the provider responds with providerErr.
-func charge(amount int, providerErr error) func(context.Context) error {
+func charge(providerErr error) func(context.Context) error {
 	capture := idempotency.Call[int, string]{
 		Name: "capture",
 		Do:   func(context.Context, string, int) (string, error) { return "ch_1", providerErr },
 	}
 
 	return func(ctx context.Context) error {
-		_, err := capture.Once(ctx, "P-1", amount)
+		_, err := capture.Once(ctx, "P-1", 500)
 		return err
 	}
 }
@@ -58,12 +58,12 @@ func TestAdviceToSettleEndsWithTheAnswer(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
 
-	s.failAndPark(t, charge(500, errors.New("connection reset")))
+	s.failAndPark(t, charge(errors.New("connection reset")))
 	s.requireCallAdvice(t, "Settle the call capture/P-1 first.")
 
 	s.run(t, "executed", "capture", "P-1", `"ch_1"`)
 	s.requireCallAdvice(t, "has an answer now")
-	require.NoError(t, s.deliver(t, "failed", "", charge(500, nil)))
+	require.NoError(t, s.deliver(t, "failed", "", charge(nil)))
 }
 
 func TestAdviceForACallNamesARepairThatWorks(t *testing.T) {
@@ -89,14 +89,14 @@ func TestAdviceForACallNamesARepairThatWorks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newQuietSite(t)
-			require.NoError(t, s.deliver(t, "first", "", charge(500, nil)))
+			require.NoError(t, s.deliver(t, "first", "", charge(nil)))
 			s.Exec(t, test.damage)
 
-			s.failAndPark(t, charge(500, nil))
+			s.failAndPark(t, charge(nil))
 			s.requireCallAdvice(t, test.advice)
 
 			s.Exec(t, test.repair)
-			require.NoError(t, s.deliver(t, "failed", "", charge(500, nil)))
+			require.NoError(t, s.deliver(t, "failed", "", charge(nil)))
 		})
 	}
 }
@@ -104,10 +104,10 @@ func TestAdviceForACallNamesARepairThatWorks(t *testing.T) {
 func TestAdviceForAnErasedRequest(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	require.NoError(t, s.deliver(t, "first", "", charge(500, nil)))
+	require.NoError(t, s.deliver(t, "first", "", charge(nil)))
 	s.Exec(t, `update idempotency_call set request = '"erased"'`)
 
-	s.failAndPark(t, charge(500, nil))
+	s.failAndPark(t, charge(nil))
 
 	s.requireCallAdvice(t, "remove the event instead of retrying it")
 	require.Contains(t, s.get(t, "?do=executed&of=capture&id=P-1"), "A new answer does not help")
@@ -124,7 +124,7 @@ func TestAdviceForAnUnusedAnswer(t *testing.T) {
 		}
 
 		hasAsked = true
-		return charge(500, nil)(ctx)
+		return charge(nil)(ctx)
 	})
 
 	s.requireCallAdvice(t, "every run uses the same operation key")
@@ -133,7 +133,7 @@ func TestAdviceForAnUnusedAnswer(t *testing.T) {
 func TestEventWithRetriesLeftNeedsSettlingOnlyIfItsCallIsUncertain(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	uncertain := s.deliver(t, "failed", "", charge(500, errors.New("connection reset")))
+	uncertain := s.deliver(t, "failed", "", charge(errors.New("connection reset")))
 	require.ErrorIs(t, uncertain, idempotency.ErrUncertain)
 
 	// The second error is that of a call with Repeat, which the next retry makes again.

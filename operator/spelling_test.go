@@ -41,7 +41,7 @@ func TestUnknownSubscriberIsAcceptedWithAWarning(t *testing.T) {
 		"eu." + label:       label,
 		"Shop.Create_Label": label,
 		"shop.create-lable": label,
-		"shiping":           "shipping",
+		"shippng":           "shipping",
 		"capture ":          "billing.capture",
 		"biling":            "billing",
 	} {

@@ -70,7 +70,7 @@ func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, e
 	err := o.store(ctx, txOf, topic, messages)
 	if err == nil {
 		handler.NoteOutgoing(o.table, topic, messages)
-		handler.NoteRepublished(topic, messages)
+		handler.NoteRepublished(topic, messages) //nolint:contextcheck // The handler is a context itself.
 		return nil
 	}
 	err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)

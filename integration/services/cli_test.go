@@ -13,9 +13,10 @@ func TestCheckCLIFailsOnlyIfCompiledCodeDiffers(t *testing.T) {
 	t.Parallel()
 	for change, want := range map[string]string{
 		"echo >>README.md": "passed",
-		"echo package operator >operator/new_test.go":                                    "passed",
-		"echo >>outbox/outbox.go":                                                        "passed",
-		"echo >>cmd/idempotency/main.go":                                                 "passed",
+		"echo package operator >operator/new_test.go": "passed",
+		"echo >>outbox/outbox.go":                     "passed",
+		"echo >>cmd/idempotency/main.go":              "passed",
+
 		"git tag v0.1.0; go -C cmd/idempotency mod edit -require " + library + "@v0.1.0": "passed",
 
 		"echo >>operator/page.go":                         "failed",
