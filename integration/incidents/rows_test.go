@@ -52,6 +52,7 @@ func TestRecoverySQL(t *testing.T) {
 		"EventIDIsAUUID":              eventIDIsAUUID,
 		"GeneratedColumnsArePutBack":  generatedColumnsArePutBack,
 		"ChildTableIsInAnotherSchema": childTableIsInAnotherSchema,
+		"CascadeStopsTheUndo":         cascadeStopsTheUndo,
 		"OnlyRecentConflictsCount":    onlyRecentConflictsCount,
 	} {
 		t.Run(name, func(t *testing.T) { scenario(newDrill(t)) })
@@ -312,6 +313,26 @@ func generatedColumnsArePutBack(d *drill) {
 
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
+	d.finish([]string{labels}, "a", "b")
+}
+
+// The child table is named after a built-in type, which its copies must not be confused with.
+func cascadeStopsTheUndo(d *drill) {
+	const insert = "with parent as (" + rightLabel + " returning id, event_id) insert into line table parent"
+	const refusal = "rows of line would be deleted without a copy"
+	d.exec("create table line (label_id int references label on delete cascade, event_id text)")
+	d.deliver(labels, insert, "a", "b")
+	d.createSchema()
+	forLabel := find(d.t, markedPart, d.undoBlock())
+	forLine := strings.ReplaceAll(forLabel, "label", "line")
+
+	d.fail(d.undoBlock(), refusal)
+	d.fail(strings.Replace(d.undoBlock(), forLabel, forLabel+forLine, 1), refusal)
+	require.Equal(d.t, 2, d.count("line"))
+
+	d.undo(forLabel, forLine+forLabel)
+	d.deliver(labels, insert, "a", "b")
+	require.Equal(d.t, 2, d.count("line"))
 	d.finish([]string{labels}, "a", "b")
 }
 
