@@ -125,7 +125,7 @@ func TestMessagesReturnedToAGoChannel(t *testing.T) {
 		b, p := setup(t, subscriber), newPipeline(t)
 		p.AddMiddleware(b.Middleware.Middleware)
 
-		p.run(t, duringTheHandler)
+		require.Equal(t, "nack", p.run(t, duringTheHandler))
 
 		require.Len(t, b.stored(t), 1)
 	})

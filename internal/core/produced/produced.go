@@ -175,12 +175,14 @@ func (t *Tracker) HandOver(from Source, consumed *message.Message, produced []*m
 		by.publication.onUnknown = func() { t.logIntercepted(info) }
 		t.publications.index(produced[0], by.publication)
 	}
-	if mayBeDroppedUnseen(from.Arrival) {
-		by.publication.reported = unpublished
-	}
 	inbound.KeepOnNack(from.Arrival.Ctx)
 	t.publications.add(from.Key, by.publication)
 	t.scheduleDeletion()
+
+	// The nack wins over the router's ack, so the messages stay stored for the redelivery.
+	if mayBeDroppedUnseen(from.Arrival) {
+		received.Nack()
+	}
 }
 
 // mayBeDroppedUnseen reports whether returned messages are about to go to a GoChannel whose
@@ -191,6 +193,7 @@ func mayBeDroppedUnseen(arrival *inbound.Arrival) bool {
 		return false
 	}
 	// A GoChannel may pass on its publisher's context, whose cancellation isn't a shutdown.
+	// Each redelivery would have that same context, so a nack would loop.
 	if compat.ReadsFromGoChannel(arrival.Ctx) {
 		return false
 	}
