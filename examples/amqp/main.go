@@ -24,7 +24,7 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
-	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000} // a day, because a timeout can break the order
+	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000} // one day, since a timeout can reorder messages
 	config.Marshaler = amqpmessage.Marshaler{}                                 // the default one refuses redelivered messages
 
 	publisher, err := amqpmessage.NewPublisher(config)
@@ -39,7 +39,7 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	return publisher, subscriber, errors.Join(declareQueue(forDeadLetters(config), topic+".dead"), subscriber.SubscribeInitialize(topic))
 }
 
-// forDeadLetters returns the configuration of a queue that keeps its messages, however often you look at them.
+// forDeadLetters configures a queue that keeps its messages no matter how often you read them.
 func forDeadLetters(config amqp.Config) amqp.Config {
 	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000} // -1 means 0 on RabbitMQ 3
 	return config

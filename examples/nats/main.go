@@ -45,7 +45,7 @@ func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string
 	if err != nil {
 		return nil, err
 	}
-	// The adapter would delete a consumer of its own making at shutdown.
+	// Create the consumer here. If watermill-nats creates it, it's deleted at shutdown.
 	_, err = js.AddConsumer(stream, &client.ConsumerConfig{
 		Durable:        consumer,
 		FilterSubject:  subject,
@@ -71,14 +71,15 @@ func newNATSSubscriber(js client.JetStreamManager, url, subject, consumer string
 	}, logger)
 }
 
-// natsUnmarshaler reads the events of any producer. It never fails, because such an event would not reach PoisonQueue.
+// natsUnmarshaler accepts events from any producer. It never fails, because an event that can't be
+// unmarshaled wouldn't reach the PoisonQueue.
 type natsUnmarshaler struct{}
 
 func (natsUnmarshaler) Unmarshal(event *client.Msg) (*message.Message, error) {
 	id := cmp.Or(event.Header.Get(nats.WatermillUUIDHdr), event.Header.Get(client.MsgIdHdr))
 	msg := message.NewMessage(id, event.Data)
 	for name, values := range event.Header {
-		// The server would obey its own headers again in a dead letter, and drop or refuse it.
+		// Leave out Nats-* headers. Copied to a dead letter, they could make the server drop or reject it.
 		if name != nats.WatermillUUIDHdr && !strings.HasPrefix(name, "Nats-") {
 			msg.Metadata.Set(name, strings.Join(values, ", "))
 		}

@@ -40,7 +40,7 @@ func newRedisSubscriber(url, topic, group string, logger watermill.LoggerAdapter
 		Client:                        conn,
 		ConsumerGroup:                 group,
 		DisableIndefiniteInitialBlock: true,
-		// The adapter creates the group only at the start, but Redis can lose it later.
+		// Recreate the group if Redis loses it, since watermill-redisstream only creates it at startup.
 		ShouldStopOnReadErrors: func(err error) bool {
 			if redis.HasErrorPrefix(err, "NOGROUP") {
 				err := conn.XGroupCreateMkStream(context.Background(), topic, group, "0").Err()
