@@ -1,4 +1,4 @@
-// Command gen writes the dashboard, the alerts and their documentation from one list:
+// Command gen writes the dashboard, the alerts and their runbooks from the list of panels and alerts.md.tmpl:
 //
 //	cd metrics && go generate
 package main
@@ -94,7 +94,7 @@ func (p panel) url() string { return page + "#" + strings.ToLower(p.alert) }
 
 var links = regexp.MustCompile(`\[(.+?)\]\(.+?\)`)
 
-// description returns the runbook's text for phones and chats, which do not render Markdown.
+// description returns the alert's text for phones and chats, which do not render Markdown.
 func (p panel) description() string {
 	return links.ReplaceAllString(p.happened+"\n\nAffected: "+p.affected+"\n"+p.list(), `"$1" in the manual`)
 }
@@ -107,20 +107,22 @@ func (p panel) list() string {
 	return b.String()
 }
 
-// frame is the manual's page around the alerts. It links each term once, so that the alerts can use the terms without links.
+// runbookTemplate is the manual's page of alerts. Each alert's section starts with a placeholder such as {IdempotencyQuiet}.
+// The text is separate from the descriptions in alerts.yml, so the manual can be reworded without changing the rules that users deploy.
 //
 //go:embed alerts.md.tmpl
-var frame string
+var runbookTemplate string
 
 var severities = map[string]string{"critical": "Critical", "warning": "Warning"}
 
-// runbook returns the manual's page of alerts. It leaves out what is affected, because the reader comes from an alert that says so.
+// runbook replaces each placeholder in the template with the alert's heading and severity.
 func runbook() string {
-	var b strings.Builder
+	text := runbookTemplate
 	for _, p := range panels {
 		if p.alert != "" {
-			fmt.Fprintf(&b, "\n## %s\n\n*%s.* %s\n%s\n", p.alert, severities[p.severity], p.happened, p.list())
+			heading := fmt.Sprintf("## %s\n\n*%s.*", p.alert, severities[p.severity])
+			text = strings.Replace(text, "{"+p.alert+"}", heading, 1)
 		}
 	}
-	return strings.Replace(frame, "{alerts}\n", b.String(), 1)
+	return text
 }

@@ -47,6 +47,17 @@ func TestFilesAreGenerated(t *testing.T) {
 	}
 }
 
+func TestEveryAlertHasARunbook(t *testing.T) {
+	t.Parallel()
+	text := runbook()
+	for _, p := range panels {
+		if p.alert != "" {
+			require.Contains(t, text, "\n## "+p.alert+"\n", "add a section to alerts.md.tmpl")
+		}
+	}
+	require.NotContains(t, text, "{Idempotency", "alerts.md.tmpl has a section for an unknown alert, or two for the same one")
+}
+
 // TestPrometheus asks a real Prometheus that scrapes a service on a bad day.
 func TestPrometheus(t *testing.T) {
 	t.Parallel()

@@ -19,7 +19,7 @@ type panel struct {
 	happened string
 	// affected says who is affected, and how badly.
 	affected string
-	// steps are what the person on call does now.
+	// steps are what the person on call does now. If you change them, update the runbook in alerts.md.tmpl too.
 	steps []string
 }
 
