@@ -8,7 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 )
 
-// The producer does not use Watermill, and a quorum queue has redelivered the message.
+// This example reads a message that came from a non-Watermill producer and was redelivered by a quorum queue.
 func ExampleMarshaler_Unmarshal() {
 	msg, err := amqpmessage.Marshaler{}.Unmarshal(amqp091.Delivery{
 		MessageId: "order-1-placed",

@@ -14,21 +14,19 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
-// Marshaler is a marshaler for watermill-amqp. It reads every message that RabbitMQ delivers, and understands the
-// DefaultMarshaler of other services. It is safe for concurrent use.
+// Marshaler is a watermill-amqp marshaler that can read any message RabbitMQ delivers, including messages from services
+// that use DefaultMarshaler. It's safe for concurrent use.
 //
-// Headers become metadata. Times are in RFC 3339, and tables and arrays are JSON. These properties become metadata unless a
-// header has the same name: message_id, correlation_id, type, app_id, content_type, content_encoding, reply_to and timestamp.
-// The UUID is the header that Watermill sets, or else the message ID.
+// When you consume, headers become metadata, with times formatted as RFC 3339 and tables and arrays as JSON. These
+// properties also become metadata, unless a header has the same name: message_id, correlation_id, type, app_id,
+// content_type, content_encoding, reply_to and timestamp. The UUID comes from Watermill's header, falling back to the
+// message ID.
 //
-// In the other direction, metadata becomes headers and properties. Headers that describe a delivery are left out, so that dead
-// letters can be published again. To set other properties, such as a priority, wrap the Marshaler.
-//
-// RabbitMQ closes the connection if the headers of a message do not fit into one AMQP frame. Marshal therefore refuses metadata
-// of more than 127 KiB by default. Watermill adds error texts to the metadata, such as the reason of a PoisonQueue. If one is
-// too long, Marshal shortens it, so that the message can be published. It never shortens your own metadata.
+// When you publish, metadata becomes headers and properties. Headers that describe an earlier delivery are dropped so
+// that dead letters can be republished. To set other properties, such as the priority, wrap the Marshaler.
 type Marshaler struct {
-	// FrameMax is the frame_max of RabbitMQ and of all its clients, in bytes. It limits the headers. The default is 131072.
+	// FrameMax is the frame_max, in bytes, that RabbitMQ and all its clients use. It limits the total size of a message's
+	// headers. The default is 131072.
 	FrameMax int
 }
 
@@ -57,7 +55,7 @@ const (
 // exist. After this error it reconnects.
 var errNoDelivery = errors.New("amqpmessage: no delivery; the channel has closed")
 
-// Unmarshal returns the message of a delivery.
+// Unmarshal converts an AMQP delivery to a Watermill message.
 func (Marshaler) Unmarshal(delivery amqp091.Delivery) (*message.Message, error) {
 	if reflect.ValueOf(delivery).IsZero() {
 		return nil, errNoDelivery
@@ -106,8 +104,11 @@ func text(value any) string {
 	return fmt.Sprint(value)
 }
 
-// Marshal returns a persistent message. It fails if a name in the metadata or all metadata together is too long for AMQP, because
-// that would close the connection.
+// Marshal converts msg to a persistent AMQP message. It returns an error if a metadata key is too long for AMQP or the
+// metadata doesn't fit in one frame (127 KiB by default), because sending the message would close the connection.
+//
+// If error text that Watermill added, such as a PoisonQueue's reason, is too long, Marshal truncates it so the message
+// can still be published. It never truncates your own metadata.
 func (m Marshaler) Marshal(msg *message.Message) (amqp091.Publishing, error) {
 	headers := amqp091.Table{}
 	for name, value := range msg.Metadata {

@@ -23,8 +23,8 @@ const (
 	rereadPause = 500 * time.Millisecond
 )
 
-// ErrMalformed means that a message can never be decoded. Wrap it in the error of your marshaler, so that [ParallelByKey] gives
-// up at once and later messages do not wait.
+// ErrMalformed marks a message that can never be decoded. Return an error wrapping it from your marshaler so that
+// [ParallelByKey] gives up immediately instead of making later messages wait.
 var ErrMalformed = errors.New("malformed message")
 
 // read passes a delivery on to the handler. If the marshaler fails, messages that may have the same key wait for it.

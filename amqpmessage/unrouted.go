@@ -7,12 +7,13 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// AllowUnrouted wraps a publisher from [NewPublisher] for events that may have no subscriber. If no queue takes a message of
-// one of the topics, RabbitMQ drops it, and Publish succeeds.
+// AllowUnrouted wraps a publisher from [NewPublisher] so that you can publish events that may have no subscriber. If a
+// message on one of the given topics isn't routed to any queue, RabbitMQ drops it and Publish succeeds.
 //
-// If you name no topics, that applies to all. Never give such a publisher to a PoisonQueue, because dead letters could be lost.
+// If you don't list any topics, this applies to all of them. Always list the topics if a PoisonQueue uses the
+// publisher, directly or through the outbox. Otherwise, dead letters are silently lost when their queue is missing.
 //
-// The returned publisher is safe for concurrent use, and its Close closes the wrapped one.
+// The returned publisher is safe for concurrent use. Closing it closes the wrapped publisher.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {
 	return &lenient{publisher, slices.Clone(topics)}
 }

@@ -23,15 +23,15 @@ func testLabelIsCreatedOnce(t *testing.T) { //nolint:thelper // It is a test.
 		require.NoError(t, err)
 
 		return s.Handle(store, func(msg *message.Message) error {
-			// If you replace store.DB() with pool, the test fails, because a crash then repeats the insert.
+			// Try replacing store.DB() with pool: the test fails because a crash repeats the insert.
 			_, err := store.DB().Exec(msg.Context(), "insert into label (order_id) values ($1)", string(msg.Payload))
 			return err
 		})
 	}, message.NewMessage("1", []byte("O-104")))
 }
 
-// Copy the function into a test file, and name it TestLabelIsCreatedOnce. Set DATABASE_URL to a PostgreSQL server, such as
-// postgres://postgres:secret@localhost.
+// To run this example, copy testLabelIsCreatedOnce into a test file and rename it TestLabelIsCreatedOnce. Point
+// DATABASE_URL at a PostgreSQL server, such as postgres://postgres:secret@localhost.
 func ExampleRun() {
 	_ = testLabelIsCreatedOnce
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 )
 
-// A unit test delivers an event twice, without a database or a router. To test a service with its real database, see the example of Run.
+// This example delivers an event twice without a database or a router, as a unit test would. To test against a real
+// database, see the Run example.
 func Example() {
 	store := idempotencytest.NewMemStore()
 	idem, err := idempotency.New(store, idempotency.WithSubscriberID("shipping.create-label"))

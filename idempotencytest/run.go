@@ -20,97 +20,30 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Run tests that a service processes events once, whatever fails. It starts the service on a database of its own and delivers the
-// events, first undisturbed and then once for each possible failure. That takes about a second, or a few on MySQL. The [guide]
-// has a whole example.
+// Run checks that your service applies each event exactly once despite crashes, SQL errors, shutdowns and concurrent
+// events. It delivers the events normally, then again for each failure scenario, and fails the test if the tables,
+// published messages or recorded effects differ.
 //
-// server is one of these:
+// server is one of:
 //
-//   - The address of a PostgreSQL server, such as "postgres://postgres:secret@localhost".
-//   - The address of a MySQL or MariaDB server, such as "root:secret@tcp(localhost:3306)/". The test must import
+//   - A PostgreSQL connection string, such as "postgres://postgres:secret@localhost".
+//   - A MySQL or MariaDB DSN, such as "root:secret@tcp(localhost:3306)/". The test must import
 //     github.com/go-sql-driver/mysql.
-//   - The name of a driver for SQLite, such as "sqlite".
+//   - A SQLite driver name, such as "sqlite".
 //
-// The role must be allowed to create databases. Run leaves them on the server for the next tests. Their names begin with
-// "idempotencytest_".
+// The database role must be able to create databases. Run prefixes their names with "idempotencytest_" and leaves them
+// on the server for later tests.
 //
-// start migrates the database and returns the service's router, before router.Run. Run calls it for each start of the service,
-// always on the same database. Each scenario begins with the rows that the first call has left. So insert the rows that your events
-// need only in that call, for example with a [sync.Once].
+// start should migrate the database and return your router without running it. Run calls start on every restart, always
+// with the same database. Each scenario begins with the rows left by the first call, so insert fixtures only once, for
+// example with a [sync.Once].
 //
-// # Scenarios
+// A scenario that Run can't set up doesn't fail the test, so check the output of go test -v for "not tried". The
+// [crash test reference] explains those lines and lists the bugs Run can't find. For a full example, see the
+// [testing guide].
 //
-// Run tries these scenarios:
-//
-//   - The process dies after a statement. The service starts again, and the broker redelivers the event. Run does that for each
-//     statement.
-//   - The database returns an error instead of executing a statement, again for each statement.
-//   - The message's context ends while the handler runs, as three seconds after a shutdown has begun.
-//   - A copy of the event with another event ID is processed between two statements. [Service.RaceWith] adds events with other
-//     content.
-//   - A handler of [idempotency.AddBatchHandler] gets each event in a batch with such a copy, and in a batch with the next event. Run
-//     repeats each batch with a crash after each statement.
-//
-// After a failure, Run compares all tables, the topics and payloads of published messages, and the effects that [Service.Effect] has
-// recorded. They must equal those of the undisturbed run. Messages in an outbox count as published, so its forwarder need not run. Two
-// events at once or in a batch must have the same result as one by one, in either order.
-//
-// At the first difference, the test fails with the rows that differ, the cause and the fix. It also fails if no event changed anything
-// or left a claim, because it would prove nothing. It fails for a publish before the commit, or a statement after the handler's return.
-//
-// Times, random values and generated IDs differ from run to run. Run ignores each column, JSON field or other payload that contains
-// one, and logs it as "not compared". [Service.MayDiffer] names further ones.
-//
-// If a batch fails and its events succeed alone, only speed is lost. So Run logs "slow" with the error, and the test passes.
-//
-// # Ordered batches
-//
-// A handler of [idempotency.AddOrderedBatchHandler] gets the same batches, and Run assumes that all events have one ordering key. So
-// a batch must have the result of its events in their order. It must not fail either, unless the handler uses [idempotency.Call.Once].
-//
-// Give Run two events in a row whose order matters, such as two states of one order. Run invents no content, so a single event cannot
-// show that the wrong state wins. If the order matters, Run repeats the batch 35 times, because a map loses the order only at times.
-//
-// # Scenarios that were not tried
-//
-// Run checks that each scenario really happened. If one did not, the test passes and logs "not tried" with a reason, which go test -v
-// shows:
-//
-//   - "it was skipped as a duplicate, parked or dead-lettered": check the event's ID and payload.
-//   - "Install leaves it out": that is correct if you chose so. Run acks the events of that handler without calling it.
-//   - "Run cannot give a copy another event ID": with WithKey, Run looks for the parts of the ID in the metadata and the payload. If
-//     the ID is a hash, run the test again without WithKey.
-//   - "a second event with the same content fails": that is correct if a unique key refuses the copy.
-//   - "the second handler did not start": allow two connections and two events at a time.
-//   - "the second handler neither finished nor waited": it waits for a mutex, or the machine is overloaded. Lock rows instead, or run
-//     the test again.
-//   - "one of them was not processed" or "the events fail in the opposite order": read the log of the service.
-//   - "the service sent fewer statements" or "its handler did not run again": a cache has survived a restart. Create caches in start.
-//   - "Run does not see the event's transaction": open the database with the Driver and the DSN of the [Service].
-//   - "no batch formed": the log of the service says why the store cannot claim a batch. Otherwise, look for middleware that passes
-//     one event at a time.
-//   - "the second event fails even without a batch": that is correct if a unique key refuses the copy. Give Run two events for
-//     different rows.
-//   - "their order matters": that is correct if the two events have one ordering key, because they then never share a batch.
-//   - "give Run two events in a row whose order matters": that is correct if no order matters, as in a counter.
-//   - "SQLite has one writer": two events cannot interleave there, so nothing is left to test.
-//
-// # Mistakes that Run cannot find
-//
-//   - A mistake in a branch that the event does not take. Write a test for each kind of event.
-//   - A race between events with different content, unless RaceWith names one of them.
-//   - A mistake that needs more than two events in a batch, or two batches at once, such as a deadlock over unsorted rows.
-//   - A wrong order within a batch that shows only in generated IDs, or in the order of published messages or effects.
-//   - A write or an effect that only a failed batch leaves outside of its transaction.
-//   - Watermill's Retry inside the middleware, on PostgreSQL or after an error that is not an SQL error.
-//   - A goroutine that first uses the handler's context more than 250 ms after the ack, or that works later without that context.
-//   - A call to another service that no fake records.
-//   - A crash during [idempotency.Call.Do], which leaves the call uncertain.
-//   - The loss of state in memory, unless start creates that state and Run gets all the events that share it.
-//   - On MySQL, a race while the server stalls. Run assumes that a statement waits for a lock if it is much slower than usual.
-//   - On MySQL, a lock or a setting that the handler leaves in its session.
-//
-// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/testing.md
+// [crash test reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/testing.md
+// [testing guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/testing.md
 func Run(tb testing.TB, server string, start func(s *Service) *message.Router, events ...*message.Message) {
 	tb.Helper()
 	if len(events) == 0 {

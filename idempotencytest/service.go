@@ -18,21 +18,24 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Service is one start of the service that [Run] tests. It is a [testing.TB], so helpers and assertions take it.
+// Service is the environment that [Run] provides each time it starts your service. It implements [testing.TB], so you
+// can pass it to test helpers and assertions.
 type Service struct {
 	testing.TB
 
-	// DSN is the address of the service's database: a connection string for PostgreSQL or MySQL, with the options that Run got, or
-	// a "file:" URI for SQLite, which takes parameters after a question mark.
+	// DSN is the connection string your service must use. For PostgreSQL and MySQL, it keeps the options you passed to Run.
+	// For SQLite, it's a "file:" URI, and you can append parameters after a question mark.
 	DSN string
-	// Driver is what [sql.Open] takes for MySQL and SQLite, instead of the driver's own name.
+	// Driver is the name to pass to [sql.Open] for MySQL and SQLite, instead of the driver's usual name.
 	Driver string
-	// Broker delivers the events and takes what the service publishes.
+	// Broker replaces your subscribers and your broker's publisher. It delivers the test's events and records the messages
+	// your service publishes.
 	Broker interface {
 		message.Publisher
 		message.Subscriber
 	}
-	// Topic is where the events come from. The default is every topic that the service subscribes to.
+	// Topic is the topic that the events are delivered on. By default, they're delivered on every topic the service
+	// subscribes to.
 	Topic string
 
 	proof      *proof
@@ -54,10 +57,13 @@ type Service struct {
 	crashOnce     sync.Once
 }
 
-// Handle returns a router with one protected handler. The handler is a [message.HandlerFunc] or a
-// [message.NoPublishHandlerFunc], for example from [idempotency.ConsumerHandler], or a function for [idempotency.AddBatchHandler]. If
-// your service has a function that builds its router, call that instead, so that the test covers your real setup. A function for
-// [idempotency.AddOrderedBatchHandler] always needs your own router, because Handle cannot know that it must keep the order.
+// Handle returns a router with a single protected handler. handler can be a [message.HandlerFunc], a
+// [message.NoPublishHandlerFunc] (such as one from [idempotency.ConsumerHandler]), or a function you'd pass to
+// [idempotency.AddBatchHandler].
+//
+// If your service has a function that builds its router, call that instead so the test covers your real setup. Always
+// build your own router for [idempotency.AddOrderedBatchHandler], because Handle treats every batch handler as
+// unordered.
 func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempotency.Option) *message.Router {
 	s.Helper()
 	idem, err := idempotency.New(store, append([]idempotency.Option{idempotency.WithLogger(watermill.NopLogger{})}, opts...)...)
@@ -86,16 +92,16 @@ func (s *Service) Handle(store idempotency.Store, handler any, opts ...idempoten
 	return router
 }
 
-// Cleanup registers a function that runs when this start of the service ends, such as pool.Close.
+// Cleanup registers a function, such as pool.Close, to run when this instance of the service stops.
 func (s *Service) Cleanup(fn func()) { s.cleanups = append(s.cleanups, fn) }
 
-// Effect records an effect outside of the database, such as an email. Call it from the fake that replaces the other service. If a
-// crash repeats an effect, the test fails.
+// Effect records a side effect outside the database, such as an email, so that the test fails if a crash repeats it.
+// Call Effect from the fake that stands in for the other service.
 //
-// If the other service accepts idempotency keys, pass the one that it got as key. Effects with the same idempotency key count once, as
-// at a payment provider. Otherwise, pass "", and each call counts.
+// If that service supports idempotency keys, pass the one your fake received as key. Effects with the same key count
+// only once, as they would at a payment provider. Otherwise, pass "" so that every call counts.
 //
-// Run compares the texts and their order, so leave times, random values and generated IDs out of effect.
+// Run compares both the text and the order of effects, so leave out timestamps, random values and generated IDs.
 func (s *Service) Effect(key, effect string) {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
@@ -106,27 +112,29 @@ func (s *Service) Effect(key, effect string) {
 	s.run.effects = append(s.run.effects, effect)
 }
 
-// Effects returns what [Service.Effect] has recorded. Use it in a fake that must answer lookups, such as those of
-// [idempotency.Call.Find].
+// Effects returns everything recorded with [Service.Effect]. Use it in a fake that needs to look up earlier calls, for
+// example to support [idempotency.Call.Find].
 func (s *Service) Effects() []string {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
 	return slices.Clone(s.run.effects)
 }
 
-// MayDiffer names tables, or columns as "table.column", that may differ after a crash, such as a counter of attempts. A field
-// of published messages has a name such as "topic:orders.attempt". Run itself finds times, random values and generated IDs.
+// MayDiffer tells [Run] to ignore data that can legitimately differ after a crash, such as an attempt counter. Each
+// name is a table, a column ("table.column"), or a field of published messages ("topic:orders.attempt"). You don't need
+// to list timestamps, random values or generated IDs, which Run detects automatically.
 func (s *Service) MayDiffer(names ...string) {
 	for _, name := range names {
 		s.proof.ignored[name], s.proof.mayDiffer[name] = true, true
 	}
 }
 
-// RaceWith names another event that may arrive at the same moment as the last event of [Run]. An example is a second step
-// of the same order. topic is where it comes from, or "" for [Service.Topic]. Each call adds one race.
+// RaceWith adds an event to run concurrently with the last event passed to [Run], such as another update to the same
+// order. The event is delivered on topic, or on [Service.Topic] if topic is empty. Each call adds a separate race.
 //
-// Run processes the two events in both orders, and then each of them between any two statements of the other. The test fails
-// if the tables, the published topics or the effects match neither order, or if the named event is never processed.
+// Run first processes the two events sequentially, in both orders. It then runs each event between every two statements
+// of the other. The test fails if the resulting tables, published topics or effects match neither sequential run, or if
+// the added event is never processed.
 func (s *Service) RaceWith(topic string, event *message.Message) {
 	s.partners = append(s.partners, event.Copy())
 	s.proof.topicOf[s.partners[len(s.partners)-1]] = topic

@@ -26,21 +26,20 @@ const (
 	topicHeader = "kafka_topic"
 )
 
-// DeadLetterMarshaler is the Marshaler for the publisher of a PoisonQueue or a Requeuer. It publishes the record that
-// [Parallel] has consumed, with the same record key, undecoded value and headers. With another marshaler, a replayed event may
-// be unreadable or reach another partition. DeadLetterMarshaler ignores the message's payload, so do not use it for other
-// messages.
+// DeadLetterMarshaler republishes the original record that [Parallel] consumed, with the same record key, raw value and
+// headers. Use it in the publisher you give to a PoisonQueue or Requeuer. With another marshaler, a replayed event may
+// be unreadable or land on a different partition. Don't use it for anything else, because it ignores the message's
+// payload.
 //
-// It adds the message's metadata as headers. The headers kafka_topic, kafka_partition, kafka_offset and kafka_key say where the
-// event came from, and the last one is percent-encoded. A dead letter is therefore larger than its event, so give its topic a
-// higher max.message.bytes. If your events are compressed, give the publisher Producer.Compression and a high Producer.MaxMessageBytes.
+// It adds [headers] for the message's metadata and origin, which make a dead letter larger than the original event, so
+// give the dead-letter topic a higher max.message.bytes. If your events are compressed, also set Producer.Compression
+// and a high Producer.MaxMessageBytes on the publisher.
 //
-// If the event could not be decoded, the header idempotency_unreadable contains the error. When you replay such a dead letter,
-// Parallel removes that header and decodes the event again. Other marshalers store the headers of such an event with the prefix
-// "kafka_unreadable.", which Parallel removes in a replay.
+// [headers]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#dead-letter-headers
 type DeadLetterMarshaler struct{}
 
-// Marshal implements kafka.Marshaler. If the message's context is not from [Parallel], it works like kafka.DefaultMarshaler.
+// Marshal implements kafka.Marshaler. If the message's context didn't come from [Parallel], it behaves like
+// kafka.DefaultMarshaler.
 func (DeadLetterMarshaler) Marshal(topic string, msg *message.Message) (*sarama.ProducerMessage, error) {
 	event, ok := msg.Context().Value(eventKey{}).(*sarama.ConsumerMessage)
 	if !ok {

@@ -14,8 +14,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// ErrMalformed means that an event can never be decoded. Wrap it in the error of your Unmarshaler, so that [Parallel] does not
-// try again. The event is then parked or becomes a dead letter at once, and does not delay later events.
+// ErrMalformed marks an event that can never be decoded. Return an error wrapping it from your Unmarshaler to stop
+// [Parallel] from retrying. The event can then be parked or dead-lettered right away instead of delaying later events.
 var ErrMalformed = errors.New("malformed event")
 
 var errPanic = errors.New("the Unmarshaler panicked")

@@ -1,6 +1,6 @@
-// Package kafkamessage has a Kafka subscriber that processes several events of a partition at once, and keeps related events in
-// order. It is optional, and you need it if one event of a partition at a time is too slow. Use it in place of kafka.NewSubscriber
-// of watermill-kafka version 3:
+// Package kafkamessage provides a Kafka subscriber that processes each partition's events concurrently while keeping
+// related events in order. Use it when one event per partition at a time is too slow. [Parallel] replaces
+// kafka.NewSubscriber from watermill-kafka v3:
 //
 //	subscriber, err := kafkamessage.Parallel(kafka.SubscriberConfig{
 //		Brokers:       brokers,
@@ -8,15 +8,17 @@
 //		ConsumerGroup: "shipping",
 //	}, 16, logger)
 //
-// Handlers then get up to 16 events at once. The key of the Kafka record is the ordering key, so events that share it are
-// processed one after the other. A new consumer group begins with the oldest event of the topic. [Parallel] describes the
-// settings, the limits and what happens in a rebalance.
+// Your handlers now receive up to 16 events at once. The record key is the ordering key, so events that share one are
+// still processed in order. A new consumer group starts from the oldest event in the topic.
 //
-// Parallel also avoids two faults of watermill-kafka's subscriber, so it helps even with one event at a time. That subscriber skips
-// events with its default offset, and in a rebalance one failing or slow handler stops its whole consumer group.
+// Parallel is useful even if you don't need concurrency, because it avoids two problems with watermill-kafka's
+// subscriber: the default offset skips events, and one slow or failing handler can stall the whole consumer group
+// during a rebalance.
 //
-// After a crash or a rebalance, Kafka redelivers events that the handler has already processed. Install the middleware of
-// package idempotency to skip them.
+// Kafka still redelivers events after a crash or rebalance, so protect your handlers with the idempotency middleware.
+// See the [concurrency guide] for more.
 //
-// The package is a module of its own, so that services on other brokers do not download a Kafka client.
+// This package is a separate module, so services that use other brokers don't depend on a Kafka client.
+//
+// [concurrency guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/parallel.md
 package kafkamessage

@@ -16,10 +16,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 )
 
-// The events of two orders are processed at once, and those of each order stay in order.
+// This example processes two orders concurrently while keeping each order's events in sequence.
 //
-// Set IDEMPOTENCY_KAFKA_BROKERS to an address such as localhost:9092. If your Kafka does not create topics by itself, create
-// example-orders first, or name an empty topic in EXAMPLE_TOPIC. The example prints:
+// Set IDEMPOTENCY_KAFKA_BROKERS to your broker, such as localhost:9092. If Kafka doesn't create topics automatically,
+// create example-orders first or set EXAMPLE_TOPIC to an empty topic. The example prints:
 //
 //	map[order-1:[placed paid] order-2:[placed paid]]
 func Example() {
@@ -27,11 +27,11 @@ func Example() {
 	topic := cmp.Or(os.Getenv("EXAMPLE_TOPIC"), "example-orders")
 
 	producer := kafka.DefaultSaramaSyncPublisherConfig()
-	producer.Version = sarama.V2_1_0_0
+	producer.Version = sarama.V2_8_0_0
 	producer.Producer.RequiredAcks = sarama.WaitForAll
 	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers: brokers,
-		// The order's ID becomes the key of the record, and so the ordering key.
+		// The order ID becomes the record key, which Parallel uses as the ordering key.
 		Marshaler: kafka.NewWithPartitioningMarshaler(func(_ string, msg *message.Message) (string, error) {
 			return msg.Metadata.Get("order_id"), nil
 		}),
@@ -55,7 +55,7 @@ func Example() {
 	check(err)
 
 	router := message.NewDefaultRouter(nil)
-	// A real service calls Install of the idempotency middleware here, because Kafka can redeliver an event.
+	// In a real service, install the idempotency middleware here, since Kafka can redeliver an event.
 	processed := make(chan *message.Message, 4)
 	router.AddConsumerHandler("ship", topic, subscriber, func(msg *message.Message) error {
 		processed <- msg

@@ -20,10 +20,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/metrics"
 )
 
-// This example delivers one event three times, and then scrapes the metrics.
+// This example delivers one event three times and then scrapes the metrics.
 func Example() {
 	const retention = 30 * 24 * time.Hour
-	store := idempotencytest.NewMemStore() // your service uses package postgres or sqlstore
+	store := idempotencytest.NewMemStore() // in production, use package postgres or sqlstore
 
 	m := metrics.New(store, retention)
 	registry := prometheus.NewRegistry()
@@ -43,7 +43,7 @@ func Example() {
 	}
 	check(router.Close())
 
-	// Your service mounts this handler at /metrics. The example prints the counts of attempts that are not 0.
+	// In production, mount this handler at /metrics. Here we just print the nonzero attempt counters.
 	handler := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	scrape := httptest.NewRecorder()
 	handler.ServeHTTP(scrape, httptest.NewRequest(http.MethodGet, "/metrics", nil))

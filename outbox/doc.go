@@ -1,49 +1,37 @@
-// Package outbox stores messages in a database transaction, and sends them to the broker after the commit. If the transaction
-// rolls back, nothing is published.
+// Package outbox implements the transactional outbox pattern. It stores messages in your database transaction and
+// forwards them to the broker after the commit. If the transaction rolls back, nothing is published.
 //
-// You need it only if your code cannot return its messages to the router, as in a CQRS handler or an HTTP endpoint. The
-// middleware already gives the same guarantee for messages that a handler returns.
+// Use it wherever your code calls a publisher directly, as CQRS handlers and HTTP endpoints do. You don't need it for
+// messages that a protected handler returns to the router, since the middleware already gives those the same guarantee.
+//
+// Wrap your broker's publisher in a [Publisher], and use that throughout your service:
 //
 //	publisher, err := outbox.OpenPublisher(ctx, stdlib.OpenDBFromPool(pool), brokerPublisher)
 //	bus, err := cqrs.NewEventBusWithConfig(publisher, config)
 //	publisher.Start(ctx, router)
 //	defer publisher.Shutdown()
 //
-// The [Publisher] replaces the broker's in the whole service. It finds the transaction in the context of the message, so publish with
-// the handler's context:
+// The Publisher finds the transaction in the message's context, so always publish with the handler's context:
 //
 //	func createLabel(ctx context.Context, event *OrderPaid) error {
 //		// Insert the label.
 //		return bus.Publish(ctx, &LabelCreated{ID: idempotency.OutgoingID(ctx, "label-created"), OrderID: event.OrderID})
 //	}
 //
-// Let the bus copy that ID into the metadata event_id, as the guide to [CQRS] shows. The next service then skips the copy that
-// follows a restored backup.
+// Have the bus copy the ID into the event_id metadata, as the [CQRS guide] shows, so that consumers can recognize the
+// duplicate if you ever restore a backup and replay the event. If you don't use a bus, call msg.SetContext(ctx) before
+// [Publisher.Publish]. Outside a handler, supply your own transaction with [InTx], or the message goes straight to the
+// broker.
 //
-// Without a bus, call msg.SetContext(ctx) before [Publisher.Publish]. Code outside of handlers passes its own transaction with
-// [InTx], or else its messages go straight to the broker.
+// Every committed message is published at least once. Duplicates keep the same UUID, so a protected consumer skips
+// them. By default, messages are forwarded one at a time and in order, which means that a message the broker rejects
+// blocks all later ones. Use [WithKey] to forward unrelated messages concurrently.
 //
-// By default, one instance at a time forwards the messages, one by one and in order. Each committed message reaches the broker
-// at least once. A repeated message keeps its UUID, so a protected handler skips it. A message that the broker
-// refuses blocks all later ones. [Publisher.Start] has the details, and [WithKey] forwards many messages at once.
-// [Publisher.Shutdown] forwards what is left when the process ends.
+// The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the middleware's store,
+// which must come from package postgres or sqlstore. See the [outbox guide] for recipes, and the [outbox reference] for
+// the extra setup that SQLite and package shards need.
 //
-// The outbox works on PostgreSQL, MySQL, MariaDB and SQLite. It must be in the same database as the middleware's store, which
-// comes from package postgres or sqlstore. With package shards, start a Publisher for each database. Give each its own
-// publisher of the broker, because Shutdown closes it.
-//
-// # SQLite
-//
-// Give the outbox the store's pool or its DB, with write-ahead logging, a busy timeout and _txlock=immediate. Without the last, a
-// transaction of yours that reads before it writes fails if the outbox writes in between. A database in memory works if its pool has one
-// connection.
-//
-// Forwarding takes the write lock only while it has messages to publish, and never holds it while the broker works. It waits for that
-// lock in turn with the pool's events, so a slow handler delays the messages. If any other transaction keeps the lock for a minute,
-// the outbox logs that.
-//
-// The outbox sets synchronous to FULL before it writes, as the store does. So a power failure cannot undo a transaction whose message
-// was published.
-//
-// [CQRS]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/cqrs.md
+// [CQRS guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/cqrs.md
+// [outbox guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/outbox.md
+// [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md
 package outbox

@@ -43,11 +43,12 @@ const (
 	cleanupTime = time.Second
 )
 
-// Forward does the work of [Publisher.Start] in the caller's goroutine, and returns nil when ctx is done. It leaves the remaining
-// messages in the table. If logger is nil, it uses that of [WithLogger].
+// Forward forwards stored messages like [Publisher.Start], but blocks until ctx is canceled and then returns nil. Any
+// remaining messages stay in the table. If logger is nil, Forward uses the logger set by [WithLogger].
 //
-// Deprecated: Pass the broker's publisher and the same options to [OpenPublisher] or [NewPublisher], and call [Publisher.Start] and
-// [Publisher.Shutdown]. The table stays the same, so old and new instances can run side by side. Shutdown closes the broker's publisher.
+// Deprecated: Pass your broker's publisher and the same options to [OpenPublisher] or [NewPublisher], then call
+// [Publisher.Start] and [Publisher.Shutdown]. Note that Shutdown closes the broker's publisher. The table doesn't
+// change, so old and new instances can run side by side.
 func (o *Outbox) Forward(ctx context.Context, to message.Publisher, logger watermill.LoggerAdapter) error {
 	o.newForwarder(to, logger, grace).forward(outsideHandler(ctx))
 	return nil

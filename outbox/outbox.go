@@ -17,12 +17,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Outbox is a [message.Publisher] that only stores messages. It is safe for concurrent use. Use a [Publisher] instead, except in two cases:
+// Outbox is a [message.Publisher] that stores messages but doesn't forward them. Most services should use a [Publisher]
+// instead. Publish through an Outbox only if:
 //
 //   - The process has no connection to the broker.
-//   - A message without a transaction must be refused, where a Publisher sends it straight to the broker.
+//   - You want publishing without a transaction to fail, rather than go straight to the broker.
 //
-// The messages stay in the table until a Publisher with the same options forwards them, in this process or in another.
+// Messages stay in the table until a Publisher with the same options forwards them, from this process or another. An
+// Outbox is safe for concurrent use.
 type Outbox struct {
 	db      *sql.DB
 	dialect dialect
@@ -92,20 +94,14 @@ func kindOf(ctx context.Context, db *sql.DB) (tables.Dialect, error) {
 	return nil, err
 }
 
-// Migrate creates the table of the outbox, or brings it up to date. Call it at every start, in any number of instances. If the table
-// exists, the role needs no privilege to create or change tables. Migrate then only logs that it cannot update it.
+// Migrate creates or upgrades the outbox table. [OpenPublisher] calls it for you. It's safe to call on every startup,
+// from any number of instances.
 //
-// # Dumps on MySQL and MariaDB
+// Once the table exists, the database role doesn't need permission to create or alter tables. Migrate just logs any
+// upgrade it isn't allowed to apply. On MySQL and MariaDB, it also [postpones an optional upgrade] while the table is
+// busy.
 //
-// MySQL refuses to restore what mariadb-dump writes for a generated column. Migrate therefore alters the table once, and makes
-// its column size a plain one. Handlers cannot publish while the server copies the table, so Migrate skips that step in these
-// cases:
-//
-//   - More than 1,000 messages or 32 MiB are waiting.
-//   - Other transactions, such as a backup, use the table for 5 seconds.
-//   - The user lacks the privilege ALTER, or MySQL is older than 8.0.13.
-//
-// It then logs a warning, and tries again at its next call. The outbox works without the step.
+// [postpones an optional upgrade]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#mysql-and-mariadb
 func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)
@@ -123,7 +119,8 @@ func Migrate(ctx context.Context, db *sql.DB, opts ...Option) error {
 	return nil
 }
 
-// New returns an [Outbox], which few programs need. Most use [OpenPublisher]. The arguments and checks are those of [NewPublisher].
+// New returns an [Outbox], which only stores messages. Most programs should call [OpenPublisher] instead. See
+// [NewPublisher] for the arguments and startup checks.
 func New(ctx context.Context, db *sql.DB, opts ...Option) (*Outbox, error) {
 	ctx = outsideHandler(ctx)
 	c, err := newConfig(opts)
@@ -188,8 +185,9 @@ func (o *Outbox) rehearse(ctx context.Context) error {
 	return o.dialect.rehearse(ctx, tx)
 }
 
-// Backlog returns how many messages wait, and how long the oldest has waited. The age grows if no instance
-// forwards, or if the broker refuses a message. Packages operator and metrics show both figures without this method.
+// Backlog returns the number of messages waiting to be forwarded and the age of the oldest. A growing age means that no
+// instance is forwarding or the broker isn't accepting a message. You don't need Backlog for monitoring, since packages
+// operator and metrics already report both values.
 func (o *Outbox) Backlog(ctx context.Context) (messages int, age time.Duration, err error) {
 	ctx = outsideHandler(ctx)
 	var seconds float64

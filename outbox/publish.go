@@ -26,9 +26,11 @@ var errNoTx = fmt.Errorf("%w; call msg.SetContext with the handler's context or 
 
 type txKey struct{}
 
-// InTx returns a context for messages that you publish outside of handlers, for example in an HTTP endpoint. Pass it to your
-// bus, or to the message's SetContext. [Publisher.Publish] then stores the message in tx, which is a pgx.Tx or a [*sql.Tx]. You
-// commit tx yourself, so the message leaves with the next poll of the table.
+// InTx returns a context that makes [Publisher.Publish] store messages in tx, which must be a pgx.Tx or a [*sql.Tx].
+// Use it to publish from outside a handler, such as in an HTTP endpoint. Pass the context to your CQRS bus or to the
+// message's SetContext.
+//
+// You're responsible for committing tx. Once you do, the outbox picks up the messages on its next poll.
 func InTx(ctx context.Context, tx any) context.Context {
 	return context.WithValue(handlerctx.WithScope(ctx, handlerctx.UserTx), txKey{}, tx)
 }
@@ -50,8 +52,8 @@ const (
 	maxInsertBytes = 1 << 20
 )
 
-// Publish stores the messages in the transaction that it finds in their context, as [Publisher.Publish] describes. If the context has no
-// transaction, the error wraps [idempotency.ErrNoTx].
+// Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does. If the context has
+// no transaction, it returns an error wrapping [idempotency.ErrNoTx].
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -59,7 +61,7 @@ func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	return o.publish(messages[0].Context(), txFrom, topic, messages)
 }
 
-// Close does nothing. A router closes its publishers while handlers still run.
+// Close does nothing, because a router can close its publishers while handlers are still running.
 func (o *Outbox) Close() error { return nil }
 
 // publish needs a context in which txOf finds the transaction of the messages. Many handlers only log its error, so it also makes sure

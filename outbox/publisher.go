@@ -18,10 +18,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// Publisher replaces the broker's publisher in a whole service, as the DB of a store replaces its pool. A message with the context of
-// a transaction goes through the outbox, so it leaves only after the commit. All other messages go straight to the broker.
+// Publisher is a drop-in replacement for your broker's publisher. If a message's context carries a transaction, the
+// message is stored in the outbox and sent after the commit. All other messages go straight to the broker.
 //
-// It works as the publisher of a router, a CQRS bus and a PoisonQueue, and is safe for concurrent use.
+// You can share one Publisher between a router, a CQRS bus and a PoisonQueue. It's safe for concurrent use.
 type Publisher struct {
 	box    *Outbox
 	broker message.Publisher
@@ -40,8 +40,9 @@ type Publisher struct {
 
 var _ message.Publisher = (*Publisher)(nil)
 
-// OpenPublisher creates the table of the outbox or brings it up to date, and returns a replacement for the broker's publisher. It calls
-// [Migrate] and [NewPublisher], whose comments have the details.
+// OpenPublisher creates or upgrades the outbox table and returns a [Publisher] that wraps broker. It's equivalent to
+// calling [Migrate] and then [NewPublisher]. Call [Publisher.Start] to begin forwarding, and [Publisher.Shutdown]
+// before the process exits.
 func OpenPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...Option) (*Publisher, error) {
 	if err := Migrate(ctx, db, opts...); err != nil {
 		return nil, err
@@ -49,14 +50,16 @@ func OpenPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, op
 	return NewPublisher(ctx, db, broker, opts...)
 }
 
-// NewPublisher returns a replacement for the broker's publisher. Use it in place of [OpenPublisher] if your migration tool creates the
-// table. Call [Publisher.Start] in each instance of the service, and [Publisher.Shutdown] at its end.
+// NewPublisher returns a [Publisher] that wraps broker. Use it instead of [OpenPublisher] if your migration tool
+// creates the outbox table. On every instance, call [Publisher.Start] to begin forwarding, and [Publisher.Shutdown]
+// before the process exits.
 //
-// db is a pool on PostgreSQL, MySQL, MariaDB or SQLite. For a pgx pool, use stdlib.OpenDBFromPool. The outbox never closes db.
+// db is a PostgreSQL, MySQL, MariaDB or SQLite pool, which the outbox never closes. To use a pgx pool, convert it with
+// stdlib.OpenDBFromPool. The database role needs SELECT, INSERT, UPDATE and DELETE on the table.
 //
-// The role needs to select, insert, update and delete. NewPublisher stores a message and rolls it back, so that a mistake shows at the
-// start and not in a handler. The error then wraps [idempotency.ErrSetup], for example if the table is missing. On SQLite, it only
-// checks that the database is writable, so that it need not wait for a handler.
+// To catch problems such as a missing table at startup, NewPublisher stores a test message and rolls it back. Setup
+// errors wrap [idempotency.ErrSetup]. On SQLite, it checks that the database is writable instead, to avoid waiting for
+// a running handler's write lock.
 func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opts ...Option) (*Publisher, error) {
 	switch broker.(type) {
 	case nil, *Outbox, *Publisher:
@@ -72,69 +75,26 @@ func NewPublisher(ctx context.Context, db *sql.DB, broker message.Publisher, opt
 	return p, nil
 }
 
-// Start forwards the stored messages to the broker, and deletes them from the table. It works in the background, until ctx ends or you
-// call [Publisher.Shutdown]. Pass the context of router.Run.
+// Start forwards stored messages to the broker in the background, until ctx is canceled or you call
+// [Publisher.Shutdown]. Pass the same context you give router.Run. Call Start on every instance: only one forwards at a
+// time, and another takes over within 10 seconds if it crashes.
 //
-// Forwarding begins when the router is running, because GoChannel drops messages for which no handler has subscribed. If you add
-// handlers after router.Run, call Start after RunHandlers. In a process without a router, pass nil. [Publisher.Shutdown] says how
-// these arguments decide whether it forwards what is left.
+// Forwarding waits until router is running, because GoChannel drops messages that have no subscriber. If you add
+// handlers after router.Run, call Start after RunHandlers. If the process has no router, pass nil.
 //
-// All messages of the outbox go to one publisher of a broker. For a second publisher, make a second outbox with [WithName].
+// Messages go out one at a time and in order, unless you set [WithKey]. Failures are retried every second, so a message
+// that the broker always rejects blocks later ones until you discard it.
 //
-// The outbox deletes each message for which that publisher returns nil. So it must return nil only after the broker has
-// stored the message:
+// The outbox deletes a message once the broker's publisher returns nil, so that publisher must wait until the broker
+// has stored the message:
 //
-//   - On RabbitMQ, use amqpmessage.NewPublisher. For events that may have no subscriber, wrap it in amqpmessage.AllowUnrouted.
-//   - On Kafka, set RequiredAcks to WaitForAll, and min.insync.replicas of the topics to 2.
+//   - On RabbitMQ, use amqpmessage.NewPublisher. List any topics that may have no subscriber in
+//     amqpmessage.AllowUnrouted.
+//   - On Kafka, set RequiredAcks to WaitForAll, and set min.insync.replicas to 2 on each topic.
 //
-// # Order and speed
+// See the [outbox reference] for ordering, polling and failover.
 //
-// A message is forwarded after all messages of its outbox that were committed before it was published. So if two handlers
-// change the same row and then publish, their messages are in the order of the changes.
-//
-// To keep that order, the outbox sends one message for each round trip to the broker, however many instances run. At 10 ms, that
-// is fewer than 100 messages a second. [WithKey] is much faster, and its comment says which of the numbers below it changes.
-//
-// When the table is empty, the outbox looks for new messages every 200 ms, with one statement. Every 10 seconds, it uses a transaction
-// instead, which replaces a broken session.
-//
-// In a quiet service, the commit of a handler ends that pause in its process. If the process commits messages more than
-// five times a second, they wait for the next poll, because a group needs far fewer statements. So do those of [InTx] outside of
-// handlers, and of other processes.
-//
-// # Outages and refused messages
-//
-// While the broker or the database is down, the outbox tries again every second. If that lasts for 10 seconds, it logs the reason.
-// It logs again when the reason changes, and when the trouble is over.
-//
-// The same happens if the broker refuses one message, for example because it is too large. All topics of the outbox then wait
-// behind that message, which the operator page and the metrics show. To let them continue, discard it on the page, or with the command
-// "idempotency discard-outbox" of the log line. To need no person, wrap the publisher. The wrapper sends a message that can never
-// succeed to a dead-letter topic, and returns nil.
-//
-// # Several instances
-//
-// One instance at a time forwards. It takes a lease, which is a note in the database that keeps other instances from publishing
-// the same messages. The lease expires after 10 seconds, so another instance can take over:
-//
-//   - If the instance crashes, another continues within 10 seconds. It publishes up to 100 messages again, with the same UUIDs.
-//   - If its publisher fails, the instance gives up the lease. After a failure, or a message that took a second or more, it
-//     takes only messages that the other instances leave. So one bad connection to the broker does not slow down the outbox.
-//   - If its publisher hangs, the instance gives up the lease after 10 seconds. If the call succeeds later, the message arrives
-//     twice. If the publisher ignores its context, restart the instance after you discard that message.
-//
-// # Memory and transactions
-//
-// The outbox reads up to 100 messages or 8 MiB at a time, or one message that is larger. It has no transaction open while it waits
-// for the broker.
-//
-// A transaction of your own that stays open for hours slows forwarding down, because the server cannot remove deleted rows
-// meanwhile.
-//
-// # When ctx ends
-//
-// The outbox finishes the message that it is publishing. If that takes more than 4 seconds, it ends the message's context, and the
-// message is published again later. The other messages stay in the table, for [Publisher.Shutdown] or another instance.
+// [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#forwarding
 func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 	mayFinish := func() bool { return p.safety.allowsTheRest(ctx, router) }
 	p.mayFinish.Store(&mayFinish)
@@ -155,55 +115,23 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 	})
 }
 
-// Publish sends each message on one of two ways, which its context decides:
+// Publish stores each message in the outbox or sends it straight to the broker, depending on the message's context:
 //
-//   - With the context of a protected handler, or with that of [InTx], Publish stores it in the transaction. If that fails, or the
-//     transaction has ended, Publish returns an error. So work that rolls back is never published.
-//   - Other messages go straight to the broker. That includes returned messages, dead letters, and those that a function of
-//     [idempotency.AfterCommit] publishes.
+//   - If the context comes from a protected handler or [InTx], the message is stored in that transaction and forwarded
+//     after the commit. Publish returns an error if the insert fails or the transaction has already ended.
+//   - Any other message is sent immediately, possibly ahead of stored ones. That includes messages a handler returns,
+//     dead letters, and messages published from [idempotency.AfterCommit].
 //
-// The two ways have no common order, so a message of an HTTP handler can overtake a stored one.
+// If you build a message yourself, call its SetContext; a CQRS bus does that for you. Otherwise, the message goes out
+// before your handler commits, and stays published even if the handler rolls back.
 //
-// A CQRS bus gives the message the context that you pass to it. If you make the message yourself, call its SetContext. If a protected
-// handler publishes a message without its context, that message leaves before the commit. The middleware logs that once. To do it on
-// purpose, use the broker's publisher.
+// A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put anything the broker's
+// marshaler needs in the metadata. The outbox doesn't schedule messages: on Kafka and RabbitMQ, a message with
+// Watermill's delay metadata is delivered immediately.
 //
-// # Stored messages
+// Always return Publish's error from your handler. See the [outbox reference] for errors, size limits and sharding.
 //
-// A message without a UUID gets one. Like the publisher of a broker, Publish works with a context that has ended. The insert then has
-// 5 seconds.
-//
-// If the router has otel.Middleware, the stored message gets the trace of its context, unless its metadata has one.
-//
-// On MySQL and MariaDB, a stored message may take up to half of max_allowed_packet.
-//
-// The topic must not be empty, and the metadata must be UTF-8. A stored message loses its context, except for the delay of Watermill's
-// delay.WithContext, which moves into its metadata. So put a decorator that reads the context around this publisher, and the values that
-// the broker's marshaler needs into the metadata. The message does not pass the router's publisher decorators.
-//
-// # Errors
-//
-// Return the error from your handler. If the handler ignores it, the event still never commits in silence without the message:
-//
-//   - If the insert has failed, the attempt fails, as with [idempotency.MarkRollback].
-//   - If Publish has refused the message itself, as for its size or encoding, the event commits. The middleware logs an error with
-//     the event's ID. The same holds if the insert has failed in a transaction that the handler has begun on the plain pool.
-//
-// The middleware also logs an error if two messages of one event have the same topic and event ID, because a consumer takes only one.
-// It does the same if a handler publishes its own event ID to its own topic, since the handler will never process that message.
-//
-// # Several databases
-//
-// With package shards, the transaction may belong to another database than the outbox. Publish then stores the messages in the
-// transaction's database, so one bus can serve all shards if their schemas have the same name. Somebody must forward that
-// database. If this process does not, Publish logs an error once. On MySQL, this check adds a round trip to each insert.
-//
-// There are two exceptions:
-//
-//   - If the transaction is in another database of the same MySQL server, Publish stores the messages in the outbox's own
-//     database.
-//   - If it is in a PostgreSQL database of another name whose outbox was never used, nobody would forward the messages. Publish
-//     then fails with [idempotency.ErrSetup], and the middleware holds the event.
+// [outbox reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md
 func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	var stored, direct []*message.Message
 	for _, msg := range messages {
@@ -233,7 +161,8 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	return p.broker.Publish(topic, direct...)
 }
 
-// Close does nothing, because a router closes its publishers while handlers still run. Use [Publisher.Shutdown].
+// Close does nothing, because a router can close its publishers while handlers are still running. Call
+// [Publisher.Shutdown] instead.
 func (p *Publisher) Close() error { return nil }
 
 // innermostTx passes over a transaction of [InTx] that an in-memory broker has left in the context of a handler.

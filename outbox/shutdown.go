@@ -18,25 +18,21 @@ import (
 // lastMessageTime is how long the last message of a shutdown may take. So Shutdown begins none after its third second.
 const lastMessageTime = time.Second
 
-// Shutdown forwards the messages that are left, and closes the broker's publisher. Call it after router.Run has returned, and before
-// you close the pool. It does not matter that the context of [Publisher.Start] has ended by then.
+// Shutdown spends up to 5 seconds forwarding the remaining messages, then closes the broker's publisher and returns any
+// error from closing it. Call it after router.Run returns and before you close the pool, as the [graceful shutdown]
+// guide shows. It works even though the context you gave [Publisher.Start] has been canceled by then. If you never
+// called Start, Shutdown only closes the publisher.
 //
-// Shutdown takes up to 5 seconds, and then the time of the publisher's Close. It begins to publish messages only in the first 3 seconds,
-// and does not wait for those that are stored after it has begun. If messages stay in the table, it logs their number, as a warning if it
-// has tried in vain to send them. Another instance, or the next one, forwards those.
+// Messages that don't go out in time stay in the table until another instance forwards them or the service restarts.
+// Shutdown logs how many are left.
 //
-// # Which publishers get the rest
+// Some publishers, such as GoChannel, silently drop messages once the handlers have stopped. Shutdown therefore
+// forwards only to [publishers it knows are safe]: amqpmessage.NewPublisher, and Watermill's publishers for Kafka, SQL,
+// Redis Streams, Google Cloud, AWS and NATS (package jetstream only). To opt in with another publisher that doesn't
+// depend on this process's handlers, call Start(context.Background(), nil).
 //
-// A GoChannel returns nil for a message without a subscriber, so the outbox would delete a message that nobody has got. Other
-// publishers may do the same when the handlers have gone. Shutdown therefore forwards only in these cases:
-//
-//   - The publisher is that of amqpmessage.NewPublisher, or Watermill's for Kafka, SQL, Redis Streams, Google Cloud or AWS, or that
-//     of watermill-nats's package jetstream. It may be wrapped in message.MessageTransformPublisherDecorator, but not in
-//     amqpmessage.AllowUnrouted. If Start got a router, that has been running.
-//   - Start got no router, and its context has not ended, as in a job. You thereby say that the publisher needs no handler of this
-//     process. Use this for any other publisher. A GoChannel is still left out, unless your publisher hides it.
-//
-// If you never called Start, Shutdown only closes the publisher.
+// [graceful shutdown]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shutdown.md
+// [publishers it knows are safe]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#publishers-that-shutdown-forwards-to
 func (p *Publisher) Shutdown() error {
 	p.finishing.Do(p.finish)
 	return p.broker.Close()

@@ -23,12 +23,13 @@ const (
 
 type shardKey struct{}
 
-// OnShard adds a shard key to the context of [InTx]. You need it only outside of handlers, in a keyspace of Vitess that has
-// shards. The shard key is the value by which the rows of your transaction are sharded. In a handler, messages get the shard
-// key of the event.
+// OnShard adds a shard key to a context from [InTx]. You need it only when you publish from outside a handler in a
+// sharded Vitess keyspace, since messages published by a handler use the event's shard key. Pass the value that your
+// transaction's rows are sharded by.
 //
-// Each message is stored on the shard of its transaction. A sequence of Vitess keeps the messages in order, even when a shard
-// is split. So publishing needs that shard and the sequence, and forwarding waits while any shard is down.
+// Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages in order, even
+// across a shard split. Publishing needs that shard and the sequence to be available. Forwarding pauses while any shard
+// is down.
 func OnShard(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, shardKey{}, key)
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// Breaker keeps new events from calling a service that is down. Without one, each event calls once before it is parked, because
-// only its handler knows whether it needs the service.
+// Breaker is a circuit breaker that stops new events from calling a service that's down. Without it, every event makes
+// one failed call before it's parked, because parking can't tell in advance which events need the service.
 //
-// Use one Breaker for each service. The zero value is ready, and it is safe for concurrent use.
+// Use one Breaker per service you call. The zero value is ready to use, and a Breaker is safe for concurrent use.
 type Breaker struct {
 	mu       sync.Mutex
 	failures int
@@ -22,13 +22,14 @@ type Breaker struct {
 	lastCall time.Time
 }
 
-// Do runs call and returns its error. Pass the message's context, or one that is derived from it.
+// Do runs call and returns its error. Pass the message's context, or one derived from it.
 //
-// After five errors of [idempotency.Unavailable] in a row, Do skips call and returns an error that wraps the last one. The
-// event is then parked at once. Do still lets one call a second through, and the retries with which parking probes the service.
-// When one of these calls has another result, Do runs all calls again.
+// The breaker opens after five consecutive [idempotency.Unavailable] errors. While it's open, Do skips call and returns
+// an error wrapping the most recent failure, so the event is parked immediately. Do still allows one call per second,
+// plus the retries that parking uses to probe the service. The breaker closes as soon as a call returns anything other
+// than Unavailable.
 //
-// If the handler ignores that error, the event commits without the call, as it does if the handler ignores the service's own error.
+// Return Do's error from your handler. If you swallow it, the event commits even though the call was never made.
 func (b *Breaker) Do(ctx context.Context, call func() error) error {
 	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
 	isProbe := ok && t.isProbe

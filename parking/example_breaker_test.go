@@ -11,7 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// After a few failed calls, the handler returns without one, and its events are parked.
+// After a few failed calls, the breaker opens, so later events can be parked without calling the service.
 func ExampleBreaker() {
 	var carrier parking.Breaker
 	calls := 0

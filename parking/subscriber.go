@@ -16,15 +16,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// Subscriber is like [Wrap] for one handler, and gives that handler its subscriber ID. The handler must be protected through Install.
+// Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber ID. The handler must
+// be protected with Install.
 //
-// After a mistake in the setup, router.Run returns an error that wraps [idempotency.ErrSetup]. That includes a subscriber ID
-// that contradicts the middleware's options. It also includes a new ID for a handler that has claims under its default ID, or
-// parked events under a name of a [Lot].
+// If the setup is invalid, router.Run returns an error wrapping [idempotency.ErrSetup]. That includes a subscriberID
+// that conflicts with the middleware's options, and a new subscriberID for a handler that already has claims under its
+// default ID or parked events in a [Lot].
 //
-// Deprecated: Use [Wrap], and keep the subscriber ID. Otherwise, old events count as new, and parked events stay behind. Unless the
-// middleware's options already give the handler that ID, map its name to it with [idempotency.WithSubscriberIDs]. Without a prefix,
-// that map must list every protected handler. Old and new instances can then run side by side.
+// Deprecated: Use [Wrap]. Keep the same subscriber ID, or old events will be treated as new and parked events won't be
+// retried. If the middleware's options don't already give the handler that ID, assign it with
+// [idempotency.WithSubscriberIDs]; unless you also set a subscriber prefix, the map must list every protected handler.
+// Old and new instances can then run side by side.
 func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
 	tag := parked.NewTag(subscriberID)
 	return &subscriber{name: subscriberID, inner: sub, tag: tag, lot: func(ctx context.Context) (*Lot, error) {

@@ -12,21 +12,22 @@ import (
 	"github.com/watermill-idempotency/idempotency/amqpmessage"
 )
 
-// NewPublisher is [amqpmessage.NewPublisher] for version 3.
+// NewPublisher is like [amqpmessage.NewPublisher], but takes a watermill-amqp v3 config.
 func NewPublisher(config amqp.Config) (message.Publisher, error) {
 	return amqpmessage.NewPublisher(convert(config))
 }
 
-// NewPublisherWithLogger is [amqpmessage.NewPublisherWithLogger] for version 3.
+// NewPublisherWithLogger is like [amqpmessage.NewPublisherWithLogger], but takes a watermill-amqp v3 config.
 func NewPublisherWithLogger(config amqp.Config, logger watermill.LoggerAdapter) (message.Publisher, error) {
 	return amqpmessage.NewPublisherWithLogger(convert(config), logger)
 }
 
-// ParallelByKey is [amqpmessage.ParallelByKey] for version 3. It binds queues as that version does.
+// ParallelByKey is like [amqpmessage.ParallelByKey], but takes a watermill-amqp v3 config and binds queues the way v3
+// does.
 //
-// [amqp.IsMessageRedelivered] reports whether RabbitMQ has delivered a message before. A retry after a nack does not count,
-// because the message stays in the subscriber. With [amqpmessage.Marshaler], a dead letter that you have sent back does not
-// count either.
+// With this subscriber, [amqp.IsMessageRedelivered] reports only redeliveries by RabbitMQ. A retry after a nack doesn't
+// count, because the message never leaves the subscriber. If you use [amqpmessage.Marshaler], a replayed dead letter
+// doesn't count either.
 func ParallelByKey(config amqp.Config, n int, key func(*message.Message) string, logger watermill.LoggerAdapter) (*amqpmessage.Subscriber, error) {
 	return amqpmessage.ParallelByKey(convert(config), n, key, logger)
 }

@@ -1,14 +1,13 @@
-// Package amqpv3 makes the publisher and the subscriber of package amqpmessage from a configuration of watermill-amqp version
-// 3. You need it only if your service imports that version.
+// Package amqpv3 provides package amqpmessage's publisher and subscriber for services that use watermill-amqp v3:
 //
 //	config := amqp.NewDurableTopicConfig(url, "events", "shipping")
 //	config.Marshaler = amqpmessage.Marshaler{}
 //	publisher, err := amqpv3.NewPublisher(config)
 //	subscriber, err := amqpv3.ParallelByKey(config, 10, orderID, logger)
 //
-// They behave as [amqpmessage.NewPublisher] and [amqpmessage.ParallelByKey] describe. The rest of package amqpmessage works
-// with both versions.
+// See [amqpmessage.NewPublisher] and [amqpmessage.ParallelByKey] for how they behave. The rest of package amqpmessage
+// works with both v2 and v3.
 //
-// Do not copy your settings into a configuration of version 2 instead. That version makes the routing key of a binding from the
-// queue's name and not from the topic, so the queue may get no messages.
+// Use this package rather than copying your settings into a v2 config. Version 2 derives a binding's routing key from
+// the queue name instead of the topic, so your queue might not receive any messages.
 package amqpv3
