@@ -19,9 +19,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// Usage is a help text with some of the commands of [Run].
+// Usage is help text that lists some of the commands [Run] accepts.
 //
-// Deprecated: Pass --help to [Run], which prints all commands.
+// Deprecated: Pass --help to [Run] to print the full list.
 const Usage = `  status                          what needs a person, and what each subscriber did lately
   event ID                        which subscribers have processed an event
   forget SUBSCRIBER ID            process an event again
@@ -33,54 +33,55 @@ const Usage = `  status                          what needs a person, and what e
   --yes                           do not ask before a change
 `
 
-const legend = "  SUBSCRIBER is a subscriber ID, and ID is an event ID. NAME and KEY are the name and the operation key of a call.\n\n"
+const legend = "  SUBSCRIBER is a handler's subscriber ID, and ID is an event ID. NAME and KEY are a call's name and operation key.\n\n"
 
 // help lists all commands. [Usage] cannot grow, because the value of a constant is a part of the API.
-const help = legend + `  Look:
-  status                          what needs a person, and what each subscriber did lately
-  event ID                        which subscribers have processed an event, and what people did with it
-  event NAME/KEY                  the request and the answer of a call
-  event TEXT                      events and calls whose ID contains the text, and errors that do
-  parked ID                       the message of a parked event with this ID or number, and what waits behind it
-  group SUBSCRIBER GROUP          the events of a group that status names; with --json, all with their messages
-  export SUBSCRIBER               all parked events with their messages, as JSON
-  changes SUBSCRIBER              all repairs of a handler, with their event IDs and positions at the broker
-  outbox OUTBOX [NUMBER]          the first message of an outbox, or the one with this number
-  version                         the version of this program
+const help = legend + `  Inspect:
+  status                          show what needs attention and each handler's recent activity
+  event ID                        show which handlers processed an event, and any manual changes to it
+  event NAME/KEY                  show a call's request and response
+  event TEXT                      search event IDs, operation keys and errors for TEXT
+  parked ID                       show a parked event (by ID or number) and the events waiting behind it
+  group SUBSCRIBER GROUP          show a group listed by status; --json prints all its events and their messages
+  export SUBSCRIBER               print all of a handler's parked events and their messages as JSON
+  changes SUBSCRIBER              list a handler's manual changes, with event IDs and broker positions
+  outbox OUTBOX [NUMBER]          show the first message in an outbox, or the message with this number
+  version                         print this program's version
 
-  Stop and repeat a handler:
-  pause SUBSCRIBER                stop the handler in all instances that have the option WithPause, and wait for that
-  resume SUBSCRIBER               start it again
-  forget SUBSCRIBER --since TIME  let a paused handler process everything since a time again, such as ` + exampleTime + `
+  Pause and replay:
+  pause SUBSCRIBER                pause a handler on every instance that uses WithPause, and wait for it to stop
+  resume SUBSCRIBER               resume a paused handler
+  forget SUBSCRIBER --since TIME  delete a paused handler's claims from TIME onward, so you can replay those events;
+                                  TIME needs a time zone, as in ` + exampleTime + `
 
   Repair parked events:
-  retry SUBSCRIBER ID             retry the parked event or group with this ID or number now
-  retry-group SUBSCRIBER GROUP    retry the parked events of a group now
-  retry-all SUBSCRIBER            retry all parked events of a subscriber now
-  correct SUBSCRIBER ID FILE      retry a parked event with the payload in a file, or in the standard input for - and --yes
-  discard-parked SUBSCRIBER ID    delete a parked event or group, so that it is never processed
-  discard-group SUBSCRIBER GROUP  delete the parked events of a group
-  discard-key SUBSCRIBER ID       delete a parked event and all that wait behind it
+  retry SUBSCRIBER ID             retry a parked event (by ID or number) or a group now
+  retry-group SUBSCRIBER GROUP    retry a group of parked events now
+  retry-all SUBSCRIBER            retry all of a handler's parked events now
+  correct SUBSCRIBER ID FILE      retry a parked event with the payload in FILE; to read stdin, pass - and --yes
+  discard-parked SUBSCRIBER ID    delete a parked event or a group without processing it
+  discard-group SUBSCRIBER GROUP  delete a group of parked events
+  discard-key SUBSCRIBER ID       delete a parked event and every event waiting behind it
 
   Repair other events:
-  skip SUBSCRIBER ID              never process an event, because it kills or hangs the process
-  forget SUBSCRIBER ID            process an event again, after those that have come since
-  dismiss SUBSCRIBER ID           take a failed event off the list
-  dismiss-group SUBSCRIBER GROUP  take the failed events of a group off the list
+  skip SUBSCRIBER ID              never process an event, such as one that crashes or hangs your service
+  forget SUBSCRIBER ID            delete an event's claim, so its next delivery is processed again (out of order)
+  dismiss SUBSCRIBER ID           remove an event from the list of failed events
+  dismiss-group SUBSCRIBER GROUP  remove a group from the list of failed events
 
   Repair calls and outgoing messages:
-  executed NAME KEY ANSWER        settle an uncertain call with its answer, as JSON
-  not-executed NAME KEY           let an uncertain call be made again
-  discard SUBSCRIBER ID           delete the unpublished messages of an event
-  discard-outbox OUTBOX NUMBER    delete a message that blocks an outbox
+  executed NAME KEY ANSWER        mark an uncertain call as executed; ANSWER is its response as JSON
+  not-executed NAME KEY           mark an uncertain call as not executed, so it can be made again
+  discard SUBSCRIBER ID           delete the unpublished messages that a handler returned for an event
+  discard-outbox OUTBOX NUMBER    delete a message that's blocking an outbox
 
   Flags:
-  --json                          print what you look at as JSON
-  --yes                           do not ask before a change
-  --token TOKEN                   with --yes, change only the events for which group or parked has printed the token
-  --exact                         let correct take the file as it is, with any encoding and line breaks
-  --no-payloads                   leave out the payloads and metadata of messages, and the requests and answers of calls
-  --                              end the flags, if an ID begins with a dash
+  --json                          print JSON (for the commands under Inspect)
+  --yes                           don't ask for confirmation
+  --token TOKEN                   with --yes, change only the events covered by a token from "group" or "parked"
+  --exact                         make "correct" use FILE as is, without checking its encoding or line endings
+  --no-payloads                   hide message payloads, metadata, and call requests and responses
+  --                              stop parsing flags, so you can pass an ID that starts with a dash
 `
 
 // maxPrintedPayload is in bytes. The command is the way to get a payload that is too long for the page.
@@ -88,8 +89,9 @@ const maxPrintedPayload = 16 << 20
 
 var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" + strings.TrimSuffix(help, "\n"))
 
-// Run executes the command line in args and prints the result to out. The commands offer the same lists and actions as [Handler], and
-// --help prints them all. Use Run to give your service a subcommand. The program cmd/idempotency calls it for a database URL.
+// Run executes the CLI command in args and writes the result to out. Use it to embed the idempotency CLI in your
+// service as a subcommand. It offers the same views and actions as [Handler]. Pass --help to list all the commands,
+// which include:
 //
 //	status
 //	event order-placed/O-104
@@ -97,68 +99,15 @@ var errUsage = errors.New("unknown command or wrong number of arguments; the com
 //	retry-all shipping.create-label
 //	discard-parked shipping.create-label order-placed/O-104
 //
-// Before a change, Run describes it and waits for the line "yes" on in. It records and logs each change as the page does, with
-// the name of the operating system's user.
+// Before making a change, Run describes it and waits to read the line "yes" from in, unless args includes --yes. Each
+// change is recorded and logged under the current operating system user's name.
 //
-// Run returns an error if it did not do what you asked. If status cannot read a part of the data, it prints the other parts and then
-// returns an error.
+// Run returns an error if the command fails or the change isn't confirmed. If the status command can read only some of
+// the data, it prints what it has before returning an error.
 //
-// # Choosing a parked event
+// See the [CLI reference] for selecting events, scripting and JSON output.
 //
-// Each parked event has a number, because its event ID may be missing or shared with another parked event. The commands retry and
-// discard-parked take an event ID, a number or a group, and correct and discard-key take the first two. If several events match, they
-// change nothing and list the numbers to choose from. With a sign, as in +17, a number never matches an event ID.
-//
-// The exception is retry --yes, which takes the event with that number even if another event has it as its event ID. Scripts pass
-// numbers, and a retry of the wrong event loses no data.
-//
-// # Pausing a handler, and processing events again
-//
-// The command pause waits until the handler has shown no sign of work for 5 seconds. It fails if an instance continues, or if events
-// still run after 30 seconds. The pause stays stored in both cases. You can repeat pause and resume.
-//
-// Both pause and skip accept an unknown subscriber ID, because it may belong to a new handler. They warn, name any
-// similar IDs, and print the command that takes the change back. After an hour, status counts a pause as a thing
-// that needs you.
-//
-// The command forget --since deletes the handler's claims from a time on, by the database's clock. It keeps those of discarded and
-// skipped events, and those whose returned messages are not yet published. If it has kept any of the latter, it lists them and fails.
-// It refuses unless the handler is paused, has stopped and has no parked events. It works in small transactions, so repeat it after an
-// interruption. The [guide] has the steps before and after it.
-//
-// The time needs a zone, as in 2026-03-01T09:30:00.000Z. You can also copy it from this command, the page, psql, git or an English date.
-// If the command refuses the name of a zone, such as the ambiguous CST, replace it with its offset.
-//
-// # Scripts
-//
-// The flag --yes skips the question before a change. Two changes still need the question, so --yes refuses them. One is to replace the
-// answer of a call. The other is to save an answer whose fields differ from those of other answers.
-//
-// Commands warn about stray whitespace in an ID, such as the CR from a file saved on Windows, but a change always
-// uses the ID as you passed it. Commands that print JSON only add the warning to their error, if they fail.
-//
-// The command group prints a token, which stands for the events that the group has at that moment. If you pass it with --token and --yes
-// to a command for groups, events that have failed since are not changed. With --json, group prints all its events with their whole
-// messages, and payloads are in base64. To keep a copy of all that you discard, get the token first, then that list, and then discard.
-// The command export prints the same list for all parked events of a subscriber, including those that wait behind others.
-// Both fail if the role may not read parked events. For an unknown subscriber, they print an empty list and fail.
-//
-// The command parked prints such a token for discard-key, and export makes the copy for it.
-//
-// The command correct refuses a file in which an editor seems to have changed the encoding or the line breaks, and names the cause.
-// With --exact, it takes the file as it is.
-//
-// The command status prints the first 20 entries of each list. With --json, it prints up to 1,000 groups of parked events, and about
-// 10,000 entries of each other list.
-//
-// The command event --json matches only a whole event ID, or NAME/KEY of a call. It prints a list, in which Kind is "processed",
-// "discarded", "failed", "parked" or "call". A processed event has its fields beside Kind. The others have theirs under Discarded, Failed,
-// Parked or Call, so that a script cannot mistake them for processed events. Changes has what people did with an entry. If no entry is
-// left, as after forget, the list is empty, and only the command without --json shows the changes.
-//
-// The commands parked and outbox print the first 16 KiB of a payload. With --json, parked prints 16 MiB, and outbox prints all.
-//
-// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/recover.md
+// [CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#cli
 func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
 	c := command{store: store, in: in, out: out}
 	words, err := c.parse(args)

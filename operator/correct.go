@@ -22,17 +22,21 @@ const (
 	maxCorrectionOnPage = 1 << 20
 )
 
-// WithCorrections wraps a [Handler] and lets the users who may make changes edit the payload of a parked event. That is off by default,
-// because they can then give a handler any input. It stays off with [WithoutPayloads].
+// WithCorrections wraps a [Handler] so that users who can make changes can also edit a parked event's payload. Editing
+// is off by default because it lets those users send a handler arbitrary input, and it stays off if you use
+// [WithoutPayloads].
 //
 //	page := operator.WithCorrections(operator.Handler(store, authorise))
 //
-// The page shows the difference before it saves. It takes texts of up to 1 MiB. The command correct takes any payload of up to 16 MiB,
-// and needs no option.
+// The web UI accepts up to 1 MiB of text and shows a diff before saving. The CLI's correct command accepts any payload
+// up to 16 MiB and doesn't need this option.
 //
-// The event keeps its event ID, metadata and place in the order, and is retried at once unless it waits behind another. Only this
-// handler and its middleware get the new payload. The original stays stored beside it, and a later copy of the original is a duplicate.
-// If the message had no event ID, it takes the one of the new payload. Until the handler has committed, you can correct that ID again.
+// A corrected event keeps its event ID, metadata and place in line, and is retried immediately unless it's waiting
+// behind another event. Only the handler that parked it, and that handler's middleware, see the new payload. The
+// original payload is kept too, and a redelivery of the original is skipped as a duplicate.
+//
+// If the message had no event ID, it gets its ID from the corrected payload. You can correct that ID again until the
+// handler commits.
 func WithCorrections(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), withCorrections{}, true)))

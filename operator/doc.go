@@ -1,22 +1,23 @@
-// Package operator provides a web page and a command for people on call. Both list parked and failed events, uncertain calls,
-// waiting returned messages and outboxes, and let you retry, correct, settle or discard them. The middleware works without this package. You
-// need it only if you want to see and repair these problems without writing SQL.
+// Package operator provides an optional web UI and CLI for finding and fixing problems without writing SQL. Both show
+// parked and failed events, uncertain calls and unpublished messages, and let you retry, correct, resolve or discard
+// them.
 //
-// [Handler] returns the page, which you mount in your own HTTP server:
+// To serve the web UI, mount [Handler] in your HTTP server:
 //
 //	mux.Handle("/idempotency/", operator.Handler(store, nil))
 //
-// With nil, the page is read-only. Pass an [Authorise] function to let some users make changes. The page has no login of its own, so
-// protect it like your other internal pages.
+// Passing nil makes the UI read-only. To let some users make changes, pass an [Authorise] function instead. The UI has
+// no login of its own, so put it behind the same authentication as your other internal tools.
 //
-// The transactions of events leave one connection of the pool free, so the page works while handlers hang. If your other code can
-// exhaust the pool, give the page a store on a pool of its own, with two connections.
+// The middleware leaves one connection in the pool free, so the UI keeps working even if your handlers hang. If your
+// other code can exhaust the pool, give the UI a store with a separate two-connection pool.
 //
-// [Run] offers the same actions as a subcommand of your service:
+// To add the CLI to your service as a subcommand, call [Run]:
 //
 //	err := operator.Run(ctx, store, os.Args[2:], os.Stdin, os.Stdout)
 //
-// The [manual] shows the everyday use.
+// See the [operations guide] for everyday tasks, and the [web UI and CLI reference] for details.
 //
-// [manual]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md
+// [operations guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/operate.md
+// [web UI and CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md
 package operator

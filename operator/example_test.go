@@ -14,9 +14,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator"
 )
 
-// This example mounts the page, and opens it after an event has failed.
+// This example mounts the web UI and opens it after an event has failed.
 func Example() {
-	// Your service passes a store of package postgres or sqlstore, in which the middleware saves failures.
+	// In production, use your postgres or sqlstore store, where the middleware records failures for you.
 	store := idempotencytest.NewMemStore()
 	err := store.SaveFailure(context.Background(), idempotency.FailedEvent{
 		Key:     idempotency.Key{SubscriberID: "shipping.create-label", EventID: "order-placed/O-104"},
@@ -27,7 +27,7 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	// Here, a proxy logs users in and sets the header. Everybody can read the page, but only Kari can make changes.
+	// A proxy authenticates users and sets this header. Everyone can view the UI, but only Kari can make changes.
 	authorise := func(r *http.Request) (user string, ok bool) {
 		user = r.Header.Get("X-Forwarded-User")
 		return user, user == "kari"
@@ -35,7 +35,7 @@ func Example() {
 	mux := http.NewServeMux()
 	mux.Handle("/idempotency/", operator.Handler(store, authorise))
 
-	// Your service passes mux to its HTTP server. The example requests the page and prints its headings.
+	// In production, pass mux to your HTTP server. Here we just request the page and print its headings.
 	page := httptest.NewRecorder()
 	mux.ServeHTTP(page, httptest.NewRequest(http.MethodGet, "/idempotency/", nil))
 	for _, heading := range regexp.MustCompile(`<h\d>(.*?)</h\d>`).FindAllStringSubmatch(page.Body.String(), -1) {
@@ -46,11 +46,11 @@ func Example() {
 	// Events that failed
 }
 
-// This example runs the command status on an empty store.
+// This example runs the status command on an empty store.
 func ExampleRun() {
 	store := idempotencytest.NewMemStore()
 
-	// Your service passes the arguments of its subcommand, such as os.Args[2:].
+	// In production, pass your subcommand's arguments, such as os.Args[2:].
 	if err := operator.Run(context.Background(), store, []string{"status"}, os.Stdin, os.Stdout); err != nil {
 		log.Fatal(err)
 	}

@@ -11,21 +11,22 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
-// Store is the database that the page and the command read and change. The stores in packages postgres and sqlstore implement it.
+// Store is the database that the web UI and CLI work on. The stores in packages postgres and sqlstore implement it.
 //
-// Failed events are shown if the store is an [idempotency.FailureLog]. Parked events are shown if its database has the tables of
-// package parking. If you wrap a store in a type of your own, give that type the method Unwrap() idempotency.Store. Without it, the
-// page finds no failed or parked events, outboxes or parts of IDs, and records changes only in the log.
+// Failed events are shown if the store implements [idempotency.FailureLog], and parked events are shown if the parking
+// tables exist. If you wrap a store in your own type, give that type an Unwrap() idempotency.Store method. Without it,
+// you can't see failed events, parked events or outboxes, you can't search by partial ID, and changes are recorded only
+// in the log.
 //
-// To look, the database role needs SELECT on the library's tables. If it lacks that on the tables of parking, the page says that it
-// cannot see parked events. To make changes, the role needs the same privileges as your service. If the role may only read, create the
-// store with New and the option ForOperators of its package. New creates no tables, so your service must have created them.
+// To view data, the database role needs SELECT on the library's tables; the UI tells you if it can't read the parking
+// tables. To make changes, the role needs the same privileges as your service. For a read-only role, create the store
+// with postgres.New or sqlstore.New and the ForOperators option. New doesn't create tables, so they must already exist.
 type Store interface {
 	idempotency.Operator
 	DeleteProduced(ctx context.Context, keys []idempotency.Key) error
 }
 
-// WithLogger returns the store for a [Handler] or [Run] that logs changes to l. The default is slog.Default().
+// WithLogger wraps store so that [Handler] and [Run] log changes to l instead of slog.Default().
 //
 //	page := operator.Handler(operator.WithLogger(store, logger), authorise)
 func WithLogger(store Store, l watermill.LoggerAdapter) Store { return &loggedStore{store, l} }

@@ -39,116 +39,36 @@ var (
 	contentPolicy       = embedded.contentPolicy()
 )
 
-// Authorise returns the name of the user who makes a request, and reports whether that user may make changes. The name goes into the
-// record of each change. A user for whom ok is false can still read the page.
+// Authorise identifies the user behind a request and reports whether they can make changes and see payloads. The user's
+// name is recorded with each change. Returning false doesn't deny access: the user can still view the rest of the web
+// UI.
 type Authorise func(r *http.Request) (user string, ok bool)
 
-// Handler returns the operator page. Mount it at any path. The page has no login and shows event IDs, errors and messages, so protect
-// it like your other internal pages. It works on a phone, with a keyboard and without JavaScript.
+// Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs and errors to every
+// visitor, so put it behind the same authentication as your other internal tools.
 //
-// If authorise is nil, the page is read-only. Otherwise, the users whom it accepts can make changes. Only they see contents, which are
-// the payloads and metadata of all messages, and the requests and answers of calls. [WithoutPayloads] hides those from everybody, and
-// [WithCorrections] lets users edit a parked payload.
+// If authorise is nil, the UI is read-only. Otherwise, the users it accepts can make changes, and only they can see
+// message payloads, metadata, and call requests and responses. Use [WithoutPayloads] to hide that data from everyone,
+// or [WithCorrections] to allow editing parked payloads. Every change is logged and recorded with the user's name.
 //
-// # The record of changes
-//
-// Each change leaves a record for each of its events, which a search for the event ID shows. It has the user, the time and the action,
-// and for a parked event its position at the broker. It has no contents, and ends with the retention. If the table idempotency_change is
-// missing or closed to the role, the change still works, and its record goes to the log.
-//
-// A subscriber ID in the overview leads to the page of its handler, which lists these records, newest first.
-//
-// The page also logs one line for each change; see [WithLogger]. If the change is to the answer of a call, the line contains the old and
-// the new answer.
-//
-// # The overview
-//
-// The top names the database, and says when the last event was processed. A handler is marked as quiet from 10 minutes until a day after
-// its last event. For that, it must have had at least 10 events in 11 of the 15 periods of 5 minutes before that event.
-// With JavaScript, the overview refreshes itself every 15 seconds, unless its tab is hidden or somebody types or selects text.
-//
-// The page lists these problems, 20 of each kind at a time:
-//
-//   - Parked events. The page adds a warning if parking is full, or if their subscriber has not run for a minute.
-//   - Calls to other services that have had no answer for 5 minutes, and so may have been executed.
-//   - Events that failed and are not parked. An event leaves this list when it is processed, or when its error expires with the
-//     retention. The store keeps 1,000 errors for each subscriber ID, and the page says how many older ones were dropped.
-//   - Events whose returned messages have waited for 20 minutes to be published.
-//   - Outboxes whose oldest message has waited for 5 minutes. You can discard a message that blocks one. Healthy outboxes are only listed.
-//
-// Younger calls and messages are left out, because they usually settle without help. Held events are never listed, because they are
-// only in the memory of a consumer.
-//
-// Below the lists, each subscriber has a chart of the events that it processed in the last 14 days. One bar covers 6 hours.
-// If a query takes longer than 3 seconds, the page names the missing part and shows the others. So one locked table does not hide
-// the rest.
-//
-// # Pausing a handler
-//
-// The page of a handler has the buttons Pause and Resume, which instances with [idempotency.WithPause] obey. The overview lists each
-// pause, and shows whether events still run or an instance continues regardless. A paused handler is not marked as quiet.
-// After an hour, the headline counts the pause as a thing that needs you. Resume first shows who paused the handler, and when.
-//
-// # Search
-//
-// A whole event ID shows which subscribers processed the event, when, and which others of its topic have not. For a CloudEvent, that ID
-// is its source, a space and its id. To find a call, enter its name and its operation key, as in payment.capture/O-104.
-//
-// A part of an event ID or operation key, such as O-104, lists all that contain it. No index helps there, so the search reads from the
-// newest claim backwards for 3 seconds, and says how far it got.
-//
-// On a processed event, the button "Process again" deletes the claim, so that the next delivery runs the handler again. Undo what the
-// handler wrote before you use it. The event runs after later ones, so use forget --since of [Run] if the order matters.
-//
-// For the problems in the overview, a part of the event ID, the subscriber ID or the error is enough.
-//
-// # Events that kill or hang the process
-//
-// Look up the event ID from the log, and choose Skip. That writes a claim, so deliveries are acked without running the handler. A hanging
-// handler holds that claim, so the page waits for up to 50 seconds while you restart its instance. The command waits for 5 minutes.
-//
-// # Parked events
-//
-// The page of a parked event shows its error, ordering key, attempts and metadata, and the events that wait behind it. It shows the
-// first 16 KiB of the payload, and indents JSON unless it was cut. There are four actions:
-//
-//   - Retry asks a running instance to pass the event to its handler now. The events behind it follow in order. The page reloads until
-//     it can say how the retry ended. A conflict has no such button, because it would fail again.
-//   - Retry all does the same for all events of a subscriber, because one cause can produce many different errors. It leaves out
-//     events whose handler committed a part of its work, because you must repair those first.
-//   - Discard deletes the message after you confirm. The events behind it continue, and redeliveries of the event are skipped.
-//   - A second button discards the event together with all that wait behind it. Events that are parked after the question stay.
-//
-// # Groups
-//
-// One cause often makes thousands of events fail. So the page groups the events of a subscriber whose errors differ only in IDs and
-// numbers. Parked events are in the same group only if they also wait for the same thing: a retry, a service or a person.
-// An action on a group changes the events that the page counted, and not those that have failed since.
-//
-// A group can still have several causes, such as the status codes 401 and 404. Before you discard a group, the page therefore lists
-// its errors with their counts. If there are more than 20 different errors, it hides the parts that look like IDs. It then lists the
-// 20 most common errors and counts the others.
-//
-// # Answers of calls
-//
-// If you find that an uncertain call was executed, you enter its answer as the JSON of the call's result type. A misspelled field would
-// stay empty in the handler. So the page shows the answer of another call with the same name, and asks you to confirm if your fields
-// differ. You can replace a wrong answer later, but you must then correct what a handler wrote with the old one.
-//
-// # Behind a proxy
-//
-// The page refuses changes that come from another site. To recognise its own forms, it needs the host that the browser used. So a proxy
-// must pass on the Host header or set X-Forwarded-Host. For nginx, add this line:
+// The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set X-Forwarded-Host. For
+// nginx, add:
 //
 //	proxy_set_header Host $http_host;
 //
-// If authorise trusts a header that the proxy sets, make sure that only the proxy can reach the port.
+// If authorise trusts a header set by your proxy, make sure that only the proxy can reach the port, or anyone could
+// forge the header.
+//
+// See the [web UI reference] for what each page shows and what its buttons do.
+//
+// [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
 func Handler(store Store, authorise Authorise) http.Handler {
 	return &handler{store: store, authorise: authorise, origins: http.NewCrossOriginProtection()}
 }
 
-// WithoutPayloads wraps a [Handler] and hides the payloads and metadata of messages from all users. It also hides the requests and
-// answers of calls. Use it if they contain personal data. Event IDs, ordering keys, operation keys and errors stay visible.
+// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and responses from all users.
+// Use it if your messages or calls contain personal data. Event IDs, ordering keys, operation keys and errors remain
+// visible.
 func WithoutPayloads(page http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), withoutPayloads{}, true)))

@@ -25,22 +25,22 @@ import (
 
 //nolint:gosec // The passwords are examples.
 const usage = `
-  Set up:
-  migrate                         create the tables or bring them up to date
-  write-migrations DIALECT DIR    add the tables to the migrations of golang-migrate or goose, without a database;
-                                  DIALECT is postgres, mysql or sqlite, and --outbox or --outbox=NAME adds an outbox
+  Set up the database:
+  migrate                         create or upgrade the library's tables
+  write-migrations DIALECT DIR    write migration files for golang-migrate or goose (no database needed);
+                                  DIALECT is postgres, mysql or sqlite; add --outbox[=NAME] to include an outbox
 
-DATABASE_URL names the database:
+Set DATABASE_URL to your database's connection string:
 
-  postgres://user:password@localhost/shop
-  mysql://user:password@localhost/shop      also for MariaDB
-  user:password@tcp(localhost:3306)/shop    the same, as services in Go write it
-  sqlite:orders.db
+  postgres://user:password@localhost/shop   PostgreSQL
+  mysql://user:password@localhost/shop      MySQL or MariaDB
+  user:password@tcp(localhost:3306)/shop    MySQL or MariaDB, as a Go driver DSN
+  sqlite:orders.db                          SQLite
 
-The addresses of golang-migrate work too, such as pgx5://localhost/shop and mysql://user:password@tcp(localhost:3306)/shop.
+golang-migrate URLs also work, such as pgx5://localhost/shop and mysql://user:password@tcp(localhost:3306)/shop.
 
-IDEMPOTENCY_SCHEMA names the schema of the tables on PostgreSQL, or their database on MySQL. The default is the first schema of
-the search path, or the database in DATABASE_URL.`
+Set IDEMPOTENCY_SCHEMA to the PostgreSQL schema or MySQL database that holds the tables. It defaults to the first
+schema in the search path, or the database in DATABASE_URL.`
 
 const openTimeout = 10 * time.Second
 
