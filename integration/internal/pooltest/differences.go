@@ -19,13 +19,13 @@ var differences = map[string]struct {
 	driver  string
 	example func(s dbtest.Subject) step
 }{
-	"an ignored error": {"pgx", func(dbtest.Subject) step { return call{Text: "select 1/0"} }},
-	"a goroutine that outlives the handler": {"pgx", func(dbtest.Subject) step {
+	"Ignoring a SQL error": {"pgx", func(dbtest.Subject) step { return call{Text: "select 1/0"} }},
+	"A goroutine that outlives the handler": {"pgx", func(dbtest.Subject) step {
 		return code(func(ctx context.Context, r *recording) {
 			r.late = func() { insertNote.run(context.WithoutCancel(ctx), r, r.db) }
 		})
 	}},
-	"a statement that is cancelled": {"pgx", func(s dbtest.Subject) step {
+	"Canceling a statement": {"pgx", func(s dbtest.Subject) step {
 		runs := 0
 		return code(func(ctx context.Context, r *recording) {
 			if runs++; runs > 1 {
@@ -42,7 +42,7 @@ var differences = map[string]struct {
 			_, _ = r.db.ExecContext(ctx, sleep)
 		})
 	}},
-	"`Commit`": {"pgx", func(dbtest.Subject) step {
+	"Calling `Commit`": {"pgx", func(dbtest.Subject) step {
 		return program{transaction{Body: program{call{Text: "set local work_mem = 77"}}}, call{Text: "show work_mem", IsQuery: true}}
 	}},
 	"`ON COMMIT`": {"pgx", func(dbtest.Subject) step {
@@ -53,14 +53,14 @@ var differences = map[string]struct {
 		}}
 		return program{stage, stage}
 	}},
-	"a write beside a transaction": {"pgx", func(dbtest.Subject) step {
+	"Writing outside an open transaction": {"pgx", func(dbtest.Subject) step {
 		return transaction{Body: program{insertNote, beside{insertNote}}, End: "rollback"}
 	}},
-	"parallel transactions": {"pgx", func(dbtest.Subject) step {
+	"Concurrent transactions": {"pgx", func(dbtest.Subject) step {
 		lock := call{Text: "select id from item for update skip locked", IsQuery: true}
 		return transaction{Body: program{lock, transaction{Body: program{lock}}}}
 	}},
-	"a transaction that stays open": {"pgx", func(dbtest.Subject) step {
+	"Leaving a transaction open": {"pgx", func(dbtest.Subject) step {
 		return code(func(ctx context.Context, r *recording) {
 			if tx, err := r.db.BeginTx(ctx, nil); r.ok("BeginTx", err) {
 				insertNote.run(ctx, r, tx)
@@ -71,23 +71,23 @@ var differences = map[string]struct {
 	"`ROW_COUNT()`": {"multi", func(dbtest.Subject) step {
 		return transaction{Body: program{call{Text: "call clear()"}, call{Text: "select row_count()", IsQuery: true}}}
 	}},
-	"a read beside a transaction": {"pgx", func(dbtest.Subject) step { return transaction{Body: program{insertNote, beside{readNotes}}} }},
-	"a read without a transaction": {"multi", func(s dbtest.Subject) step {
+	"Reading outside an open transaction": {"pgx", func(dbtest.Subject) step { return transaction{Body: program{insertNote, beside{readNotes}}} }},
+	"Reading without a transaction": {"multi", func(s dbtest.Subject) step {
 		return program{readNotes, code(func(ctx context.Context, r *recording) { insertNote.run(ctx, r, s.Pool) }), readNotes}
 	}},
-	"isolation levels": {"pgx", func(dbtest.Subject) step {
+	"Setting an isolation level": {"pgx", func(dbtest.Subject) step {
 		return program{transaction{}, transaction{Options: sql.TxOptions{Isolation: sql.LevelSerializable}}}
 	}},
 	"`ReadOnly`": {"pgx", func(dbtest.Subject) step {
 		return transaction{Options: sql.TxOptions{ReadOnly: true}, Body: program{call{Text: "select n from note for update"}}}
 	}},
-	"`COMMIT` as SQL": {"pgx", func(dbtest.Subject) step { return call{Text: "begin; commit"} }},
-	"`BEGIN` as SQL":  {"mattn", func(dbtest.Subject) step { return call{Text: "begin immediate; delete from note; commit"} }},
+	"Running `COMMIT` as SQL": {"pgx", func(dbtest.Subject) step { return call{Text: "begin; commit"} }},
+	"Running `BEGIN` as SQL":  {"mattn", func(dbtest.Subject) step { return call{Text: "begin immediate; delete from note; commit"} }},
 	"`PRAGMA`": {"mattn", func(dbtest.Subject) step {
 		read := call{Text: "pragma foreign_keys", IsQuery: true}
 		return connection{Body: program{call{Text: "pragma foreign_keys = off"}, read, call{Text: "pragma foreign_keys = on"}, read}}
 	}},
-	"a `Conn` that you keep": {"pgx", func(dbtest.Subject) step {
+	"Reusing a `Conn` across events": {"pgx", func(dbtest.Subject) step {
 		return code(func(ctx context.Context, r *recording) {
 			if conn, err := r.db.Conn(ctx); r.ok("Conn", err) {
 				readNotes.run(ctx, r, conn)
@@ -96,7 +96,7 @@ var differences = map[string]struct {
 		})
 	}},
 	"DDL and `TRUNCATE`": {"multi", func(dbtest.Subject) step { return call{Text: "truncate note"} }},
-	"unread rows": {"mattn", func(dbtest.Subject) step {
+	"Reading only part of a result": {"mattn", func(dbtest.Subject) step {
 		return call{Text: "select abs(-9223372036854775806 - id) from item", IsQuery: true, Limit: 1}
 	}},
 	"`Prepare`": {"pgx", func(dbtest.Subject) step { return transaction{Body: program{call{Text: "nonsense", IsPrepared: true}}} }},
@@ -107,7 +107,7 @@ var differences = map[string]struct {
 			}
 		})
 	}},
-	"limits and `Stats`": {"pgx", func(dbtest.Subject) step {
+	"Pool limits and `Stats`": {"pgx", func(dbtest.Subject) step {
 		return code(func(_ context.Context, r *recording) { r.note(r.db.Stats().MaxOpenConnections) })
 	}},
 }

@@ -133,11 +133,11 @@ func drawIsolation(t *rapid.T) isolation {
 
 // ask draws the level of a transaction. Without a named level, the events of PostgreSQL can have only one.
 func (i isolation) ask(t *rapid.T, isPostgreSQLEvent bool) sql.IsolationLevel {
-	if i.named == sql.LevelDefault && !allows("isolation levels", isPostgreSQLEvent) {
+	if i.named == sql.LevelDefault && !allows("Setting an isolation level", isPostgreSQLEvent) {
 		return i.usual
 	}
 	asked := rapid.SampledFrom(levels).Draw(t, "level")
-	if !allows("isolation levels", i.named != sql.LevelDefault && asked > i.named) {
+	if !allows("Setting an isolation level", i.named != sql.LevelDefault && asked > i.named) {
 		return i.named
 	}
 	return asked
@@ -153,7 +153,7 @@ type generator struct {
 
 // savepoint returns a name for the savepoint of a transaction.
 func (g generator) savepoint() string {
-	if !allows("`BEGIN` as SQL", g.isForHandler) {
+	if !allows("Running `BEGIN` as SQL", g.isForHandler) {
 		*g.savepoints++
 	}
 	return fmt.Sprint("savepoint a", *g.savepoints)
@@ -179,7 +179,7 @@ func (g generator) step(t *rapid.T) step {
 	first := g.call(t, false)
 	first.IsCancelled = false
 	c := connection{Body: program{first, g.transaction(t, false)}}
-	if allows("`COMMIT` as SQL", g.isForHandler) && rapid.Bool().Draw(t, "discard") {
+	if allows("Running `COMMIT` as SQL", g.isForHandler) && rapid.Bool().Draw(t, "discard") {
 		c.Body, c.IsDiscarded = append(c.Body, call{Text: "begin"}, g.note(t)), true
 	}
 	return c
@@ -206,7 +206,7 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 		return tx
 	}
 	tx.Body = program{call{Text: "select * from item order by id", IsQuery: true}}
-	if allows("a write beside a transaction", g.isForHandler && tx.End != "commit") {
+	if allows("Writing outside an open transaction", g.isForHandler && tx.End != "commit") {
 		tx.Body = append(tx.Body, g.note(t))
 	}
 	switch rapid.IntRange(0, 2).Draw(t, "beside") {
@@ -218,9 +218,9 @@ func (g generator) transaction(t *rapid.T, mayCancel bool) step {
 	default:
 		tx.Overlap = program{g.note(t)}
 	}
-	if allows("a write beside a transaction", g.isForHandler && tx.End != "commit") && rapid.Bool().Draw(t, "savepoint") {
+	if allows("Writing outside an open transaction", g.isForHandler && tx.End != "commit") && rapid.Bool().Draw(t, "savepoint") {
 		at := len(tx.Body)
-		if allows("a write beside a transaction", g.isForHandler) {
+		if allows("Writing outside an open transaction", g.isForHandler) {
 			at = rapid.IntRange(0, at).Draw(t, "its place")
 		}
 		savepoint := g.savepoint()
@@ -268,7 +268,7 @@ func (g generator) call(t *rapid.T, inTx bool) call {
 		if g.Is("Vitess") && strings.HasPrefix(s.text, "call ") {
 			return true
 		}
-		return !g.Is(s.drivers) || s.mayFail && g.isForHandler && !inTx && g.Is("PostgreSQL") && known("an ignored error")
+		return !g.Is(s.drivers) || s.mayFail && g.isForHandler && !inTx && g.Is("PostgreSQL") && known("Ignoring a SQL error")
 	})
 	s := rapid.SampledFrom(templates).Draw(t, "statement")
 	c := call{Text: g.bind(s.text), Args: s.args, IsQuery: s.isQuery, IsCancelled: rapid.IntRange(0, 9).Draw(t, "cancel") == 5}
@@ -276,7 +276,7 @@ func (g generator) call(t *rapid.T, inTx bool) call {
 	if !s.isUnprepared && allows("`Prepare`", inTx && g.Is("PostgreSQL")) {
 		c.IsPrepared = rapid.Bool().Draw(t, "prepare")
 	}
-	if allows("unread rows", (s.mayFail || s.drivers == "pq multi") && g.isForHandler) {
+	if allows("Reading only part of a result", (s.mayFail || s.drivers == "pq multi") && g.isForHandler) {
 		c.Limit = rapid.IntRange(0, 2).Draw(t, "limit")
 	}
 	return c
