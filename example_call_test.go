@@ -2,22 +2,25 @@ package idempotency_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 )
 
-// Some providers accept idempotency keys of up to 36 characters.
+// Shorten the idempotency key for a provider that accepts at most 36 characters.
 func ExampleShortKey() {
 	fmt.Println(idempotency.ShortKey("payment.capture/8f14e45f-ceea-467f-a83f-2f9d4e3c1b6a"))
 	// Output: f3d9dd66-0c56-83b3-b217-b89f8fb27c38
 }
 
-// Two events ask for one payment.
+// Two events request the same payment. The provider is called once, and both events get its response.
 func ExampleCall_Once() {
 	capture := idempotency.Call[string, string]{
 		Name: "payment.capture",
@@ -49,4 +52,52 @@ func ExampleCall_Once() {
 	// the provider gets payment.capture/P-1
 	// order-placed gets charge 1
 	// order-confirmed gets charge 1
+}
+
+// The provider charges the card, but its response is lost. Calling Do again could charge the card twice, so the
+// middleware waits for Timeout to expire and then uses Find to look up the charge. In a real service, enable parking
+// so that other events can continue in the meantime.
+func ExampleCall_find() {
+	charges := make(map[string]string) // the provider's records, by the reference sent with each charge
+
+	capture := idempotency.Call[string, string]{
+		Name:    "payment.capture",
+		Timeout: 2 * time.Second, // In production, set this above the provider's longest processing time.
+		Do: func(_ context.Context, key, _ string) (string, error) {
+			fmt.Println("charging", key)
+			charges[key] = "charge 1"
+			return "", errors.New("connection reset by peer")
+		},
+		Find: func(_ context.Context, key, _ string) (string, error) {
+			fmt.Println("looking up", key)
+			charge, ok := charges[key]
+			if !ok {
+				// The charge could still appear, so don't assume that it failed.
+				return "", idempotency.ErrUncertain
+			}
+			return charge, nil
+		},
+	}
+
+	idem, err := idempotency.New(idempotencytest.NewMemStore(),
+		idempotency.WithSubscriberID("billing"), idempotency.WithLogger(watermill.NopLogger{}))
+	if err != nil {
+		log.Fatal(err)
+	}
+	pay := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+		paymentID := string(msg.Payload)
+		charge, err := capture.Once(msg.Context(), paymentID, paymentID)
+		if err != nil {
+			return nil, err
+		}
+		fmt.Println("paid with", charge)
+		return nil, nil
+	})
+	if _, err := pay(message.NewMessage("order-placed", []byte("P-1"))); err != nil {
+		log.Fatal(err)
+	}
+	// Output:
+	// charging payment.capture/P-1
+	// looking up payment.capture/P-1
+	// paid with charge 1
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/idempotencytest"
 )
 
-// Serve the result on an internal port, for your monitoring. A liveness probe must not use it, because a restart cures no outage.
+// Serve the health check on an internal port for your monitoring. Don't use it as a liveness probe, since a restart
+// won't fix an outage.
 func ExampleMiddleware_Health() {
 	idem, err := idempotency.New(idempotencytest.NewMemStore())
 	if err != nil {
