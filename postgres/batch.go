@@ -15,10 +15,10 @@ import (
 
 var _ idempotency.BatchStore = (*Store)(nil)
 
-// ClaimBatch implements [idempotency.BatchStore]. It takes one round trip more than Claim.
+// ClaimBatch implements [idempotency.BatchStore]. It takes one more round trip than Claim.
 //
-// If the pool has PrepareConn or BeforeAcquire, it returns [errors.ErrUnsupported]. Such a hook may set the tenant of one event, which
-// would then apply to the others.
+// It returns [errors.ErrUnsupported] if the pool has a PrepareConn or BeforeAcquire hook, because the hook might apply
+// one event's tenant to the whole batch.
 func (s *Store) ClaimBatch(ctx context.Context, batch []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
 	if s.preparesSessions {
 		return nil, nil, fmt.Errorf("postgres: %w: the pool's PrepareConn or BeforeAcquire may prepare a session for one event; use a pool without them", errors.ErrUnsupported)

@@ -15,10 +15,12 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Pool is the type to give your repositories in place of *pgxpool.Pool. Both that pool and [DB] implement it, so the same repository
-// works in protected handlers and elsewhere. The code that sqlc generates accepts a Pool, and so do pgx.BeginFunc and pgx.BeginTxFunc.
+// Pool is the interface for your repositories to accept instead of *pgxpool.Pool. Both *pgxpool.Pool and [DB] implement
+// it, so the same repository works inside and outside protected handlers. You can also pass a Pool to sqlc-generated
+// code, pgx.BeginFunc and pgx.BeginTxFunc.
 //
-// It lacks Acquire, because a second connection cannot join the handler's transaction. Keep the real pool for that, for Ping and for Close.
+// There's no Acquire method, because a second connection can't join the handler's transaction. Use the real pool for
+// Acquire, Ping and Close.
 type Pool interface {
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
@@ -31,25 +33,25 @@ type Pool interface {
 
 var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
 
-// DB replaces the pool in your repositories, so that their statements join the handler's transaction. It implements [Pool], and
-// is safe for concurrent use.
+// DB is a replacement for your pool that runs statements in the handler's transaction. It implements [Pool] and is safe
+// for concurrent use.
 //
-// With a message's context, a statement joins the message's transaction, and Begin returns a savepoint, which has the level of
-// [WithIsolation]. All savepoints of a message share their locks, so do not run them in parallel. After the handler has returned, a
-// statement with its context fails with [idempotency.ErrTxEnded]. The manual lists all [differences] from the pool.
-// If a handler ignores an error that the pool would not have returned, the event fails, or the log names it.
+// When you pass a protected handler's context, statements join the event's transaction, and Begin creates a savepoint
+// at the event's isolation level (see [WithIsolation]). Savepoints share their locks, so don't run them in parallel.
+// Once the handler has returned, statements that use its context fail with [idempotency.ErrTxEnded].
 //
-// With any other context, DB uses the pool. If a handler passes such a context, the middleware logs that once, because a retry would
-// repeat the statement. It does the same for a write from the handler of a store on another pool. To work outside the transaction on
-// purpose, use the pool itself or [idempotency.WithUnprotectedWrites].
+// With any other context, DB uses the pool. That's usually a mistake inside a handler, because a retry would repeat the
+// statement, so the middleware logs it once. To bypass the transaction on purpose, use the real pool or set
+// [idempotency.WithUnprotectedWrites].
 //
-// To save round trips, Begin and Commit may send nothing in a handler. If the connection is lost, the next statement or the event's
-// commit notices that, and the handler runs again.
+// The manual lists the other [differences from a pool] and explains [when errors surface].
 //
-// [differences]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/limits.md#storedb
+// [differences from a pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/limits.md#storedb
+// [when errors surface]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#when-storedb-reports-errors
 type DB struct{ pool *pgxpool.Pool }
 
-// DB returns what repositories use instead of the pool:
+// DB returns a replacement for the pool that runs statements in the handler's transaction. Pass it to your
+// repositories:
 //
 //	labels := sqlc.New(store.DB())
 func (s *Store) DB() *DB { return &DB{s.pool} }
@@ -83,31 +85,33 @@ func (db *DB) Exec(ctx context.Context, sql string, args ...any) (pgconn.Command
 	return db.querierFor(ctx).Exec(ctx, sql, args...)
 }
 
-// Query executes a statement that returns rows. In a message's transaction it reads them all before it returns.
+// Query executes a query that returns rows. In a handler's transaction, it reads all the rows into memory before
+// returning.
 func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
 	return db.querierFor(ctx).Query(ctx, sql, args...)
 }
 
-// QueryRow executes a statement that returns one row.
+// QueryRow executes a query that's expected to return at most one row.
 func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
 	return db.querierFor(ctx).QueryRow(ctx, sql, args...)
 }
 
-// CopyFrom copies rows into a table. In a message's transaction, source must not execute statements, because they would wait for
-// the copy.
+// CopyFrom bulk-inserts rows into a table. In a handler's transaction, source must not run statements of its own,
+// because they would block waiting for the copy to finish.
 func (db *DB) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error) {
 	return db.querierFor(ctx).CopyFrom(ctx, table, columns, source)
 }
 
-// SendBatch sends several statements at once. In a message's transaction it reads all results before it returns.
+// SendBatch sends several statements at once. In a handler's transaction, it reads all the results before returning.
 func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
 	return db.querierFor(ctx).SendBatch(ctx, b)
 }
 
-// Begin begins a transaction, or a savepoint in a message's transaction.
+// Begin starts a transaction, or creates a savepoint if ctx already carries a handler's transaction.
 func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.BeginTx(ctx, pgx.TxOptions{}) }
 
-// BeginTx is Begin with options. In a message's transaction, only IsoLevel and AccessMode count.
+// BeginTx is like [DB.Begin], but takes options. In a handler's transaction, it ignores all of them except IsoLevel and
+// AccessMode.
 func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err error) {
 	q := db.querierFor(ctx)
 	if p, isPooled := q.(pooled); isPooled {

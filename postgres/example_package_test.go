@@ -15,8 +15,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// The broker delivers an event three times, and the handler inserts one row. Set DATABASE_URL to an empty database, such as
-// postgres://postgres:secret@localhost/shop. The program prints "labels: 1".
+// The broker delivers an event three times, but the handler inserts only one row, so this prints "labels: 1". To run
+// it, point DATABASE_URL at an empty database, such as postgres://postgres:secret@localhost/shop.
 func Example() { //nolint:testableexamples // It needs a server, so TestExample runs it.
 	check := func(err error) {
 		if err != nil {
@@ -39,7 +39,7 @@ func Example() { //nolint:testableexamples // It needs a server, so TestExample 
 	router := message.NewDefaultRouter(nil)
 	idem.Install(router, "create-label")
 	router.AddConsumerHandler("create-label", "orders", pubSub, func(msg *message.Message) error {
-		// With the message's context, store.DB() joins the transaction that contains the claim.
+		// Passing the message's context runs the insert in the same transaction as the claim.
 		_, err := store.DB().Exec(msg.Context(), "insert into label (order_id) values ($1)", string(msg.Payload))
 		return err
 	})

@@ -8,7 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// labels is a repository. Its methods work inside and outside of messages.
+// labels is a repository that works both inside and outside protected handlers.
 type labels struct{ db *postgres.DB }
 
 func (l labels) Create(ctx context.Context, orderID string) error {

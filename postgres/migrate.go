@@ -11,18 +11,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
-// up to date are only read, so a role without the privilege to create is enough then. Consumers continue meanwhile.
+// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any number of instances and
+// [while consumers are running]. If the tables are already up to date, it only reads them and doesn't need permission
+// to create tables.
 //
-// If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
-// up after half of the time that ctx has left. See [RequireLatest].
+// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since the store still works
+// with them. It gives up on the upgrade after half the time remaining on ctx. To get an error instead, pass
+// [RequireLatest].
 //
-// Only one instance migrates at a time, and it delays the events of the others by half a second at most. The role's timeouts do not
-// end a migration. If a migration is interrupted, the next start completes it.
+// Atlas and bun's AutoMigrator drop tables they have no model for, so [exclude the library's tables] if you use either.
 //
-// Atlas and bun's AutoMigrator drop tables that have no model. The [guide] shows how to keep them away.
-//
-// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
+// [while consumers are running]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#automatic-migrations
+// [exclude the library's tables]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	err := access(pool)(func(db *sql.DB) error {
 		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))
@@ -33,22 +33,17 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations adds a migration to dir, which is the folder of your migration tool. The migration creates the tables
-// of the store and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
-// The command "idempotency write-migrations" does the same.
+// WriteMigrations writes a migration for the library's tables to dir, your migration tool's directory. Apply it with
+// your tool, then call [New] instead of [Open]. The CLI equivalent is "idempotency write-migrations".
 //
-// The file follows the names and numbers in dir. If dir is empty or missing, the file is named by the present time, in a form that
-// golang-migrate and goose read. Your later files must then have higher numbers. The file also works on tables that Open has
-// created. On the way down, it keeps the tables. For another tool, such as Atlas or Flyway, WriteMigrations logs what is left to do.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. It follows the naming
+// and numbering of the files in dir, and is safe to apply to tables that Open has already created. It works as is with
+// golang-migrate and goose. For other tools, such as Atlas or Flyway, WriteMigrations logs the remaining steps.
 //
-// Run WriteMigrations again when you update this library. It writes only the steps that are in no file that your tool reads, so you may
-// rename or merge the files. Without [WithSchema], the tables are created in the first schema of your tool's search path.
+// Run it again whenever you upgrade the library, and it writes only the steps you don't have yet. See [migration files]
+// for caveats about subdirectories, formatters, sqlc and pg_dump.
 //
-// Keep your files out of subfolders, or their steps are written again. A formatter must keep the comments that begin with +goose.
-// If sqlc reads dir, set omit_unused_structs, or it generates models for these tables.
-//
-// Your tool must not split the file at each semicolon, as golang-migrate does with x-multi-statement. If one of your migrations comes
-// from pg_dump, it empties the search path, so name the schema with WithSchema.
+// [migration files]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#migration-files
 func WriteMigrations(dir string, opts ...Option) error {
 	if err := migrations.WriteAll(dir, tables.PostgreSQL{}, configOf(opts)); err != nil {
 		return fmt.Errorf("postgres: WriteMigrations: %w", err)

@@ -12,8 +12,8 @@ import (
 // slowClaim is how long a claim keeps its slot. A healthy database answers sooner.
 const slowClaim = time.Second
 
-// Claim implements [idempotency.Store]. If the claim fails or takes a second, a parallel subscriber may run another message in the
-// meantime.
+// Claim implements [idempotency.Store]. If the claim fails or takes more than a second, a parallel subscriber can start
+// another message in its place, so that one slow shard doesn't tie up every worker.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	if pause.Owns(c.SubscriberID) {
 		return s.claimEverywhere(ctx, c)

@@ -1,8 +1,9 @@
-// Package shards combines several databases into one store. You need it only if one handler writes to different databases, for example
-// because each tenant has its own.
+// Package shards combines several databases into one [idempotency.Store]. Use it when a single handler writes to a
+// different database depending on the event, as it does when you have a database per tenant.
 //
-// A claim protects only writes in its own database. So each event belongs to one database, called its shard, and the event ID says
-// which:
+// A claim only protects writes in the same database, so the store routes each event to one database, or shard, based on
+// its event ID. Here, acme and globex are stores from package postgres or sqlstore, and each event ID starts with the
+// tenant's name:
 //
 //	store, err := shards.New(map[string]shards.Shard{"acme": acme, "globex": globex}, func(id string) string {
 //		tenant, _, _ := strings.Cut(id, "/")
@@ -17,30 +18,26 @@
 //	}))
 //	idem.Install(router, "create-label")
 //
-// acme and globex are stores of package postgres or sqlstore. A handler gets the transaction of its event's shard from
-// [idempotency.TxFromContext], or uses the DB of that shard's store.
+// In your handler, get the transaction from [idempotency.TxFromContext], or call DB on the store for the event's shard.
 //
-// The package never moves data between databases. It works with neither package parking nor batches. The [guide] says
-// how to move a tenant.
+// Parking isn't supported, and batch handlers get one event at a time. This package never moves data between databases,
+// so follow the [guide] if you need to move a tenant.
 //
-// # If a database is down
+// # Database outages
 //
-// The middleware holds the events of that shard until it is back. The same happens to events of an unknown shard, because the next
-// deployment may add it. With [NewLazy], the service can also start while a database is down.
+// When a shard is down, the middleware holds that shard's events until it recovers, which can [delay other tenants]. It
+// also holds events for unknown shards, in case your next deployment adds them. Use [NewLazy] if your service needs to
+// start while a database is down.
 //
-// kafkamessage.Parallel and amqpmessage.ParallelByKey continue with the events of other shards. An event whose claim fails or takes a
-// second no longer counts among the events that they run at once. A handler that is already running still counts. The held events stay
-// unacked, so other shards continue only as far as the subscriber can read ahead.
+// # Pausing a handler
 //
-// The operator page counts the events of all shards together, so it does not mark a handler as quiet if only one shard has stalled.
+// A pause applies to every tenant and is stored in every database. Pass this store to the web UI or operator.Run and
+// pause from there, since the CLI connects to only one database. With [idempotency.WithPause], the service opens all
+// its shards at startup.
 //
-// # Pause a handler
-//
-// A pause stops the handler for all tenants, and each database stores it. So use the operator page or operator.Run with this store, and
-// not the command with one database. With idempotency.WithPause, a starting service opens all databases.
-//
-// If a database is down, a pause or a resume takes effect on the others, and returns an error. Repeat it when that database is back, or
-// an old pause returns with it.
+// If a database is down, pausing or resuming updates the others and returns an error. Repeat the operation once that
+// database recovers, or a pause left in it will stop the handler again.
 //
 // [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shards.md
+// [delay other tenants]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#shard-outages
 package shards

@@ -14,8 +14,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/shards"
 )
 
-// Two tenants have a database each, and the event of one is delivered twice. In a service, postgres.Open or sqlstore.Open makes the
-// shards, and idem.Install adds the middleware to a router.
+// Each of two tenants has its own database, and acme's event is delivered twice. A real service would open the shards
+// with postgres.Open or sqlstore.Open, and add the middleware to a router with idem.Install.
 func Example() {
 	acme, globex := idempotencytest.NewMemStore(), idempotencytest.NewMemStore()
 	store, err := shards.New(map[string]shards.Shard{"acme": acme, "globex": globex}, func(eventID string) string {
@@ -37,7 +37,7 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	// The handler gets a transaction in the database of the event's tenant.
+	// The transaction is already open on the right tenant's database.
 	createLabel := idem.Middleware(idempotency.Handler(
 		func(_ context.Context, tx *idempotencytest.MemTx, msg *message.Message) ([]*message.Message, error) {
 			return nil, tx.Write("label for " + string(msg.Payload))

@@ -9,7 +9,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
 
-// SaveFailure implements [idempotency.FailureLog]. The first shard that works keeps the failures of messages without an event ID.
+// SaveFailure implements [idempotency.FailureLog]. If the message has no event ID, the failure is stored on the first
+// available shard.
 func (s *Store) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {
 	if e.EventID == "" {
 		return s.saveAnywhere(ctx, e)

@@ -11,7 +11,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Shard is the store of one database, from package postgres or sqlstore.
+// Shard is the store for a single database, usually from package postgres or sqlstore.
 type Shard interface {
 	idempotency.Store
 	idempotency.Operator
@@ -19,9 +19,9 @@ type Shard interface {
 	idempotency.FailureLog
 }
 
-// Store is an [idempotency.Store] that consists of several. It is safe for concurrent use.
+// Store is an [idempotency.Store] that routes each event to one of several shards. It's safe for concurrent use.
 //
-// You never call Claim, Identity, BeginCall, EndCall or SaveFailure, because the middleware does.
+// Claim, Identity, BeginCall, EndCall and SaveFailure are there for the middleware, so you don't need to call them.
 type Store struct {
 	members map[string]*member
 	// names is sorted, so that all instances agree on the identity and on the first shard.
@@ -31,12 +31,14 @@ type Store struct {
 
 var _ Shard = (*Store)(nil)
 
-// New returns a store that consists of the given shards, by their names.
+// New returns a store that combines the given shards, keyed by name.
 //
-// The function shard returns the name of the shard for an event ID, and for the operation key of an [idempotency.Call]. Its result for
-// an ID must never change, because an event that moves to another shard counts as new. So do not choose shards by a hash.
+// The shard function maps an event ID, or an [idempotency.Call] operation key, to a shard's name. It must always return
+// the same name for a given ID, because a duplicate routed to another shard is processed again. Don't pick shards by
+// hashing, since adding one would change the mapping.
 //
-// If shard returns an unknown name, the middleware holds the message and logs the name. Lookups of such an ID find nothing.
+// If the function returns an unknown name, the middleware logs the name and holds the message, and looking up that ID
+// finds nothing.
 func New(shards map[string]Shard, shard func(id string) string) (*Store, error) {
 	s, err := newStore(slices.Collect(maps.Keys(shards)), nil, shard)
 	for _, name := range s.names {
@@ -52,10 +54,13 @@ func New(shards map[string]Shard, shard func(id string) string) (*Store, error) 
 	return s, nil
 }
 
-// NewLazy is like [New], but opens each shard at its first use. So a service starts while a database is down.
+// NewLazy is like [New], but opens each shard on first use, so your service can start while a database is down.
 //
-// The store calls open for a name until it succeeds, one call at a time, with a context that ends after 30 seconds at most. Within
-// a process, stores with the same names count as the same databases, so their handlers need different subscriber IDs.
+// If open fails, the store calls it again the next time that shard is needed. Calls for the same shard never overlap,
+// and their context times out after at most 30 seconds.
+//
+// Two lazy stores with the same shard names in one process are assumed to use the same databases, so their handlers
+// need different subscriber IDs.
 func NewLazy(names []string, open func(ctx context.Context, name string) (Shard, error), shard func(id string) string) (*Store, error) {
 	s, err := newStore(names, open, shard)
 	if open == nil {
@@ -81,7 +86,8 @@ func newStore(names []string, open func(context.Context, string) (Shard, error),
 	return &Store{members: members, names: slices.Sorted(maps.Keys(members)), nameOf: nameOf}, err
 }
 
-// Shard returns the shard of that name, and opens it if necessary. In a handler, the shard of the event is always open.
+// Shard returns the named shard, opening it if necessary. Inside a handler, the current event's shard is always open
+// already.
 func (s *Store) Shard(ctx context.Context, name string) (Shard, error) {
 	m, err := s.member(name)
 	if err != nil {
@@ -103,7 +109,7 @@ func (s *Store) Identity() string {
 	return strings.Join(identities, "\n")
 }
 
-// DeleteProduced implements [idempotency.Store]. If a shard is down, it deletes the messages in the others.
+// DeleteProduced implements [idempotency.Store]. If one shard is down, it still deletes the messages on the others.
 func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
 	keysOf := make(map[*member][]idempotency.Key)
 	var unknown error

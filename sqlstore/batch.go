@@ -14,8 +14,8 @@ import (
 
 var _ idempotency.BatchStore = (*Store)(nil)
 
-// ClaimBatch implements [idempotency.BatchStore]. It takes one round trip more than Claim. If the tables have a shard key, it returns
-// [errors.ErrUnsupported].
+// ClaimBatch implements [idempotency.BatchStore]. It takes one more round trip than Claim, and returns
+// [errors.ErrUnsupported] if the tables were created with [WithShardKey].
 func (s *Store) ClaimBatch(ctx context.Context, batch []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
 	if s.tables.Sharding != nil {
 		return nil, nil, fmt.Errorf("sqlstore: %w: events with a shard key may be on different shards; use an ordinary handler", errors.ErrUnsupported)

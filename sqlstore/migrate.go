@@ -8,17 +8,18 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// Migrate creates the tables or brings them up to date. Call it at every start, in any number of instances. Tables that are
-// up to date are only read, so a role without the privilege to create is enough then. Consumers continue meanwhile.
+// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any number of instances and
+// [while consumers are running]. If the tables are already up to date, it only reads them and doesn't need permission
+// to create tables.
 //
-// If the tables of an earlier release cannot be updated, Migrate logs why and returns nil, because the store works on them. It gives
-// up after half of the time that ctx has left. See [RequireLatest].
+// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since the store still works
+// with them. It gives up on the upgrade after half the time remaining on ctx. To get an error instead, pass
+// [RequireLatest].
 //
-// If a migration is interrupted, the next start completes it. On PostgreSQL, the notes on Migrate of package postgres apply.
+// Atlas and bun's AutoMigrator drop tables they have no model for, so [exclude the library's tables] if you use either.
 //
-// Atlas and bun's AutoMigrator drop tables that have no model. The [guide] shows how to keep them away.
-//
-// [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
+// [while consumers are running]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#automatic-migrations
+// [exclude the library's tables]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
 func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	if err := migrations.Migrate(ctx, d.tables, db, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: Migrate: %w", err)
@@ -26,11 +27,16 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations adds a migration to dir, which is the folder of your migration tool. The migration creates the tables of the store
-// and of package parking, and those of [WithOutboxMigration]. Apply it with your tool, and call [New] in place of [Open].
+// WriteMigrations writes a migration for the library's tables to dir, your migration tool's directory. Apply it with
+// your tool, then call [New] instead of [Open]. On Vitess, use [Migrate] instead.
 //
-// The notes on WriteMigrations of package postgres apply to each dialect. On Vitess, use [Migrate] instead. The file for an outbox
-// needs MySQL 8.0.13.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. On MySQL, an outbox's
+// migration requires version 8.0.13 or later.
+//
+// Run WriteMigrations again whenever you upgrade the library, and it writes only the steps you don't have yet. See
+// [migration files] for supported tools and caveats.
+//
+// [migration files]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#migration-files
 func WriteMigrations(dir string, d Dialect, opts ...Option) error {
 	if err := migrations.WriteAll(dir, d.tables, configOf(opts)); err != nil {
 		return fmt.Errorf("sqlstore: WriteMigrations: %w", err)

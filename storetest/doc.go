@@ -1,17 +1,17 @@
-// Package storetest checks an implementation of [idempotency.Store]. You need it only if you write a store for another database, or
-// wrap one. To test your handlers, use package idempotencytest.
+// Package storetest is a conformance suite for [idempotency.Store] implementations. Use it if you're writing a store
+// for another database or wrapping an existing one. To test your handlers, use package idempotencytest instead.
 //
-// Call [Run] from a test of your store:
+// Call [Run] from one of your tests:
 //
 //	func TestStore(t *testing.T) {
 //		storetest.Run(t, func(t *testing.T) storetest.Backend {
-//			store := … // empty, for this test alone
+//			store := … // a new, empty store for each test
 //			return storetest.Backend{Store: store, Write: …, Effects: …}
 //		})
 //	}
 //
-// By default, the suite tests the Store and each optional interface that it implements. To test failures as well, such as a lost
-// connection, set the optional functions of [Backend].
+// The suite tests the Store interface and the optional interfaces that your store implements. To also test how it
+// handles failures such as a lost connection, set the optional functions in [Backend].
 //
-// A minor version may add tests, but only for rules that the contract already had.
+// Minor releases may add tests, but only for behavior that the interfaces already require.
 package storetest

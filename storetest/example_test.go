@@ -13,7 +13,7 @@ func testStore(t *testing.T) {
 		store := idempotencytest.NewMemStore()
 		return storetest.Backend{
 			Store: store,
-			// With a SQL database, Write inserts the effect into a table, and Effects counts the rows of that table.
+			// With a SQL database, Write would insert a row and Effects would count the rows.
 			Write: func(_ context.Context, tx any, effect string) error {
 				return tx.(*idempotencytest.MemTx).Write(effect)
 			},
@@ -28,7 +28,8 @@ func testStore(t *testing.T) {
 	})
 }
 
-// The suite checks the store in memory. Copy the function into a test file, name it TestStore, and open your own store instead.
+// This example runs the suite against the in-memory store. To test your own store, copy testStore into a test file,
+// rename it TestStore and replace the backend.
 func Example() {
 	_ = testStore
 }

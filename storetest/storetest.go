@@ -12,26 +12,29 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Backend is the store under test, with functions that let the suite write in its transactions, read the result and cause failures.
-// If your database lacks a feature, leave that optional function nil, and the suite skips its tests.
+// Backend is the store under test, along with the functions the suite needs to write in its transactions, check the
+// results and inject failures. If you leave an optional function nil, the tests that need it are skipped.
 type Backend struct {
-	// Store is empty and allows 15 transactions at once. The suite skips the tests of [idempotency.Operator],
-	// [idempotency.CallLedger], [idempotency.FailureLog] and [idempotency.BatchStore] unless the store implements them.
+	// Store must be empty and allow 15 concurrent transactions. The tests for [idempotency.Operator],
+	// [idempotency.CallLedger], [idempotency.FailureLog] and [idempotency.BatchStore] run only if it implements those
+	// interfaces.
 	Store idempotency.Store
-	// Write records an effect in a transaction that [idempotency.Tx.Raw] returned. Required.
+	// Write records effect in tx, for example by inserting a row. The tx argument comes from [idempotency.Tx.Raw].
+	// Required.
 	Write func(ctx context.Context, tx any, effect string) error
-	// Effects returns how often each effect is committed. Required.
+	// Effects returns how many times each effect has been committed. Required.
 	Effects func(ctx context.Context) (map[string]int, error)
 
-	// Abort makes the transaction fail in the way of a statement whose error the handler ignores.
+	// Abort puts tx in a failed state, as if a statement had failed and the handler had ignored the error. Optional.
 	Abort func(ctx context.Context, tx any) error
-	// EndByHand names the ways in which a handler can end the transaction without the store, such as executing COMMIT.
+	// EndByHand has a named function for each way a handler could end tx behind the store's back, such as executing
+	// COMMIT. Optional.
 	EndByHand map[string]func(ctx context.Context, tx any) error
-	// Disconnect breaks the connection under the transaction.
+	// Disconnect breaks the connection that tx is using. Optional.
 	Disconnect func(ctx context.Context, tx any) error
 
-	// OneWriter means that the engine lets one transaction write at a time, so that claims of different events wait for each
-	// other.
+	// OneWriter tells the suite that the database allows only one write transaction at a time, so even claims for
+	// different events block each other.
 	OneWriter bool
 }
 
@@ -47,8 +50,8 @@ type test struct {
 	run  func(t *testing.T, s *suite)
 }
 
-// Run runs the suite as subtests of t. It calls open once for each test, and the tests run in parallel. So open must return a store
-// that shares no claims with the others.
+// Run runs the suite as parallel subtests of t. It calls open once per test, and each call must return a store that
+// doesn't share claims with any other.
 func Run(t *testing.T, open func(t *testing.T) Backend) {
 	t.Helper()
 	for _, group := range []struct {
