@@ -31,7 +31,7 @@
 // The [store reference] covers the search path, session settings and durability.
 //
 // [privileges]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/tables.md#privileges
-// [size the pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#size-the-pool
-// [use synchronous replication]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#survive-a-failover
+// [size the pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#connection-pool-size
+// [use synchronous replication]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#failover-and-replication
 // [store reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#postgresql
 package postgres
