@@ -3,6 +3,7 @@ package main
 import "strings"
 
 // panel is a graph of the dashboard. With a condition it is an alert as well.
+// If you change an alert's thresholds or steps, update its runbook in alerts.md.tmpl too.
 type panel struct {
 	title, unit string
 	query       string
@@ -19,7 +20,7 @@ type panel struct {
 	happened string
 	// affected says who is affected, and how badly.
 	affected string
-	// steps are what the person on call does now. If you change them, update the runbook in alerts.md.tmpl too.
+	// steps are what the person on call does now.
 	steps []string
 }
 
