@@ -13,9 +13,9 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
-// ParallelByKey returns a subscriber that delivers up to n messages at once, plus one for each additional topic. For a
-// batch handler, n is the batch size. Give your database pool one connection per running message, plus a spare.
-// ParallelByKey takes the same config as amqp.NewSubscriber, and doesn't connect until you use the subscriber.
+// ParallelByKey returns a subscriber that delivers up to n messages at once, plus one for every topic after the first.
+// For a batch handler, n is the batch size. Give your database pool one connection per concurrent message, plus a
+// spare. ParallelByKey takes the same config as amqp.NewSubscriber, and doesn't connect until you use the subscriber.
 //
 // key returns a message's ordering key, such as an order ID. Messages with the same ordering key, including "", are
 // processed in order. If order doesn't matter, return the message's UUID.

@@ -10,8 +10,9 @@ import (
 // AllowUnrouted wraps a publisher from [NewPublisher] so that you can publish events that may have no subscriber. If a
 // message on one of the given topics isn't routed to any queue, RabbitMQ drops it and Publish succeeds.
 //
-// If you don't list any topics, this applies to all of them. Always list the topics if a PoisonQueue uses the
-// publisher, directly or through the outbox. Otherwise, dead letters are silently lost when their queue is missing.
+// If you don't list any topics, unrouted messages are allowed on every topic. When a PoisonQueue uses the publisher,
+// directly or through the outbox, always list the topics and leave out the dead-letter topic. Otherwise, dead letters
+// are silently lost if their queue is missing.
 //
 // The returned publisher is safe for concurrent use. Closing it closes the wrapped publisher.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {

@@ -132,9 +132,9 @@ func (s *Service) MayDiffer(names ...string) {
 // RaceWith adds an event to run concurrently with the last event passed to [Run], such as another update to the same
 // order. The event is delivered on topic, or on [Service.Topic] if topic is empty. Each call adds a separate race.
 //
-// Run first processes the two events sequentially, in both orders. It then runs each event between every two statements
-// of the other. The test fails if the resulting tables, published topics or effects match neither sequential run, or if
-// the added event is never processed.
+// Run first processes the two events sequentially, in both orders. It then interleaves them, running each event in
+// every gap between the other's SQL statements. The test fails if the resulting tables, published topics or effects
+// match neither sequential run, or if the added event is never processed.
 func (s *Service) RaceWith(topic string, event *message.Message) {
 	s.partners = append(s.partners, event.Copy())
 	s.proof.topicOf[s.partners[len(s.partners)-1]] = topic

@@ -31,9 +31,9 @@ const (
 // be unreadable or land on a different partition. Don't use it for anything else, because it ignores the message's
 // payload.
 //
-// It adds [headers] for the message's metadata and origin, which make a dead letter larger than the original event, so
-// give the dead-letter topic a higher max.message.bytes. If your events are compressed, also set Producer.Compression
-// and a high Producer.MaxMessageBytes on the publisher.
+// A dead letter is larger than the original event because it has extra [headers] for the message's metadata and origin,
+// so give the dead-letter topic a higher max.message.bytes. If your events are compressed, also set
+// Producer.Compression and a high Producer.MaxMessageBytes on the publisher.
 //
 // [headers]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#dead-letter-headers
 type DeadLetterMarshaler struct{}

@@ -40,11 +40,11 @@ type Subscriber struct {
 // from OffsetNewest, [commit its offsets], or it will process old events from any partition that has no committed
 // offset.
 //
-// Parallel doesn't connect to Kafka, so it returns an error only if the arguments are invalid.
+// Parallel doesn't connect to Kafka. If any arguments are invalid, it returns an error that lists all the problems.
 //
 // See the [subscriber reference] for the Sarama settings it overrides, memory use, rebalances and decoding errors.
 //
-// [commit its offsets]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/kafka.md#an-existing-subscriber
+// [commit its offsets]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/kafka.md#commit-the-offsets-first
 // [subscriber reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#kafka
 func Parallel(config kafka.SubscriberConfig, n int, logger watermill.LoggerAdapter) (*Subscriber, error) {
 	if logger == nil {

@@ -47,9 +47,9 @@ type Authorise func(r *http.Request) (user string, ok bool)
 // Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs and errors to every
 // visitor, so put it behind the same authentication as your other internal tools.
 //
-// If authorise is nil, the UI is read-only. Otherwise, the users it accepts can make changes, and only they can see
-// message payloads, metadata, and call requests and responses. Use [WithoutPayloads] to hide that data from everyone,
-// or [WithCorrections] to allow editing parked payloads. Every change is logged and recorded with the user's name.
+// Only users accepted by authorise can make changes or see message payloads, metadata, and call requests and responses.
+// If authorise is nil, nobody can. Use [WithoutPayloads] to hide that data even from users who can make changes, or
+// [WithCorrections] to let them edit parked payloads. Every change is logged and recorded with the user's name.
 //
 // The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set X-Forwarded-Host. For
 // nginx, add:

@@ -122,8 +122,8 @@ func (p *Publisher) Start(ctx context.Context, router *message.Router) {
 //   - Any other message is sent immediately, possibly ahead of stored ones. That includes messages a handler returns,
 //     dead letters, and messages published from [idempotency.AfterCommit].
 //
-// If you build a message yourself, call its SetContext; a CQRS bus does that for you. Otherwise, the message goes out
-// before your handler commits, and stays published even if the handler rolls back.
+// A CQRS bus sets the message's context for you. If you build a message yourself, pass the handler's context to
+// SetContext, or the message will go out before the commit and stay published even if the handler rolls back.
 //
 // A stored message needs a nonempty topic and UTF-8 metadata. Its context isn't stored, so put anything the broker's
 // marshaler needs in the metadata. The outbox doesn't schedule messages: on Kafka and RabbitMQ, a message with

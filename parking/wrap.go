@@ -19,10 +19,10 @@ import (
 //
 // The handler's error determines when a parked event is retried:
 //
-//   - A plain error or a panic is retried 80 times, with backoff from 2 seconds to an hour. See [WithRetries] and
+//   - A plain error or a panic is retried up to 80 times, with backoff from 2 seconds to an hour. See [WithRetries] and
 //     [WithBackoff].
 //   - An [idempotency.Unavailable] error is retried until the other service recovers.
-//   - An [idempotency.Permanent] error isn't retried until you ask.
+//   - An [idempotency.Permanent] error is only retried manually.
 //
 // Meanwhile, later events with the same ordering key wait. Unless sub supplies ordering keys, pass [WithKey] or
 // [WithoutOrder], or one parked event will block all the others.
