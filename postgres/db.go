@@ -41,8 +41,8 @@ var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
 // Once the handler has returned, statements that use its context fail with [idempotency.ErrTxEnded].
 //
 // With any other context, DB uses the pool. That's usually a mistake inside a handler, because a retry would repeat the
-// statement, so the middleware logs it once. To bypass the transaction on purpose, use the real pool or set
-// [idempotency.WithUnprotectedWrites].
+// statement, so the middleware logs it once. The same goes for writes from a handler whose own store uses a different
+// pool. To bypass the transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
 //
 // The manual lists the other [differences from a pool] and explains [when errors surface].
 //

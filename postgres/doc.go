@@ -28,10 +28,10 @@
 // Promoting an asynchronous standby loses the latest commits, and the broker won't redeliver their events. If you can't
 // accept that, [use synchronous replication].
 //
-// The [store reference] covers the search path, session settings and durability.
+// The [store reference] covers connection pool warnings, the search path, session settings and durability.
 //
 // [privileges]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/tables.md#privileges
 // [size the pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#connection-pool-size
 // [use synchronous replication]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/stores.md#failover-and-replication
-// [store reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#postgresql
+// [store reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md
 package postgres
