@@ -85,9 +85,9 @@ func newBadDay(f *fleet) *badDay {
 	return d
 }
 
-// retry ends step 1.
+// retry follows step 4.
 func (d *badDay) retry() {
-	d.retryAll(labels)
+	d.retryAll(4)
 	d.awaitIdle()
 }
 
@@ -108,7 +108,9 @@ func rewindIsShort(d *badDay) {
 
 func shortRewindParksAnEvent(d *badDay) {
 	d.parkByShortRewind()
+	require.NotEqual(d.t, "0\n", d.runBlock(recoverStep(11), "undone.missing"))
 	d.requireComplaint("events are missing")
+	require.Contains(d.t, d.runBlock(recoverGuide, "event_id from undone.missing"), placed.ID)
 
 	d.putBack()
 	d.retry()
@@ -138,14 +140,16 @@ func shortRewindChangesAPayment(d *badDay) {
 	d.send(packed)
 	d.retry()
 	replayFrom := func(time string) (missing string) {
-		d.undo()
-		d.step(replayGuide, "pause "+printLabels)
+		d.undoSecond()
+		d.admitMessages()
+		d.pauseSecond()
+		d.undoFirst()
 		d.forget()
-		d.fleet.rewind(recoverGuide, d.name+"-orders", d.name+"-orders", time)
+		d.fleet.rewind(recoverStep(10), d.name+"-orders", d.name+"-orders", time)
 		d.resume()
 		d.awaitNoLag("-orders")
 		d.awaitCount("idempotency_parked", 0)
-		return d.runBlock(replayGuide, "-Atc")
+		return d.runBlock(recoverStep(12), "count-missing.sql")
 	}
 	tooLate := d.now()
 	d.pause()
@@ -158,7 +162,7 @@ func shortRewindChangesAPayment(d *badDay) {
 		return json.Unmarshal(msg.Payload, &label) == nil && label.EventID == shipped.ID && label.Postage == 0
 	}))
 	require.Equal(d.t, "0\n", replayFrom(d.rewindTo))
-	d.step(replayGuide, "resume "+printLabels)
+	d.releasePayments()
 }
 
 // The replayed events have new claims and old records. The person overlooks that, and still has the copies of the first recovery.
@@ -169,7 +173,7 @@ func fixNeedsARecovery(d *badDay) {
 	d.awaitIdle()
 	d.exec("update label set cents = 13 where event_id in (select event_id from idempotency_claim where claimed_at >= '" + fixed + "')")
 	second := recovery{fleet: d.fleet, since: fixed, rewindTo: fixed}
-	second.succeed(d.block(troubleshooting, "set since"))
+	second.succeed(d.block(recoverGuide, "set since"))
 	second.replay()
 
 	second.requireMissing()
@@ -192,19 +196,17 @@ func eventsAreDeleted(d *badDay) {
 	d.exec(`update label set cents = 12, printed = '12;' where cents = 1200;
 		update order_state set cents = 12 where cents = 1200`)
 	d.since = firstReplay
-	d.succeed(d.block(troubleshooting, "set since"))
+	d.succeed(d.block(recoverGuide, "set since"))
 	d.replay()
 
 	d.requireMissing()
-	d.succeed(strings.NewReplacer(labels, printLabels, "label", "parcel").Replace(d.putBackBlock()))
+	d.step(recoverGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=")
 	d.exec("update parcel set cents = 12 where cents = 1200")
 }
 
 // The person also overlooks that the rehearsal has not reached its question.
 func retryIsSkipped(d *badDay) {
-	out, err := d.try(d.block(recoverGuide, "pause "+labels), "yes")
-	require.Error(d.t, err)
-	require.Contains(d.t, out, "has parked events")
+	require.Contains(d.t, d.pauseOnce(), "has parked events")
 	d.undo()
 
 	d.obey(d.refusal())
@@ -241,7 +243,7 @@ func undoComesAfterForget(d *badDay) {
 	d.replayDoubled()
 }
 
-// replayDoubled follows steps 5 and 6 for events that are forgotten but not undone, and then the advice of the check.
+// replayDoubled follows steps 10 to 13 for events that are forgotten but not undone, and then the advice of the check.
 func (d *badDay) replayDoubled() {
 	d.rewind()
 	d.resume()
@@ -250,8 +252,8 @@ func (d *badDay) replayDoubled() {
 	d.awaitNoLag("-labels")
 	require.Negative(d.t, d.lackingRows())
 
-	require.Empty(d.t, d.runBlock(replayGuide, "-Atc"), "a 0 would let a second handler pay for the doubled rows")
-	d.requireComplaint("step 3 undid no event")
+	require.Empty(d.t, d.runBlock(recoverStep(12), "count-missing.sql"), "a 0 would let a second handler pay for the doubled rows")
+	d.requireComplaint("step 8 undid no event")
 	d.replay()
 
 	// The undo has removed the rows of both runs.
@@ -282,13 +284,13 @@ func roleIsWrong(d *badDay) {
 	d.retry()
 	d.pause()
 	d.createSchema()
-	d.step(replayGuide, "pause "+printLabels)
-	block, sample := d.block(replayGuide, "delete from parcel"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
-	d.succeed(strings.Replace(block, "'label-created'", "'payment'", 1))
+	d.pauseSecond()
+	block, sample := d.block(recoverStep(7), "undo-downstream.sql"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
+	d.succeed(strings.Replace(block, "$ROLES", "payment", 1))
 
-	require.NotContains(d.t, d.runBlock(replayGuide, "select topic", sample), "(discarded) until the replay")
-	d.succeed(block)
-	require.Contains(d.t, d.runBlock(replayGuide, "select topic", sample), "(discarded) until the replay")
+	require.NotContains(d.t, d.runBlock(recoverStep(7), "select topic", sample), "(discarded) until the replay")
+	d.succeed(strings.Replace(block, "$ROLES", "payment, label-created", 1))
+	require.Contains(d.t, d.runBlock(recoverStep(7), "select topic", sample), "(discarded) until the replay")
 	d.replay()
 }
 
@@ -323,7 +325,7 @@ func rewindIsSkipped(d *badDay) {
 	d.undo()
 	d.forget()
 	// The person takes the list of the old offsets for the rewind.
-	require.Contains(d.t, d.runBlock(recoverGuide, "--describe", "KAFKA_BROKERS="+servers.Address(d.t, servers.Kafka), "GROUP="+d.name+"-orders"), "CURRENT-OFFSET")
+	require.Contains(d.t, d.runBlock(recoverStep(10), "--describe", "KAFKA_BROKERS="+servers.Address(d.t, servers.Kafka), "GROUP="+d.name+"-orders"), "CURRENT-OFFSET")
 	d.resume()
 
 	d.requireMissing()
@@ -385,21 +387,21 @@ func restoreRewindsTooLittle(f *fleet) {
 	f.run("pause", labels)
 
 	f.stopAll()
-	for _, text := range []string{"to saved/calls.csv", "pg_restore", "from saved/calls.csv", "from saved/discards.csv"} {
+	for _, text := range []string{"restore-save.sql", "pg_restore", "restore-calls.sql", "restore-discards.sql"} {
 		f.step(guide, text, "SAVE_FROM="+r.rewindTo)
 	}
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", tooLate)
 	f.rewind(guide, f.name+"-labels", f.name+"-labels", r.rewindTo)
-	f.step(guide, "pause "+printLabels)
+	f.step(guide, "pause")
 	r.since = f.now()
 	f.deploy(good)
 	f.awaitNoLag("-orders")
 
-	out, err := f.shell(f.block(guide, "from saved/claims.csv"), "")
+	out, err := f.shell(f.block(guide+"#6", "restore-check.sql"), "")
 	require.Error(f.t, err)
 	require.Contains(f.t, out, labels+"|20\n")
 
 	r.replay()
 	r.requireComplete()
-	require.Equal(f.t, "0\n", f.runBlock(guide, "from saved/claims.csv"))
+	require.Equal(f.t, "0\n", f.runBlock(guide+"#7", "restore-check.sql"))
 }

@@ -11,26 +11,31 @@ import (
 
 const (
 	recoverGuide, replayGuide = "recover.md", "replay.md"
-	troubleshooting           = "../troubleshooting.md"
-
-	// markedPart matches the statements that a reader repeats for each table.
-	markedPart = `(?s)-- Repeat this for each table.\n(.*)\ncommit;`
 
 	// countLabels changes the handler's counter by the rows of the chosen events. Unlike a deletion, it does harm if it is repeated.
 	countLabels = `update order_state set labels = labels %s (
 		select count(*) from undone.label join chosen using (event_id, claimed_at) where split_part(event_id, '/', 1) = order_id);`
 )
 
+// runbookVariables are the values that the runbooks use as examples.
+var runbookVariables = []string{
+	"HANDLER=" + labels, "TABLES=label", "CALL_NAME=" + capture.Name,
+	"DOWNSTREAM=" + printLabels, "DOWNSTREAM_TABLES=parcel", "ROLES=label-created",
+}
+
+// recoverStep names one step of the recovery runbook, so that a drill fails if a command moves to another step.
+func recoverStep(n int) string { return fmt.Sprint(recoverGuide, "#", n) }
+
 // recovery is a person who runs the blocks of the guide to a bad deployment under traffic, including those for the second handler.
 type recovery struct {
 	*fleet
 	since, rewindTo string
 	isAfterRestore  bool
-	// undone is the number that step 3 has printed last.
+	// undone is the number that step 8 has printed last.
 	undone string
 }
 
-// replay follows steps 2 to 5.
+// replay follows steps 5 to 10.
 func (r *recovery) replay() {
 	r.pause()
 	r.undo()
@@ -39,20 +44,19 @@ func (r *recovery) replay() {
 	r.resume()
 }
 
-// retryAll runs the command of step 1. It may find nothing, because parking itself releases an event that has been given a claim.
-func (r *recovery) retryAll(subscriberID string) {
-	out, err := r.try(strings.Replace(r.block(recoverGuide, "retry-all"), labels, subscriberID, 1), "yes")
+// retryAll runs the retry-all command of a step. It may find nothing, because parking itself releases an event that has been given a claim.
+func (r *recovery) retryAll(step int) {
+	out, err := r.try(r.block(recoverStep(step), "retry-all"), "yes")
 	if err != nil {
 		require.Contains(r.t, out, "no retry is needed")
 	}
 }
 
-// pause follows step 2, and returns the output of the rehearsal.
+// pause follows step 5 as far as the dry run, and returns its output.
 func (r *recovery) pause() string {
 	for {
 		r.awaitCount(parkedOf(labels), 0)
-		out, err := r.try(r.block(recoverGuide, "pause "+labels), "yes")
-		require.Error(r.t, err)
+		out := r.pauseOnce()
 		if strings.Contains(out, "Have you undone what it wrote?") {
 			return out
 		}
@@ -62,46 +66,64 @@ func (r *recovery) pause() string {
 	}
 }
 
-// undo follows the end of step 2, and step 3.
+func (r *recovery) pauseOnce() string {
+	r.succeed(r.block(recoverStep(5), "pause"))
+	out, err := r.shell(r.block(recoverStep(5), "forget"), "yes", "SINCE="+r.since)
+	require.Error(r.t, err)
+	return out
+}
+
+// undo follows the runbook from the end of step 5 to step 8, without holding back the downstream payments.
 func (r *recovery) undo() {
 	r.undoSecond()
 	r.admitMessages()
 	r.undoFirst()
 }
 
-func (r *recovery) createSchema() { r.runBlock(recoverGuide, "create schema", "SINCE="+r.since) }
+func (r *recovery) createSchema() {
+	require.Equal(r.t, "0\n", r.runBlock(recoverStep(5), "idempotency_produced_message"))
+	require.Equal(r.t, "Ready to undo.\n", r.runBlock(recoverStep(5), "prepare.sql", "SINCE="+r.since))
+}
 
 // undoSecond returns when the second handler has skipped the wrong messages.
 func (r *recovery) undoSecond() {
 	r.createSchema()
 	r.awaitCount("idempotency_outbox", 0)
-	r.step(replayGuide, "pause "+printLabels)
-	block := r.block(replayGuide, "delete from parcel")
+	r.pauseSecond()
+	block := r.block(recoverStep(7), "undo-downstream.sql")
 	if r.isAfterRestore {
-		block = strings.Replace(block, "-- After a restore, add: ", "", 1)
+		block = strings.Replace(block, "list-outgoing.sql", "list-outgoing.sql -v after_restore=on", 1)
 	}
 	r.succeed(block)
-	r.retryAll(printLabels)
-	r.step(replayGuide, "resume "+printLabels)
+	r.step(recoverStep(7), "resume")
+	r.retryAll(7)
 	r.awaitPrinter()
 }
 
+func (r *recovery) pauseSecond() { r.step(recoverStep(7), "pause") }
+
 // admitMessages deletes the temporary claims of the second handler.
-func (r *recovery) admitMessages() { r.runBlock(replayGuide, `-c "delete`) }
+func (r *recovery) admitMessages() { r.runBlock(recoverStep(7), `-c "delete`) }
 
 func (r *recovery) undoFirst() {
-	out := r.succeed(r.adapt(r.block(recoverGuide, "delete from label"), "", fmt.Sprintf(countLabels, "-")))
+	out := r.succeed(r.block(recoverStep(8), "undo.sql"))
 	r.undone = find(r.t, `undone\s+-+\s+(\d+)`, out)
 }
 
-// adapt returns a block of the guide that also covers the table of refunds, with extra statements before and after the tables.
-func (r *recovery) adapt(block, before, after string) string {
-	forLabel := find(r.t, markedPart, block)
-	all := []string{before, forLabel, strings.ReplaceAll(forLabel, "label", "refund"), after}
-	return strings.Replace(block, forLabel, strings.Join(all, "\n"), 1)
+// releasePayments follows step 12 after a complete replay.
+func (r *recovery) releasePayments() {
+	require.Equal(r.t, "0\n", r.runBlock(recoverStep(12), "count-missing.sql"))
+
+	out, err := r.try(r.block(recoverStep(12), "check.sql"), "")
+	require.Error(r.t, err)
+	require.Contains(r.t, out, "events are missing")
+	require.Regexp(r.t, `label .*\| +0\n`, out)
+	require.Regexp(r.t, `refund .*\| +0\n`, out)
+
+	r.step(recoverStep(12), "resume")
 }
 
-// forget follows step 4, and requires that its question counts the undone events.
+// forget follows step 9, and requires that its question counts the undone events.
 func (r *recovery) forget() {
 	require.Equal(r.t, r.undone, r.asked())
 	r.forgetBlindly()
@@ -109,14 +131,14 @@ func (r *recovery) forget() {
 
 func (r *recovery) forgetBlindly() { r.succeed(r.forgetBlock()) }
 
-func (r *recovery) forgetBlock() string { return r.block(recoverGuide, `--since "\$SINCE"\n`) }
+func (r *recovery) forgetBlock() string { return r.block(recoverStep(9), "forget") }
 
-// asked returns the number of events in the question of step 4.
+// asked returns the number of events in the question of step 9.
 func (r *recovery) asked() string {
 	return find(r.t, `Have you undone\D*(\d+) events?`, r.refusal())
 }
 
-// refusal returns the output of step 4 if the person does not answer yes.
+// refusal returns the output of step 9 if the person does not answer yes.
 func (r *recovery) refusal() string {
 	out, err := r.try(r.forgetBlock(), "no")
 	require.Error(r.t, err)
@@ -124,25 +146,25 @@ func (r *recovery) refusal() string {
 }
 
 func (r *recovery) rewind() {
-	r.fleet.rewind(recoverGuide, r.name+"-orders", r.name+"-orders", r.rewindTo)
+	r.fleet.rewind(recoverStep(10), r.name+"-orders", r.name+"-orders", r.rewindTo)
 }
 
-func (r *recovery) resume() { r.step(recoverGuide, "resume "+labels) }
+func (r *recovery) resume() { r.step(recoverStep(10), "resume") }
 
-// check runs the count of step 6.
+// check runs the count of step 13.
 func (r *recovery) check() (string, error) {
-	return r.shell(r.block(recoverGuide, "assert"), "", "SINCE="+r.since)
+	return r.shell(r.block(recoverStep(13), "check.sql"), "", "SINCE="+r.since)
 }
 
-// requireComplete follows step 6 to its end.
+// requireComplete follows steps 13 and 14.
 func (r *recovery) requireComplete() {
 	r.awaitIdle()
 	out, err := r.check()
 	require.NoError(r.t, err, out)
-	r.runBlock(recoverGuide, "drop schema", "SINCE="+r.since)
+	r.runBlock(recoverStep(14), "finish.sql", "SINCE="+r.since)
 }
 
-// acceptDifferences checks that step 6 stops for exactly these tables, and accepts their row counts.
+// acceptDifferences checks that step 13 stops for exactly these tables, and accepts their row counts.
 func (r *recovery) acceptDifferences(tables ...string) {
 	r.awaitIdle()
 	out, err := r.check()
@@ -150,32 +172,28 @@ func (r *recovery) acceptDifferences(tables ...string) {
 	require.Contains(r.t, out, "row counts differ in "+strings.Join(tables, ", ")+";")
 
 	for _, table := range tables {
-		r.succeed(strings.ReplaceAll(r.block(troubleshooting, "set accepted"), "label", table))
+		r.succeed(strings.ReplaceAll(r.block(recoverGuide, "accept-differences.sql"), "label", table))
 	}
 }
 
-// requireMissing checks that step 6 fails, and prints the number of rows that the two handlers lack.
+// requireMissing checks that step 13 fails, and prints the number of rows that the two handlers lack.
 func (r *recovery) requireMissing() {
 	r.awaitIdle()
 	out := r.requireComplaint("events are missing")
 	require.Equal(r.t, strconv.Itoa(r.lackingRows()), find(r.t, `missing_events\s+-+\s+(\d+)`, out))
 }
 
-// requireComplaint checks that step 6 fails with the text, and returns its output.
+// requireComplaint checks that step 13 fails with the text, and returns its output.
 func (r *recovery) requireComplaint(text string) string {
 	out, err := r.check()
 	require.Error(r.t, err)
-	require.Regexp(r.t, text+".*; go back to step 2", out)
+	require.Regexp(r.t, text+".*; go back to step 5", out)
 	return out
 }
 
 // putBack restores the missing events of the first handler, and returns the printed rows.
 func (r *recovery) putBack() string {
-	return r.succeed(r.adapt(r.putBackBlock(), fmt.Sprintf(countLabels, "+"), ""))
-}
-
-func (r *recovery) putBackBlock() string {
-	return r.block(troubleshooting, "insert into label")
+	return r.succeed(r.block(recoverGuide, "put-back.sql"))
 }
 
 // lackingRows compares the rows with the events that were sent. A refund has one row, and each other event has a label and a parcel.
@@ -202,7 +220,7 @@ func (r *recovery) obey(out string) {
 			r.putBack()
 		}
 		r.resume()
-		r.retryAll(labels)
+		r.retryAll(4)
 		r.awaitIdle()
 	case "first undo":
 		r.undo()

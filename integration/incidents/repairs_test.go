@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -94,24 +95,41 @@ func wrongRowsAreCommitted(f *fleet) {
 	require.NotZero(f.t, f.count("idempotency_parked where state = 'stuck'"))
 
 	f.deploy(good)
-	f.step("recover.md", "retry-all")
+	f.step(recoverStep(4), "retry-all")
 	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
 	r.pause()
-	r.undo()
+	r.undoSecond()
+	r.admitMessages()
 	f.run("forget", printLabels, refused)
+	r.pauseSecond()
+	r.undoFirst()
 	r.forget()
 	r.rewind()
 	r.resume()
 
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)
-	quoted := find(f.t, `the event fails with "(.*?)"`, string(must(os.ReadFile("../../docs/guides/replay.md"))))
-	require.Contains(f.t, f.awaitParked(culprit), quoted)
+	f.requireChangedRequest(recoverStep(11), culprit, f.awaitParked(culprit))
+	f.awaitNoLag("-orders")
+	require.Equal(f.t, "0\n", f.runBlock(recoverStep(11), "undone.missing"))
 	// The person refunds the difference at the provider.
 	right := paymentOf(culprit, price)
 	f.exec("update payment set event_id = '" + right + "' where event_id = '" + paymentOf(culprit, 100*price) + "'")
-	f.step("replay.md", "update idempotency_call", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right), "EVENT_ID="+culprit)
+	f.step(recoverStep(11), "update-request.sql", "OPERATION_KEY="+culprit, "REQUEST="+strconv.Quote(right))
+	f.step(recoverStep(11), "idempotency retry", "EVENT_ID="+culprit)
+	f.awaitCount(parkedOf(labels), 0)
+	r.releasePayments()
 	r.requireComplete()
+}
+
+// requireChangedRequest checks that an event has failed with the error that the guide shows.
+func (s *shop) requireChangedRequest(guide, operationKey, got string) {
+	require.Contains(s.t, got, strings.Replace(s.shownOutput(guide), "P-1", operationKey, 1))
+}
+
+// shownOutput returns the first sample output of a guide.
+func (s *shop) shownOutput(guide string) string {
+	return find(s.t, "```text\n([^`]*)\n```", s.page(guide))
 }
 
 func chainIsRestored(f *fleet) {
@@ -147,15 +165,15 @@ func chainIsRestored(f *fleet) {
 
 	const guide = "restore.md"
 	f.stopAll()
-	f.step(guide, "to saved/calls.csv", "SAVE_FROM="+rewindTo)
+	f.step(guide, "restore-save.sql", "SAVE_FROM="+rewindTo)
 	f.step(guide, "pg_restore")
 	require.Equal(f.t, 10, f.count("idempotency_parked where event_id like 'O-666/%'"))
-	f.step(guide, "from saved/calls.csv")
-	f.step(guide, "from saved/discards.csv")
+	f.step(guide, "restore-calls.sql")
+	f.step(guide, "restore-discards.sql")
 	f.step(guide, "retry-all")
 	f.rewind(guide, f.name+"-orders", f.name+"-orders", rewindTo)
 	f.rewind(guide, f.name+"-labels", f.name+"-labels", rewindTo)
-	f.step(guide, "pause "+printLabels)
+	f.step(guide, "pause")
 	f.deploy(good)
 	f.awaitNoLag("-orders")
 	require.Contains(f.t, f.awaitParked(conflict.ID), "different content")
@@ -163,9 +181,13 @@ func chainIsRestored(f *fleet) {
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)
 	f.awaitCount("idempotency_parked", 0)
-	f.step(guide, "resume "+printLabels)
+	out, err := f.shell(f.block(guide+"#6", "restore-check.sql"), "")
+	require.Error(f.t, err)
+	require.Contains(f.t, out, printLabels+"|")
+	require.NotContains(f.t, out, labels+"|")
+	f.step(guide, "resume")
 	f.awaitIdle()
-	require.Equal(f.t, "0\n", f.runBlock(guide, "from saved/claims.csv"))
+	require.Equal(f.t, "0\n", f.runBlock(guide+"#7", "restore-check.sql"))
 }
 
 func oldReleaseFailsOnANewType(f *fleet) {
@@ -192,7 +214,7 @@ func oldReleaseIsPaused(f *fleet) {
 	}
 
 	f.deploy(good)
-	f.step("recover.md", "resume "+labels)
+	f.step(recoverStep(2), "resume")
 }
 
 func oldReleaseHasIgnoredAType(f *fleet) {

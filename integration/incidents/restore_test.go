@@ -48,13 +48,13 @@ func backupIsRestored(s *shop) {
 	s.stop(syscall.SIGTERM)
 	// The person knows that this call was made, and has to look up its answer.
 	s.exec("update idempotency_call set answer = null where key = '" + unanswered.ID + "'")
-	s.runBlock("restore.md", "to saved/calls.csv", "SAVE_FROM="+since)
+	require.Regexp(s.t, `^(COPY \d+\n){4}$`, s.runBlock("restore.md", "restore-save.sql", "SAVE_FROM="+since))
 	repairs := string(must(os.ReadFile(filepath.Join(s.dir, "saved", "repairs.csv"))))
 	s.runBlock("restore.md", "pg_restore")
-	_, err := s.shell(s.block("restore.md", "to saved/calls.csv"), "", "SAVE_FROM="+since)
+	_, err := s.shell(s.block("restore.md", "restore-save.sql"), "", "SAVE_FROM="+since)
 	require.Error(s.t, err, "a repetition of step 1 must not overwrite the calls")
 	require.Equal(s.t, 10+len(unpublished), s.count("label"))
-	s.runBlock("restore.md", "from saved/calls.csv")
+	s.runBlock("restore.md", "restore-calls.sql")
 	s.run("executed", capture.Name, unanswered.ID, "true")
 	// This is the way of a person who has no discards.csv. [chainIsRestored] uses that file.
 	for _, e := range []event{discarded, skipped} {
@@ -82,7 +82,7 @@ func backupIsRestored(s *shop) {
 	for _, msg := range s.published() {
 		require.Equal(s.t, idempotency.ShortKey(labels+"\x00"+string(msg.Payload)+"\x00label-created"), msg.Metadata.Get(idempotency.EventIDMetadata))
 	}
-	require.Equal(s.t, "0\n", s.runBlock("restore.md", "from saved/claims.csv"))
+	require.Equal(s.t, "0\n", s.runBlock("restore.md#7", "restore-check.sql"))
 	s.requireCalm()
 }
 

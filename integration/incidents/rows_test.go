@@ -1,9 +1,9 @@
 package incidents
 
 import (
+	"context"
 	"fmt"
 	"net/url"
-	"os"
 	"strings"
 	"testing"
 
@@ -27,8 +27,6 @@ const (
 	rightLabel  = insertLabel + "values ($1, $2, 12)"
 	wrongLabel  = insertLabel + "values ($1, $2, 1200)"
 	twoLabels   = rightLabel + ", ($1, $2, 12)"
-
-	sharedTableComment = "-- In a shared table, add: "
 )
 
 // TestRecoverySQL runs the recovery guide's SQL on the kinds of tables that the fleet doesn't have.
@@ -36,6 +34,11 @@ const (
 //nolint:paralleltest // Beside the other tests, it would need more connections than the server has.
 func TestRecoverySQL(t *testing.T) {
 	for name, scenario := range map[string]func(*drill){
+		"RowsAreFixedInPlace":         rowsAreFixedInPlace,
+		"RequestIsUpdated":            requestIsUpdated,
+		"CounterIsReset":              counterIsReset,
+		"TablesAreNotSet":             tablesAreNotSet,
+		"OtherHandlerOnlyUpdates":     otherHandlerOnlyUpdates,
 		"OutputIsAsShown":             outputIsAsShown,
 		"SharedTableStopsTheUndo":     sharedTableStopsTheUndo,
 		"SharedTableStopsTheCheck":    sharedTableStopsTheCheck,
@@ -59,18 +62,120 @@ func TestRecoverySQL(t *testing.T) {
 	}
 }
 
+func rowsAreFixedInPlace(d *drill) {
+	d.command.Program = commandtest.Build(d.t).Program
+	// This label really is expensive, and only its age tells it from the wrong ones.
+	d.deliver(labels, wrongLabel, "old")
+	d.startIncident()
+	d.deliver(labels, wrongLabel, "a", "b", "edited")
+	d.deliver(labels, rightLabel, "right")
+	require.Contains(d.t, d.runBlock(recoverStep(1), "pause"), "The handler has stopped")
+
+	backUp := d.block(recoverStep(2), "create table")
+	require.Contains(d.t, d.succeed(backUp), "SELECT 3\n")
+	d.exec("update label set cents = 15 where event_id = 'edited'")
+	require.Equal(d.t, "UPDATE 2\n", d.runBlock(recoverStep(2), "update label"))
+
+	// Repeating the step harms neither the backup nor the rows.
+	d.fail(backUp, "already exists")
+	require.Equal(d.t, "UPDATE 0\n", d.runBlock(recoverStep(2), "update label"))
+	require.Equal(d.t, 3, d.count("label_before_fix where cents = 1200"))
+
+	d.runBlock(recoverStep(2), "resume")
+	d.deliver(labels, rightLabel, "a", "b", "new")
+	want := []string{"(a,12)", "(b,12)", "(edited,15)", "(new,12)", "(old,1200)", "(right,12)"}
+	require.Equal(d.t, want, d.rows("(select event_id, cents from label)"))
+}
+
+// requestIsUpdated follows replay.md, outside a recovery.
+func requestIsUpdated(d *drill) {
+	type payment struct {
+		ID     string
+		Amount int
+	}
+	charges := 0
+	call := idempotency.Call[payment, bool]{Name: capture.Name, Do: func(context.Context, string, payment) (bool, error) {
+		charges++
+		return true, nil
+	}}
+	idem := must(idempotency.New(d.store, idempotency.WithSubscriberID(labels)))
+	pay := func(eventID string, amount int) error {
+		handle := idem.Middleware(func(msg *message.Message) ([]*message.Message, error) {
+			_, err := call.Once(msg.Context(), "P-1", payment{"P-1", amount})
+			return nil, err
+		})
+		_, err := handle(message.NewMessage(eventID, nil))
+		return err
+	}
+	require.NoError(d.t, pay("a", 1200))
+	err := pay("b", 12)
+	require.Error(d.t, err)
+	d.requireChangedRequest(replayGuide, "P-1", err.Error())
+
+	require.Equal(d.t, "UPDATE 1\n", d.succeed(d.block(replayGuide, "export")+d.block(replayGuide, "update-request.sql")))
+	require.NoError(d.t, pay("b", 12))
+	require.Equal(d.t, 1, charges)
+	require.Equal(d.t, 1, d.count("undone.call where request like '%1200%'"))
+	d.runBlock(replayGuide, "drop table")
+}
+
+func counterIsReset(d *drill) {
+	const insert = "with counted as (update customer set labels = labels + 1) " + rightLabel
+	d.exec("create table customer as select 1 as id, 5 as labels; alter table label add customer_id int default 1")
+	d.deliver(labels, insert, "a", "b")
+	d.createSchema()
+
+	d.fail("UNDO_SQL=typo.sql\n"+d.undoBlock(), "typo.sql")
+	require.Equal(d.t, 2, d.count("label"))
+
+	for range 2 {
+		d.succeed(d.block(recoverStep(6), "UNDO_SQL") + d.undoBlock())
+		require.Equal(d.t, []string{"(1,5)"}, d.rows("customer"))
+	}
+	d.forget()
+	d.deliver(labels, insert, "a", "b")
+	require.Equal(d.t, []string{"(1,7)"}, d.rows("customer"))
+	d.finish([]string{labels}, "a", "b")
+}
+
+func tablesAreNotSet(d *drill) {
+	d.deliver(labels, wrongLabel, "a")
+	d.createSchema()
+	d.export("TABLES=")
+
+	d.fail(d.undoBlock(), "the list of tables is empty")
+	require.Zero(d.t, d.count("undone.claim"))
+}
+
+func otherHandlerOnlyUpdates(d *drill) {
+	d.deliver(labels, wrongLabel, "a")
+	d.deliver(history, `update label set "Printed At" = now() where event_id = $1 and subscriber_id <> $2`, "a")
+	d.exec("create table line (label_id int references label on delete cascade); insert into line select id from label")
+	d.createSchema()
+	d.fail(d.undoBlock(), "rows written by "+history)
+
+	// Turning this check off must leave the one for cascades on.
+	d.matchLabels("-v check_writer=off")
+	d.fail(d.undoBlock(), "rows of line would be deleted without a copy")
+
+	d.exec("drop table line")
+	d.undo()
+	d.deliver(labels, rightLabel, "a")
+	d.finish([]string{labels}, "a")
+}
+
 func outputIsAsShown(d *drill) {
 	var events []string
 	for i := range 20 {
 		events = append(events, fmt.Sprint("O-", i))
 	}
 	d.deliver(labels, wrongLabel, events...)
-	d.undo()
+	require.Equal(d.t, strings.Fields(d.shownOutput(recoverStep(8))), strings.Fields(d.undo()))
 
 	events = append(events, "new")
 	d.deliver(labels, rightLabel, events...)
 
-	shown := find(d.t, "```text\n([^`]*)```", d.guide())
+	shown := d.shownOutput(recoverStep(13))
 	require.Equal(d.t, strings.Fields(shown), strings.Fields(d.succeed(d.checkBlock())))
 	d.finish([]string{labels}, events...)
 }
@@ -83,7 +188,8 @@ func sharedTableStopsTheUndo(d *drill) {
 	d.fail(d.undoBlock(), "rows written by "+returnLabels)
 	require.Equal(d.t, 4, d.count("label"))
 
-	d.undo(sharedTableComment, "")
+	d.runBlock(recoverStep(6), "condition=")
+	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.finish([]string{labels, returnLabels}, "a", "b")
 }
@@ -101,10 +207,10 @@ func sharedTableStopsTheCheck(d *drill) {
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ in label")
-	require.Contains(d.t, d.runBlock(troubleshooting, "Removed rows"), returnLabels)
+	require.Contains(d.t, d.runBlock(recoverGuide, "show-differences.sql"), returnLabels)
 
-	d.runBlock(troubleshooting, returnLabels)
-	require.Contains(d.t, d.runBlock(troubleshooting, returnLabels), "INSERT 0 0")
+	d.runBlock(recoverGuide, "put-back-rows.sql")
+	require.Contains(d.t, d.runBlock(recoverGuide, "put-back-rows.sql"), "INSERT 0 0")
 	d.finish([]string{labels, returnLabels}, "a", "b")
 }
 
@@ -118,18 +224,18 @@ func downstreamTableIsShared(d *drill) {
 	want := d.rows("parcel")
 
 	d.createSchema()
-	undoDownstream := d.block(replayGuide, "delete from parcel")
+	undoDownstream := d.block(recoverStep(7), "undo-downstream.sql")
 	d.fail(undoDownstream, "rows written by "+returnLabels)
 
 	d.exec("update parcel set event_id = event_id")
 	d.succeed(undoDownstream)
-	d.runBlock(replayGuide, `-c "delete`)
+	d.runBlock(recoverStep(7), `-c "delete`)
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
 	d.deliver(printLabels, insertParcel, id)
 	d.requireStop("row counts differ in parcel")
 
-	d.succeed(strings.NewReplacer(returnLabels, returnLabels, "label", "parcel").Replace(d.block(troubleshooting, returnLabels)))
+	d.succeed(strings.NewReplacer(returnLabels, returnLabels, "label", "parcel").Replace(d.block(recoverGuide, "put-back-rows.sql")))
 	require.Equal(d.t, want, d.rows("parcel"))
 	d.finish([]string{labels}, "a")
 }
@@ -148,10 +254,12 @@ func restoredRowsAreNotForeign(d *drill) {
 
 func conditionMatchesNothing(d *drill) {
 	d.deliver(labels, wrongLabel, "a", "b")
-	d.undo("\n  returning", "\n and t.subscriber_id = 'typo' returning")
+	d.matchLabels(`-v condition="t.subscriber_id = 'typo'"`)
+	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("label | 0 | 2 | 2")
 
+	d.matchLabels("")
 	d.undo()
 	d.deliver(labels, rightLabel, "a", "b")
 	d.finish([]string{labels}, "a", "b")
@@ -159,11 +267,11 @@ func conditionMatchesNothing(d *drill) {
 
 func wrongColumnIsCorrected(d *drill) {
 	d.deliver(labels, wrongLabel, "a")
-	d.createSchema()
-	wrongUndo := strings.NewReplacer("'label'", "'label', 't.id'", "t.event_id", "t.id").Replace(d.undoBlock())
-	require.Regexp(d.t, `label +\| +0\n`, d.succeed(wrongUndo))
+	d.matchLabels("-v event_id=t.id")
+	require.Regexp(d.t, `label +\| +0\n`, d.succeed(d.undoBlock()))
 
-	d.runBlock(troubleshooting, "insert into label")
+	d.runBlock(recoverGuide, "put-back.sql")
+	d.matchLabels("")
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
 	d.finish([]string{labels}, "a")
@@ -171,7 +279,9 @@ func wrongColumnIsCorrected(d *drill) {
 
 func tableIsAddedTooLate(d *drill) {
 	d.deliver(labels, wrongLabel, "a")
-	d.undo(find(d.t, markedPart, d.undoBlock()), "")
+	d.export("TABLES=none")
+	d.undo()
+	d.export("TABLES=label")
 	d.undo()
 	d.deliver(labels, rightLabel, "a")
 	d.requireStop("label | 0 | 1 | 1")
@@ -199,7 +309,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("label | 4 | 2 | 2")
 
-	d.runBlock(troubleshooting, "set accepted")
+	d.runBlock(recoverGuide, "accept-differences.sql")
 	d.succeed(d.checkBlock())
 
 	// Neither the accepted difference nor the passed check covers a later loss.
@@ -210,7 +320,7 @@ func fixWritesFewerRows(d *drill) {
 	d.deliver(labels, rightLabel, "a", "b")
 	d.requireStop("row counts differ")
 
-	d.runBlock(troubleshooting, "set accepted")
+	d.runBlock(recoverGuide, "accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
@@ -224,11 +334,11 @@ func policyHidesRows(d *drill) {
 		grant create on database %[2]s to %[1]s;
 		grant all on all tables in schema public to %[1]s`, role, d.name))
 	defer d.exec(fmt.Sprintf("drop owned by %[1]s cascade; drop role %[1]s", role))
-	d.command = d.command.With("PGOPTIONS=-c role=" + role)
+	d.export("PGOPTIONS=-c role=" + role)
 	d.deliver(labels, wrongLabel, "a")
 
 	d.createSchema()
-	d.fail(d.block(replayGuide, "delete from parcel"), refusal)
+	d.fail(d.block(recoverStep(7), "undo-downstream.sql"), refusal)
 	d.fail(d.undoBlock(), refusal)
 
 	d.exec("alter role " + role + " bypassrls")
@@ -255,26 +365,26 @@ func copiesAreLeftOver(d *drill) {
 	d.forget()
 	d.deliver(labels, rightLabel, "b")
 	d.requireStop(refusal)
-	d.fail(d.block(recoverGuide, "create schema"), refusal)
+	d.fail(d.block(recoverStep(5), "prepare.sql"), refusal)
 	d.fail(d.undoBlock(), refusal)
 
 	// Copies that have no recorded SINCE are refused too.
 	d.exec("drop table undone.this_recovery")
-	d.fail(d.block(recoverGuide, "create schema"), refusal)
+	d.fail(d.block(recoverStep(5), "prepare.sql"), refusal)
 
-	require.Contains(d.t, d.runBlock(troubleshooting, "select since"), labels)
-	d.runBlock(troubleshooting, "rename to")
+	require.Contains(d.t, d.runBlock(recoverGuide, "select since"), labels)
+	d.runBlock(recoverGuide, "rename to")
 	d.undo()
 	d.deliver(labels, rightLabel, "b")
-	d.runBlock(troubleshooting, "set accepted")
+	d.runBlock(recoverGuide, "accept-differences.sql")
 	d.finish([]string{labels}, "a", "b")
 }
 
 func handlerOnlyUpdates(d *drill) {
 	const update = "update label set cents = 12 where event_id = $1 and subscriber_id = $2"
-	marked := find(d.t, markedPart, d.undoBlock())
+	d.export("TABLES=none")
 	d.deliver(labels, wrongLabel, "a")
-	d.undo(marked, "")
+	d.undo()
 	d.requireStop("events are missing")
 
 	d.deliver(labels, update, "a")
@@ -284,9 +394,9 @@ func handlerOnlyUpdates(d *drill) {
 	d.createSchema()
 	d.forget()
 	d.deliver(labels, update, "a")
-	d.requireStop("step 3 undid no event")
+	d.requireStop("step 8 undid no event")
 
-	d.undo(marked, "")
+	d.undo()
 	d.deliver(labels, update, "a")
 	d.finish([]string{labels}, "a")
 }
@@ -308,7 +418,7 @@ func generatedColumnsArePutBack(d *drill) {
 	d.createSchema()
 	d.succeed(d.undoBlock())
 
-	d.runBlock(troubleshooting, "insert into label")
+	d.runBlock(recoverGuide, "put-back.sql")
 	require.Equal(d.t, want, d.rows("label"))
 
 	d.undo()
@@ -323,14 +433,19 @@ func cascadeStopsTheUndo(d *drill) {
 	d.exec("create table line (label_id int references label on delete cascade, event_id text)")
 	d.deliver(labels, insert, "a", "b")
 	d.createSchema()
-	forLabel := find(d.t, markedPart, d.undoBlock())
-	forLine := strings.ReplaceAll(forLabel, "label", "line")
 
 	d.fail(d.undoBlock(), refusal)
-	d.fail(strings.Replace(d.undoBlock(), forLabel, forLabel+forLine, 1), refusal)
+	d.export("TABLES=label,line")
+	d.fail(d.undoBlock(), refusal)
 	require.Equal(d.t, 2, d.count("line"))
 
-	d.undo(forLabel, forLine+forLabel)
+	// The same list must work for putting the rows back, where the parents come first.
+	d.export("TABLES=line, label")
+	d.succeed(d.undoBlock())
+	d.runBlock(recoverGuide, "put-back.sql")
+	require.Equal(d.t, 2, d.count("line"))
+
+	d.undo()
 	d.deliver(labels, insert, "a", "b")
 	require.Equal(d.t, 2, d.count("line"))
 	d.finish([]string{labels}, "a", "b")
@@ -341,15 +456,17 @@ func childTableIsInAnotherSchema(d *drill) {
 	d.exec(`create schema shipping;
 		create table shipping.item (label_id int references label on delete cascade) partition by list (label_id);
 		create table shipping.other_item partition of shipping.item default`)
-	d.command = d.command.With("PGOPTIONS=" + find(d.t, "PGOPTIONS='(.*?)'", d.guide()))
+	d.export("PGOPTIONS=" + find(d.t, "PGOPTIONS='(.*?)'", d.page(recoverGuide)))
 	d.deliver(labels, insert, "a", "b")
 
-	eventID := find(d.t, "a subquery like `(.*?)`", d.guide())
-	forLabel := find(d.t, markedPart, d.undoBlock())
-	forItem := strings.NewReplacer("'label'", "'item', '"+eventID+"'", "t.event_id", eventID, "label", "item").Replace(forLabel)
-	d.undo(forLabel, forItem+forLabel)
+	d.createSchema()
+	d.export("TABLES=item,label")
+	d.runBlock(recoverStep(6), "table=item")
+	d.undo()
 	d.deliver(labels, insert, "a")
 	d.requireStop("item | 2 | 1 | 1")
+	differences := d.succeed(strings.Replace(d.block(recoverGuide, "show-differences.sql"), "label", "item", 1))
+	require.Regexp(d.t, `b +\| +1 \| +0\n`, differences)
 
 	d.deliver(labels, insert, "b")
 	d.finish([]string{labels}, "a", "b")
@@ -384,8 +501,9 @@ func newDrill(t *testing.T) *drill {
 	database := must(url.Parse(pgtest.URL(t)))
 	database.Path = pgtest.Database(t, "")
 
-	s := &shop{t: t, name: database.Path, dir: t.TempDir()}
+	s := &shop{t: t, name: database.Path, dir: copyScripts(t)}
 	s.command = commandtest.Command{}.With("DATABASE_URL=" + database.String())
+	s.export(runbookVariables...)
 	s.pool = pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))
 	s.exec(`create table label (
 		id int generated always as identity primary key, event_id text, subscriber_id text, cents int,
@@ -424,21 +542,26 @@ func (d *drill) parkConflict(eventID string) {
 	require.NoError(d.t, parked.Store(d.store).ParkingTable().Park(d.t.Context(), e, failure, parked.Limits{}))
 }
 
-func (d *drill) guide() string { return string(must(os.ReadFile("../../docs/guides/" + recoverGuide))) }
+func (d *drill) undoBlock() string { return d.block(recoverStep(8), "undo.sql") }
 
-func (d *drill) undoBlock() string { return d.block(recoverGuide, "delete from label") }
+func (d *drill) checkBlock() string { return d.block(recoverStep(13), "check.sql") }
 
-func (d *drill) checkBlock() string { return d.block(recoverGuide, "assert") }
+func (d *drill) dropBlock() string { return d.block(recoverStep(14), "finish.sql") }
 
-func (d *drill) dropBlock() string { return d.block(recoverGuide, "drop schema") }
+func (d *drill) createSchema() { d.succeed(d.block(recoverStep(5), "prepare.sql")) }
 
-func (d *drill) createSchema() { d.succeed(d.block(recoverGuide, "create schema")) }
-
-// undo follows steps 2 to 4. The edits are pairs of old and new text for the block of step 3.
-func (d *drill) undo(edits ...string) {
+// matchLabels tells the undo how to find the handler's labels, with the options that step 6 describes.
+func (d *drill) matchLabels(options string) {
 	d.createSchema()
-	d.succeed(strings.NewReplacer(edits...).Replace(d.undoBlock()))
+	d.succeed(`psql "$DATABASE_URL" -f match-rows.sql -v handler="$HANDLER" -v table=label ` + options)
+}
+
+// undo follows steps 5, 8 and 9, and returns the output of step 8.
+func (d *drill) undo() string {
+	d.createSchema()
+	out := d.succeed(d.undoBlock())
 	d.forget()
+	return out
 }
 
 // forget stands in for the CLI, which would wait for a pause.
@@ -446,7 +569,7 @@ func (d *drill) forget() {
 	d.exec(fmt.Sprintf("delete from idempotency_claim where subscriber_id = '%s' and claimed_at >= '%s'", labels, d.since))
 }
 
-// requireStop checks that step 6 fails with the text, and that the copies survive a reader who carries on.
+// requireStop checks that step 13 fails with the text, and that the copies survive a reader who carries on.
 func (d *drill) requireStop(text string) {
 	d.t.Helper()
 	d.fail(d.checkBlock(), text)
@@ -454,7 +577,7 @@ func (d *drill) requireStop(text string) {
 	require.NotZero(d.t, d.count("undone.claim"))
 }
 
-// finish follows step 6, and compares the labels with those of a control run in which the handlers never had a bug.
+// finish follows steps 13 and 14, and compares the labels with those of a control run in which the handlers never had a bug.
 func (d *drill) finish(handlers []string, events ...string) {
 	d.t.Helper()
 	const content = "(select event_id, subscriber_id, cents, euros from label)"

@@ -80,7 +80,7 @@ func newShop(t *testing.T, command commandtest.Command, r release) *shop {
 func openShop(t *testing.T, command commandtest.Command) *shop {
 	t.Helper()
 	// In a shared database, the page would list the outboxes of other tests.
-	s := &shop{t: t, name: pgtest.Database(t, ""), dir: t.TempDir(), positions: make(map[string]string)}
+	s := &shop{t: t, name: pgtest.Database(t, ""), dir: copyScripts(t), positions: make(map[string]string)}
 	database := must(url.Parse(pgtest.URL(t)))
 	database.Path, database.ForceQuery = s.name, true
 	s.pool = pgtest.Open(t, must(pgxpool.ParseConfig(database.String())))
@@ -90,6 +90,7 @@ func openShop(t *testing.T, command commandtest.Command) *shop {
 	provider := httptest.NewServer(http.HandlerFunc(s.charge))
 	t.Cleanup(provider.Close)
 	s.command = command.With("DATABASE_URL="+database.String(), providerVariable+"="+provider.URL, nameVariable+"="+s.name)
+	s.export(runbookVariables...)
 	return s
 }
 
@@ -283,7 +284,39 @@ func (s *shop) runBlock(guide, text string, variables ...string) string {
 // block returns the first shell block of a guide that contains the text.
 func (s *shop) block(guide, text string) string {
 	s.t.Helper()
-	return find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", string(must(os.ReadFile("../../docs/guides/"+guide))))
+	return find(s.t, "```sh\n([^`]*"+text+"[^`]*)```", s.page(guide))
+}
+
+// page returns the text of a guide. With a name like "recover.md#5", it returns only that step.
+func (s *shop) page(guide string) string {
+	s.t.Helper()
+	file, step, hasStep := strings.Cut(guide, "#")
+	text := string(must(os.ReadFile("../../docs/guides/" + file)))
+	if !hasStep {
+		return text
+	}
+
+	_, text, found := strings.Cut(text, "\n## "+step+". ")
+	require.True(s.t, found, "%s has no step %s", file, step)
+	text, _, _ = strings.Cut(text, "\n## ")
+	return text
+}
+
+// copyScripts returns a working directory that holds the runbooks' scripts.
+func copyScripts(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(dir, os.DirFS("../../docs/recovery")))
+	return dir
+}
+
+// export sets variables for all later blocks.
+func (s *shop) export(variables ...string) { s.command = s.command.With(variables...) }
+
+// writeFile creates a file in the working directory, and returns its name.
+func (s *shop) writeFile(name, content string) string {
+	require.NoError(s.t, os.WriteFile(filepath.Join(s.dir, name), []byte(content), 0o600))
+	return name
 }
 
 // shell runs a block that may fail, and answers its question.

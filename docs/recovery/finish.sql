@@ -1,0 +1,12 @@
+-- Repeats the check, and drops the schema "undone" only if it passes (../guides/recover.md, step 14).
+--
+--   handler  the subscriber ID of the handler you're replaying
+--   since    a time just before the bad release started
+
+\ir include/settings.sql
+
+begin;
+\ir check.sql
+drop schema undone cascade;
+commit;
+\echo The copies were dropped.

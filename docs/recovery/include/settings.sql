@@ -1,0 +1,9 @@
+-- Settings that the recovery scripts share.
+
+\set ON_ERROR_STOP on
+\set VERBOSITY terse
+\set QUIET on
+set client_min_messages = warning;
+
+-- This doesn't bypass row-level security. It makes a query fail if a policy would hide rows from it.
+set row_security = off;

@@ -1,0 +1,13 @@
+-- Imports saved/calls.csv, so that Call.Once doesn't make those calls again (../guides/restore.md, step 3).
+
+\ir include/settings.sql
+\set VERBOSITY default
+
+create temporary table made (name text, key text, request text, answer text, begun_at timestamptz);
+\copy made from saved/calls.csv csv
+
+-- A call that was in progress during the backup is already there, but has no response yet.
+\set QUIET off
+insert into idempotency_call as c (name, key, request, answer, begun_at, holder, held_until)
+  select *, '', now() from made
+  on conflict (name, key) do update set answer = coalesce(c.answer, excluded.answer);

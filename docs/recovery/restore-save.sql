@@ -1,0 +1,21 @@
+-- Exports what the backup is missing from the old database to the directory "saved" (../guides/restore.md, step 1).
+--
+--   save_from  a time one day before the backup started
+
+-- Carry on after an error, to save as much of a damaged database as possible.
+\set ON_ERROR_STOP off
+
+\copy idempotency_call (name, key, request, answer, begun_at) to saved/calls.csv csv
+
+copy (
+  select subscriber_id, event_id, claimed_at, topic, fingerprint from idempotency_claim where topic like '(discarded) %'
+) to stdout csv \g saved/discards.csv
+
+\copy idempotency_change to saved/repairs.csv csv header
+
+-- These are the events that must come back. Pauses are stored in the same table as claims, but aren't events.
+\set ON_ERROR_STOP on
+copy (
+  select subscriber_id, event_id from idempotency_claim where claimed_at >= :'save_from' and subscriber_id not like '(paus%'
+  union select subscriber_id, event_id from idempotency_parked where event_id <> ''
+) to stdout csv \g saved/claims.csv

@@ -1,0 +1,28 @@
+-- Undoes a downstream handler's work on the messages in outgoing.csv, in one transaction (../guides/recover.md, step 7).
+--
+--   handler  the subscriber ID of the downstream handler
+--   since    a time just before the bad release started
+--   tables   the tables that the handler inserts into, separated by commas with children first, or "none"
+--   extra    a file of your own SQL to run after the rows have moved, or an empty string
+
+\ir include/settings.sql
+
+begin;
+call undone.require_same_recovery(:'since');
+
+create temporary table outgoing (id text) on commit drop;
+\copy outgoing from outgoing.csv csv
+
+create temporary table chosen on commit drop as
+  select * from idempotency_claim
+  where subscriber_id = :'handler' and event_id in (table outgoing) and topic not like '(discarded) %';
+call undone.undo_chosen(:'handler', :'tables');
+\ir include/extra.sql
+
+-- Temporary claims make the handler skip the wrong messages that are still parked or waiting in its topic.
+delete from idempotency_claim where (subscriber_id, event_id) in (select subscriber_id, event_id from chosen);
+insert into idempotency_claim (subscriber_id, event_id, topic)
+  select :'handler', id, '(discarded) until the replay' from outgoing on conflict do nothing;
+commit;
+
+select table_name, sum(removed) as removed from undone.comparison group by 1 order by 1;
