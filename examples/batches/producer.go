@@ -16,7 +16,7 @@ import (
 // publishViews publishes 500 views for each of 10 pages. Their event IDs are the same in each run, so they count only once.
 func publishViews(brokers []string, topic string) error {
 	config := kafka.DefaultSaramaSyncPublisherConfig()
-	config.Version, config.Producer.RequiredAcks = sarama.V2_1_0_0, sarama.WaitForAll
+	config.Version, config.Producer.RequiredAcks = sarama.V2_8_0_0, sarama.WaitForAll
 	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config}, nil)
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	brokers := strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",")
 
 	producer := kafka.DefaultSaramaSyncPublisherConfig()
-	producer.Version = sarama.V2_1_0_0                 // the adapter's default is too old for Kafka 4
+	producer.Version = sarama.V2_8_0_0                 // the adapter's default is too old for Kafka 4
 	producer.Producer.RequiredAcks = sarama.WaitForAll // by default, an event is lost with the one replica that has it
 	// A dead letter must fit, even if only compression let its event pass Kafka's limit.
 	producer.Producer.Compression, producer.Producer.MaxMessageBytes = sarama.CompressionZSTD, 64<<20
