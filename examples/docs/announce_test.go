@@ -14,7 +14,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/sqlstore"
 )
 
-// TestParcelIsAnnounced tests a handler with an outbox, and needs no server. The guide "Test a handler" has runInTest, and newAnnouncer
+// TestParcelIsAnnounced tests a handler with an outbox, and needs no server. The testing guide has runInTest, and newAnnouncer
 // stands for your code that publishes. Import modernc.org/sqlite for the driver.
 func TestParcelIsAnnounced(t *testing.T) {
 	db, err := sql.Open("sqlite", t.TempDir()+"/test.db?_pragma=journal_mode(WAL)&_pragma=busy_timeout(5000)&_txlock=immediate")

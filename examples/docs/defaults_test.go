@@ -55,6 +55,10 @@ func (r *literalReader) install() {
 	r.insert("secondDB := ", r.block("install.md", "idem.Install"))
 	r.replace("store, err := ", r.block("orms.md", "orm.DB()"))
 	r.code = strings.ReplaceAll(r.code, "if err := orm.", "if err := orm.WithContext(msg.Context()).")
+
+	registerPlugin := regexp.MustCompile(`orm\.\S*Use\(plugin\)`).FindString(pages(r.t)["docs/guides/orms.md"])
+	require.NotEmpty(r.t, registerPlugin)
+	r.replace("check(orm.Use(plugin))", "check("+registerPlugin+")")
 }
 
 func (r *literalReader) splitHandler() {
@@ -67,10 +71,21 @@ func (r *literalReader) splitHandler() {
 func (r *literalReader) addEmails() {
 	r.insert(beforeHandlers, strings.Replace(r.block("outbox.md", "outbox.OpenPublisher"), "stdlib.OpenDBFromPool(pool)", "sqlDB", 1))
 	r.code += r.block("payments.md", "func sendNotice") + r.block("payments.md", "func notify")
-	r.code += `func sendEmail(_ context.Context, n Notice) error { return record("email", n.UserID) }` + "\n"
+	r.code += `
+		func sendEmail(_ context.Context, notice Notice) error {
+			if notice.UserID == "broken-mailbox" {
+				return errors.New("broken-mailbox hung up")
+			}
+			return record("email", notice.UserID)
+		}
+		`
 	r.insert(beforeEndOfHandler, `if err := notify(msg.Context(), publisher, Notice{UserID: label.OrderID}); err != nil { return err }`)
 	r.insert(beforeRun, r.block("payments.md", `"send-notice"`))
 	r.promised["email"] = once
+
+	// A recipient who can never be reached must not block everyone else's emails.
+	r.publish("orders", "broken-mailbox", 0)
+	r.expect("broken-mailbox", "label", "count")
 }
 
 // addPayments follows the row for a provider at which a second call does harm.

@@ -29,10 +29,12 @@ import (
 const root = "../.."
 
 var (
-	fence      = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
-	isTopLevel = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|var) `)
-	areOptions = regexp.MustCompile(`\Aidempotency\.With`)
-	declared   = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
+	fence       = regexp.MustCompile("(?ms)^```go\n(.*?)^```$")
+	isTopLevel  = regexp.MustCompile(`(?m)\A(//.*\n)*(func|type|var) `)
+	onlyImports = regexp.MustCompile(`\Aimport \([^)]*\)\n\z`)
+	comment     = regexp.MustCompile(`// .*`)
+	areOptions  = regexp.MustCompile(`\Aidempotency\.With`)
+	declared    = regexp.MustCompile(`(?m)^(\w+(?:, \w+)*) :=`)
 )
 
 // TestCodeBlocks compiles all Go code of the documentation. Code may use what
@@ -64,7 +66,7 @@ func TestCodeBlocks(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
-// TestFirstConsumer runs the program of the guide "A first consumer".
+// TestFirstConsumer runs the program of first-consumer.md.
 func TestFirstConsumer(t *testing.T) {
 	t.Parallel()
 	code := fence.FindStringSubmatch(pages(t)["docs/guides/first-consumer.md"])[1]
@@ -158,7 +160,7 @@ func TestGoVersions(t *testing.T) {
 
 	require.Contains(t, read("README.md"), "The library needs Go "+library)
 	require.Contains(t, read(".github/workflows/ci.yml"), "golang:"+library)
-	require.Contains(t, read("README.md"), "A clone of this repository needs Go "+clone)
+	require.Contains(t, read("README.md"), "Go "+clone+" and `make`")
 	require.Contains(t, read("CONTRIBUTING.md"), "You need Go "+clone)
 }
 
@@ -166,7 +168,7 @@ func TestGoVersions(t *testing.T) {
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	pages := make(map[string]string)
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/guides/*.md", "examples/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md"} {
 		files, err := filepath.Glob(filepath.Join(root, pattern))
 		require.NoError(t, err)
 		for _, file := range files {
@@ -226,22 +228,25 @@ func (o *overlay) addBlock(t *testing.T, position, code string) {
 	var file strings.Builder
 	file.WriteString("package docs\n" + o.importsFor(code))
 	switch {
+	case onlyImports.MatchString(code): // Blank imports check the paths without being reported as unused.
+		file.WriteString(position + strings.ReplaceAll(code, "\t\"", "\t_ \""))
 	case isTopLevel.MatchString(code):
 		file.WriteString(position + code)
 	case areOptions.MatchString(code):
 		fmt.Fprintf(&file, "func _() {\n_ = []idempotency.Option{\n%s%s}}\n", position, code)
 	default:
-		fmt.Fprintf(&file, "func _() {\n%s%s", position, code)
+		fmt.Fprintf(&file, "func _() error {\n%s%s", position, code)
 		for _, names := range declared.FindAllStringSubmatch(code, -1) {
 			fmt.Fprintf(&file, "_ = []any{%s}\n", names[1])
 		}
-		file.WriteString("}\n")
+		file.WriteString("return nil\n}\n")
 	}
 	o.addFile(t, file.String())
 }
 
 // importsFor returns the imports of given_test.go that the code uses and lacks.
 func (o *overlay) importsFor(code string) string {
+	code = comment.ReplaceAllString(code, "")
 	var imports strings.Builder
 	for name, imported := range o.imports {
 		if regexp.MustCompile(`\b`+name+`\.[A-Z]`).MatchString(code) && !strings.Contains(code, "\t"+strconv.Quote(imported)+"\n") {

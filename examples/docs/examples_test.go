@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/require"
 )
 
@@ -39,4 +40,19 @@ func TestGuidesDeclareTheQueueOfTheExample(t *testing.T) {
 	require.NotEmpty(t, want)
 	require.Equal(t, want, arguments(pages(t)["docs/guides/rabbitmq.md"]))
 	require.Equal(t, want, arguments(sources(t, "amqpmessage/doc.go")[0]))
+}
+
+// Below version 2.2, Sarama doesn't renew SASL sessions, so the broker drops the connection whenever one expires.
+func TestKafkaRecipesRenewSASLSessions(t *testing.T) {
+	t.Parallel()
+	setting := regexp.MustCompile(`= sarama\.V(\d+_\d+_\d+)_0`)
+	require.Regexp(t, setting, pages(t)["docs/guides/kafka.md"])
+
+	for place, text := range pagesAndExamples(t, goFiles(t)) {
+		for _, match := range setting.FindAllStringSubmatch(text, -1) {
+			version, err := sarama.ParseKafkaVersion(strings.ReplaceAll(match[1], "_", "."))
+			require.NoError(t, err)
+			require.True(t, version.IsAtLeast(sarama.V2_2_0_0), "%s sets version %s", place, version)
+		}
+	}
 }

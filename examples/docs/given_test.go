@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,6 +38,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/ThreeDotsLabs/watermill/message/router/middleware"
 	"github.com/ThreeDotsLabs/watermill/pubsub/gochannel"
+	"github.com/XSAM/otelsql"
 	"github.com/google/uuid"
 	"github.com/google/wire"
 	pgx "github.com/jackc/pgx/v5"
@@ -53,6 +55,7 @@ import (
 	"github.com/uptrace/bun"
 	"github.com/uptrace/bun/dialect/pgdialect"
 	"github.com/uptrace/bun/migrate"
+	"go.opentelemetry.io/otel/trace"
 	"go.uber.org/fx"
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
@@ -73,7 +76,7 @@ import (
 )
 
 // Only code of the documentation uses these packages.
-var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, signal.NotifyContext, syscall.SIGTERM, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.ParallelByKey, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.NewPublisher, parking.Wrap, log.Fatal, prometheus.MustRegister, promhttp.Handler, otel.Observe, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher}
+var _ = []any{cmp.Or[string], slog.Info, bytes.NewReader, fmt.Errorf, http.Get, os.Getenv, signal.NotifyContext, syscall.SIGTERM, time.Hour, sarama.NewConfig, amqp.NewPublisher, kafka.NewPublisher, amqp091.Table{}, amqpmessage.ParallelByKey, kafkamessage.Parallel, middleware.PoisonQueue, requeuer.NewRequeuer, requestreply.ErrorMetadataKey, pgx.BeginFunc, bun.NewDB, migrate.WithModel, pgdialect.New, entsql.OpenDB, dialect.Postgres, fx.Options, wire.NewSet, sqlx.NewDb, sql.Open, outbox.NewPublisher, parking.Wrap, log.Fatal, prometheus.MustRegister, promhttp.Handler, otel.Observe, slices.Contains[[]string], uuid.Parse, strings.Cut, sync.OnceFunc, shards.New, operator.Run, client.Connect, nats.NewPublisher, redis.ParseURL, redisstream.NewPublisher, river.NewWorkers, wsql.NewPublisher, driver.ErrSkip, otelsql.Open, trace.SpanFromContext}
 
 // Variables that the documentation does not declare.
 var (
@@ -160,8 +163,14 @@ func TestBusSetsTheEventID(t *testing.T) {
 		require.Equal(t, "1", msg.Metadata.Get(idempotency.EventIDMetadata))
 		msg.Ack()
 	}
-	require.ErrorContains(t, bus.Publish(t.Context(), Order{}), "EventID")
-	require.ErrorContains(t, bus.Publish(t.Context(), orderShipped{}), "EventID")
+
+	// Events for unprotected handlers share the bus, so they must still go out.
+	for _, event := range []any{Order{}, orderShipped{}} {
+		require.NoError(t, bus.Publish(t.Context(), event))
+		msg := <-messages
+		require.NotContains(t, msg.Metadata, idempotency.EventIDMetadata)
+		msg.Ack()
+	}
 }
 
 func TestRecipesGiveAMessageTheSameEventIDAfterARestore(t *testing.T) {

@@ -63,7 +63,7 @@ func TestProductionWithASecondHandler(t *testing.T) {
 	process.stop()
 }
 
-// inProduction returns a service that has followed "Add it to a service" and "Go to production".
+// inProduction returns a service that has followed the installation guide and the production checklist.
 func inProduction(t *testing.T) *service {
 	t.Helper()
 	r := newShipping(t)

@@ -23,7 +23,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// The first of three versions meets a fault. The guide "SQS and Pub/Sub" demands parking and a long hold, and each alone is not enough.
+// The first of three versions meets a fault. The Pub/Sub guide demands parking and a long hold, and each alone is not enough.
 func TestOrderingKeysOfPubSubNeedParkingAndALongHold(t *testing.T) {
 	t.Parallel()
 	const longHold, shortHold = time.Hour, 100 * time.Millisecond

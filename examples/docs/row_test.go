@@ -98,6 +98,7 @@ func (r *reader) goToProduction() {
 	r.insert(beforeNew, r.block("production.md", "metrics.New"))
 	r.options += r.block("production.md", "m.Observe")
 	r.replace(`router.AddConsumerHandler("create-label"`, r.block("production.md", "parking."))
+	r.code = strings.Replace(r.code, ", idempotency.WithRetries(0)", "", 1)
 	r.insert(beforeRun, r.block("production.md", "http.NewServeMux"))
 	r.isInProduction = true
 }
@@ -219,10 +220,17 @@ func (r *reader) check(program program, run string) {
 	r.requireQuiet(process.stop())
 }
 
+// requireQuiet checks that the library has logged only the failures that the test caused, or a slow machine.
 func (r *reader) requireQuiet(log string) {
+	expected := "broken-|many events fail in a row|messages wait for"
+	if strings.Contains(r.code, "WithRetries(0)") {
+		// The library doesn't absorb a failed first attempt, so it logs the failure before the service retries.
+		expected += "|event failed.*out of paper"
+	}
+
 	for line := range strings.Lines(log) {
 		if regexp.MustCompile(`(ERROR|WARN) idempotency`).MatchString(line) {
-			require.Regexp(r.t, "broken-|many events fail in a row|messages wait for", line, "the service has followed the manual, so only its bad events and a slow machine are worth a warning")
+			require.Regexp(r.t, expected, line, "the service has followed the manual, so it shouldn't get this warning")
 		}
 	}
 }

@@ -114,7 +114,7 @@ func (s *service) build() program {
 	return build(s.t, strings.NewReplacer(own...).Replace(code))
 }
 
-// migrate runs the commands of "Go to production" in a project that has one migration.
+// migrate runs the commands of the production checklist in a project that has one migration.
 func (s *service) migrate() {
 	s.t.Helper()
 	path := []string{filepath.Dir(commandtest.Build(s.t).Program), filepath.Dir(tooltest.GolangMigrate(s.t, "postgres")), os.Getenv("PATH")}

@@ -17,7 +17,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/postgres"
 )
 
-// The guide "Test a handler" uses this variable.
+// The testing guide uses this variable.
 var server = os.Getenv(string(servers.PostgreSQL))
 
 // applyMigrations stands for the reader's migration tool.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/integration/internal/availabilitytest"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/pgtest"
 	"github.com/watermill-idempotency/idempotency/outbox"
@@ -37,6 +38,44 @@ func TestPrivileges(t *testing.T) {
 
 			config.RuntimeParams["role"] = role
 			use(t, newStore(t, config), name)
+		})
+	}
+}
+
+// TestRotatingLoginRoles sets up two logins as the guide says. The second must be able to use the tables that the
+// first has created.
+func TestRotatingLoginRoles(t *testing.T) {
+	t.Parallel()
+	guide, err := os.ReadFile("../../../docs/tables.md")
+	require.NoError(t, err)
+	recipe := regexp.MustCompile("create role shipping_login[^`]*").FindString(string(guide))
+	require.NotEmpty(t, recipe)
+
+	for name, newStore := range availabilitytest.Stores {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			admin := pgtest.Config(t, 1).ConnConfig
+			admin.Database = pgtest.Database(t, "")
+			dropLater := func(role string) {
+				t.Cleanup(func() { availabilitytest.ExecuteOn(t, admin, "drop owned by "+role+"; drop role "+role) })
+			}
+			group := admin.Database
+			availabilitytest.ExecuteOn(t, admin, "create role "+group+"; grant all on schema public to "+group)
+			dropLater(group)
+
+			logIn := func(login string) idempotency.Store {
+				names := strings.NewReplacer("shipping_login", login, "shipping", group)
+				availabilitytest.ExecuteOn(t, admin, names.Replace(recipe)+"alter role "+login+" password 'test'")
+				dropLater(login)
+
+				config := admin.Copy()
+				config.User = login
+				config.Password = "test"
+				return newStore(t, config)
+			}
+
+			require.NoError(t, parking.Migrate(t.Context(), logIn(group+"_old")))
+			use(t, logIn(group+"_new"), name)
 		})
 	}
 }

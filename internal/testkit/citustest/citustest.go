@@ -33,8 +33,8 @@ func blocks(tb testing.TB, page string) string {
 	tb.Helper()
 	text, err := os.ReadFile("../../../docs/" + page)
 	require.NoError(tb, err)
-	// The statements of that section are not part of the setup.
-	text, _, _ = bytes.Cut(text, []byte("## Erase"))
+	// The statements from this heading on aren't part of the setup.
+	text, _, _ = bytes.Cut(text, []byte("### Rotating login roles"))
 	var all []byte
 	for _, match := range regexp.MustCompile("(?s)```sql\n(.*?)```").FindAllSubmatch(text, -1) {
 		all = append(all, match[1]...)

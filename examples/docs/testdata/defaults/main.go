@@ -37,6 +37,11 @@ func main() {
 	router := message.NewDefaultRouter(logger)
 	orm, err := gorm.Open(gormpostgres.Open(os.Getenv("DATABASE_URL")+"&TimeZone=Asia/Singapore"), &gorm.Config{})
 	check(err)
+	pool, err := orm.DB()
+	check(err)
+	pool.SetMaxOpenConns(poolLimit)
+	plugin := &poolMetrics{}
+	check(orm.Use(plugin))
 	secondDB := open("SECOND_DATABASE_URL")
 	brokerPublisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, Marshaler: kafka.DefaultMarshaler{}}, logger)
 	check(err)
@@ -61,7 +66,31 @@ func main() {
 		return record("cache cleared", string(msg.Payload))
 	})
 
+	check(plugin.checkLimit())
 	check(router.Run(ctx))
+}
+
+const poolLimit = 20
+
+// poolMetrics looks up the pool whenever it needs statistics, as GORM's Prometheus plugin does.
+type poolMetrics struct{ orm *gorm.DB }
+
+func (*poolMetrics) Name() string { return "pool-metrics" }
+
+func (p *poolMetrics) Initialize(orm *gorm.DB) error {
+	p.orm = orm
+	return nil
+}
+
+func (p *poolMetrics) checkLimit() error {
+	pool, err := p.orm.DB()
+	if err != nil {
+		return err
+	}
+	if pool.Stats().MaxOpenConnections != poolLimit {
+		return errors.New("the metrics plugin isn't measuring the real pool")
+	}
+	return nil
 }
 
 func newKafkaSubscriber(brokers []string, group string, logger watermill.LoggerAdapter) (*kafka.Subscriber, error) {

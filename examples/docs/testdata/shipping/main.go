@@ -19,13 +19,13 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	opentelemetry "go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/sdk/trace"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	opentelemetry.SetTracerProvider(trace.NewTracerProvider(trace.WithSyncer(spanRecorder{})))
+	opentelemetry.SetTracerProvider(sdktrace.NewTracerProvider(sdktrace.WithSyncer(spanRecorder{})))
 	logger := watermill.NewSlogLogger(nil)
 	brokers := strings.Split(os.Getenv("KAFKA_BROKERS"), ",")
 	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
@@ -38,6 +38,7 @@ func main() {
 	poisonQueue, err := middleware.PoisonQueue(deadLetterRecorder{brokerPublisher}, "orders.dead")
 	check(err)
 	router.AddMiddleware(poisonQueue)
+	router.AddMiddleware(middleware.Retry{MaxRetries: 1, InitialInterval: time.Millisecond}.Middleware)
 
 	db := pool
 	handle := func(msg *message.Message) error {
@@ -105,7 +106,7 @@ func (deadLetterRecorder) Publish(_ string, messages ...*message.Message) error 
 
 type spanRecorder struct{}
 
-func (spanRecorder) ExportSpans(_ context.Context, spans []trace.ReadOnlySpan) error {
+func (spanRecorder) ExportSpans(_ context.Context, spans []sdktrace.ReadOnlySpan) error {
 	attributes := attribute.NewSet(spans[0].Attributes()...)
 	id, _ := attributes.Value("idempotency.event_id")
 	outcome, _ := attributes.Value("idempotency.outcome")
