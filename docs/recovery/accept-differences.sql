@@ -2,6 +2,7 @@
 --
 --   table  the table
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 \set QUIET off
 

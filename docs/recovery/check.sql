@@ -4,7 +4,9 @@
 --   handler  the subscriber ID of the handler you're replaying
 --   since    a time just before the bad release started
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
 
 create or replace procedure undone.verify(handler text, since timestamptz) language plpgsql as $$
 declare
@@ -19,8 +21,9 @@ begin
   assert (select not needs_undo from undone.this_recovery),
     'step 8 undid no events in this pass, so any replayed events were applied twice; go back to step 5 and undo every run';
 
-  assert not exists (select from idempotency_claim where topic = '(discarded) until the replay'),
-    'a downstream handler has skipped the right messages; go back to step 5, and delete the temporary claims in step 7 this time';
+  select string_agg(distinct subscriber_id, ', ') into culprits from idempotency_claim where topic = '(discarded) until the replay';
+  assert culprits is null,
+    format('a downstream handler has skipped the right messages; go back to step 5, and delete the temporary claims for %s in step 7 this time', culprits);
 
   if to_regclass('idempotency_parked') is not null then
     -- A conflict with an event from before the bad release has nothing to do with this recovery.

@@ -3,7 +3,9 @@
 --
 --   handler  the subscriber ID of the handler you're replaying
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
 \pset tuples_only on
 \pset format unaligned
 

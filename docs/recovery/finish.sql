@@ -3,6 +3,7 @@
 --   handler  the subscriber ID of the handler you're replaying
 --   since    a time just before the bad release started
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 
 begin;

@@ -5,7 +5,10 @@
 --   roles          the roles that the handler passes to OutgoingID for its messages, separated by commas
 --   after_restore  optional: "on" also includes the events in missing.csv, which restore-check.sql writes
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
+call undone.require_value('roles', :'roles');
 \if :{?after_restore} \else \set after_restore off \endif
 
 call undone.require_same_recovery(:'since');

@@ -7,7 +7,9 @@
 --   condition     optional: an SQL condition on the row t and its claim c, which selects this handler's rows
 --   check_writer  optional: "off" lets the undo remove rows that another handler was the last to write
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
 
 \if :{?event_id} \else \set event_id t.event_id \endif
 \if :{?condition} \else \set condition true \endif

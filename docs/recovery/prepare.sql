@@ -3,6 +3,7 @@
 --
 --   since  a time just before the bad release started
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 
 create schema if not exists undone;

@@ -4,6 +4,7 @@
 --   table      the table
 --   condition  an SQL condition on the removed row t
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 \set QUIET off
 

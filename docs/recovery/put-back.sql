@@ -3,9 +3,11 @@
 --
 --   handler  the subscriber ID of the handler
 --   tables   the same list that you gave the undo
---   extra    a file of your own SQL to run before the rows move back, or an empty string
+--   extra    a file of your own SQL to run before the rows move back, or "none"
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
 
 begin;
 create temporary table chosen on commit drop as select * from undone.missing where subscriber_id = :'handler';

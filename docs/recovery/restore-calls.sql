@@ -1,5 +1,6 @@
 -- Imports saved/calls.csv, so that Call.Once doesn't make those calls again (../guides/restore.md, step 3).
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 \set VERBOSITY default
 

@@ -1,5 +1,6 @@
 -- Imports saved/discards.csv, so that discarded and skipped events don't run (../guides/restore.md, step 4).
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 
 create temporary table discarded (subscriber_id text, event_id text, claimed_at timestamptz, topic text, fingerprint bytea);

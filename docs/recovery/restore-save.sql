@@ -2,6 +2,10 @@
 --
 --   save_from  a time one day before the backup started
 
+-- Reject a missing or invalid time before writing any files.
+\set ON_ERROR_STOP on
+select :'save_from'::timestamptz as valid_time \gset
+
 -- Carry on after an error, to save as much of a damaged database as possible.
 \set ON_ERROR_STOP off
 
@@ -19,3 +23,8 @@ copy (
   select subscriber_id, event_id from idempotency_claim where claimed_at >= :'save_from' and subscriber_id not like '(paus%'
   union select subscriber_id, event_id from idempotency_parked where event_id <> ''
 ) to stdout csv \g saved/claims.csv
+
+select :'LAST_ERROR_SQLSTATE' <> '00000' as has_failed \gset
+\if :has_failed
+  do $$ begin raise 'some files in saved are incomplete; see the errors above'; end $$;
+\endif

@@ -3,6 +3,7 @@
 --
 --   table  the table
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
 
 select copies, event_id_sql from undone.tracked_table where table_name = :'table'::regclass \gset

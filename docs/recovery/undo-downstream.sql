@@ -3,9 +3,11 @@
 --   handler  the subscriber ID of the downstream handler
 --   since    a time just before the bad release started
 --   tables   the tables that the handler inserts into, separated by commas with children first, or "none"
---   extra    a file of your own SQL to run after the rows have moved, or an empty string
+--   extra    a file of your own SQL to run after the rows have moved, or "none"
 
+\set ON_ERROR_STOP on
 \ir include/settings.sql
+call undone.require_value('handler', :'handler');
 
 begin;
 call undone.require_same_recovery(:'since');

@@ -66,7 +66,7 @@ func (e event) typeName() string {
 type labelCreated struct {
 	EventID string
 	Cents   int
-	// PaymentID is empty unless the second handler must pay the postage.
+	// PaymentID is empty unless the downstream handler must pay the postage.
 	PaymentID string
 	// Postage depends on the order's earlier labels, so a replay that misses some asks for a wrong amount.
 	Postage int

@@ -117,7 +117,7 @@ func (f *fleet) awaitNoLag(topic string) {
 	await.Value(f.t, 0, func() int64 { return f.lag(topic) }, "the lag of "+topic)
 }
 
-// awaitPrinter waits until the second handler has finished all messages of the first.
+// awaitPrinter waits until the downstream handler has finished all messages of the first.
 func (f *fleet) awaitPrinter() {
 	f.t.Helper()
 	f.awaitCount("idempotency_outbox", 0)

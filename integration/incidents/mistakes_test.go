@@ -63,7 +63,7 @@ func newBadDay(f *fleet) *badDay {
 	f.deploy(good)
 	f.goOn(5)
 	f.awaitIdle()
-	// The second handler lags, so it also has claims since that time for messages that no replay publishes again.
+	// The downstream handler lags, so it also has claims since that time for messages that no replay publishes again.
 	f.run("pause", printLabels)
 	f.goOn(5)
 	f.awaitNoLag("-orders")
@@ -140,10 +140,10 @@ func shortRewindChangesAPayment(d *badDay) {
 	d.send(packed)
 	d.retry()
 	replayFrom := func(time string) (missing string) {
-		d.undoSecond()
+		d.undoDownstream()
 		d.admitMessages()
-		d.pauseSecond()
-		d.undoFirst()
+		d.pauseDownstream()
+		d.undoUpstream()
 		d.forget()
 		d.fleet.rewind(recoverStep(10), d.name+"-orders", d.name+"-orders", time)
 		d.resume()
@@ -200,7 +200,7 @@ func eventsAreDeleted(d *badDay) {
 	d.replay()
 
 	d.requireMissing()
-	d.step(recoverGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=")
+	d.step(recoverGuide, "put-back.sql", "HANDLER="+printLabels, "TABLES=parcel", "PUT_BACK_SQL=none")
 	d.exec("update parcel set cents = 12 where cents = 1200")
 }
 
@@ -227,7 +227,7 @@ func pauseIsSkipped(d *badDay) {
 func undoIsSkipped(d *badDay) {
 	d.retry()
 	d.pause()
-	d.undoSecond()
+	d.undoDownstream()
 	d.admitMessages()
 	d.forgetBlindly()
 
@@ -252,7 +252,7 @@ func (d *badDay) replayDoubled() {
 	d.awaitNoLag("-labels")
 	require.Negative(d.t, d.lackingRows())
 
-	require.Empty(d.t, d.runBlock(recoverStep(12), "count-missing.sql"), "a 0 would let a second handler pay for the doubled rows")
+	require.Empty(d.t, d.runBlock(recoverStep(12), "count-missing.sql"), "a 0 would let a downstream handler pay for the doubled rows")
 	d.requireComplaint("step 8 undid no event")
 	d.replay()
 
@@ -264,7 +264,7 @@ func downstreamIsOverlooked(d *badDay) {
 	d.retry()
 	d.pause()
 	d.createSchema()
-	d.undoFirst()
+	d.undoUpstream()
 	d.forget()
 	d.rewind()
 	d.resume()
@@ -284,7 +284,7 @@ func roleIsWrong(d *badDay) {
 	d.retry()
 	d.pause()
 	d.createSchema()
-	d.pauseSecond()
+	d.pauseDownstream()
 	block, sample := d.block(recoverStep(7), "undo-downstream.sql"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
 	d.succeed(strings.Replace(block, "$ROLES", "payment", 1))
 
@@ -297,8 +297,8 @@ func roleIsWrong(d *badDay) {
 func temporaryClaimsAreLeft(d *badDay) {
 	d.retry()
 	d.pause()
-	d.undoSecond()
-	d.undoFirst()
+	d.undoDownstream()
+	d.undoUpstream()
 	d.forget()
 	d.rewind()
 	d.resume()
@@ -356,7 +356,7 @@ func undoIsRepeatedLater(d *badDay) {
 	d.replay()
 	d.goOn(len(d.coming))
 	d.awaitIdle()
-	d.undoFirst()
+	d.undoUpstream()
 
 	d.requireMissing()
 	d.replay()

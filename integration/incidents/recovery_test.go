@@ -19,14 +19,14 @@ const (
 
 // runbookVariables are the values that the runbooks use as examples.
 var runbookVariables = []string{
-	"HANDLER=" + labels, "TABLES=label", "CALL_NAME=" + capture.Name,
-	"DOWNSTREAM=" + printLabels, "DOWNSTREAM_TABLES=parcel", "ROLES=label-created",
+	"HANDLER=" + labels, "TABLES=label", "UNDO_SQL=none", "PUT_BACK_SQL=none", "CALL_NAME=" + capture.Name,
+	"DOWNSTREAM=" + printLabels, "DOWNSTREAM_TABLES=parcel", "DOWNSTREAM_UNDO_SQL=none", "ROLES=label-created",
 }
 
 // recoverStep names one step of the recovery runbook, so that a drill fails if a command moves to another step.
 func recoverStep(n int) string { return fmt.Sprint(recoverGuide, "#", n) }
 
-// recovery is a person who runs the blocks of the guide to a bad deployment under traffic, including those for the second handler.
+// recovery is a person who runs the blocks of the guide to a bad deployment under traffic, including those for the downstream handler.
 type recovery struct {
 	*fleet
 	since, rewindTo string
@@ -66,6 +66,7 @@ func (r *recovery) pause() string {
 	}
 }
 
+// pauseOnce returns the output of the dry run, which must fail even if the person types yes.
 func (r *recovery) pauseOnce() string {
 	r.succeed(r.block(recoverStep(5), "pause"))
 	out, err := r.shell(r.block(recoverStep(5), "forget"), "yes", "SINCE="+r.since)
@@ -75,21 +76,22 @@ func (r *recovery) pauseOnce() string {
 
 // undo follows the runbook from the end of step 5 to step 8, without holding back the downstream payments.
 func (r *recovery) undo() {
-	r.undoSecond()
+	r.undoDownstream()
 	r.admitMessages()
-	r.undoFirst()
+	r.undoUpstream()
 }
 
+// createSchema follows step 5 from the dry run onward.
 func (r *recovery) createSchema() {
 	require.Equal(r.t, "0\n", r.runBlock(recoverStep(5), "idempotency_produced_message"))
 	require.Equal(r.t, "Ready to undo.\n", r.runBlock(recoverStep(5), "prepare.sql", "SINCE="+r.since))
 }
 
-// undoSecond returns when the second handler has skipped the wrong messages.
-func (r *recovery) undoSecond() {
+// undoDownstream returns when the downstream handler has skipped the wrong messages.
+func (r *recovery) undoDownstream() {
 	r.createSchema()
 	r.awaitCount("idempotency_outbox", 0)
-	r.pauseSecond()
+	r.pauseDownstream()
 	block := r.block(recoverStep(7), "undo-downstream.sql")
 	if r.isAfterRestore {
 		block = strings.Replace(block, "list-outgoing.sql", "list-outgoing.sql -v after_restore=on", 1)
@@ -100,12 +102,12 @@ func (r *recovery) undoSecond() {
 	r.awaitPrinter()
 }
 
-func (r *recovery) pauseSecond() { r.step(recoverStep(7), "pause") }
+func (r *recovery) pauseDownstream() { r.step(recoverStep(7), "pause") }
 
-// admitMessages deletes the temporary claims of the second handler.
+// admitMessages deletes the temporary claims of the downstream handler.
 func (r *recovery) admitMessages() { r.runBlock(recoverStep(7), `-c "delete`) }
 
-func (r *recovery) undoFirst() {
+func (r *recovery) undoUpstream() {
 	out := r.succeed(r.block(recoverStep(8), "undo.sql"))
 	r.undone = find(r.t, `undone\s+-+\s+(\d+)`, out)
 }

@@ -87,7 +87,7 @@ func wrongRowsAreCommitted(f *fleet) {
 	f.awaitNoLag("-orders")
 	f.correct(numericZip)
 	f.run("discard-parked", labels, worthless.ID)
-	// The second handler refuses one of the wrong messages, and prints the others.
+	// The downstream handler refuses one of the wrong messages, and prints the others.
 	refused := idempotency.ShortKey(labels + "\x00" + culprit + "\x00label-created")
 	f.awaitParked(refused)
 	f.run("discard-parked", printLabels, refused)
@@ -98,11 +98,11 @@ func wrongRowsAreCommitted(f *fleet) {
 	f.step(recoverStep(4), "retry-all")
 	r := &recovery{fleet: f, since: since, rewindTo: rewindTo}
 	r.pause()
-	r.undoSecond()
+	r.undoDownstream()
 	r.admitMessages()
 	f.run("forget", printLabels, refused)
-	r.pauseSecond()
-	r.undoFirst()
+	r.pauseDownstream()
+	r.undoUpstream()
 	r.forget()
 	r.rewind()
 	r.resume()
@@ -143,7 +143,7 @@ func chainIsRestored(f *fleet) {
 	f.awaitNoLag("-orders")
 	f.backUp()
 
-	// After the restore, this event's label is missing until the next correction, so the second handler must wait for that.
+	// After the restore, this event's label is missing until the next correction, so the downstream handler must wait for that.
 	f.send(numericZip)
 	f.awaitParked(numericZip.ID)
 	f.correct(numericZip)

@@ -37,7 +37,13 @@ func TestRecoverySQL(t *testing.T) {
 		"RowsAreFixedInPlace":         rowsAreFixedInPlace,
 		"RequestIsUpdated":            requestIsUpdated,
 		"CounterIsReset":              counterIsReset,
-		"TablesAreNotSet":             tablesAreNotSet,
+		"VariablesAreExported":        variablesAreExported,
+		"VariableIsMissing":           variableIsMissing,
+		"IncludesAreMissing":          includesAreMissing,
+		"ExportIsIncomplete":          exportIsIncomplete,
+		"ReturnedMessageIsCounted":    returnedMessageIsCounted,
+		"SeveralDownstreamHandlers":   severalDownstreamHandlers,
+		"DownstreamHasItsOwnDatabase": downstreamHasItsOwnDatabase,
 		"OtherHandlerOnlyUpdates":     otherHandlerOnlyUpdates,
 		"OutputIsAsShown":             outputIsAsShown,
 		"SharedTableStopsTheUndo":     sharedTableStopsTheUndo,
@@ -129,22 +135,13 @@ func counterIsReset(d *drill) {
 	require.Equal(d.t, 2, d.count("label"))
 
 	for range 2 {
-		d.succeed(d.block(recoverStep(6), "UNDO_SQL") + d.undoBlock())
+		d.succeed(d.block(recoverStep(6), "reset-counts.sql") + d.undoBlock())
 		require.Equal(d.t, []string{"(1,5)"}, d.rows("customer"))
 	}
 	d.forget()
 	d.deliver(labels, insert, "a", "b")
 	require.Equal(d.t, []string{"(1,7)"}, d.rows("customer"))
 	d.finish([]string{labels}, "a", "b")
-}
-
-func tablesAreNotSet(d *drill) {
-	d.deliver(labels, wrongLabel, "a")
-	d.createSchema()
-	d.export("TABLES=")
-
-	d.fail(d.undoBlock(), "the list of tables is empty")
-	require.Zero(d.t, d.count("undone.claim"))
 }
 
 func otherHandlerOnlyUpdates(d *drill) {
@@ -216,7 +213,7 @@ func sharedTableStopsTheCheck(d *drill) {
 
 func downstreamTableIsShared(d *drill) {
 	const insertParcel = "insert into parcel values ($1, $2)"
-	id := idempotency.ShortKey(labels + "\x00a\x00label-created")
+	id := labelCreatedID("a")
 	d.exec("create table parcel (event_id uuid, subscriber_id text)")
 	d.deliver(labels, wrongLabel, "a")
 	d.deliver(printLabels, insertParcel, id)
@@ -235,7 +232,7 @@ func downstreamTableIsShared(d *drill) {
 	d.deliver(printLabels, insertParcel, id)
 	d.requireStop("row counts differ in parcel")
 
-	d.succeed(strings.NewReplacer(returnLabels, returnLabels, "label", "parcel").Replace(d.block(recoverGuide, "put-back-rows.sql")))
+	d.succeed(strings.Replace(d.block(recoverGuide, "put-back-rows.sql"), "table=label", "table=parcel", 1))
 	require.Equal(d.t, want, d.rows("parcel"))
 	d.finish([]string{labels}, "a")
 }
@@ -573,7 +570,7 @@ func (d *drill) forget() {
 func (d *drill) requireStop(text string) {
 	d.t.Helper()
 	d.fail(d.checkBlock(), text)
-	d.fail(d.dropBlock(), "ERROR")
+	d.fail(d.dropBlock(), text)
 	require.NotZero(d.t, d.count("undone.claim"))
 }
 

@@ -1,5 +1,14 @@
 -- The views, functions and procedures that prepare.sql installs for the other scripts.
 
+-- An empty value usually means that a shell variable isn't set, for example in a new terminal.
+create or replace procedure undone.require_value(name text, value text, advice text default 'set the shell variable that you pass for it')
+language plpgsql as $$
+begin
+  if trim(value) = '' then
+    raise 'nothing was changed, because "%" is empty; %', name, advice;
+  end if;
+end $$;
+
 create or replace procedure undone.require_same_recovery(timestamptz) language plpgsql as $$
 begin
   if not exists (select from undone.this_recovery where since = $1) then
@@ -91,12 +100,11 @@ begin
   end if;
 end $$;
 
--- Parses a comma-separated list of tables. An empty list is refused, since it usually means an unset shell variable.
+-- Parses a comma-separated list of tables.
 create or replace function undone.parse_tables(list text) returns regclass[] language plpgsql as $$
 begin
-  if trim(list) = '' then
-    raise 'the list of tables is empty; set it in step 6, using "none" if the handler inserts no rows';
-  elsif list = 'none' then
+  call undone.require_value('tables', list, 'list the tables that the handler inserts into, or use "none"');
+  if list = 'none' then
     return '{}';
   end if;
   return regexp_split_to_array(trim(list), '\s*,\s*')::regclass[];

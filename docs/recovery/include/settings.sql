@@ -1,6 +1,7 @@
 -- Settings that the recovery scripts share.
+-- Each script sets ON_ERROR_STOP itself, so that it also stops if this file is missing.
 
-\set ON_ERROR_STOP on
+\set AUTOCOMMIT on
 \set VERBOSITY terse
 \set QUIET on
 set client_min_messages = warning;
