@@ -174,6 +174,32 @@ func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
 }
 
 // Two records without an ID have equal payloads. A second group reads them again, as after a crash before the commit of the offsets.
+func TestHandlerWithoutCancelFinishesAfterTheGracePeriod(t *testing.T) {
+	t.Parallel()
+	pool, router := newPool(t, labelTable), newPlainRouter(t)
+	broker := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
+	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
+	running, stop := context.WithCancel(t.Context())
+	defer stop()
+	db, err := protect(running, router, pool, "create-label")
+	require.NoError(t, err)
+
+	var labelsBeforeCommit string
+	router.AddConsumerHandler("create-label", "orders", broker, func(msg *message.Message) error {
+		ctx := context.WithoutCancel(msg.Context())
+		stop()
+		<-msg.Context().Done()
+
+		_, err := db.Exec(ctx, "insert into label (order_id) values ('O-104')")
+		labelsBeforeCommit = query(t, pool, countLabels)
+		return err
+	})
+	require.NoError(t, router.Run(running))
+
+	require.Equal(t, "0", labelsBeforeCommit)
+	require.Equal(t, "1", query(t, pool, countLabels))
+}
+
 func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 	t.Parallel()
 	brokers, topic := strings.Split(servers.Address(t, servers.Kafka), ","), "orders-"+watermill.NewShortUUID()
