@@ -200,6 +200,29 @@ func TestHandlerWithoutCancelFinishesAfterTheGracePeriod(t *testing.T) {
 	require.Equal(t, "1", query(t, pool, countLabels))
 }
 
+func TestShutdownDoesNotDeadLetterUnprotectedEvents(t *testing.T) {
+	t.Parallel()
+	broker := gochannel.NewGoChannel(gochannel.Config{Persistent: true}, nil)
+	require.NoError(t, broker.Publish("orders", message.NewMessage("1", nil)))
+	running, stop := context.WithCancel(t.Context())
+	defer stop()
+	poisonQueue, err := newPoisonQueue(running, refusingPublisher{t})
+	require.NoError(t, err)
+
+	router := newPlainRouter(t)
+	router.AddMiddleware(poisonQueue)
+	var interrupted atomic.Pointer[message.Message]
+	router.AddConsumerHandler("clear-cache", "orders", broker, func(msg *message.Message) error {
+		interrupted.CompareAndSwap(nil, msg)
+		stop()
+		<-msg.Context().Done()
+		return msg.Context().Err()
+	})
+	require.NoError(t, router.Run(running))
+
+	await.Receive(t, interrupted.Load().Nacked())
+}
+
 func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 	t.Parallel()
 	brokers, topic := strings.Split(servers.Address(t, servers.Kafka), ","), "orders-"+watermill.NewShortUUID()
