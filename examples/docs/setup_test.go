@@ -173,7 +173,6 @@ func TestShutdownCommitsOnlyHandlersThatSucceed(t *testing.T) {
 	require.Equal(t, "0", query(t, pool, "select count(*)::text from idempotency_failure"))
 }
 
-// Two records without an ID have equal payloads. A second group reads them again, as after a crash before the commit of the offsets.
 func TestHandlerWithoutCancelFinishesAfterTheGracePeriod(t *testing.T) {
 	t.Parallel()
 	pool, router := newPool(t, labelTable), newPlainRouter(t)
@@ -223,6 +222,7 @@ func TestShutdownDoesNotDeadLetterUnprotectedEvents(t *testing.T) {
 	await.Receive(t, interrupted.Load().Nacked())
 }
 
+// Two records without an ID have equal payloads. A second group reads them again, as after a crash before the commit of the offsets.
 func TestKafkaPositionIdentifiesRecords(t *testing.T) {
 	t.Parallel()
 	brokers, topic := strings.Split(servers.Address(t, servers.Kafka), ","), "orders-"+watermill.NewShortUUID()

@@ -10,7 +10,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/testkit/servers"
 )
 
@@ -285,7 +284,7 @@ func roleIsWrong(d *badDay) {
 	d.pause()
 	d.createSchema()
 	d.pauseDownstream()
-	block, sample := d.block(recoverStep(7), "undo-downstream.sql"), "EVENT_ID="+idempotency.ShortKey(labels+"\x00"+placed.ID+"\x00label-created")
+	block, sample := d.block(recoverStep(7), "undo-downstream.sql"), "EVENT_ID="+labelCreatedID(placed.ID)
 	d.succeed(strings.Replace(block, "$ROLES", "payment", 1))
 
 	require.NotContains(d.t, d.runBlock(recoverStep(7), "select topic", sample), "(discarded) until the replay")

@@ -11,8 +11,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/watermill-idempotency/idempotency"
 )
 
 // TestRepairs checks that each repair ends with the rows and payments of a run without its incident.
@@ -88,7 +86,7 @@ func wrongRowsAreCommitted(f *fleet) {
 	f.correct(numericZip)
 	f.run("discard-parked", labels, worthless.ID)
 	// The downstream handler refuses one of the wrong messages, and prints the others.
-	refused := idempotency.ShortKey(labels + "\x00" + culprit + "\x00label-created")
+	refused := labelCreatedID(culprit)
 	f.awaitParked(refused)
 	f.run("discard-parked", printLabels, refused)
 	f.awaitCount("label where printed = '1200;' and event_id like any (array['O-104/%', 'O-201/%'])", 3)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 
@@ -33,7 +34,7 @@ func TestPrivileges(t *testing.T) {
 			require.NoError(t, outbox.Migrate(t.Context(), db))
 			require.NoError(t, db.Close())
 			role, owner := config.Database, config.Copy()
-			t.Cleanup(func() { availabilitytest.ExecuteOn(t, owner, "drop owned by "+role+"; drop role "+role) })
+			dropRoleLater(t, owner, role)
 			availabilitytest.ExecuteOn(t, owner, strings.ReplaceAll(string(grants[1]), "shipping", role))
 
 			config.RuntimeParams["role"] = role
@@ -56,17 +57,14 @@ func TestRotatingLoginRoles(t *testing.T) {
 			t.Parallel()
 			admin := pgtest.Config(t, 1).ConnConfig
 			admin.Database = pgtest.Database(t, "")
-			dropLater := func(role string) {
-				t.Cleanup(func() { availabilitytest.ExecuteOn(t, admin, "drop owned by "+role+"; drop role "+role) })
-			}
 			group := admin.Database
 			availabilitytest.ExecuteOn(t, admin, "create role "+group+"; grant all on schema public to "+group)
-			dropLater(group)
+			dropRoleLater(t, admin, group)
 
 			logIn := func(login string) idempotency.Store {
 				names := strings.NewReplacer("shipping_login", login, "shipping", group)
 				availabilitytest.ExecuteOn(t, admin, names.Replace(recipe)+"alter role "+login+" password 'test'")
-				dropLater(login)
+				dropRoleLater(t, admin, login)
 
 				config := admin.Copy()
 				config.User = login
@@ -78,4 +76,10 @@ func TestRotatingLoginRoles(t *testing.T) {
 			use(t, logIn(group+"_new"), name)
 		})
 	}
+}
+
+// dropRoleLater drops a role when the test ends, since roles outlive the test's database.
+func dropRoleLater(t *testing.T, admin *pgx.ConnConfig, role string) {
+	t.Helper()
+	t.Cleanup(func() { availabilitytest.ExecuteOn(t, admin, "drop owned by "+role+"; drop role "+role) })
 }
