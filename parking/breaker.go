@@ -31,7 +31,7 @@ type Breaker struct {
 //
 // Return Do's error from your handler. If you swallow it, the event commits even though the call was never made.
 func (b *Breaker) Do(ctx context.Context, call func() error) error {
-	t, ok := ctx.Value(parked.TicketKey{}).(*ticket)
+	t, ok := ctx.Value(parked.HooksKey{}).(*ticket)
 	isProbe := ok && t.isProbe
 	if !isProbe {
 		if err := b.admit(); err != nil {

@@ -98,7 +98,7 @@ func (s *subscription) send(ctx, closing context.Context, t *ticket) (isAcked bo
 
 	msg := message.NewMessage(t.event.Message.UUID, t.notes.Payload(t.event.Message.Payload))
 	maps.Copy(msg.Metadata, t.event.Message.Metadata)
-	msg.SetContext(context.WithValue(retryContext{ctx, t.notes.Kafka, s.log}, parked.TicketKey{}, t)) //nolint:contextcheck // It wraps ctx.
+	msg.SetContext(context.WithValue(retryContext{ctx, t.notes.Kafka, s.log}, parked.HooksKey{}, t)) //nolint:contextcheck // It wraps ctx.
 	select {
 	case s.out <- msg:
 	case <-ctx.Done():

@@ -88,7 +88,7 @@ func (s *subscription) run(ctx context.Context, received <-chan *message.Message
 	for msg := range received {
 		s.share.noteOpen(msg)
 		t := s.ticketFor(msg)
-		msg.SetContext(context.WithValue(msg.Context(), parked.TicketKey{}, t))
+		msg.SetContext(context.WithValue(msg.Context(), parked.HooksKey{}, t))
 		s.out <- msg
 		jobs.Go(func() { s.logBypass(ctx, msg, t) })
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// ticket implements [parked.Ticket] for one delivery.
+// ticket implements [parked.Hooks] for one delivery.
 type ticket struct {
 	sub   *subscription
 	event parked.Event
@@ -49,7 +49,7 @@ func newTicket(s *subscription) *ticket {
 	return &ticket{sub: s, begun: make(chan struct{}), ended: make(chan struct{})}
 }
 
-// Begin implements [parked.Ticket].
+// Begin implements [parked.Hooks].
 func (t *ticket) Begin(msg *message.Message) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -60,10 +60,10 @@ func (t *ticket) Begin(msg *message.Message) bool {
 	return t.owner == msg
 }
 
-// Retry implements [parked.Ticket].
+// Retry implements [parked.Hooks].
 func (t *ticket) Retry() *parked.Leased { return t.retry }
 
-// AwaitPermit implements [parked.Ticket].
+// AwaitPermit implements [parked.Hooks].
 func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
 	switch {
 	case t.sub.isNameID && subscriberID != t.sub.name:
@@ -81,7 +81,7 @@ func (t *ticket) AwaitPermit(ctx context.Context, subscriberID string) (done fun
 	return done, err
 }
 
-// Identify implements [parked.Ticket].
+// Identify implements [parked.Hooks].
 func (t *ticket) Identify(ctx context.Context, eventID string, fingerprint []byte) error {
 	e := t.row()
 	if e.EventID == eventID {
@@ -96,7 +96,7 @@ func (t *ticket) Identify(ctx context.Context, eventID string, fingerprint []byt
 	return nil
 }
 
-// Gate implements [parked.Ticket].
+// Gate implements [parked.Hooks].
 func (t *ticket) Gate() *parked.Gate {
 	gate := &parked.Gate{Table: t.sub.table, Name: t.event.Name, Key: t.event.Key}
 	if t.retry != nil {
@@ -106,7 +106,7 @@ func (t *ticket) Gate() *parked.Gate {
 	return gate
 }
 
-// Park implements [parked.Ticket].
+// Park implements [parked.Hooks].
 func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, error) {
 	// The key may have drained while the message waited. Parking the event then would close the key again.
 	if v.State == parked.Behind && !t.hasYielded.Swap(true) && t.sub.pace.yield(ctx) {
@@ -124,7 +124,7 @@ func (t *ticket) Park(ctx context.Context, v parked.Verdict) (parked.State, erro
 	return f.State, nil
 }
 
-// End implements [parked.Ticket].
+// End implements [parked.Hooks].
 func (t *ticket) End(isProcessed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -134,7 +134,7 @@ func (t *ticket) End(isProcessed bool) {
 	}
 }
 
-// NotPublished implements [parked.Ticket].
+// NotPublished implements [parked.Hooks].
 func (t *ticket) NotPublished(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

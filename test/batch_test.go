@@ -318,8 +318,8 @@ func (t brokerTicket) Park(_ context.Context, v parked.Verdict) (parked.State, e
 
 func TestBatchWithParking(t *testing.T) {
 	t.Parallel()
-	withTicket := func(msg *message.Message, ticket parked.Ticket) *message.Message {
-		msg.SetContext(context.WithValue(context.Background(), parked.TicketKey{}, ticket))
+	withTicket := func(msg *message.Message, ticket parked.Hooks) *message.Message {
+		msg.SetContext(context.WithValue(context.Background(), parked.HooksKey{}, ticket))
 		return msg
 	}
 

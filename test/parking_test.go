@@ -13,7 +13,7 @@ import (
 )
 
 // retryTicket marks a message as the retry of a parked event. Package parking would need a database.
-type retryTicket struct{ parked.Ticket }
+type retryTicket struct{ parked.Hooks }
 
 func (retryTicket) Begin(*message.Message) bool                         { return true }
 func (retryTicket) AwaitPermit(context.Context, string) (func(), error) { return func() {}, nil }
@@ -55,7 +55,7 @@ func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
 			r.publish(t, "orders", order("unacked"))
 			wait(48 * time.Hour)
 			retry := order("parked")
-			retry.SetContext(context.WithValue(t.Context(), parked.TicketKey{}, retryTicket{}))
+			retry.SetContext(context.WithValue(t.Context(), parked.HooksKey{}, retryTicket{}))
 
 			_, err = idem.Middleware(createLabel)(retry)
 			wait(24 * time.Hour)

@@ -22,7 +22,7 @@ var ErrAskAgain = errors.New("the ordering key may have no parked events by now"
 
 // Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
 type Parker struct {
-	ticket Ticket
+	ticket Hooks
 	// gate belongs to the last claim.
 	gate *Gate
 	// isAdmitted reports whether the last attempt reached the handler, whose errors may wrap the refusals of other events.
@@ -31,12 +31,12 @@ type Parker struct {
 	identity *event.Claim
 }
 
-// IsSameTicket reports whether two contexts lead to one ticket, or both to none.
-func IsSameTicket(a, b context.Context) bool { return a.Value(TicketKey{}) == b.Value(TicketKey{}) }
+// HaveSameHooks reports whether two contexts lead to one ticket, or both to none.
+func HaveSameHooks(a, b context.Context) bool { return a.Value(HooksKey{}) == b.Value(HooksKey{}) }
 
 // NewParker takes the message's own ticket, if it has one.
 func NewParker(ctx context.Context, msg *message.Message) Parker {
-	ticket, ok := ctx.Value(TicketKey{}).(Ticket)
+	ticket, ok := ctx.Value(HooksKey{}).(Hooks)
 	if !ok || !ticket.Begin(msg) {
 		return Parker{}
 	}

@@ -94,8 +94,8 @@ type Result struct {
 	Duplicate *event.Record
 	// Err rules out an attempt. Either the handler has committed by itself and then failed, or the event needs [Postpone].
 	Err error
-	// Doubt is nil unless COMMIT got no answer.
-	Doubt *transaction.Doubt
+	// UnknownCommit is nil unless COMMIT got no answer.
+	UnknownCommit *transaction.UnknownCommit
 
 	Size int
 	Took event.Durations

@@ -59,7 +59,7 @@ func (r *Runner) noteDuplicates(members []*Member, records []*event.Record, took
 	err := errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
 	for _, m := range members {
 		if record := byID[m.Claim.EventID]; record != nil && m.result.Duplicate == nil {
-			m.result, err = Result{Duplicate: record, Doubt: m.result.Doubt, Size: len(members), Took: took}, nil
+			m.result, err = Result{Duplicate: record, UnknownCommit: m.result.UnknownCommit, Size: len(members), Took: took}, nil
 			// A conflict fails in its own delivery, and later events of its ordering key wait for that.
 			if r.Events.CheckConflict(m.Msg, m.Claim.Fingerprint, record) != nil {
 				m.verdict = alone

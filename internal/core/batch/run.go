@@ -100,8 +100,8 @@ func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err err
 			m.result = Result{Committed: handler, Size: len(this.fresh), Took: watch.Took}
 		case end.IsHalfDone:
 			m.verdict, m.result = finished, Result{Err: end.Err, Size: len(this.fresh), Took: watch.Took}
-		case end.Doubt != nil:
-			m.result.Doubt = end.Doubt.For(handler)
+		case end.UnknownCommit != nil:
+			m.result.UnknownCommit = end.UnknownCommit.For(handler)
 		}
 	}
 	if end.Err != nil {
@@ -129,7 +129,7 @@ func (r *round) admit(ctx context.Context, tx transaction.Tx) (areAdmitted bool)
 	}
 	for _, m := range r.fresh {
 		// The claim was free, so no earlier transaction has committed.
-		m.result.Doubt = nil
+		m.result.UnknownCommit = nil
 		if isRecalled(m) || m.Admit() != nil {
 			m.verdict = alone
 		}
@@ -144,8 +144,8 @@ func (r *round) finish() {
 	for _, m := range r.members {
 		m.verdict = finished
 		handler := m.result.Committed
-		if handler == nil && m.result.Doubt.Made(m.result.Duplicate) {
-			handler = m.result.Doubt.Handler
+		if handler == nil && m.result.UnknownCommit.Wrote(m.result.Duplicate) {
+			handler = m.result.UnknownCommit.Handler
 		}
 		// If all functions hang, they take less than three timeouts together. If only one does, the others have time enough.
 		if handler != nil && handler.RunAfterCommit(m.Deadlines.Ctx, timeout, m.Info) {

@@ -85,8 +85,8 @@ type delivery struct {
 	plainID string
 	// result describes the current attempt.
 	result event.Result
-	// doubt is the last attempt if its COMMIT got no answer.
-	doubt *transaction.Doubt
+	// unknownCommit is the last attempt if its COMMIT got no answer.
+	unknownCommit *transaction.UnknownCommit
 
 	// The packages of these types own their state.
 	inbound.Deadlines
@@ -125,7 +125,7 @@ func (r *Runner) Deliver(msg *message.Message, arrival *inbound.Arrival, from in
 	defer batch.Leave(d.Ctx)
 	d.watch.Outages, d.watch.Subject = r.Outages, d
 	// A nested handler sees the ticket of its caller.
-	if outer == nil || !parked.IsSameTicket(outer, d.Ctx) {
+	if outer == nil || !parked.HaveSameHooks(outer, d.Ctx) {
 		d.parker = parked.NewParker(d.Ctx, arrival.Msg)
 	}
 	// Parking must see a tombstone too, or it reports that the message has bypassed the middleware.
@@ -226,7 +226,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 		member := &batch.Member{Delivery: d, Msg: d.msg, Claim: d.claim, Arrival: d.arrival, Deadlines: &d.Deadlines, Parker: &d.parker}
 		got := d.Batches.Try(h, member)
 		defer func() { member.Attempted(d.result.Outcome) }()
-		d.result.BatchSize, d.watch.Took, d.doubt = got.Size, got.Took, cmp.Or(got.Doubt, d.doubt)
+		d.result.BatchSize, d.watch.Took, d.unknownCommit = got.Size, got.Took, cmp.Or(got.UnknownCommit, d.unknownCommit)
 		switch {
 		case got.Committed != nil:
 			return d.succeed(got.Committed, nil), fault.Handler, nil
@@ -258,7 +258,7 @@ func (d *delivery) attempt() (messages []*message.Message, kind fault.Kind, err 
 	}
 
 	// The claim was free, so no earlier attempt has committed.
-	d.doubt = nil
+	d.unknownCommit = nil
 	if err := d.history.Claimed(time.Now()); err != nil {
 		_ = transaction.Rollback(d.Ctx, tx)
 		return nil, fault.Handler, err
@@ -300,8 +300,8 @@ func (d *delivery) duplicate(record *event.Record) ([]*message.Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.doubt.Made(record) {
-		return d.succeed(d.doubt.Handler, messages), nil
+	if d.unknownCommit.Wrote(record) {
+		return d.succeed(d.unknownCommit.Handler, messages), nil
 	}
 	return d.succeed(nil, messages), nil
 }
@@ -324,7 +324,7 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 	end := transaction.Run(d.Ctx, tx, s, d, &d.watch)
 	end.LogIfCutShort(s)
 	d.Tracer.Ended(d.Info(), end.Writes, end.Err == nil)
-	if d.doubt = end.Doubt; end.IsHalfDone {
+	if d.unknownCommit = end.UnknownCommit; end.IsHalfDone {
 		d.calls.Abandon()
 	}
 	switch {
@@ -335,8 +335,8 @@ func (d *delivery) transact(ctx context.Context, tx transaction.Tx) ([]*message.
 	}
 
 	// After a COMMIT without an answer, only the next claim shows whether the attempt has failed.
-	kind, session := fault.Database, retry.Session{IsInDoubt: d.doubt != nil, IsWitnessed: isWitnessAlive != nil}
-	if d.doubt == nil {
+	kind, session := fault.Database, retry.Session{IsInDoubt: d.unknownCommit != nil, IsWitnessed: isWitnessAlive != nil}
+	if d.unknownCommit == nil {
 		kind = tx.Fault(end.Err)
 	}
 	if conn := tx.Session(); conn != nil {

@@ -90,7 +90,7 @@ func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
 		IsOver: d.Ctx.Err() != nil, IsRecalled: d.IsRecalled(), IsNacked: wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
 		IsNested: d.caller.IsRunning(), CanPark: d.parker.CanPark(), IsParkedRetry: d.parker.IsRetry(),
-		HasUnsavedResult: d.doubt != nil || d.calls.HasUnsavedResult(), SpentRetries: d.Redeliveries.SpentRetries(d.claim.Key),
+		HasUnsavedResult: d.unknownCommit != nil || d.calls.HasUnsavedResult(), SpentRetries: d.Redeliveries.SpentRetries(d.claim.Key),
 	}
 }
 

@@ -41,7 +41,7 @@ func New(logger watermill.LoggerAdapter, namesAll bool) *Log {
 
 // Arrived notes the retry of a parked event, which must not take the place of the broker's first event.
 func (l *Log) Arrived(ctx context.Context, info event.Info) {
-	if ticket, ok := ctx.Value(parked.TicketKey{}).(parked.Ticket); ok && ticket.Retry() != nil {
+	if ticket, ok := ctx.Value(parked.HooksKey{}).(parked.Hooks); ok && ticket.Retry() != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.retries[info.Key] = ticket.Retry().Abandoned > 0

@@ -67,8 +67,8 @@ type End struct {
 	Err      error
 	// IsHalfDone reports whether the handler had committed the claim before it failed.
 	IsHalfDone bool
-	// Doubt is nil unless COMMIT got no answer.
-	Doubt *Doubt
+	// UnknownCommit is nil unless COMMIT got no answer.
+	UnknownCommit *UnknownCommit
 	// cutShort is the error that the handler's context had when the handler succeeded. It is nil after a known rollback.
 	cutShort error
 }
@@ -82,20 +82,20 @@ func (e End) LogIfCutShort(s *handlerctx.Context) {
 	}
 }
 
-// Doubt is a transaction that may have committed. Only the next claim can show that.
-type Doubt struct {
+// UnknownCommit is a transaction that may have committed. Only the next claim can show that.
+type UnknownCommit struct {
 	Handler   *handlerctx.Context
 	claimedAt time.Time
 }
 
-// Made reports whether d is not nil and has committed the record. Otherwise another instance did.
-func (d *Doubt) Made(record *event.Record) bool {
+// Wrote reports whether d is not nil and has committed the record. Otherwise another instance did.
+func (d *UnknownCommit) Wrote(record *event.Record) bool {
 	return d != nil && (d.claimedAt.IsZero() || d.claimedAt.Equal(record.ClaimedAt))
 }
 
 // For returns the doubt of another event in the same transaction.
-func (d *Doubt) For(handler *handlerctx.Context) *Doubt {
-	return &Doubt{Handler: handler, claimedAt: d.claimedAt}
+func (d *UnknownCommit) For(handler *handlerctx.Context) *UnknownCommit {
+	return &UnknownCommit{Handler: handler, claimedAt: d.claimedAt}
 }
 
 // Run does the work in the transaction that holds the claim, and commits. Nothing of a failed attempt reaches the next one or a
@@ -146,7 +146,7 @@ func Run(ctx context.Context, tx Tx, s *handlerctx.Context, work Work, watch *pr
 	case errors.Is(err, fault.ErrRolledBack), errors.Is(err, fault.ErrTxEnded):
 		return End{Err: err}
 	}
-	return End{Err: err, Doubt: &Doubt{Handler: s, claimedAt: tx.ClaimedAt()}, cutShort: cutShort}
+	return End{Err: err, UnknownCommit: &UnknownCommit{Handler: s, claimedAt: tx.ClaimedAt()}, cutShort: cutShort}
 }
 
 // handle calls the handler and checks what it returns.

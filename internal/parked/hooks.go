@@ -7,11 +7,11 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// TicketKey is the context key of a message's [Ticket].
-type TicketKey struct{}
+// HooksKey is the context key of a message's [Hooks].
+type HooksKey struct{}
 
-// Ticket lets the middleware park one message. Its methods are listed in the order of their calls.
-type Ticket interface {
+// Hooks lets the middleware park one message. Its methods are listed in the order of their calls.
+type Hooks interface {
 	// Begin reports whether the ticket belongs to msg, which must be the first to ask. Contexts can reach other handlers.
 	Begin(msg *message.Message) bool
 	// Retry returns the event as it was leased, or nil if the message comes from the broker.
