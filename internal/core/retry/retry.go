@@ -1,5 +1,5 @@
-// Package retry decides who is at fault for a failed attempt, and what follows. It has no clock, context, logger or store, so it
-// cannot act, and its tests are tables.
+// Package retry decides what happens to a message after a failed attempt. It has no clock, context,
+// logger or store, so it can't act on its decisions and is easy to test.
 package retry
 
 import (
@@ -10,185 +10,151 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Policy has the options that bound a delivery.
+// Policy holds the options that limit how long a delivery keeps trying.
 type Policy struct {
+	// Retries is the number of extra attempts after an error from the handler.
 	Retries int
+
+	// MaxHold is how long a message is held and retried when the failure isn't the handler's fault.
 	MaxHold time.Duration
 }
 
-// History is what a delivery remembers of its failed attempts. Only this package can read or change it.
-type History struct {
-	failedSince time.Time
-	// retries counts only those after errors of the handler.
-	retries          int
-	deadlocks        int
-	streak           streak
-	hasHiddenRefusal bool
-}
-
-// Failure describes a failed attempt.
-type Failure struct {
-	Fault      fault.Kind
-	Err        error
-	Attempt    int
-	Took       time.Duration
-	IsDeadlock bool
-	// IsSlowDeadlock reports whether the database took long to notice the deadlock, as PostgreSQL does.
-	IsSlowDeadlock bool
-}
-
-// Situation describes the message at the moment of a decision.
-type Situation struct {
-	// IsOver reports whether the delivery's context has ended, and IsRecalled whether the broker has ended it.
-	IsOver, IsRecalled bool
-	IsNacked           bool
-	// IsNested reports whether a running handler has called this one.
-	IsNested               bool
-	CanPark, IsParkedRetry bool
-	// HasUnsavedResult reports whether only this delivery knows the result of a call, or can learn that of its COMMIT.
-	HasUnsavedResult bool
-	// SpentRetries counts the retries that earlier deliveries of the event have used up.
-	SpentRetries int
-}
-
-// Action is what happens to a message after a failure.
-type Action uint8
-
-const (
-	// Again means another attempt, after the wait of the [Step].
-	Again Action = iota + 1
-	// Park stores the event, so that the router can ack it.
-	Park
-	// Fail gives the error to outer middleware, so that a dead-letter queue takes the message.
-	Fail
-	// Return gives the message back to the broker.
-	Return
-	// PassUp gives the error to the handler that called this one. Its transaction is open, so its delivery does the waiting.
-	PassUp
-)
-
-// Step is a decision.
-type Step struct {
-	Action Action
-	// Fault is [fault.Unclear] only if the event is parked in place of a hold.
-	Fault fault.Kind
-	// WaitsFor is empty unless the wait deserves a log line.
-	WaitsFor fault.Reason
-	// TakeTurns makes the next attempts of the subscriber run one at a time.
-	TakeTurns bool
-	Wait      Wait
-}
-
-// Wait is the time before another attempt: Asked, and then the Nth backoff from First.
-type Wait struct {
-	Asked, First time.Duration
-	N            int
-	// EndsHold means that no attempt follows, because Asked uses up the longest hold.
-	EndsHold bool
-	// MayBeLong makes log and metrics show the wait from its start.
-	MayBeLong bool
-	// UsesRetry is true after an error of the handler.
-	UsesRetry bool
-}
-
-// Next decides what follows a failed attempt.
-func (p Policy) Next(h *History, f Failure, s Situation, now time.Time) Step {
-	if h.failedSince.IsZero() {
-		h.failedSince = now
+// Next decides what follows a failed attempt, and records the failure in history.
+func (p Policy) Next(history *History, failure Failure, situation Situation, now time.Time) Step {
+	if history.failedSince.IsZero() {
+		history.failedSince = now
 	}
-	kind, held := h.streak.blame(f.Fault, f.Err, now), now.Sub(h.failedSince)
-	// Parking needs no proof that the event is at fault, because a healthy one succeeds in its next retry.
-	isSuspect := s.CanPark && !s.HasUnsavedResult && kind == fault.Database && (f.Fault != fault.Database || h.NeedsWitness())
+	held := hold{
+		elapsed: now.Sub(history.failedSince),
+		limit:   p.holdLimit(history, failure, situation),
+	}
+
+	kind := history.streak.blame(failure.Fault, failure.Err, now)
+	isSuspect := kind == fault.Database && mayParkOnSuspicion(history, failure, situation)
 	if isSuspect {
 		kind = fault.Handler
 	}
-	// The next attempt of a parked event only follows in place if that is quicker than the way through the table. A first deadlock is
-	// an exception, because PostgreSQL takes a second to notice it.
-	if s.IsParkedRetry && !s.HasUnsavedResult && (!f.IsDeadlock || h.deadlocks > 0) {
-		p.MaxHold = min(p.MaxHold, limits.MaxParkedHold-f.Took)
-	}
-	step := Step{Action: GiveUp(kind, f.Err, s), Fault: kind}
-	asked := fault.RetryAfter(f.Err)
+
+	// Giving up is the default. The last three cases replace it with a retry if their limit allows.
+	step := Step{Action: GiveUp(kind, failure.Err, situation), Fault: kind}
+	requested := fault.RetryAfter(failure.Err)
+
 	switch {
 	case kind == fault.Service && step.Action == Park:
-	case kind == fault.Service && s.IsNested:
+		// Waiting in the parking table lets other events continue.
+	case kind == fault.Service && situation.IsNested:
 		step.Action = PassUp
 	case isSuspect && step.Action == Park:
 		step.Fault = fault.Unclear
-	case s.IsOver, s.IsNacked, kind == fault.Message:
-	case kind == fault.Service, kind == fault.Database && asked > 0:
-		if held < p.MaxHold {
-			step.Action, step.Wait = Again, p.longWait(asked, held, f.Attempt)
-			step.WaitsFor = ifNoticeable(fault.AService, max(held, asked))
-		}
+	case situation.IsOver, situation.IsNacked, kind == fault.Message:
+		// Another attempt is either impossible or pointless.
+	case kind == fault.Service, kind == fault.Database && requested > 0:
+		step = holdForService(step, held, requested, failure.Attempt)
 	case kind != fault.Handler:
-		if f.IsDeadlock {
-			h.deadlocks++
-		}
-		// MySQL notices a deadlock at once, so turns only pay there if an event collides again.
-		step.TakeTurns = f.IsSlowDeadlock || f.IsDeadlock && h.deadlocks > 1
-		if held < p.MaxHold {
-			step.Action, step.Wait = Again, Wait{First: limits.FirstBackoff, N: f.Attempt}
-			if step.WaitsFor = ifNoticeable(fault.AnotherSystem, held); kind == fault.Setup {
-				step.WaitsFor = fault.CorrectSetup
-			}
-		}
-	case p.hasRetry(h, f.Err, s):
-		h.retries++
-		h.hasHiddenRefusal = h.hasHiddenRefusal || fault.IsHiddenRefusal(f.Err)
-		step.Action, step.Wait = Again, Wait{First: limits.FirstHandlerBackoff, N: h.retries, UsesRetry: true}
+		step.TakeTurns = history.countDeadlock(failure)
+		step = holdForDatabase(step, held, failure.Attempt)
+	case p.hasRetryLeft(history, failure.Err, situation):
+		history.countRetry(failure.Err)
+		step.Action = Again
+		step.Wait = Wait{First: limits.FirstHandlerBackoff, N: history.retries, UsesRetry: true}
 	}
+
 	return step
 }
 
-// hasRetry reports whether an error of the handler gets another attempt in place.
-func (p Policy) hasRetry(h *History, err error, s Situation) bool {
-	isLeft := s.SpentRetries+h.retries < p.Retries
-	switch {
-	case errors.Is(err, fault.ErrPermanent):
-		return false
-	// No later retry follows, so a lost race needs at least one now.
-	case fault.IsHiddenRefusal(err):
-		return isLeft || !h.hasHiddenRefusal
-	}
-	// The table has the schedule of a parked event.
-	return isLeft && !s.IsParkedRetry
-}
+// GiveUp decides where a message goes when this delivery won't make another attempt.
+func GiveUp(kind fault.Kind, err error, situation Situation) Action {
+	isFinal := isFinalFailure(kind, err, situation)
 
-// GiveUp decides where a message goes when no attempt follows in place.
-func GiveUp(kind fault.Kind, err error, s Situation) Action {
-	isFinal := (!s.IsNacked || errors.Is(err, fault.ErrHalfDone)) && (kind == fault.Message || kind == fault.Handler && !s.IsRecalled)
-	// After its longest hold, a retry has no broker to go back to.
-	mayWait := !s.IsNacked && (kind == fault.Service || s.IsParkedRetry && !s.IsOver)
-	switch {
-	case s.CanPark && (isFinal || mayWait):
+	if situation.CanPark && (isFinal || shouldWaitParked(kind, situation)) {
 		return Park
-	case isFinal:
+	}
+	if isFinal {
 		return Fail
 	}
 	return Return
 }
 
-// NotParked decides what follows the nth failure to park an event that failed with cause.
-func (p Policy) NotParked(h *History, cause error, isFull bool, n int, now time.Time) Step {
-	step, held := Step{Action: Return}, now.Sub(h.failedSince)
-	if held < p.MaxHold {
-		step = Step{Action: Again, Wait: p.longWait(fault.RetryAfter(cause), held, n), WaitsFor: ifNoticeable(fault.AnotherSystem, held)}
+// NotParked decides what follows when an event that failed with cause couldn't be parked. isFull
+// says that the parking table had no room for it.
+func (p Policy) NotParked(history *History, cause error, isFull bool, attempt int, now time.Time) Step {
+	held := hold{elapsed: now.Sub(history.failedSince), limit: p.MaxHold}
+
+	step := Step{Action: Return}
+	if !held.isExpired() {
+		step.Action = Again
+		step.Wait = held.longWait(fault.RetryAfter(cause), attempt)
+		step.WaitsFor = reasonIfNoticeable(fault.AnotherSystem, held.elapsed)
 	}
+
 	if isFull {
 		step.WaitsFor = fault.RoomToPark
 	}
 	return step
 }
 
-func (p Policy) longWait(asked, held time.Duration, n int) Wait {
-	left := p.MaxHold - held
-	return Wait{Asked: min(asked, left), EndsHold: asked >= left, First: limits.FirstHandlerBackoff, N: n, MayBeLong: true}
+// holdLimit returns how long the message may be held. A parked event is only held if that's quicker
+// than rescheduling it in the table. Its first deadlock is exempt, because PostgreSQL takes a whole
+// second to detect one.
+func (p Policy) holdLimit(history *History, failure Failure, situation Situation) time.Duration {
+	isFirstDeadlock := failure.IsDeadlock && history.deadlocks == 0
+	if !situation.IsParkedRetry || situation.HasUnsavedResult || isFirstDeadlock {
+		return p.MaxHold
+	}
+	return min(p.MaxHold, limits.MaxParkedHold-failure.Took)
 }
 
-func ifNoticeable(reason fault.Reason, wait time.Duration) fault.Reason {
-	if wait < limits.Noticeable {
-		return ""
+// mayParkOnSuspicion reports whether to blame the event for a failure that could also be an outage.
+// Parking needs no proof, because a healthy event simply succeeds when it's retried.
+func mayParkOnSuspicion(history *History, failure Failure, situation Situation) bool {
+	if !situation.CanPark || situation.HasUnsavedResult {
+		return false
 	}
-	return reason
+	return failure.Fault != fault.Database || history.NeedsWitness()
+}
+
+// hasRetryLeft reports whether this delivery makes another attempt after an error from the handler.
+func (p Policy) hasRetryLeft(history *History, err error, situation Situation) bool {
+	if errors.Is(err, fault.ErrPermanent) {
+		return false
+	}
+
+	isBelowLimit := situation.SpentRetries+history.retries < p.Retries
+
+	// An event whose handler swallowed a constraint violation is never retried later. It may only
+	// have lost a race, so it gets at least one retry now.
+	if fault.IsHiddenRefusal(err) {
+		return isBelowLimit || !history.hasHiddenRefusal
+	}
+
+	// A parked event follows parking's retry schedule instead.
+	return isBelowLimit && !situation.IsParkedRetry
+}
+
+// isFinalFailure reports whether the event has failed, as opposed to needing a redelivery.
+func isFinalFailure(kind fault.Kind, err error, situation Situation) bool {
+	// A nacked message will be redelivered anyway. That doesn't help if the handler has committed
+	// the claim, since the redelivery would be skipped as a duplicate.
+	if situation.IsNacked && !errors.Is(err, fault.ErrHalfDone) {
+		return false
+	}
+
+	// If the broker took the message back, the cancellation may be what made the handler fail.
+	if kind == fault.Handler {
+		return !situation.IsRecalled
+	}
+	return kind == fault.Message
+}
+
+// shouldWaitParked reports whether an event that isn't at fault should wait in the parking table.
+func shouldWaitParked(kind fault.Kind, situation Situation) bool {
+	if situation.IsNacked {
+		return false
+	}
+	if kind == fault.Service {
+		return true
+	}
+
+	// An event that came from the table has no broker to go back to when its hold expires.
+	return situation.IsParkedRetry && !situation.IsOver
 }

@@ -9,119 +9,115 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// errBreaksConnection means that an event kept losing its connection while the database worked.
-var errBreaksConnection = errors.New("the event loses its connection each time, while others stay open; check timeouts and size limits of the driver and the server")
+// errBreaksConnection means that an event kept losing its connection while the database was up.
+var errBreaksConnection = errors.New("the event loses its connection each time, while others stay open; " +
+	"check timeouts and size limits of the driver and the server")
 
-// streak is a series of failures that either the event or the database may have caused. They are all unclear errors, or all lost
-// connections.
+// streak is a series of failures that either the event or the database could have caused: all
+// unclear errors, or all lost connections.
+//
+// Such failures are treated as an outage at first, so that healthy events aren't dead-lettered. If
+// they go on for [limits.MaxUnclear] while the database keeps granting claims, the event is blamed
+// instead, so that it can't block its queue forever.
 type streak struct {
-	// since is when the series began, moved forward by the time in which the database granted no claim.
+	// since is when the streak began, moved forward by the time spent waiting for claims.
 	since time.Time
-	// claimingSince is when the delivery began to ask for a claim that it has not got yet.
+
+	// claimingSince is when the delivery began to wait for a claim, or zero if it isn't waiting.
 	claimingSince time.Time
-	// losses counts lost connections, and witnessed those that a second connection survived.
-	losses, witnessed int
-	// abandoned counts unclear errors that ended the connection, as the timeout of a context does.
+
+	// losses counts lost connections.
+	losses int
+
+	// witnessed counts the losses that a second connection survived.
+	witnessed int
+
+	// abandoned counts unclear errors that also closed the connection, as a context's timeout does.
 	abandoned int
-	// verdict fails the event if the next claim shows that its COMMIT did not succeed.
-	verdict error
+
+	// pendingErr fails the event if the next claim shows that its last COMMIT didn't succeed.
+	pendingErr error
 }
 
-// blame turns the fault that an attempt reported into the one that decides about a retry. It never returns [fault.Unclear].
+// blame updates the streak with a failure that the attempt attributed to kind, and returns who to
+// hold responsible. It never returns [fault.Unclear].
 func (s *streak) blame(kind fault.Kind, err error, now time.Time) fault.Kind {
 	switch {
 	case fault.IsRefusal(err):
 		return fault.Message
+
 	case errors.Is(err, fault.ErrSetup), errors.Is(err, fault.ErrNoTx):
 		return fault.Setup
+
 	case errors.Is(err, fault.ErrSharedName), errors.Is(err, fault.ErrCorrected):
+		// As with an unavailable service, the event is parked again without using up a retry.
 		return fault.Service
+
 	case kind == fault.Database:
-		// After a lost connection the series goes on, because claims fail while the server still runs the last statement.
-		if s.losses+s.abandoned == 0 {
+		// The streak continues after a broken connection, because claims keep failing for as long
+		// as the server is still running that connection's last statement.
+		if s.brokenConnections() == 0 {
 			*s = streak{}
 		}
-		return kind
+		return fault.Database
+
 	case fault.IsUnavailable(err):
 		*s = streak{}
 		return fault.Service
-	// A rollback caused by an inner Retry counts as unclear, so it uses up no retry.
-	case kind != fault.Unclear && !errors.Is(err, fault.ErrRepeated):
+
+	case kind == fault.Unclear, errors.Is(err, fault.ErrRepeated):
+		// A rollback caused by an inner middleware.Retry counts as unclear, so that it doesn't use
+		// up a retry.
+		return s.blameUnclear(now)
+
+	default:
 		return kind
 	}
+}
+
+// blameUnclear blames the database until the streak has gone on for too long.
+func (s *streak) blameUnclear(now time.Time) fault.Kind {
 	if s.since.IsZero() {
 		s.since = now
 	}
-	if now.Sub(s.since) > limits.MaxUnclear {
+
+	if s.isTooLong(now) {
 		return fault.Handler
 	}
 	return fault.Database
 }
 
-// Session says what became of the connection of a failed transaction.
-type Session struct {
-	IsLost bool
-	// IsWitnessed reports whether a second connection was watched, and IsWitnessLost whether that one was lost.
-	IsWitnessed, IsWitnessLost bool
-	// IsInDoubt reports whether COMMIT got no answer.
-	IsInDoubt bool
-}
-
-// Judge returns who is at fault for a transaction that failed with err, and the error of the attempt.
-func (h *History) Judge(kind fault.Kind, err error, session Session, now time.Time) (fault.Kind, error) {
-	switch {
-	case session.IsLost && session.IsWitnessLost:
-		h.streak = streak{}
-		return fault.Database, err
-	case session.IsLost && kind == fault.Database:
-		return h.streak.judgeLoss(err, session, now)
-	case kind == fault.Database, h.streak.losses > 0:
-		h.streak = streak{}
-	}
-	if session.IsLost {
-		h.streak.abandoned++
-	}
-	return kind, err
-}
-
-// judgeLoss blames the event once it has lost its connections for [limits.MaxUnclear] while a witness kept its own.
+// judgeLoss records a lost connection. It blames the event once the streak has gone on for too long
+// and a second connection has survived enough of the losses, including this one.
 func (s *streak) judgeLoss(err error, session Session, now time.Time) (fault.Kind, error) {
 	if s.losses == 0 {
 		*s = streak{since: now}
 	}
+
 	s.losses++
-	if session.IsWitnessed {
-		s.witnessed++
-	}
-	if !session.IsWitnessed || s.witnessed < limits.MinWitnessed || now.Sub(s.since) <= limits.MaxUnclear {
+	if !session.IsWitnessed {
 		return fault.Database, err
 	}
+
+	s.witnessed++
+	if s.witnessed < limits.MinWitnessed || !s.isTooLong(now) {
+		return fault.Database, err
+	}
+
 	err = fmt.Errorf("%w: %w", errBreaksConnection, err)
+
+	// The event may have committed, so it can't be failed until the next claim rules that out.
 	if session.IsInDoubt {
-		s.verdict = err
+		s.pendingErr = err
 		return fault.Database, err
 	}
 	return fault.Handler, err
 }
 
-// NeedsWitness reports whether the event keeps losing its connection.
-func (h *History) NeedsWitness() bool {
-	return h.streak.losses+h.streak.abandoned >= limits.LossesBeforeWitness
+func (s *streak) isTooLong(now time.Time) bool {
+	return now.Sub(s.since) > limits.MaxUnclear
 }
 
-// Claiming leaves out the wait for a claim, because an outage says nothing about the event.
-func (h *History) Claiming(now time.Time) {
-	if s := &h.streak; !s.since.IsZero() && s.claimingSince.IsZero() {
-		s.claimingSince = now
-	}
-}
-
-// Claimed lets the time count again. The claim was free, so it returns the verdict that waited for a COMMIT in doubt, if any.
-func (h *History) Claimed(now time.Time) (verdict error) {
-	s := &h.streak
-	if !s.claimingSince.IsZero() {
-		s.since, s.claimingSince = s.since.Add(now.Sub(s.claimingSince)), time.Time{}
-	}
-	verdict, s.verdict = s.verdict, nil
-	return verdict
+func (s *streak) brokenConnections() int {
+	return s.losses + s.abandoned
 }

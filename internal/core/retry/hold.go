@@ -1,0 +1,74 @@
+package retry
+
+import (
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// hold is the time for which a delivery has kept its message unacked while waiting for another
+// system to recover.
+type hold struct {
+	elapsed time.Duration
+	limit   time.Duration
+}
+
+func (h hold) isExpired() bool {
+	return h.elapsed >= h.limit
+}
+
+// longWait returns a wait that honors the requested delay, as far as the hold's limit allows.
+func (h hold) longWait(requested time.Duration, attempt int) Wait {
+	remaining := h.limit - h.elapsed
+
+	return Wait{
+		Asked:     min(requested, remaining),
+		EndsHold:  requested >= remaining,
+		First:     limits.FirstHandlerBackoff,
+		N:         attempt,
+		MayBeLong: true,
+	}
+}
+
+// holdForService turns step into a retry that waits for an unavailable service, unless the hold has
+// expired.
+func holdForService(step Step, held hold, requested time.Duration, attempt int) Step {
+	if held.isExpired() {
+		return step
+	}
+
+	step.Action = Again
+	step.Wait = held.longWait(requested, attempt)
+	step.WaitsFor = reasonIfNoticeable(fault.AService, max(held.elapsed, requested))
+
+	return step
+}
+
+// holdForDatabase turns step into a retry that waits for the database to recover or the setup to be
+// fixed, unless the hold has expired.
+func holdForDatabase(step Step, held hold, attempt int) Step {
+	if held.isExpired() {
+		return step
+	}
+
+	step.Action = Again
+	step.Wait = Wait{First: limits.FirstBackoff, N: attempt}
+
+	if step.Fault == fault.Setup {
+		// A wrong setup won't fix itself, so it's logged right away.
+		step.WaitsFor = fault.CorrectSetup
+	} else {
+		step.WaitsFor = reasonIfNoticeable(fault.AnotherSystem, held.elapsed)
+	}
+
+	return step
+}
+
+// reasonIfNoticeable returns reason if a wait of this length is worth logging, and "" otherwise.
+func reasonIfNoticeable(reason fault.Reason, length time.Duration) fault.Reason {
+	if length < limits.Noticeable {
+		return ""
+	}
+	return reason
+}

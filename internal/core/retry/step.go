@@ -1,0 +1,67 @@
+package retry
+
+import (
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// Step is the policy's decision about what follows a failed attempt.
+type Step struct {
+	Action Action
+
+	// Fault says who the policy holds responsible. It's [fault.Unclear] only if the event is being
+	// parked instead of held.
+	Fault fault.Kind
+
+	// WaitsFor is what the message is waiting for. It's empty unless the wait is worth logging.
+	WaitsFor fault.Reason
+
+	// TakeTurns makes the subscriber's next attempts run one at a time, to avoid another deadlock.
+	TakeTurns bool
+
+	// Wait applies if Action is [Again].
+	Wait Wait
+}
+
+// Action is what happens to a message after a failure.
+type Action uint8
+
+const (
+	// Again makes another attempt after the step's [Wait].
+	Again Action = iota + 1
+
+	// Park stores the event for later, so that the router can ack its message.
+	Park
+
+	// Fail returns the error to the outer middleware, so that a dead-letter queue takes the
+	// message.
+	Fail
+
+	// Return nacks the message, so that the broker redelivers it.
+	Return
+
+	// PassUp returns the error to the handler that called this one. That handler has a transaction
+	// open, so its delivery should roll back and do the waiting.
+	PassUp
+)
+
+// Wait is the delay before another attempt: first Asked, and then an exponential backoff.
+type Wait struct {
+	// Asked is the delay that the handler's error requested, capped at the rest of
+	// [Policy.MaxHold].
+	Asked time.Duration
+
+	// The backoff is First, doubled N-1 times.
+	First time.Duration
+	N     int
+
+	// EndsHold means that no attempt follows after all, because Asked uses up [Policy.MaxHold].
+	EndsHold bool
+
+	// MayBeLong means that logs and metrics should show the wait as soon as it starts.
+	MayBeLong bool
+
+	// UsesRetry means that the next attempt counts against [Policy.Retries].
+	UsesRetry bool
+}
