@@ -1,13 +1,21 @@
 package transaction
 
-import "context"
+import (
+	"context"
+)
 
+// duplicatesKey marks a batch that probably consists of duplicates, as during a replay. Package
+// batch sets it, and package claims reads it on behalf of the stores. It travels in the context
+// because the public ClaimBatch method, which users can wrap, has no parameter for it.
 type duplicatesKey struct{}
 
-// ExpectDuplicates returns a context that asks a store to look for the claims of a batch before it inserts them.
+// ExpectDuplicates returns a context that asks the store to look for a batch's existing claims
+// before it tries to insert them.
 func ExpectDuplicates(ctx context.Context) context.Context {
 	return context.WithValue(ctx, duplicatesKey{}, true)
 }
 
 // ExpectsDuplicates reports whether ctx comes from [ExpectDuplicates].
-func ExpectsDuplicates(ctx context.Context) bool { return ctx.Value(duplicatesKey{}) != nil }
+func ExpectsDuplicates(ctx context.Context) bool {
+	return ctx.Value(duplicatesKey{}) != nil
+}

@@ -1,0 +1,34 @@
+package delivery
+
+import (
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+)
+
+// attemptWithCall makes an attempt, followed by the external call that the handler requested
+// through Call.Once, if any. Calls are made between attempts so that they never hold a transaction
+// open. The next attempt runs the handler again with the saved result.
+func (d *delivery) attemptWithCall() attemptResult {
+	var result attemptResult
+
+	// If a call is left over from the previous attempt, its result has to be saved before the
+	// handler can run again.
+	if !d.calls.HasPending() {
+		result = d.attempt()
+	}
+
+	if d.calls.HasPending() {
+		d.watch.Measure(d.Ctx, progress.ACall, nil, func() {
+			result.kind, result.err = d.calls.MakePending(d.Ctx)
+		})
+	}
+
+	return result
+}
+
+// closeCalls makes a last try at saving the result of a call that only this delivery knows.
+func (d *delivery) closeCalls() {
+	if err := d.calls.Close(d.Ctx); err != nil {
+		const line = "idempotency: cannot save the result of a call; settle it if it is listed as uncertain"
+		d.Logger.Error(line, err, d.Info().Fields())
+	}
+}

@@ -1,0 +1,105 @@
+package delivery
+
+import (
+	"errors"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// fail ends the delivery with an error, which it returns for the outer middleware. A dead-letter
+// queue takes the message if there is one, and otherwise the broker redelivers it.
+func (d *delivery) fail(kind fault.Kind, err error) error {
+	redeliveries, _ := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
+	d.logFailure(err, redeliveries)
+
+	d.result.MayExit = func() bool {
+		return d.arrival.MayExit(d.Ctx)
+	}
+	d.report(failureOutcome(kind, err), err)
+
+	isInsideHandler := d.isInsideHandler()
+	d.arrival.PrepareDeadLetter(d.msg, isInsideHandler)
+
+	// Without a dead-letter queue, the event would otherwise come back in a tight loop.
+	wait.Backoff(d.Ctx, limits.FirstHandlerBackoff, redeliveries)
+
+	if isMiddlewareError(kind, err) {
+		err = d.Wrap(d.claim.Key, err)
+	}
+	err = fault.Shorten(err)
+
+	// If an outer middleware.Retry calls again, it gets these errors without another attempt.
+	if errors.Is(err, fault.ErrHalfDone) && !isInsideHandler {
+		d.arrival.RememberHalfDone(err)
+	}
+	if errors.Is(err, fault.ErrPermanent) && !d.caller.IsRunning() {
+		d.arrival.RememberPermanent(d.claim.EventID, err)
+	}
+
+	return err
+}
+
+// isMiddlewareError reports whether err comes from the middleware rather than the handler.
+func isMiddlewareError(kind fault.Kind, err error) bool {
+	return kind == fault.Message || errors.Is(err, fault.ErrRolledBack) || errors.Is(err, fault.ErrTxEnded)
+}
+
+// logFailure logs a message's first failure as an error, and any repeats caused by an outer
+// middleware.Retry at info level.
+func (d *delivery) logFailure(err error, redeliveries int) {
+	if d.arrival.IsAcked() {
+		d.logLost(err)
+		return
+	}
+
+	if !d.isInsideHandler() {
+		hasFailedBefore := d.arrival.HasFailed.Swap(true)
+		if hasFailedBefore {
+			d.logRepeatedFailure(err)
+			return
+		}
+	}
+
+	fields := d.Info().Fields()
+	if redeliveries > 0 {
+		fields["hint"] = redeliveryHint(err)
+	}
+
+	const line = "idempotency: event failed; a dead-letter queue takes it, or else the broker redelivers it"
+	d.Logger.Error(line, err, fields)
+}
+
+func (d *delivery) logRepeatedFailure(err error) {
+	line := "idempotency: event failed again, because other middleware retries it"
+	if d.Policy.Retries > 0 {
+		line += "; WithRetries(0) keeps the attempts from multiplying"
+	}
+
+	d.Logger.Info(line, d.Info().Fields().Add(watermill.LogFields{"err": err.Error()}))
+}
+
+// redeliveryHint returns advice for an event that failed before and wasn't dead-lettered.
+func redeliveryHint(err error) string {
+	if errors.Is(err, fault.ErrUncertain) {
+		return "the event keeps coming back, " +
+			"so later events of its queue or partition wait behind it until you settle the call; " +
+			"add parking.Wrap to let them continue, or set Repeat if a second call is better than none"
+	}
+
+	// A PoisonQueue can fail unnoticed, because the router doesn't log the error of a publisher
+	// whose context was canceled.
+	return "the event keeps coming back; add parking or a PoisonQueue, " +
+		"or if you have one, add it after Timeout and check its publisher"
+}
+
+// logLost reports an unprocessed event that the broker won't redeliver.
+func (d *delivery) logLost(err error) {
+	const line = "idempotency: event lost, because its message was acked before it was processed; " +
+		"remove middleware.InstantAck"
+	d.Logger.Error(logs.Mistake(logs.LostByEarlyAck, line), err, d.Info().Fields())
+}

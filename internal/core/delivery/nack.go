@@ -1,0 +1,64 @@
+package delivery
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// nack returns the message to the broker. The middleware nacks directly rather than returning err,
+// which would make an outer dead-letter queue take a healthy message.
+func (d *delivery) nack(err error) {
+	d.watch.Returning(err)
+	d.report(event.Returned, err)
+	d.expectRedelivery(err)
+
+	// No broker redelivers the message of a nested handler, so its caller has to fail instead.
+	// MarkRollback only returns an error if the caller has already finished.
+	if d.caller != nil {
+		_ = handlerctx.MarkRollback(d.caller, err)
+	}
+
+	// Some brokers redeliver immediately, so back off even if the delivery has been canceled.
+	wait.Backoff(context.Background(), limits.FirstHandlerBackoff, 1)
+
+	// A subscriber may be configured to drop nacked messages, which is only right if the nack came
+	// from the handler.
+	if !wait.IsClosed(d.msg.Nacked()) {
+		inbound.KeepOnNack(d.arrival.Ctx)
+	}
+
+	if !d.arrival.Msg.Nack() {
+		d.logLost(err)
+	}
+}
+
+// expectRedelivery records what the event's next delivery needs to know about this one, and logs an
+// event that has been going back and forth for too long.
+func (d *delivery) expectRedelivery(err error) {
+	isPaused := d.arrival.Pause.IsOn()
+	_, becameStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
+
+	// The time that an event spends paused is no sign that it's stuck.
+	if isPaused {
+		d.Redeliveries.Forget(d.claim.Key)
+		return
+	}
+
+	if becameStuck && !d.watch.IsWaiting() {
+		d.Logger.Error("idempotency: event goes back to the broker each time", err, d.Info().Fields())
+	}
+
+	// If every redelivery started with all its retries, an event whose retries outlast the broker's
+	// ack deadline would never reach the dead-letter queue.
+	if d.IsRecalled() {
+		hasRetried := d.arrival.HasRetried.Swap(false)
+		if hasRetried {
+			d.Redeliveries.SpendRetry(d.claim.Key)
+		}
+	}
+}

@@ -1,0 +1,147 @@
+package delivery
+
+import (
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+)
+
+// handleFailure carries out the retry policy's decision about a failed attempt. It either waits for
+// the next attempt, or ends the delivery and returns the error, if any, for the outer middleware.
+func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool, err error) {
+	// The event has to wait for an earlier one with its ordering key, and will be delivered again.
+	if batch.Postpone(d.Ctx, cause) {
+		return false, nil
+	}
+
+	// Nothing is wrong with the event, but this delivery can't process it.
+	if errors.Is(cause, inbound.ErrLost) || errors.Is(cause, pause.ErrPaused) {
+		d.nack(cause)
+		return false, nil
+	}
+
+	step := d.nextStep(kind, cause)
+	if d.waitForRetry(step, cause) {
+		return true, nil
+	}
+
+	// If the policy wanted another attempt, the wait was canceled or reached the hold limit.
+	if step.Action == retry.Again {
+		step.Action = retry.GiveUp(step.Fault, cause, d.situation())
+	}
+	return d.giveUp(step, cause)
+}
+
+// nextStep asks the retry policy what should follow the failed attempt.
+func (d *delivery) nextStep(kind fault.Kind, err error) retry.Step {
+	isSlowDeadlock := drivers.IsPostgreSQLDeadlock(err)
+	if isSlowDeadlock {
+		d.result.IsDeadlock = true
+	}
+
+	took := d.watch.Took
+	failure := retry.Failure{
+		Fault:          kind,
+		Err:            err,
+		Attempt:        d.result.Attempt,
+		Took:           took.Claim + took.Handler + took.Commit,
+		IsDeadlock:     d.result.IsDeadlock,
+		IsSlowDeadlock: isSlowDeadlock,
+	}
+	return d.Policy.Next(&d.history, failure, d.situation(), time.Now())
+}
+
+// situation describes the current state of the delivery to the retry policy.
+func (d *delivery) situation() retry.Situation {
+	return retry.Situation{
+		IsOver:           d.Ctx.Err() != nil,
+		IsRecalled:       d.IsRecalled(),
+		IsNacked:         wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
+		IsNested:         d.caller.IsRunning(),
+		CanPark:          d.parker.CanPark(),
+		IsParkedRetry:    d.parker.IsRetry(),
+		HasUnsavedResult: d.unknownCommit != nil || d.calls.HasUnsavedResult(),
+		SpentRetries:     d.Redeliveries.SpentRetries(d.claim.Key),
+	}
+}
+
+// waitForRetry waits for as long as step says, and reports whether another attempt should follow.
+func (d *delivery) waitForRetry(step retry.Step, err error) bool {
+	if step.TakeTurns {
+		d.Turns.Begin(d.claim.SubscriberID)
+	}
+	if step.WaitsFor != "" {
+		d.watch.WaitFor(step.WaitsFor, err)
+	}
+
+	if step.Action != retry.Again {
+		return false
+	}
+	if step.Wait.MayBeLong {
+		return d.waitLong(step.Wait, err)
+	}
+	return d.waitBriefly(step.Wait, err)
+}
+
+// waitLong reports the retry before it waits, so that operators can see why the message is held.
+func (d *delivery) waitLong(delay retry.Wait, err error) (shouldRetry bool) {
+	d.report(event.Retried, err)
+
+	if !wait.Sleep(d.Ctx, delay.Asked) {
+		return false
+	}
+	if delay.EndsHold {
+		return false
+	}
+	return wait.Backoff(d.Ctx, delay.First, delay.N)
+}
+
+// waitBriefly reports the retry after the backoff, when it's certain that the retry will happen.
+func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
+	if delay.UsesRetry {
+		d.arrival.HasRetried.Store(true)
+		d.watch.Retrying(err)
+
+		fields := d.Info().Fields().Add(watermill.LogFields{"err": err.Error()})
+		d.Logger.Info("idempotency: handler failed; retrying", fields)
+	}
+
+	if !wait.Backoff(d.Ctx, delay.First, delay.N) {
+		return false
+	}
+
+	d.report(event.Retried, err)
+	return true
+}
+
+// giveUp sends the message where step says. It asks for another attempt only if the event should
+// have been parked but wasn't.
+func (d *delivery) giveUp(step retry.Step, cause error) (shouldRetry bool, err error) {
+	// The handler swallowed a constraint violation, so it may have told its client that the command
+	// was refused. A later retry must not execute the command after all.
+	if fault.IsHiddenRefusal(cause) {
+		cause = fault.Permanent(cause)
+	}
+
+	switch step.Action { //nolint:exhaustive // The default is Return.
+	case retry.Park:
+		return d.park(step.Fault, cause)
+	case retry.Fail:
+		return false, d.fail(step.Fault, cause)
+	case retry.PassUp:
+		return false, cause
+	default:
+		d.nack(cause)
+		return false, nil
+	}
+}

@@ -1,0 +1,168 @@
+package delivery
+
+import (
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/retry"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Runner holds the configuration and collaborators that all deliveries of one middleware share. Its
+// fields never change after construction.
+type Runner struct {
+	Store  transaction.Store
+	Events *event.Reader
+	Policy retry.Policy
+
+	// Retention is how long claims are kept, or nil if they are never deleted.
+	Retention *time.Duration
+
+	// Batches is nil if every event runs in its own transaction.
+	Batches *batch.Runner
+
+	Calls        *calls.Client
+	Produced     *produced.Tracker
+	Turns        *wait.Turns
+	Redeliveries *inbound.Redeliveries
+
+	Logger    watermill.LoggerAdapter
+	Outages   *progress.Outages
+	Tracer    Tracer
+	Listeners []event.Listener
+
+	// Wrap wraps one of the middleware's own errors in an idempotency.Error, a type that this
+	// package can't import.
+	Wrap func(key event.Key, err error) error
+}
+
+// Deliver runs next for the event in msg, unless the event has already been processed. Its results
+// go to the outer middleware and the router.
+func (r *Runner) Deliver(
+	msg *message.Message,
+	arrival *inbound.Arrival,
+	subscription inbound.Subscription,
+	next message.HandlerFunc,
+) ([]*message.Message, error) {
+	r.Produced.Expect(arrival, 1)
+	defer r.Produced.Expect(arrival, -1)
+
+	d := &delivery{
+		Runner:       r,
+		msg:          msg,
+		next:         next,
+		subscription: subscription,
+		arrival:      arrival,
+		handlerName:  message.HandlerNameFromCtx(msg.Context()),
+	}
+	outer := handlerctx.From(msg.Context())
+
+	// Watermill's Forwarder and Requeuer have to pass on every copy of a message.
+	if compat.IsRelay(d.handlerName) {
+		return next(msg)
+	}
+
+	// If the middleware is installed twice, a second claim would wait forever for the first.
+	if d.isClaimedBy(outer) {
+		r.Tracer.InstalledTwice(outer)
+		return next(msg)
+	}
+
+	// An outer middleware.Retry may call again after an error that rules out another attempt.
+	if err := arrival.FinalError(d.eventID); err != nil {
+		arrival.PrepareDeadLetter(msg, outer != nil)
+		return nil, err
+	}
+
+	cancel := d.setUp(outer)
+	defer cancel()
+	defer batch.Leave(d.Ctx)
+
+	// A tombstone needs no handling, but parking has to hear about it or it would report that the
+	// message bypassed the middleware.
+	if r.Events.IsTombstone(msg) {
+		d.parker.End(true)
+		return nil, nil
+	}
+
+	defer d.tearDown()
+	return d.process()
+}
+
+// isClaimedBy reports whether outer is a running handler that already holds the claim for this
+// event. A handler that passes a different event to a nested handler doesn't count, since that
+// event needs its own claim.
+func (d *delivery) isClaimedBy(outer *handlerctx.Context) bool {
+	if !outer.IsRunning() || outer.Handler != d.handlerName {
+		return false
+	}
+	return outer.Msg == d.msg || outer.Key.EventID == d.eventID()
+}
+
+// eventID returns the message's event ID for comparisons. It ignores errors, which are reported
+// once an attempt identifies the event.
+func (d *delivery) eventID() string {
+	id, _, _ := d.Events.ID(d.msg)
+	return id
+}
+
+// process runs the attempts, and nacks the message if the handler calls runtime.Goexit. The router
+// would neither ack nor nack in that case.
+func (d *delivery) process() ([]*message.Message, error) {
+	defer d.watch.StopWaiting()
+
+	hasReturned := false
+	defer func() {
+		// Calling recover is the only way to tell a panic from runtime.Goexit.
+		if r := recover(); r != nil {
+			panic(r) //nolint:forbidigo // Outer middleware or the router handles a store's panic.
+		}
+		if !hasReturned {
+			d.nack(errors.New("the handler left by runtime.Goexit"))
+		}
+	}()
+
+	messages, err := d.attemptUntilDone()
+	hasReturned = true
+
+	return messages, err
+}
+
+// attemptUntilDone makes attempts until one succeeds or the retry policy gives up.
+func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
+	for {
+		d.result = event.Result{Info: event.Info{Attempt: d.result.Attempt + 1}}
+		d.watch.Took = event.Durations{}
+
+		var result attemptResult
+		d.arrival.Pause.Run(func() {
+			result = d.attemptWithCall()
+		})
+
+		// A run of the handler that only requested an external call doesn't count as an attempt.
+		if d.calls.MustAskAgain() {
+			d.result.Attempt--
+			continue
+		}
+		if result.err == nil {
+			return result.messages, nil
+		}
+
+		shouldRetry, err := d.handleFailure(result.kind, result.err)
+		if !shouldRetry {
+			return result.messages, err
+		}
+	}
+}

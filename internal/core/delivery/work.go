@@ -1,0 +1,90 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/produced"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+)
+
+// A delivery supplies the steps that [transaction.Run] takes between the claim and the commit.
+var _ transaction.Work = (*delivery)(nil)
+
+// withTransaction returns the context through which the handler reaches the event's transaction.
+func (d *delivery) withTransaction(ctx context.Context, tx transaction.Tx) *handlerctx.Context {
+	return &handlerctx.Context{
+		Context: ctx,
+		Handler: d.handlerName,
+		Key:     d.claim.Key,
+		Msg:     d.msg,
+		Tx:      tx.Raw(),
+		Calls:   &d.calls,
+		Events:  d.Events,
+		Tracer:  d.Tracer,
+		Logger:  d.Logger,
+	}
+}
+
+// Admit returns an error if the handler must not run even though the event isn't a duplicate.
+func (d *delivery) Admit() error {
+	// If the subscriber has lost the message, as in a rebalance, the new consumer may already have
+	// moved past it. Losing the message after this check is safe, because the new consumer then has
+	// to wait for our claim.
+	if d.arrival.IsLost() && !d.isInsideHandler() {
+		return inbound.ErrLost
+	}
+
+	// This check comes first so that an event isn't refused as too old because of a payload that an
+	// operator has since replaced.
+	if d.parker.IsOutdated() {
+		return fault.ErrCorrected
+	}
+	if err := d.Events.CheckAge(d.msg, d.plainID, d.parker.Waited()); err != nil {
+		return err
+	}
+
+	return d.parker.Admit(d.Retention)
+}
+
+// Handle calls the user's handler.
+func (d *delivery) Handle(handlerCtx *handlerctx.Context) (messages []*message.Message, err error) {
+	d.Tracer.Handle(d.Info(), handlerCtx.Tx, func() {
+		messages, err = d.next(d.msg)
+	})
+	return messages, err
+}
+
+// Prepare checks the messages that the handler returned, and returns those to store with the claim.
+func (d *delivery) Prepare(messages []*message.Message) ([]*message.Message, error) {
+	// A nested handler that gives up nacks the broker's original message. That doesn't show on
+	// d.msg if outer middleware gave us a copy.
+	if d.arrival.IsNacked() {
+		return nil, errors.New("the message has gone back to the broker")
+	}
+
+	stored, err := d.Produced.Prepare(d.Ctx, d.source(), messages)
+	if err != nil {
+		return nil, err
+	}
+
+	if d.arrival.IsAcked() {
+		d.Tracer.EarlyAck(d.Info())
+	}
+	return stored, nil
+}
+
+// source describes this delivery to the tracker of returned messages.
+func (d *delivery) source() produced.Source {
+	return produced.Source{
+		Info:         d.Info(),
+		Arrival:      d.arrival,
+		Watch:        &d.watch,
+		NotPublished: d.parker.NotPublished(),
+	}
+}

@@ -1,0 +1,93 @@
+package transaction
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+)
+
+// End describes how a transaction ended.
+type End struct {
+	// Err is nil if the transaction is known to have committed.
+	Err error
+
+	// Produced holds the messages that the handler returned, if the transaction committed.
+	Produced []*message.Message
+
+	// Writes says whether the handler wrote anything in the transaction.
+	Writes event.Writes
+
+	// IsHalfDone reports whether the handler committed the transaction itself, including the claim,
+	// before the attempt failed.
+	IsHalfDone bool
+
+	// UnknownCommit is set if COMMIT got no response.
+	UnknownCommit *UnknownCommit
+
+	// contextErr is the error of the handler's context at the moment the handler succeeded. It's
+	// nil if the transaction is known to have rolled back.
+	contextErr error
+}
+
+// LogIfCutShort logs an event whose handler succeeded although its context had been canceled. The
+// handler may have swallowed the cancellation and skipped some work, but there's no way to tell,
+// and existing programs rely on the commit. The line is logged only after COMMIT so that nobody
+// repairs an event that was rolled back.
+func (e *End) LogIfCutShort(handlerCtx *handlerctx.Context) {
+	if e.contextErr == nil {
+		return
+	}
+
+	const line = "idempotency: handler returned nil after its context had ended, so work may be missing; " +
+		"check the event as docs/troubleshooting.md says"
+	handlerCtx.Logger.Error(line, e.contextErr, handlerCtx.Fields())
+}
+
+func (e *End) recordWrites(tx Tx) {
+	e.Writes = tx.Writes()
+
+	// Returned messages are stored in the transaction, so they count as a write.
+	if len(e.Produced) > 0 {
+		e.Writes = event.HasWritten
+	}
+}
+
+// recordRollback marks the event as half done if the rollback came too late. Other rollback errors
+// need no handling here, since [Tx.Fault] takes them into account.
+func (e *End) recordRollback(rollbackErr error) {
+	if errors.Is(rollbackErr, fault.ErrTxEnded) {
+		e.Err = fmt.Errorf("%w: %w", fault.ErrHalfDone, errors.Join(rollbackErr, e.Err))
+		e.IsHalfDone = true
+	}
+}
+
+// UnknownCommit is a transaction whose COMMIT got no response. The next attempt to claim the event
+// reveals whether it committed.
+type UnknownCommit struct {
+	// Handler has the callbacks to run if the transaction turns out to have committed.
+	Handler *handlerctx.Context
+
+	// claimedAt tells this transaction's claim from another instance's. It's zero if the store
+	// doesn't report it, in which case any claim is taken to be ours.
+	claimedAt time.Time
+}
+
+// Wrote reports whether record is the claim that this transaction inserted. It returns false on a
+// nil receiver.
+func (u *UnknownCommit) Wrote(record *event.Record) bool {
+	if u == nil {
+		return false
+	}
+	return u.claimedAt.IsZero() || u.claimedAt.Equal(record.ClaimedAt)
+}
+
+// For returns a copy for another event in the same batch transaction.
+func (u *UnknownCommit) For(handlerCtx *handlerctx.Context) *UnknownCommit {
+	return &UnknownCommit{Handler: handlerCtx, claimedAt: u.claimedAt}
+}

@@ -1,0 +1,66 @@
+package transaction
+
+import (
+	"context"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+)
+
+// Store is the part of idempotency.Store that a delivery needs. The root package documents the
+// contract, and adapts the user's store to this interface.
+type Store interface {
+	Claim(ctx context.Context, claim event.Claim) (Tx, *event.Record, error)
+}
+
+// Tx is a transaction that holds a claim. It combines idempotency.Tx with that type's optional
+// interfaces.
+type Tx interface {
+	Raw() any
+	Commit(ctx context.Context, produced []*message.Message) error
+	Rollback(ctx context.Context) error
+	Fault(err error) fault.Kind
+
+	// Explain adds what the store knows to an error that the handler returned.
+	Explain(err error) error
+
+	// The remaining methods return zero values if the store lacks the optional interface.
+
+	ClaimedAt() time.Time
+	IsReadCommitted() bool
+	Session() Session
+	SelfWaiter() progress.SelfWaiter
+	Writes() event.Writes
+}
+
+// Session reports what happened to the connection of a [Tx].
+type Session interface {
+	HasDeadlocked() bool
+	IsLost() bool
+	Witness(ctx context.Context) (isAlive func() bool)
+}
+
+// Witness monitors a second connection until stop is called. An outage and an event that breaks its
+// own connection produce the same errors, but only an outage breaks the second connection too.
+// isAlive is nil if no connection could be monitored.
+func Witness(ctx context.Context, tx Tx, handlerTimeout time.Duration) (isAlive func() bool, stop func()) {
+	session := tx.Session()
+	if session == nil {
+		return nil, func() {}
+	}
+
+	ctx, stop = context.WithCancel(ctx)
+
+	// The handler's time is already running, so spend at most a tenth of it on getting a
+	// connection.
+	if handlerTimeout > 0 {
+		timer := time.AfterFunc(handlerTimeout/10, stop)
+		defer timer.Stop()
+	}
+
+	return session.Witness(ctx), stop
+}
