@@ -10,8 +10,8 @@ const (
 
 // Covers reports whether o would store messages in the database of other without an error in the log.
 func (o *Outbox) Covers(ctx context.Context, other *Outbox) (bool, error) {
-	return o.isCovered(ctx, *other.place.Load())
+	return o.isKnownLocation(ctx, *other.location.Load())
 }
 
 // ForgetServer leaves the outbox as a failover does.
-func (o *Outbox) ForgetServer() { o.place.Store(&place{"former", o.place.Load().database}) }
+func (o *Outbox) ForgetServer() { o.location.Store(&location{"former", o.location.Load().database}) }

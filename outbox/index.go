@@ -1,204 +1,160 @@
 package outbox
 
 import (
-	"context"
 	"slices"
 	"time"
 )
 
 const (
-	// maxIndexBytes has room for 2 million messages of a few keys, or for 400,000 with a key each.
+	// maxIndexBytes limits the index's memory use. It's enough for 2 million messages that share a
+	// few ordering keys, or 400,000 messages with a key each.
 	maxIndexBytes = 64 << 20
-	entryBytes    = 32
-	queueBytes    = 136
 
-	// A step of a pass lists up to maxPages pages of pageSize messages, so that publishing never waits long for it.
-	pageSize = 1000
-	maxPages = 20
-	// maxRest bounds the pause between two passes.
-	maxRest = time.Second
+	// entryBytes and queueBytes estimate the memory used for each message and each ordering key.
+	entryBytes = 32
+	queueBytes = 136
+
+	// targetReadyQueues is how many ready queues it takes to keep the broker busy.
+	targetReadyQueues = 2 * maxRuns
+
+	// maxBackoff is the longest delay before a failed ordering key is retried. It's reached only
+	// while thousands of keys are failing.
+	maxBackoff = 30 * time.Second
 )
 
-// index sorts the messages of the table by key. It holds no envelopes, so it reaches far beyond the backlog of a refused key.
+// index groups the table's messages by ordering key for a [keyedForwarder]. It doesn't hold their
+// contents, so it can reach the other keys even behind a blocked key's large backlog. Repeated
+// scans keep it in sync with the table (see [tableScan]).
 //
-// Transactions commit in any order, so each pass over the table begins at the first message. It ends at the message that was
-// last when it began. A later one might have to follow a message that was not yet committed when the pass came by.
+// At any time, each queue is either ready, delayed, or being published by a run. An index isn't
+// safe for concurrent use.
 type index struct {
-	// queues is keyed by hash. A collision only puts two keys in a common order.
-	queues map[uint64]*queue
-	// ready has the queues that wait for a run, and delayed has refused ones, which wait for their retryAt.
-	ready, delayed []*queue
-	// known has the messages of all queues, and seen has those that this pass has met.
-	known, seen offsets
-	pass        pass
+	// queues is keyed by the hash of the ordering key. A collision is harmless, since it only makes
+	// two keys share a queue.
+	queues map[uint64]*keyQueue
+
+	// ready lists the queues that are waiting for a run.
+	ready []*keyQueue
+
+	// delayed lists the queues that have failed and are waiting for their retryAt.
+	delayed []*keyQueue
+
+	// indexed contains the offsets of the messages in all queues.
+	indexed offsetSet
+
+	// scanned contains the indexed offsets that the current scan has seen in the table.
+	scanned offsetSet
+
+	scan tableScan
 }
 
-// queue has the messages of a key.
-type queue struct {
-	key     uint64
+// keyQueue holds the waiting messages of one ordering key, in order.
+type keyQueue struct {
+	keyHash uint64
 	entries []entry
-	run     *run
+
+	// run is the run that's publishing from this queue, or nil.
+	run *run
+
+	// backoff is the latest retry delay. It's zero unless the queue's last run failed.
 	backoff time.Duration
 	retryAt time.Time
 }
 
-// entry is a message without its envelope.
-type entry struct {
-	rowID
-	size int
+func newIndex() index {
+	return index{queues: map[uint64]*keyQueue{}}
 }
 
-// pass has yet to list the offsets above after, up to last. Before its first step, both are zero.
-type pass struct {
-	after, last int64
-	begins      time.Time
-	hasFound    bool
-	// isFull keeps the pass from adding messages after it has left one out.
-	isFull bool
+// add appends a message to the queue for its ordering key.
+func (idx *index) add(keyHash uint64, stored storedMessage) {
+	queue := idx.queues[keyHash]
+	if queue == nil {
+		queue = &keyQueue{keyHash: keyHash}
+		idx.queues[keyHash] = queue
+		idx.ready = append(idx.ready, queue)
+	}
+
+	queue.entries = append(queue.entries, entry{rowID: stored.rowID, size: len(stored.envelope)})
+	idx.indexed.add(stored.offset)
+	idx.scanned.add(stored.offset)
 }
 
-// step is a part of a pass. It counts only after its transaction has committed.
-type step struct {
-	pass
-	met   []int64
-	found []stored
+// removeFirst removes the queue's first message if it has the given offset. It may not, because a
+// scan can remove a message while a run is publishing it.
+func (idx *index) removeFirst(queue *keyQueue, offset int64) {
+	if len(queue.entries) == 0 || queue.entries[0].offset != offset {
+		return
+	}
+
+	queue.entries = queue.entries[1:]
+	idx.indexed.remove(offset)
+	idx.scanned.remove(offset)
 }
 
-// wantsStep reports whether more keys are needed to keep the broker busy, and the next pass is due.
-func (x *index) wantsStep() bool { return x.wantsKeys() && !time.Now().Before(x.pass.begins) }
+// requeue makes a queue ready again after a successful run, or drops the queue if it's empty.
+func (idx *index) requeue(queue *keyQueue) {
+	if len(queue.entries) == 0 {
+		delete(idx.queues, queue.keyHash)
+		return
+	}
 
-func (x *index) wantsKeys() bool { return len(x.ready) < 2*maxRuns || x.ready[0].isLarge() }
+	queue.backoff = 0
+	idx.ready = append(idx.ready, queue)
+}
 
-// read goes on with the pass until it finds new messages.
-func (x *index) read(ctx context.Context, d dialect, on querier) (_ *step, err error) {
-	s := &step{pass: x.pass}
-	if s.last == 0 {
-		s.begins = time.Now()
-		if s.last, err = d.last(ctx, on); err != nil {
-			return nil, err
+// retryLater delays a queue after a failed run. The backoff doubles each time, but only as far as
+// is needed to keep all the failing queues at about maxRuns retries per second in total.
+func (idx *index) retryLater(queue *keyQueue) {
+	neededBackoff := time.Duration(len(idx.delayed)) * time.Second / maxRuns
+	backoff := min(2*queue.backoff, neededBackoff, maxBackoff)
+
+	queue.backoff = max(backoff, retryInterval)
+	queue.retryAt = time.Now().Add(queue.backoff)
+	idx.delayed = append(idx.delayed, queue)
+}
+
+// promoteDueRetries makes delayed queues ready once their backoff has passed. It promotes at most
+// maxRuns at a time, so that new ordering keys don't wait long behind retries.
+func (idx *index) promoteDueRetries() {
+	if !idx.needsReadyQueues() {
+		return
+	}
+
+	now := time.Now()
+	maxReady := len(idx.ready) + maxRuns
+
+	stillDelayed := idx.delayed[:0]
+	for _, queue := range idx.delayed {
+		if len(idx.ready) < maxReady && now.After(queue.retryAt) {
+			idx.ready = append(idx.ready, queue)
+		} else {
+			stillDelayed = append(stillDelayed, queue)
 		}
 	}
-	s.isFull = s.isFull || x.known.count*entryBytes+len(x.queues)*queueBytes >= maxIndexBytes
-	var unknown []entry
-	for pages := 0; pages < maxPages && s.after < s.last && len(unknown) == 0; pages++ {
-		page, err := d.list(ctx, on, s.after, s.last, pageSize)
-		if err != nil {
-			return nil, err
-		}
-		s.after = s.last
-		if len(page) == pageSize {
-			s.after = page[pageSize-1].offset
-		}
-		for _, e := range page {
-			if x.known.has(e.offset) {
-				s.met = append(s.met, e.offset)
-			} else if !s.isFull {
-				unknown = append(unknown, e)
-			}
-		}
-	}
-	if len(unknown) == 0 {
-		return s, nil
-	}
-	next := fit(unknown, pageSize, maxBytes)
-	if len(next) < len(unknown) {
-		s.after = next[len(next)-1]
-	}
-	s.hasFound = true
-	s.found, err = d.load(ctx, on, next)
-	return s, err
+
+	clear(idx.delayed[len(stillDelayed):]) // Don't keep stale pointers in the backing array.
+	idx.delayed = stillDelayed
 }
 
-// fit returns the offsets of the first entries that stay within the limits, or of one that is larger.
-func fit(entries []entry, messages, bytes int) (fitting []int64) {
-	for i, e := range entries {
-		if bytes -= e.size; i == messages || bytes < 0 && i > 0 {
-			break
-		}
-		fitting = append(fitting, e.offset)
-	}
-	return fitting
+// needsReadyQueues reports whether it would take more ready queues to keep the broker busy. Their
+// number proves nothing if a large message is next, since the queues may all be waiting for memory.
+func (idx *index) needsReadyQueues() bool {
+	return len(idx.ready) < targetReadyQueues || idx.ready[0].startsWithLargeMessage()
 }
 
-// add appends the new messages of a step to their queues.
-func (x *index) add(s *step, keyOf func(stored) uint64) {
-	for _, offset := range s.met {
-		x.seen.add(offset)
-	}
-	for _, m := range s.found {
-		key := keyOf(m)
-		q := x.queues[key]
-		if q == nil {
-			q = &queue{key: key}
-			x.queues[key], x.ready = q, append(x.ready, q)
-		}
-		q.entries = append(q.entries, entry{m.rowID, len(m.envelope)})
-		x.known.add(m.offset)
-		x.seen.add(m.offset)
-	}
-	if x.pass = s.pass; s.after >= s.last {
-		x.endPass()
-	}
+// hasPendingRetries reports whether any queue has failed and is waiting for its next run.
+func (idx *index) hasPendingRetries() bool {
+	return len(idx.delayed) > 0 || slices.ContainsFunc(idx.ready, (*keyQueue).isRetrying)
 }
 
-// endPass forgets the messages that another instance has published, or that a person has deleted.
-func (x *index) endPass() {
-	if x.seen.count != x.known.count {
-		for _, q := range x.queues {
-			if q.run != nil && len(q.entries) > 0 && !x.seen.has(q.entries[0].offset) {
-				// The call may never return, and the key need not wait for it.
-				q.run.withdraw()
-				q.run, x.ready = nil, append(x.ready, q)
-			}
-			q.entries = slices.DeleteFunc(q.entries, func(e entry) bool { return !x.seen.has(e.offset) })
-		}
-	}
-	var rest time.Duration
-	if !x.pass.hasFound {
-		rest = min(max(pollInterval, time.Since(x.pass.begins)), maxRest)
-	}
-	x.known, x.seen, x.pass = x.seen, offsets{}, pass{begins: time.Now().Add(rest)}
+func (idx *index) isFull() bool {
+	return idx.indexed.count*entryBytes+len(idx.queues)*queueBytes >= maxIndexBytes
 }
 
-// hurry lets the next pass begin now, unless the rest is longer because the last pass was costly.
-func (x *index) hurry() {
-	if x.pass.last == 0 && time.Until(x.pass.begins) <= pollInterval {
-		x.pass.begins = time.Time{}
-	}
+func (q *keyQueue) startsWithLargeMessage() bool {
+	return len(q.entries) > 0 && q.entries[0].size > maxRunBytes
 }
 
-// remove forgets a message if it is the first one of its queue.
-func (x *index) remove(q *queue, offset int64) {
-	if len(q.entries) > 0 && q.entries[0].offset == offset {
-		q.entries = q.entries[1:]
-		x.known.remove(offset)
-		x.seen.remove(offset)
-	}
-}
-
-// offsets is a set that takes about a bit for each member if they are close together.
-type offsets struct {
-	words map[int64]uint64
-	count int
-}
-
-func (o *offsets) has(offset int64) bool { return o.words[offset/64]&(1<<(offset%64)) != 0 }
-
-func (o *offsets) add(offset int64) {
-	if o.words == nil {
-		o.words = map[int64]uint64{}
-	}
-	if !o.has(offset) {
-		o.words[offset/64] |= 1 << (offset % 64)
-		o.count++
-	}
-}
-
-func (o *offsets) remove(offset int64) {
-	if o.has(offset) {
-		o.count--
-		if o.words[offset/64] &^= 1 << (offset % 64); o.words[offset/64] == 0 {
-			delete(o.words, offset/64)
-		}
-	}
+func (q *keyQueue) isRetrying() bool {
+	return q.backoff > 0
 }

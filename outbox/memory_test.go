@@ -18,16 +18,16 @@ func TestRunsCountBytes(t *testing.T) {
 		"behind one that waits":   {[]int{1 << 20}, []int{40 << 20, 1 << 20}, nil},
 		"beside many other calls": {make([]int, 127), []int{1, 1}, []int{16}},
 	} {
-		var k keyed
+		var k keyedForwarder
 		for _, size := range test.running {
 			k.runs = append(k.runs, &run{largeBytes: size})
 		}
 		for _, size := range test.sizes {
-			k.ready = append(k.ready, &queue{entries: slices.Repeat([]entry{{size: size}}, 20)})
+			k.index.ready = append(k.index.ready, &keyQueue{entries: slices.Repeat([]entry{{size: size}}, 20)})
 		}
 
 		var got []int
-		for _, r := range k.plan() {
+		for _, r := range k.planRuns() {
 			got = append(got, len(r.offsets))
 		}
 
@@ -37,18 +37,18 @@ func TestRunsCountBytes(t *testing.T) {
 
 func TestIndexCountsBytes(t *testing.T) {
 	t.Parallel()
-	x := index{pass: pass{last: 3}}
+	x := index{scan: tableScan{last: 3}}
 	table := listed{entries: []entry{{rowID{offset: 1}, 3 << 20}, {rowID{offset: 2}, 3 << 20}, {rowID{offset: 3}, 3 << 20}}}
 
-	s, err := x.read(t.Context(), table, nil)
+	s, err := x.readStep(t.Context(), table, nil)
 	require.NoError(t, err)
-	require.Len(t, s.found, 2)
-	require.EqualValues(t, 2, s.after)
+	require.Len(t, s.newMessages, 2)
+	require.EqualValues(t, 2, s.scan.after)
 
-	x.known.count = 3_000_000
-	s, err = x.read(t.Context(), table, nil)
+	x.indexed.count = 3_000_000
+	s, err = x.readStep(t.Context(), table, nil)
 	require.NoError(t, err)
-	require.Empty(t, s.found)
+	require.Empty(t, s.newMessages)
 }
 
 // listed is a table of one page.
@@ -61,6 +61,6 @@ func (l listed) list(context.Context, querier, int64, int64, int) ([]entry, erro
 	return l.entries, nil
 }
 
-func (listed) load(_ context.Context, _ querier, offsets []int64) ([]stored, error) {
-	return make([]stored, len(offsets)), nil
+func (listed) load(_ context.Context, _ querier, offsets []int64) ([]storedMessage, error) {
+	return make([]storedMessage, len(offsets)), nil
 }

@@ -10,61 +10,91 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// MariaDB's dump tool writes the values of generated columns, which MySQL refuses to restore. Statements work with both kinds
-// of columns, so this step may fail. It always fails before MySQL 8.0.13. It has no version, because later steps must not wait for it.
-const plainSize = "alter table {table} modify size integer default (length(envelope))"
+// mySQLConvertSizeColumn turns size from a generated column into a regular one. MariaDB's dump tool
+// writes out the values of generated columns, and MySQL refuses to restore such a dump.
+//
+// The outbox works with either kind of column, so this upgrade is allowed to fail, as it always
+// does before MySQL 8.0.13. It isn't a numbered migration, because a failure would then block later
+// ones.
+const mySQLConvertSizeColumn = "alter table {table} modify size integer default (length(envelope))"
 
-// Handlers cannot publish while the server copies the table, and a backup may keep it from beginning for hours.
+// Converting the column copies the table, and handlers can't publish until that's done. The upgrade
+// is therefore postponed if the table is large, or if it's busy, as it can be for hours during a
+// backup.
 const (
 	maxCopiedMessages = 1000
 	maxCopiedBytes    = 32 << 20
 	maxCopyWait       = 5 * time.Second
 )
 
-func migrateMySQL(ctx context.Context, db *sql.DB, c config) error {
-	m, err := findMySQL(ctx, db, c)
+func migrateMySQL(ctx context.Context, db *sql.DB, cfg config) error {
+	m, err := inspectMySQL(ctx, db, cfg)
 	if err != nil {
 		return err
 	}
-	v, err := findVitess(ctx, db, m)
+
+	v, err := detectVitess(ctx, db, m)
 	if err != nil {
 		return err
 	}
-	set := c.set
+
+	set := cfg.migrationSet
 	set.IsSharded = v != nil && v.isSharded
-	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger}); err != nil {
+	if err := set.Migrate(ctx, tables.MySQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger}); err != nil {
 		return err
 	}
-	if err := m.makeSizePlain(ctx, db); err != nil {
-		c.log().WarnContext(ctx, "idempotency: MySQL may refuse a dump of the outbox; run outbox.Migrate again, or execute the statement",
-			"statement", m.text(plainSize), "err", err)
+
+	if err := m.convertSizeColumn(ctx, db); err != nil {
+		const text = "idempotency: MySQL may refuse a dump of the outbox; " +
+			"run outbox.Migrate again, or execute the statement"
+		cfg.log().WarnContext(ctx, text, "statement", m.expand(mySQLConvertSizeColumn), "err", err)
 	}
 	return nil
 }
 
-func (m mySQL) makeSizePlain(ctx context.Context, db *sql.DB) error {
-	// The caller needs the rest of its time to start.
-	wait := maxCopyWait
+// convertSizeColumn runs mySQLConvertSizeColumn if it's needed and can finish quickly.
+func (m mySQL) convertSizeColumn(ctx context.Context, db *sql.DB) error {
+	timeout := maxCopyWait
 	if deadline, ok := ctx.Deadline(); ok {
-		wait = min(wait, time.Until(deadline)/2)
+		// Leave the caller half of its time for the rest of its startup.
+		timeout = min(timeout, time.Until(deadline)/2)
 	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	var other any
+	isGenerated, err := m.isSizeGenerated(ctx, db)
+	if err != nil || !isGenerated {
+		return err
+	}
+
+	if err := m.checkSmallEnoughToCopy(ctx, db); err != nil {
+		return err
+	}
+	return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.expand(mySQLConvertSizeColumn))
+}
+
+func (m mySQL) isSizeGenerated(ctx context.Context, db *sql.DB) (bool, error) {
+	row := db.QueryRowContext(ctx, m.expand("show columns from {table} like 'size'"))
+
+	// The result's columns are Field, Type, Null, Key, Default and Extra.
+	var ignored any
 	var extra string
-	err := db.QueryRowContext(ctx, m.text("show columns from {table} like 'size'")).Scan(&other, &other, &other, &other, &other, &extra)
-	if err != nil || extra != "STORED GENERATED" {
+	if err := row.Scan(&ignored, &ignored, &ignored, &ignored, &ignored, &extra); err != nil {
+		return false, err
+	}
+	return extra == "STORED GENERATED", nil
+}
+
+func (m mySQL) checkSmallEnoughToCopy(ctx context.Context, db *sql.DB) error {
+	const query = "select count(*), coalesce(sum(size), 0) from (select size from {table} limit %d) m"
+
+	var messages, totalBytes int64
+	if err := db.QueryRowContext(ctx, m.expand(query, maxCopiedMessages+1)).Scan(&messages, &totalBytes); err != nil {
 		return err
 	}
-	var messages, size int64
-	err = db.QueryRowContext(ctx, m.text("select count(*), coalesce(sum(size), 0) from (select size from {table} limit %d) m", maxCopiedMessages+1)).
-		Scan(&messages, &size)
-	if err != nil {
-		return err
-	}
-	if messages > maxCopiedMessages || size > maxCopiedBytes {
+
+	if messages > maxCopiedMessages || totalBytes > maxCopiedBytes {
 		return errors.New("the backlog is too large to copy while handlers wait")
 	}
-	return migrations.ExecuteOnMySQL(ctx, db, m.schema, m.text(plainSize))
+	return nil
 }

@@ -24,19 +24,19 @@ func TestTurnReadsFewRowsOfALargeTable(t *testing.T) {
 	require.NoError(t, err)
 	p := postgreSQL{table: schema + ".idempotency_outbox"}
 	exec := func(statement string, args ...any) {
-		_, err := db.ExecContext(ctx, p.text(statement), args...)
+		_, err := db.ExecContext(ctx, p.expand(statement), args...)
 		require.NoError(t, err)
 	}
 	batch := func() (read int) {
 		const count = "select seq_tup_read + idx_tup_fetch - $1 from pg_stat_xact_user_tables where schemaname = $2 and relname = 'idempotency_outbox'"
-		require.NoError(t, box.inTx(ctx, func(conn *sql.Conn) error {
+		require.NoError(t, box.transact(ctx, func(conn *sql.Conn) error {
 			require.NoError(t, conn.QueryRowContext(ctx, count, 0, schema).Scan(&read))
-			first, err := p.first(ctx, conn)
+			first, err := p.firstOffset(ctx, conn)
 			require.NoError(t, err)
-			next, err := p.take(ctx, conn)
+			next, err := p.takeBatch(ctx, conn)
 			require.NoError(t, err)
 			require.NotEmpty(t, next)
-			require.NoError(t, p.setLease(ctx, conn, first.Int64, lease))
+			require.NoError(t, p.setLease(ctx, conn, first.Int64, leaseDuration))
 			require.NoError(t, p.delete(ctx, conn, []rowID{next[0].rowID}))
 			return conn.QueryRowContext(ctx, count, read, schema).Scan(&read)
 		}))
@@ -68,13 +68,13 @@ func TestPeekReadsFewRowsOfALargeTable(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
 	p := postgreSQL{table: schema + ".messages"}
-	require.NoError(t, execute(ctx, conn, p.text(`create table {table} ("offset" bigint primary key) with (autovacuum_enabled = false)`), p.text("vacuum analyze {table}")))
+	require.NoError(t, execute(ctx, conn, p.expand(`create table {table} ("offset" bigint primary key) with (autovacuum_enabled = false)`), p.expand("vacuum analyze {table}")))
 	for range 10 {
 		hasMessages, err := p.peek(ctx, conn)
 		require.NoError(t, err)
 		require.False(t, hasMessages)
 	}
-	require.NoError(t, execute(ctx, conn, p.text("insert into {table} select generate_series(1, 30000)"), "begin"))
+	require.NoError(t, execute(ctx, conn, p.expand("insert into {table} select generate_series(1, 30000)"), "begin"))
 
 	hasMessages, err := p.peek(ctx, conn)
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -17,238 +16,217 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// postgreSQL is the [dialect] on PostgreSQL.
+// postgreSQL is the [dialect] for PostgreSQL.
 type postgreSQL struct {
-	table, database string
-	// payloadType is bytea, unless the user has changed the column, which the first release allowed.
+	// table is the schema-qualified name of the outbox table.
+	table string
+
+	// database is the name of the database that the outbox was opened in.
+	database string
+
+	// payloadType is the SQL type of the payload column. It's bytea unless the user has changed the
+	// column, which is supported for backward compatibility.
 	payloadType string
 }
 
-func migratePostgreSQL(ctx context.Context, db *sql.DB, c config) error {
-	return c.set.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: c.schema, Logger: c.logger})
+func migratePostgreSQL(ctx context.Context, db *sql.DB, cfg config) error {
+	return cfg.migrationSet.Migrate(ctx, tables.PostgreSQL{}, db, tables.Config{Schema: cfg.schema, Logger: cfg.logger})
 }
 
-func openPostgreSQL(ctx context.Context, db *sql.DB, c config) (_ dialect, table string, _ error) {
-	schema, err := migrations.Find(ctx, db, c.log(), c.schema, c.set)
-	p := postgreSQL{table: schema + c.set.Table}
-	var lacksLease bool
-	if err == nil {
-		migrations.CheckCitus(ctx, db, c.log(), p.table)
-		err = db.QueryRowContext(ctx, inspectQuery, p.table).Scan(&p.database, &p.payloadType, &lacksLease)
-	}
-	if lacksLease {
-		c.log().ErrorContext(ctx, logs.Mistake(logs.OutboxWithoutLease, "idempotency: outbox cannot take its lease, so each instance may publish each message; grant UPDATE on the table"), "table", p.table)
-		return unleased{p}, p.table, err
-	}
-	return p, p.table, err
-}
-
-// inspectQuery needs no privilege, unlike a cast to regclass.
-const inspectQuery = `select current_database(), coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
-		bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') and not has_column_privilege(attrelid, attnum, 'update'))
+// pgInspectQuery returns the database's name, the payload column's type, and whether the role may
+// update some columns but not the one that holds the lease. It finds the table ($1) through the
+// catalog, because a cast to regclass would need privileges.
+const pgInspectQuery = `select current_database(), ` +
+	`coalesce(max(atttypid::regtype::text) filter (where attname = 'payload'), 'bytea'),
+		bool_or(attname = 'metadata' and has_any_column_privilege(attrelid, 'update') ` +
+	`and not has_column_privilege(attrelid, attnum, 'update'))
 	from pg_attribute join pg_class c on c.oid = attrelid join pg_namespace n on n.oid = relnamespace
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
-// text returns a statement on the table.
-func (p postgreSQL) text(statement string) string {
-	marks := tables.Marks{"table": p.table, "payloadSize": "octet_length(payload)", "stamp": outboxes.PostgreSQLStamp}
-	if strings.HasPrefix(p.payloadType, "json") {
-		marks["payloadSize"] = "octet_length(payload::text)"
+func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
+	schema, err := migrations.Find(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
+	if err != nil {
+		return nil, err
 	}
-	return marks.Expand(statement)
+
+	p := postgreSQL{table: schema + cfg.migrationSet.Table}
+	migrations.CheckCitus(ctx, db, cfg.log(), p.table)
+
+	var cannotLease bool
+	err = db.QueryRowContext(ctx, pgInspectQuery, p.table).Scan(&p.database, &p.payloadType, &cannotLease)
+	if err != nil {
+		return nil, err
+	}
+
+	if cannotLease {
+		const text = "idempotency: outbox cannot take its lease, so each instance may publish each message; " +
+			"grant UPDATE on the table"
+		cfg.log().ErrorContext(ctx, logs.Mistake(logs.OutboxWithoutLease, text), "table", p.table)
+		return postgreSQLUnleased{postgreSQL: p}, nil
+	}
+	return p, nil
 }
 
-// The time of its start identifies a server. Copies share the system identifier, and some providers hide it.
-const placeColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, current_database()::text"
+func (p postgreSQL) tableName() string {
+	return p.table
+}
 
-// insertQuery stores nothing in another database whose sequence is unused. Nobody forwards that table, because [New] takes a number.
-const insertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
+// pgLocationColumns selects a [location]. It identifies the server by its start time, because
+// copies of a server share their system identifier, and some providers hide it.
+const pgLocationColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, " +
+	"current_database()::text"
+
+// pgInsertQuery stores messages and returns their location. It stores nothing if it runs outside
+// the outbox's database ($1) and the sequence of the table ($2) there is unused. The dry run in
+// [New] always advances the sequence, so nobody has opened that outbox, and nothing would forward
+// the messages.
+const pgInsertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
 	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values %s) message (payload)
 	where (select case when current_database() = $1::text then true
 		else pg_sequence_last_value(pg_get_serial_sequence($2, 'offset')::regclass) is not null end)
-	returning ` + placeColumns
+	returning ` + pgLocationColumns
 
-func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (at place, err error) {
-	args := append(make([]any, 0, 2+len(envelopes)), p.database, p.table)
+func (p postgreSQL) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+	query, args := p.buildInsert(envelopes)
+
+	var loc location
+	var err error
+	switch tx := tx.(type) {
+	case pgx.Tx:
+		err = tx.QueryRow(ctx, query, args...).Scan(&loc.server, &loc.database)
+	case *sql.Tx:
+		err = tx.QueryRowContext(ctx, query, args...).Scan(&loc.server, &loc.database)
+	default:
+		return location{}, fmt.Errorf("%w; want a pgx.Tx or a *sql.Tx on PostgreSQL, not a %T", idempotency.ErrNoTx, tx)
+	}
+
+	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
+		return location{}, fmt.Errorf(
+			"%w: the transaction is not in the outbox's database %q; open and start a Publisher for each database",
+			idempotency.ErrSetup, p.database)
+	}
+	return loc, err
+}
+
+// buildInsert returns pgInsertQuery with a row for each envelope, along with its arguments.
+func (p postgreSQL) buildInsert(envelopes [][]byte) (string, []any) {
+	args := make([]any, 0, 2+len(envelopes))
+	args = append(args, p.database, p.table)
+
 	rows := make([]string, len(envelopes))
 	for i, envelope := range envelopes {
 		args = append(args, envelope)
 		rows[i] = fmt.Sprintf("($%d::%s)", len(args), p.payloadType)
 	}
-	query := p.text(fmt.Sprintf(insertQuery, strings.Join(rows, ", ")))
-	switch tx := tx.(type) {
-	case pgx.Tx:
-		err = tx.QueryRow(ctx, query, args...).Scan(&at.server, &at.database)
-	case *sql.Tx:
-		err = tx.QueryRowContext(ctx, query, args...).Scan(&at.server, &at.database)
-	default:
-		err = fmt.Errorf("%w; want a pgx.Tx or a *sql.Tx on PostgreSQL, not a %T", idempotency.ErrNoTx, tx)
-	}
-	if errors.Is(err, sql.ErrNoRows) || errors.Is(err, pgx.ErrNoRows) {
-		err = fmt.Errorf("%w: the transaction is not in the outbox's database %q; open and start a Publisher for each database", idempotency.ErrSetup, p.database)
-	}
-	return at, err
+
+	query := fmt.Sprintf(pgInsertQuery, strings.Join(rows, ", "))
+	return p.expand(query), args
 }
 
-func (postgreSQL) locate(ctx context.Context, on querier) (at place, err error) {
-	err = on.QueryRowContext(ctx, "select "+placeColumns).Scan(&at.server, &at.database)
-	return at, err
+func (postgreSQL) locate(ctx context.Context, q querier) (location, error) {
+	var loc location
+	err := q.QueryRowContext(ctx, "select "+pgLocationColumns).Scan(&loc.server, &loc.database)
+	return loc, err
 }
 
-func (p postgreSQL) rehearse(ctx context.Context, tx *sql.Tx) error {
-	if _, err := tx.ExecContext(ctx, "explain "+p.text(takeQuery), p.takeArgs()...); err != nil {
+// checkPrivileges uses EXPLAIN, which checks a statement's privileges without running it.
+func (p postgreSQL) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
+	if _, err := tx.ExecContext(ctx, "explain "+p.expand(pgTakeBatchQuery), pgTakeBatchArgs()...); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, "explain "+p.text(deleteQuery), "", "")
+
+	const emptyList = ""
+	_, err := tx.ExecContext(ctx, "explain "+p.expand(pgDeleteQuery), emptyList, emptyList)
 	return err
 }
 
-// beginQuery overrides the settings of the session that could keep messages from going out. A large message may take longer
-// than the role's time-out. A locked table is an error, so that Forward logs it. With the statistics of an almost empty table,
-// each batch would scan the whole backlog. Plans that must scan or sort then look so costly that JIT would compile them.
-const beginQuery = `begin read write, isolation level read committed;
-	set local enable_seqscan = off; set local enable_sort = off; set local jit = off;
-	select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') in ('off', 'local');
-	set local statement_timeout = 0; set local lock_timeout = '5s'; set local bytea_output = 'hex'; select ` + tables.KeepAlive
-
-func (postgreSQL) begin(ctx context.Context, conn *sql.Conn) error {
-	_, err := conn.ExecContext(ctx, beginQuery)
-	return err
-}
-
-// commit waits for the synchronous standbys. Otherwise, Forward could publish messages of a transaction that a failover loses.
-func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
-	began := time.Now()
-	if _, err := conn.ExecContext(ctx, "commit"); err != nil {
-		return err
-	}
-	return tables.PostgreSQL{}.Committed(ctx, began, func(ctx context.Context, statement string) (int64, error) {
-		result, err := conn.ExecContext(ctx, statement)
-		if err != nil {
-			return 0, err
-		}
-		return result.RowsAffected()
-	})
-}
-
-func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {
-	return execute(ctx, conn, "rollback")
-}
-
-// peekQuery answers with its number of rows, which is 2 on a standby, 1 if messages wait, and otherwise 0.
-const peekQuery = `select generate_series(1, case when pg_is_in_recovery() then 2
+// peek uses Exec because drivers don't prepare a statement for it. A prepared statement would keep
+// the plan it got while the table was empty, and later scan a whole backlog. Exec can't return
+// values, so the query encodes its result as the number of rows.
+func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
+	const (
+		rowsIfMessages = 1
+		rowsIfStandby  = 2
+	)
+	const query = `select generate_series(1, case when pg_is_in_recovery() then 2
 	when (select "offset" from {table} order by "offset" limit 1) is not null then 1 else 0 end)`
 
-// peek uses Exec, for which drivers prepare no statement. A prepared one would keep the plan of an empty table, and scan a backlog.
-func (p postgreSQL) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
-	rows, err := tables.Affected(conn.ExecContext(ctx, p.text(peekQuery)))
-	if rows == 2 {
+	rows, err := tables.Affected(conn.ExecContext(ctx, p.expand(query)))
+	if err != nil {
+		return false, err
+	}
+	if rows == rowsIfStandby {
 		return false, errReplica
 	}
-	return rows == 1, err
+	return rows == rowsIfMessages, nil
 }
 
-func (p postgreSQL) first(ctx context.Context, on querier) (first sql.NullInt64, err error) {
-	err = on.QueryRowContext(ctx, p.text(`select (select "offset" from {table} order by "offset" limit 1)`)).Scan(&first)
+func (p postgreSQL) firstOffset(ctx context.Context, q querier) (sql.NullInt64, error) {
+	const query = `select (select "offset" from {table} order by "offset" limit 1)`
+
+	var first sql.NullInt64
+	err := q.QueryRowContext(ctx, p.expand(query)).Scan(&first)
 	return first, err
 }
 
-const (
-	// The lease is in the metadata of the first message of a batch.
-	leased   = `json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)`
-	isLeased = `coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())`
-)
+func (p postgreSQL) lastOffset(ctx context.Context, q querier) (int64, error) {
+	const query = `select coalesce((select "offset" from {table} order by "offset" desc limit 1), 0)`
 
-// lockQuery comes before takeQuery, which would otherwise not see what the last holder of the lock has committed. Instances of
-// older versions hold this lock and locks on rows while they publish.
-const lockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
-
-// takeQuery leases the next batch, unless another instance has the lease. If the first offset repeats, several rows get the lease.
-const takeQuery = `with next as (
-		select "offset", {stamp} as stamp, payload, ` + isLeased + ` as is_leased, sum({payloadSize}) over (order by "offset") as size
-		from (select * from {table} order by "offset" limit $2) first
-	), lease as (
-		update {table} set metadata = ` + leased + `
-		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not ` + isLeased + `
-		returning "offset"
-	)
-	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
-	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
-
-func (p postgreSQL) takeArgs() []any { return []any{lease.Seconds(), maxMessages, maxBytes} }
-
-func (p postgreSQL) take(ctx context.Context, on querier) ([]stored, error) {
-	var isLocked bool
-	if err := on.QueryRowContext(ctx, lockQuery, p.table).Scan(&isLocked); err != nil || !isLocked {
-		return nil, err
-	}
-	return readStored(on.QueryContext(ctx, p.text(takeQuery), p.takeArgs()...))
-}
-
-// movedLeaseQuery follows a lease that has moved to a later message, because a person has discarded the first one of its batch.
-const movedLeaseQuery = `update {table} set metadata = (metadata::jsonb || ` + leased + `::jsonb)::json
-	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
-
-func (p postgreSQL) setLease(ctx context.Context, on querier, first int64, d time.Duration) error {
-	exists, err := hasChanged(on.ExecContext(ctx, p.text(`update {table} set metadata = `+leased+` where "offset" = $2`), d.Seconds(), first))
-	if err == nil && !exists {
-		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), d.Seconds(), maxMessages, fmt.Sprint(first))
-	}
-	return err
-}
-
-// holdQuery puts the lease on the first message, where takeQuery finds it. Messages that were first before keep theirs until
-// releaseQuery or their deletion.
-const holdQuery = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
-	update {table} set metadata = (` + leased + `::jsonb || jsonb_build_object('owner', $3::text))::json
-	where "offset" = (select min("offset") from next having not bool_or(` + isLeased + ` and metadata ->> 'owner' is distinct from $3))`
-
-const releaseQuery = `update {table} set metadata = '{}'
-	where "offset" = any (array(select "offset" from {table} order by "offset" limit $1)) and metadata ->> 'owner' = $2`
-
-// hold waits for the lock of lockQuery, because an instance that only polls must not end the lease.
-func (p postgreSQL) hold(ctx context.Context, on querier, owner int64) (bool, error) {
-	if _, err := on.ExecContext(ctx, "select pg_advisory_xact_lock(hashtextextended($1, 0))", p.table); err != nil {
-		return false, err
-	}
-	return hasChanged(on.ExecContext(ctx, p.text(holdQuery), lease.Seconds(), maxMessages, fmt.Sprint(owner)))
-}
-
-func (p postgreSQL) release(ctx context.Context, on querier, owner int64) error {
-	_, err := on.ExecContext(ctx, p.text(releaseQuery), maxMessages, fmt.Sprint(owner))
-	return err
-}
-
-func (p postgreSQL) last(ctx context.Context, on querier) (last int64, err error) {
-	err = on.QueryRowContext(ctx, p.text(`select coalesce((select "offset" from {table} order by "offset" desc limit 1), 0)`)).Scan(&last)
+	var last int64
+	err := q.QueryRowContext(ctx, p.expand(query)).Scan(&last)
 	return last, err
 }
 
-func (p postgreSQL) list(ctx context.Context, on querier, after, last int64, limit int) ([]entry, error) {
-	return readEntries(on.QueryContext(ctx, p.text(`select "offset", coalesce({payloadSize}, 0) from {table}
-		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`), after, last, limit))
+func (p postgreSQL) list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error) {
+	const query = `select "offset", coalesce({payloadSize}, 0) from {table}
+		where "offset" > $1 and "offset" <= $2 order by "offset" limit $3`
+	return queryEntries(ctx, q, p.expand(query), after, last, limit)
 }
 
-const (
-	isListed    = `"offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))`
-	deleteQuery = `delete from {table} where ` + isListed + ` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
-)
+// pgOffsetInList matches the rows whose offset is in the comma-separated list $1.
+const pgOffsetInList = `"offset" = any (array(select unnest(string_to_array($1::text, ',')::bigint[])))`
 
-func (p postgreSQL) load(ctx context.Context, on querier, offsets []int64) ([]stored, error) {
-	return readStored(on.QueryContext(ctx, p.text(`select "offset", {stamp}, payload from {table} where `+isListed+` order by "offset"`), commas(offsets)))
+func (p postgreSQL) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+	const query = `select "offset", {stamp}, payload from {table} where ` + pgOffsetInList + ` order by "offset"`
+	return queryMessages(ctx, q, p.expand(query), joinInts(offsets))
 }
 
-func (p postgreSQL) delete(ctx context.Context, on querier, published []rowID) error {
-	offsets, stamps := split(published)
-	deleted, err := tables.Affected(on.ExecContext(ctx, p.text(deleteQuery), commas(offsets), commas(stamps)))
-	if err == nil && deleted < int64(len(published)) {
-		_, err = on.ExecContext(ctx, p.text(movedLeaseQuery), 0.0, maxMessages, fmt.Sprint(offsets[0]))
+// pgDeleteQuery deletes messages, given comma-separated lists of their offsets ($1) and stamps
+// ($2).
+const pgDeleteQuery = `delete from {table} where ` + pgOffsetInList +
+	` and {stamp} = any (string_to_array($2::text, ',')::bigint[])`
+
+func (p postgreSQL) delete(ctx context.Context, q querier, published []rowID) error {
+	offsets, stamps := joinRowIDs(published)
+	deleted, err := tables.Affected(q.ExecContext(ctx, p.expand(pgDeleteQuery), offsets, stamps))
+	if err != nil {
+		return err
 	}
-	return err
+
+	// The lease is normally deleted along with the batch's first row. If a row was already gone, an
+	// operator may have discarded it, which moves the lease to a later row.
+	if deleted < int64(len(published)) {
+		return p.setMovedLease(ctx, q, published[0].offset, 0)
+	}
+	return nil
 }
 
-func (p postgreSQL) backlog(ctx context.Context, on querier) (messages int, seconds float64, err error) {
-	err = on.QueryRowContext(ctx, p.text(`select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
-		from {table}`)).Scan(&messages, &seconds)
-	return messages, seconds, err
+func (p postgreSQL) backlog(ctx context.Context, q querier) (backlogStats, error) {
+	const query = `select count(*), coalesce(extract(epoch from timezone('UTC', now()) - min(created_at)), 0)::float8
+		from {table}`
+
+	var stats backlogStats
+	err := q.QueryRowContext(ctx, p.expand(query)).Scan(&stats.messages, &stats.ageSeconds)
+	return stats, err
+}
+
+// expand replaces the {table}, {payloadSize} and {stamp} placeholders in a statement.
+func (p postgreSQL) expand(statement string) string {
+	payloadSize := "octet_length(payload)"
+	if strings.HasPrefix(p.payloadType, "json") {
+		payloadSize = "octet_length(payload::text)"
+	}
+
+	marks := tables.Marks{"table": p.table, "payloadSize": payloadSize, "stamp": outboxes.PostgreSQLStamp}
+	return marks.Expand(statement)
 }

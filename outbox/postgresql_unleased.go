@@ -7,38 +7,49 @@ import (
 	"time"
 )
 
-// unleased is the [dialect] for a role that may lock messages on PostgreSQL, but not write the lease. That was enough for the
-// first release. Each instance may then publish each message.
-type unleased struct{ postgreSQL }
-
-// lockFirstQuery writes to the log, so that COMMIT waits for the standbys.
-const lockFirstQuery = `select from {table} order by "offset" limit 1 for update`
-
-func (u unleased) rehearse(ctx context.Context, tx *sql.Tx) error {
-	return execute(ctx, tx, "explain "+u.text(lockFirstQuery), u.text("explain delete from {table}"))
+// postgreSQLUnleased is the [dialect] for a PostgreSQL role that may lock rows but not write the
+// lease. Such roles are supported for backward compatibility. Without a lease, every instance may
+// publish every message.
+type postgreSQLUnleased struct {
+	postgreSQL
 }
 
-func (u unleased) hold(ctx context.Context, on querier, _ int64) (bool, error) {
-	return hasChanged(on.ExecContext(ctx, u.text(lockFirstQuery)))
+// pgLockFirstRowQuery runs instead of taking the lease. Locking a row writes to the WAL, which
+// makes COMMIT wait for the standbys.
+const pgLockFirstRowQuery = `select from {table} order by "offset" limit 1 for update`
+
+func (p postgreSQLUnleased) checkPrivileges(ctx context.Context, tx *sql.Tx) error {
+	return execute(ctx, tx, "explain "+p.expand(pgLockFirstRowQuery), p.expand("explain delete from {table}"))
 }
 
-func (u unleased) take(ctx context.Context, on querier) ([]stored, error) {
-	if isLocked, err := u.hold(ctx, on, 0); !isLocked {
-		return nil, err
-	}
-	next, err := u.list(ctx, on, 0, math.MaxInt64, maxMessages)
-	if err != nil {
-		return nil, err
-	}
-	return u.load(ctx, on, fit(next, maxMessages, maxBytes))
-}
-
-func (u unleased) delete(ctx context.Context, on querier, published []rowID) error {
-	offsets, stamps := split(published)
-	_, err := on.ExecContext(ctx, u.text(deleteQuery), commas(offsets), commas(stamps))
+func (p postgreSQLUnleased) delete(ctx context.Context, q querier, published []rowID) error {
+	offsets, stamps := joinRowIDs(published)
+	_, err := q.ExecContext(ctx, p.expand(pgDeleteQuery), offsets, stamps)
 	return err
 }
 
-func (unleased) setLease(context.Context, querier, int64, time.Duration) error { return nil }
+func (p postgreSQLUnleased) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+	hasMessages, err := execAffected(ctx, q, p.expand(pgLockFirstRowQuery))
+	if err != nil || !hasMessages {
+		return nil, err
+	}
 
-func (unleased) release(context.Context, querier, int64) error { return nil }
+	offsets, err := nextBatchOffsets(ctx, p, q, math.MaxInt64)
+	if err != nil {
+		return nil, err
+	}
+	return p.load(ctx, q, offsets)
+}
+
+func (postgreSQLUnleased) setLease(context.Context, querier, int64, time.Duration) error {
+	return nil
+}
+
+// holdLease succeeds for any owner, as long as the table isn't empty.
+func (p postgreSQLUnleased) holdLease(ctx context.Context, q querier, _ int64) (bool, error) {
+	return execAffected(ctx, q, p.expand(pgLockFirstRowQuery))
+}
+
+func (postgreSQLUnleased) releaseLease(context.Context, querier, int64) error {
+	return nil
+}

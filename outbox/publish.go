@@ -2,167 +2,176 @@ package outbox
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"unicode/utf8"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/contract"
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
-	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 )
 
-// errNoTx replaces the advice of the root package, because the usual mistake here is a new message that has no context yet.
-var errNoTx = fmt.Errorf("%w; call msg.SetContext with the handler's context or with outbox.InTx, and check that Install protects the handler",
-	idempotency.ErrNoTx)
-
-type txKey struct{}
-
-// InTx returns a context that makes [Publisher.Publish] store messages in tx, which must be a pgx.Tx or a [*sql.Tx].
-// Use it to publish from outside a handler, such as in an HTTP endpoint. Pass the context to your CQRS bus or to the
-// message's SetContext.
-//
-// You're responsible for committing tx. Once you do, the outbox picks up the messages on its next poll.
-func InTx(ctx context.Context, tx any) context.Context {
-	return context.WithValue(handlerctx.WithScope(ctx, handlerctx.UserTx), txKey{}, tx)
-}
-
-func txFrom(ctx context.Context) (any, error) {
-	if tx := ctx.Value(txKey{}); tx != nil {
-		return tx, nil
-	}
-	tx, err := idempotency.TxFromContext[any](ctx)
-	if errors.Is(err, idempotency.ErrNoTx) {
-		return nil, errNoTx
-	}
-	return tx, err
-}
-
-// An insert has up to maxInsert messages with up to maxInsertBytes, or one that is larger.
+// These limits apply to each INSERT statement. A message larger than maxInsertBytes is inserted on
+// its own.
 const (
-	maxInsert      = 10
-	maxInsertBytes = 1 << 20
+	maxInsertMessages = 10
+	maxInsertBytes    = 1 << 20
 )
 
-// Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does. If the context has
-// no transaction, it returns an error wrapping [idempotency.ErrNoTx].
+// Publish stores messages in the transaction carried by their context, as [Publisher.Publish] does.
+// If the context has no transaction, it returns an error wrapping [idempotency.ErrNoTx].
 func (o *Outbox) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
-	return o.publish(messages[0].Context(), txFrom, topic, messages)
+	return o.storeAndReport(messages[0].Context(), userOrHandlerTx, topic, messages)
 }
 
 // Close does nothing, because a router can close its publishers while handlers are still running.
-func (o *Outbox) Close() error { return nil }
-
-// publish needs a context in which txOf finds the transaction of the messages. Many handlers only log its error, so it also makes sure
-// that no event commits in silence without them.
-func (o *Outbox) publish(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {
-	handler, isUserTx := handlerctx.From(ctx), handlerctx.HasScope(ctx, handlerctx.UserTx)
-	ctx, hasJoined := handlertx.WatchJoining(ctx)
-	err := o.store(ctx, txOf, topic, messages)
-	if err == nil {
-		handler.NoteOutgoing(o.table, topic, messages)
-		handler.NoteRepublished(topic, messages) //nolint:contextcheck // The handler is a context itself.
-		return nil
-	}
-	err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
-	isRefused := errors.As(err, new(refusal)) || errors.Is(err, idempotency.ErrNoTx)
-	// Another attempt would repeat what the handler has committed in transactions of its own.
-	isBesideEvent := isUserTx && !hasJoined()
-	var tooLate error
-	switch {
-	case handler == nil && errors.Is(err, errNoTx):
-		unjoined.NoteMessage(handlerctx.RefusedWithoutContext)
-	case isRefused, isBesideEvent:
-		tooLate = handlerctx.Report(ctx, logs.RefusedMessage, "fix what the error names, and return the error of Publish", err)
-	default:
-		tooLate = handlerctx.MarkRollback(ctx, err)
-	}
-	// A transaction of the user may outlive the handler that has lent it its context.
-	if tooLate != nil && !isUserTx {
-		handler.NoteRefusal()
-	}
-	return err
+func (o *Outbox) Close() error {
+	return nil
 }
 
-// refusal is an error that would recur in each attempt. A released handler may rely on getting past it.
-type refusal struct{ error }
+// storeAndReport stores messages and, if ctx belongs to a handler, reports the outcome to the
+// middleware.
+func (o *Outbox) storeAndReport(ctx context.Context, findTx txFinder, topic string, messages []*message.Message) error {
+	handler := handlerctx.From(ctx)
+	ctx, joinedEventTx := handlertx.WatchJoining(ctx)
 
-func (r refusal) Unwrap() error { return r.error }
+	if err := o.store(ctx, findTx, topic, messages); err != nil {
+		err = fmt.Errorf("outbox: publish to topic %q: %w", topic, err)
+		reportStoreError(ctx, handler, joinedEventTx(), err)
+		return err
+	}
 
+	// These calls check for reused event IDs. Both do nothing if handler is nil.
+	handler.NoteOutgoing(o.table, topic, messages)
+	handler.NoteRepublished(topic, messages) //nolint:contextcheck // The handler is a context itself.
+	return nil
+}
+
+// store encodes messages and inserts them, a chunk at a time, in the transaction that findTx finds
+// in ctx.
+//
 //nolint:contextcheck // Each message has its own context.
-func (o *Outbox) store(ctx context.Context, txOf func(context.Context) (any, error), topic string, messages []*message.Message) error {
-	tx, err := txOf(ctx)
+func (o *Outbox) store(ctx context.Context, findTx txFinder, topic string, messages []*message.Message) error {
+	tx, err := findTx(ctx)
 	if err != nil {
 		return err
 	}
-	// The publishers of brokers ignore an ended context, such as that of an errgroup after its Wait.
-	ctx, cancel := outlive(ctx)
+
+	// Brokers' publishers accept a canceled context, such as an errgroup's after Wait has returned,
+	// so the outbox has to as well.
+	ctx, cancel := withShutdownGrace(ctx)
 	defer cancel()
-	var envelopes [][]byte
-	size := 0
+
+	var chunk insertChunk
 	for _, msg := range messages {
-		if other, err := txOf(msg.Context()); err != nil || other != tx {
-			return refusal{errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)}
+		if err := checkSameTx(msg.Context(), findTx, tx); err != nil {
+			return invalidMessageError{error: err}
 		}
-		envelope, err := wrap(topic, msg)
+
+		envelope, err := encodeMessage(topic, msg)
 		if err != nil {
-			return refusal{err}
+			return invalidMessageError{error: err}
 		}
-		if size += len(envelope); len(envelopes) == maxInsert || size > maxInsertBytes && len(envelopes) > 0 {
-			if err := o.insert(ctx, tx, envelopes); err != nil {
+
+		if !chunk.hasRoomFor(envelope) {
+			if err := o.insert(ctx, tx, chunk.envelopes); err != nil {
 				return err
 			}
-			envelopes, size = nil, len(envelope)
+			chunk = insertChunk{}
 		}
-		envelopes = append(envelopes, envelope)
+		chunk.add(envelope)
 	}
-	return o.insert(ctx, tx, envelopes)
+
+	return o.insert(ctx, tx, chunk.envelopes)
 }
 
+// checkSameTx returns an error unless ctx carries the transaction want.
+func checkSameTx(ctx context.Context, findTx txFinder, want any) error {
+	tx, err := findTx(ctx)
+	if err != nil || tx != want {
+		return errors.Join(errors.New("messages belong to different transactions; call SetContext on each"), err)
+	}
+	return nil
+}
+
+// insert stores envelopes with a single INSERT statement.
 func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
-	p, err := o.dialect.insert(ctx, tx, envelopes)
-	if err == nil {
-		o.checkPlace(ctx, p)
-		o.wakeAfterCommit(ctx, p)
+	loc, err := o.dialect.insert(ctx, tx, envelopes)
+	if err != nil {
+		return err
 	}
-	return err
+
+	o.checkLocation(ctx, loc)
+	o.wakeAfterCommit(ctx, loc)
+	return nil
 }
 
-func wrap(topic string, msg *message.Message) ([]byte, error) {
-	if topic == "" {
-		return nil, errors.New("the topic is empty")
+// reportStoreError tells the middleware that messages weren't stored. Many handlers only log an
+// error from Publish, so without this their event would silently commit without its messages.
+//
+// Normally, the attempt is rolled back. Where a retry would be useless or harmful, the middleware
+// logs the error instead.
+func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEventTx bool, err error) {
+	if handler == nil && errors.Is(err, errNoTx) {
+		// The caller may still be a handler, one that forgot to set the message's context.
+		unjoined.NoteMessage(handlerctx.RefusedWithoutContext)
+		return
 	}
-	if msg.UUID == "" {
-		msg.UUID = watermill.NewUUID()
+
+	// These errors would recur on every attempt, and existing handlers may rely on committing
+	// despite them.
+	isPermanent := errors.As(err, new(invalidMessageError)) || errors.Is(err, idempotency.ErrNoTx)
+
+	// If the handler uses its own transactions, a retry would repeat whatever it has already
+	// committed.
+	isUserTx := handlerctx.HasScope(ctx, handlerctx.UserTx)
+	isSeparateTx := isUserTx && !joinedEventTx
+
+	var reportErr error
+	if isPermanent || isSeparateTx {
+		const advice = "fix what the error names, and return the error of Publish"
+		reportErr = handlerctx.Report(ctx, logs.RefusedMessage, advice, err)
+	} else {
+		reportErr = handlerctx.MarkRollback(ctx, err)
 	}
-	// JSON would replace the invalid bytes.
-	if !utf8.ValidString(fmt.Sprintln(topic, msg.UUID, msg.Metadata)) {
-		return nil, fmt.Errorf("topic, UUID or metadata of message %q is not UTF-8; encode it", msg.UUID)
+
+	// Reporting fails once the handler has returned. Publishing that late is a mistake, except in
+	// the user's own transaction, which may outlive the handler whose context it uses.
+	if reportErr != nil && !isUserTx {
+		handler.NoteRefusal()
 	}
-	e := outboxes.Envelope{Topic: topic, UUID: msg.UUID, Payload: msg.Payload, Metadata: compat.WithDelay(msg).Metadata}
-	if withTrace, ok := msg.Context().Value(contract.TraceKey{}).(contract.TraceFunc); ok {
-		e.Metadata = withTrace(msg.Context(), e.Metadata)
-	}
-	return json.Marshal(e)
 }
 
-func unwrap(stored []byte) (topic string, msg *message.Message, err error) {
-	var e outboxes.Envelope
-	if err := json.Unmarshal(stored, &e); err != nil {
-		return "", nil, err
+// insertChunk collects the envelopes for one INSERT statement.
+type insertChunk struct {
+	envelopes [][]byte
+	bytes     int
+}
+
+func (c *insertChunk) hasRoomFor(envelope []byte) bool {
+	if len(c.envelopes) == 0 {
+		return true
 	}
-	msg = message.NewMessage(e.UUID, e.Payload)
-	msg.Metadata = e.Metadata
-	return e.Topic, msg, nil
+	return len(c.envelopes) < maxInsertMessages && c.bytes+len(envelope) <= maxInsertBytes
+}
+
+func (c *insertChunk) add(envelope []byte) {
+	c.envelopes = append(c.envelopes, envelope)
+	c.bytes += len(envelope)
+}
+
+// invalidMessageError marks an error caused by the message itself, such as its size or encoding, so
+// retrying can't help.
+type invalidMessageError struct {
+	error
+}
+
+func (e invalidMessageError) Unwrap() error {
+	return e.error
 }

@@ -6,89 +6,101 @@ import (
 	"errors"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-// inTx runs do in a short transaction. If it fails, the pool replaces the session, which a handler may have left with another
-// role, for example. On SQLite, do may run more than once.
-func (o *Outbox) inTx(ctx context.Context, do func(conn *sql.Conn) error) error {
+const (
+	// rollbackTimeout limits the rollback of a failed transaction, which runs even if the caller's
+	// context has been canceled.
+	rollbackTimeout = time.Second
+
+	// peekTimeout keeps a peek from waiting forever on a locked table. Transactions set a lock
+	// timeout in the session instead.
+	peekTimeout = 5 * time.Second
+)
+
+// errReplica means that a peek ran on a replica, so its result may be stale. A failover can leave a
+// connection on a replica, and some proxies send queries there when they're not in a transaction.
+var errReplica = errors.New("the server is read-only")
+
+// transact runs fn in a short transaction on the outbox's own pool. On SQLite, fn may be called
+// more than once.
+func (o *Outbox) transact(ctx context.Context, fn func(conn *sql.Conn) error) error {
 	if s, ok := o.dialect.(*sqlite); ok {
-		return s.inTx(ctx, do)
+		return s.transact(ctx, fn)
 	}
+
 	conn, err := conns.Acquire(ctx, nil, o.connect)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
 	drivers.Watch(conn)
-	err = o.dialect.begin(ctx, conn)
-	if err == nil {
-		err = do(conn)
+
+	if err := o.runAndCommit(ctx, conn, fn); err != nil {
+		o.rollbackAndDiscard(ctx, conn)
+		return err
 	}
-	if err == nil {
-		err = o.dialect.commit(ctx, conn)
-	}
-	if err != nil {
-		// A pool below o.db may keep the connection, and the service's next statements would join the transaction.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-		defer cancel()
-		_ = o.dialect.rollback(ctx, conn)
-		drivers.Discard(conn)
-	}
-	return err
+	return nil
 }
 
-// errReplica says that a peek may have got a stale answer. A failover can leave a session on a replica, and proxies send queries
-// outside of transactions there.
-var errReplica = errors.New("the server is read-only")
-
-// maxPeekTime ends the wait for a locked table, as the settings of a transaction do.
-const maxPeekTime = 5 * time.Second
-
-// hasMessages asks the table outside of a transaction.
-func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, maxPeekTime)
-	defer cancel()
-	pool := o.db
-	if s, ok := o.dialect.(*sqlite); ok {
-		pool = s.pool
-	}
-	conn, err := pool.Conn(ctx)
-	if err != nil {
-		return false, err
-	}
-	defer func() { _ = conn.Close() }()
-	return o.dialect.peek(ctx, conn)
-}
-
-// connect takes a connection of the pool. The DB of a store does so at its first use, and Raw would wait for it after ctx has ended.
+// connect takes a connection from the pool.
 func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
 	conn, err := o.db.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
+
+	// store.DB() acquires its real connection on first use. Make that happen now, because a later
+	// call to conn.Raw would keep waiting for a connection even after ctx was canceled.
 	if drivers.IsWrapper(conn) {
 		if err := execute(ctx, conn, "select 1"); err != nil {
 			_ = conn.Close()
 			return nil, err
 		}
 	}
+
 	return conn, nil
 }
 
-// outsideHandler returns a context that leads to no message. Otherwise, the DB of a store would execute the outbox's COMMIT in the
-// message's transaction.
-func outsideHandler(ctx context.Context) context.Context {
-	if handlerctx.From(ctx) == nil {
-		return ctx
+func (o *Outbox) runAndCommit(ctx context.Context, conn *sql.Conn, fn func(conn *sql.Conn) error) error {
+	if err := o.dialect.begin(ctx, conn); err != nil {
+		return err
 	}
-	return withoutValues{ctx}
+	if err := fn(conn); err != nil {
+		return err
+	}
+	return o.dialect.commit(ctx, conn)
 }
 
-type withoutValues struct {
-	context.Context //nolint:containedctx // it is a context
+// rollbackAndDiscard makes the pool replace a connection after a failure. The session itself may be
+// the cause, for example if a handler has left it with a different role.
+func (o *Outbox) rollbackAndDiscard(ctx context.Context, conn *sql.Conn) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
+	defer cancel()
+
+	// Try to roll back first. If o.db wraps another pool, that pool may keep the connection, and
+	// the service's next statements would join the open transaction.
+	_ = o.dialect.rollback(ctx, conn)
+	drivers.Discard(conn)
 }
 
-func (withoutValues) Value(any) any { return nil }
+// hasMessages reports whether any messages are waiting, without starting a transaction.
+func (o *Outbox) hasMessages(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
+	defer cancel()
+
+	pool := o.db
+	if s, ok := o.dialect.(*sqlite); ok {
+		pool = s.pool
+	}
+
+	conn, err := pool.Conn(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = conn.Close() }()
+
+	return o.dialect.peek(ctx, conn)
+}

@@ -4,168 +4,182 @@ import (
 	"context"
 	"database/sql"
 	"log/slog"
-	"reflect"
-	"regexp"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// lastMessageTime is how long the last message of a shutdown may take. So Shutdown begins none after its third second.
-const lastMessageTime = time.Second
+// The grace period has three parts: drainTime, lastMessageTime and cleanupTime, in that order.
+const (
+	// shutdownGrace is the total time that the outbox may take when the service stops.
+	shutdownGrace = limits.OutboxGrace
 
-// Shutdown spends up to 5 seconds forwarding the remaining messages, then closes the broker's publisher and returns any
-// error from closing it. Call it after router.Run returns and before you close the pool, as the [graceful shutdown]
-// guide shows. It works even though the context you gave [Publisher.Start] has been canceled by then. If you never
-// called Start, Shutdown only closes the publisher.
+	// drainTime is how long Shutdown keeps starting to publish messages.
+	drainTime = shutdownGrace - lastMessageTime - cleanupTime
+
+	// lastMessageTime is how long the last in-flight message then gets to finish.
+	lastMessageTime = time.Second
+
+	// cleanupTime is reserved for database work, with no message in flight.
+	cleanupTime = time.Second
+)
+
+// Shutdown retries its first query a few times to get past broken connections. More attempts would
+// delay every program that has already closed its pool.
+const (
+	maxDrainAttempts  = 4
+	firstDrainBackoff = pollInterval / 2
+)
+
+// drainResult describes what a shutdown has left in the table.
+type drainResult struct {
+	// hasFailed is true if Shutdown tried to forward its messages but couldn't forward them all.
+	hasFailed bool
+
+	// remaining is the number of messages in the table, unless counting them failed with countErr.
+	remaining int
+	countErr  error
+}
+
+// Shutdown spends up to 5 seconds forwarding the remaining messages, then closes the broker's
+// publisher and returns any error from closing it. Call it after router.Run returns and before you
+// close the pool, as the [graceful shutdown] guide shows. It works even though the context you gave
+// [Publisher.Start] has been canceled by then. If you never called Start, Shutdown only closes the
+// publisher.
 //
-// Messages that don't go out in time stay in the table until another instance forwards them or the service restarts.
-// Shutdown logs how many are left.
+// Messages that don't go out in time stay in the table until another instance forwards them or the
+// service restarts. Shutdown logs how many are left.
 //
-// Some publishers, such as GoChannel, silently drop messages once the handlers have stopped. Shutdown therefore
-// forwards only to [publishers it knows are safe]: amqpmessage.NewPublisher, and Watermill's publishers for Kafka, SQL,
-// Redis Streams, Google Cloud, AWS and NATS (package jetstream only). To opt in with another publisher that doesn't
-// depend on this process's handlers, call Start(context.Background(), nil).
+// Some publishers, such as GoChannel, silently drop messages once the handlers have stopped.
+// Shutdown therefore forwards only to [publishers it knows are safe]: amqpmessage.NewPublisher, and
+// Watermill's publishers for Kafka, SQL, Redis Streams, Google Cloud, AWS and NATS (package
+// jetstream only). To opt in with another publisher that doesn't depend on this process's handlers,
+// call Start(context.Background(), nil).
 //
 // [graceful shutdown]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shutdown.md
 // [publishers it knows are safe]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/outbox.md#publishers-that-shutdown-forwards-to
 func (p *Publisher) Shutdown() error {
-	p.finishing.Do(p.finish)
+	p.shutdownOnce.Do(p.stopAndDrain)
 	return p.broker.Close()
 }
 
-// finish ends the forwarder, forwards the rest, and logs what stays.
-func (p *Publisher) finish() {
-	mayFinish := p.mayFinish.Load()
-	mayForward := mayFinish != nil && (*mayFinish)()
-	if p.stop(); mayFinish == nil {
+// stopAndDrain stops the background forwarders, forwards the remaining messages if that's safe, and
+// logs how many are left.
+func (p *Publisher) stopAndDrain() {
+	mayDrain := p.mayDrain.Load()
+	wasStarted := mayDrain != nil
+	shouldDrain := wasStarted && (*mayDrain)()
+
+	p.stop()
+	if !wasStarted {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), grace)
+
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownGrace)
 	defer cancel()
-	result := make(chan rest, 1)
-	// Some statements do not end with their context, such as one that waits for a lock of SQLite.
-	go func() { result <- p.forwardAndCount(ctx, mayForward) }()
-	var left rest
+
+	// Enforcing the timeout takes a goroutine, because some statements ignore their context, such
+	// as one that's waiting for a SQLite lock.
+	done := make(chan drainResult, 1)
+	go func() { done <- p.drainAndCount(ctx, shouldDrain) }()
+
+	var result drainResult
 	select {
-	case left = <-result:
+	case result = <-done:
 	case <-ctx.Done():
-		left = rest{hasFailed: mayForward, err: ctx.Err()}
+		result = drainResult{hasFailed: shouldDrain, countErr: ctx.Err()}
 	}
 
-	// In a deployment, other instances keep storing and forwarding messages, so only a failure needs a look.
-	log, level := logs.To(p.box.logger).With("table", p.box.table), slog.LevelInfo
-	if left.hasFailed {
-		level = slog.LevelWarn
-	}
-	if left.err != nil {
-		log.Log(ctx, level, "idempotency: Shutdown cannot count the messages that stay in the outbox", "err", left.err)
-		return
-	}
-	if !mayForward && p.safety == unknownSafety {
-		log = log.With("hint", "Shutdown does not know this publisher; if it needs no handler of this process, call Start(context.Background(), nil)")
-	}
-	if left.messages > 0 {
-		log.Log(ctx, level, "idempotency: messages stay in the outbox until an instance forwards them", "messages", left.messages)
-	}
+	p.logRemaining(ctx, result, shouldDrain)
 }
 
-// rest is what a shutdown leaves in the table.
-type rest struct {
-	messages int
-	// hasFailed reports whether Shutdown has tried in vain to forward its messages. err is that of the count.
-	hasFailed bool
-	err       error
-}
+// drainAndCount waits for the background forwarders to stop, drains the table if shouldDrain is
+// set, and counts what's left.
+func (p *Publisher) drainAndCount(ctx context.Context, shouldDrain bool) drainResult {
+	// Waiting for the forwarders counts toward drainTime.
+	drainCtx, cancelDrain := context.WithTimeout(ctx, drainTime)
+	defer cancelDrain()
+	p.forwarders.Wait()
 
-func (p *Publisher) forwardAndCount(ctx context.Context, mayForward bool) (left rest) {
-	sending, cancel := context.WithTimeout(ctx, grace-cleanupTime-lastMessageTime)
-	defer cancel()
-	p.forwarding.Wait()
-	left.hasFailed = mayForward && !p.box.forwardRest(sending, p.broker)
-	counting, cancel := context.WithTimeout(ctx, cleanupTime)
-	defer cancel()
-	left.messages, _, left.err = p.box.Backlog(counting)
-	return left
-}
-
-// forwardRest reports whether all messages that are stored now have left before ctx ended. Another instance may be the one that sends them.
-func (o *Outbox) forwardRest(ctx context.Context, to message.Publisher) bool {
-	f := o.newForwarder(to, nil, lastMessageTime)
-	findLast := func(conn *sql.Conn) (err error) {
-		f.until, err = o.dialect.last(ctx, conn)
-		return err
+	var result drainResult
+	if shouldDrain {
+		isDrained := p.drain(drainCtx)
+		result.hasFailed = !isDrained
 	}
-	// A few tries get past broken connections. More would delay each program that has closed its pool already.
-	for try := 0; try < 4 && wait.Backoff(ctx, pollInterval/2, try); try++ {
-		if o.inTx(ctx, findLast) != nil {
+
+	countCtx, cancelCount := context.WithTimeout(ctx, cleanupTime)
+	defer cancelCount()
+	result.remaining, _, result.countErr = p.outbox.Backlog(countCtx)
+
+	return result
+}
+
+// drain forwards the messages that are stored right now. It reports whether they all left the table
+// before ctx was canceled, no matter which instance published them.
+func (p *Publisher) drain(ctx context.Context) bool {
+	lastOffset, ok := p.findLastOffset(ctx)
+	if !ok {
+		return false
+	}
+	if lastOffset <= 0 {
+		// There's nothing to forward. Zero means that the table is empty.
+		return lastOffset == 0
+	}
+
+	f := newForwarder(p.outbox, p.broker, nil, lastMessageTime)
+	f.drainOffset = lastOffset
+	f.forward(ctx)
+	return f.isDrained()
+}
+
+// findLastOffset returns the table's highest offset, or false if no attempt to read it succeeded.
+func (p *Publisher) findLastOffset(ctx context.Context) (int64, bool) {
+	for attempt := range maxDrainAttempts {
+		hasTimeLeft := wait.Backoff(ctx, firstDrainBackoff, attempt)
+		if !hasTimeLeft {
+			break
+		}
+
+		var lastOffset int64
+		err := p.outbox.transact(ctx, func(conn *sql.Conn) error {
+			var err error
+			lastOffset, err = p.outbox.dialect.lastOffset(ctx, conn)
+			return err
+		})
+		if err != nil {
 			continue
 		}
-		if f.until > 0 {
-			f.forward(ctx)
-		}
-		return f.until == 0 || f.isFinished()
+		return lastOffset, true
 	}
-	return false
+
+	return 0, false
 }
 
-// safety says what a publisher does with a message after the handlers of this process have gone.
-type safety uint8
+func (p *Publisher) logRemaining(ctx context.Context, result drainResult, triedToDrain bool) {
+	logger := logs.To(p.outbox.logger).With("table", p.outbox.table)
 
-const (
-	unknownSafety safety = iota
-	keepsMessages
-	dropsMessages
-)
-
-// allowsTheRest reports whether Shutdown may forward after a Start with these arguments.
-func (s safety) allowsTheRest(ctx context.Context, router *message.Router) bool {
-	if router != nil {
-		// IsRunning stays true after the router's end. A router that never ran may not have created its subscriptions.
-		return s == keepsMessages && router.IsRunning()
+	// Remaining messages are normal during a deployment, since other instances keep storing and
+	// forwarding them. Only a failure needs attention.
+	level := slog.LevelInfo
+	if result.hasFailed {
+		level = slog.LevelWarn
 	}
-	return s == keepsMessages || s == unknownSafety && ctx.Err() == nil
-}
 
-// storing matches the types of publishers whose brokers keep a message while nobody subscribes, or else return an error. Core NATS, the
-// publisher of watermill-amqp and amqpmessage.AllowUnrouted do neither.
-var storing = regexp.MustCompile(`^github\.com/(ThreeDotsLabs/watermill-((kafka|sql|redisstream|googlecloud|aws)/.*|nats/.*/jetstream)\.Publisher|` +
-	`watermill-idempotency/idempotency/amqpmessage\.publisher)$`)
-
-const (
-	// transformer gives each message to its publisher. A decorator of the user might send some topics elsewhere.
-	transformer = "github.com/ThreeDotsLabs/watermill/message.messageTransformPublisherDecorator"
-	// maxDecorators ends the search if publishers refer to each other.
-	maxDecorators = 16
-)
-
-// safetyOf sees only types and exported fields. If a later version renames a type, the messages stay in the table.
-func safetyOf(to message.Publisher) safety {
-	v, isKnown := reflect.Indirect(reflect.ValueOf(to)), true
-	for n := 0; n < maxDecorators && v.Kind() == reflect.Struct; n++ {
-		name := v.Type().PkgPath() + "." + v.Type().Name()
-		if compat.IsGoChannel(v) {
-			return dropsMessages
-		}
-		if isKnown && storing.MatchString(name) {
-			return keepsMessages
-		}
-		isKnown = isKnown && name == transformer
-		v = reflect.Indirect(innerPublisher(v))
+	if result.countErr != nil {
+		logger.Log(ctx, level, "idempotency: Shutdown cannot count the messages that stay in the outbox",
+			"err", result.countErr)
+		return
 	}
-	return unknownSafety
-}
 
-// innerPublisher returns the value of the first exported field that is a publisher, or the zero value.
-func innerPublisher(outer reflect.Value) reflect.Value {
-	for i := range outer.NumField() {
-		if field := outer.Field(i); field.CanInterface() && field.Type().Implements(reflect.TypeFor[message.Publisher]()) {
-			return reflect.ValueOf(field.Interface())
-		}
+	if !triedToDrain && p.safety == unknownSafety {
+		const hint = "Shutdown does not know this publisher; " +
+			"if it needs no handler of this process, call Start(context.Background(), nil)"
+		logger = logger.With("hint", hint)
 	}
-	return reflect.Value{}
+	if result.remaining > 0 {
+		logger.Log(ctx, level, "idempotency: messages stay in the outbox until an instance forwards them",
+			"messages", result.remaining)
+	}
 }

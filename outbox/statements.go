@@ -3,64 +3,90 @@ package outbox
 import (
 	"context"
 	"database/sql"
-	"fmt"
-	"strings"
+	"strconv"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// querier is a [*sql.Conn] or a [*sql.Tx].
+// querier is a [*sql.DB], [*sql.Conn] or [*sql.Tx].
 type querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// commas returns a list such as "1,2,3".
-func commas(offsets []int64) string {
-	return strings.ReplaceAll(strings.Trim(fmt.Sprint(offsets), "[]"), " ", ",")
-}
-
-func split(ids []rowID) (offsets, stamps []int64) {
-	for _, id := range ids {
-		offsets, stamps = append(offsets, id.offset), append(stamps, id.stamp)
-	}
-	return offsets, stamps
-}
-
-func execute(ctx context.Context, on querier, statements ...string) error {
+// execute runs statements in order and stops at the first error.
+func execute(ctx context.Context, q querier, statements ...string) error {
 	for _, statement := range statements {
-		if _, err := on.ExecContext(ctx, statement); err != nil {
+		if _, err := q.ExecContext(ctx, statement); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// hasChanged reports whether a statement has affected a row.
-func hasChanged(result sql.Result, err error) (bool, error) {
-	if err != nil {
-		return false, err
-	}
-	rows, err := result.RowsAffected()
+// execAffected runs a statement and reports whether it affected any rows.
+func execAffected(ctx context.Context, q querier, statement string, args ...any) (bool, error) {
+	rows, err := tables.Affected(q.ExecContext(ctx, statement, args...))
 	return rows > 0, err
 }
 
-func readStored(rows *sql.Rows, err error) ([]stored, error) {
-	return readAll(rows, err, func(s *stored) error { return rows.Scan(&s.offset, &s.stamp, &s.envelope) })
+// queryMessages runs a query that selects each message's offset, stamp and envelope.
+func queryMessages(ctx context.Context, q querier, query string, args ...any) ([]storedMessage, error) {
+	scan := func(rows *sql.Rows, stored *storedMessage) error {
+		return rows.Scan(&stored.offset, &stored.stamp, &stored.envelope)
+	}
+	return queryAll(ctx, q, scan, query, args...)
 }
 
-func readEntries(rows *sql.Rows, err error) ([]entry, error) {
-	return readAll(rows, err, func(e *entry) error { return rows.Scan(&e.offset, &e.size) })
+// queryEntries runs a query that selects each message's offset and size.
+func queryEntries(ctx context.Context, q querier, query string, args ...any) ([]entry, error) {
+	scan := func(rows *sql.Rows, e *entry) error {
+		return rows.Scan(&e.offset, &e.size)
+	}
+	return queryAll(ctx, q, scan, query, args...)
 }
 
-func readAll[T any](rows *sql.Rows, err error, scan func(*T) error) (all []T, _ error) {
+// queryAll runs a query and reads each of its rows with scan.
+func queryAll[T any](
+	ctx context.Context, q querier, scan func(*sql.Rows, *T) error, query string, args ...any,
+) ([]T, error) {
+	rows, err := q.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
-	for row := new(T); rows.Next(); all = append(all, *row) {
-		if err := scan(row); err != nil {
+
+	var results []T
+	var row T // Reused to avoid an allocation per row.
+	for rows.Next() {
+		if err := scan(rows, &row); err != nil {
 			return nil, err
 		}
+		results = append(results, row)
 	}
-	return all, rows.Err()
+	return results, rows.Err()
+}
+
+// joinRowIDs returns the offsets and the stamps of ids as two comma-separated lists.
+func joinRowIDs(ids []rowID) (offsetList, stampList string) {
+	offsets := make([]int64, len(ids))
+	stamps := make([]int64, len(ids))
+	for i, id := range ids {
+		offsets[i] = id.offset
+		stamps[i] = id.stamp
+	}
+	return joinInts(offsets), joinInts(stamps)
+}
+
+// joinInts formats numbers as a comma-separated list, such as "1,2,3".
+func joinInts(numbers []int64) string {
+	var list []byte
+	for i, number := range numbers {
+		if i > 0 {
+			list = append(list, ',')
+		}
+		list = strconv.AppendInt(list, number, 10)
+	}
+	return string(list)
 }

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -15,147 +15,227 @@ import (
 )
 
 const (
-	// unknownError is the number that vtgate gives to most of its own errors.
-	unknownError = 1105
-	// noDefault is MySQL's error for a column without a value.
-	noDefault = 1364
+	// codeUnknownError is the MySQL error number that vtgate uses for most of its own errors.
+	codeUnknownError = 1105
+
+	// codeNoDefault is the MySQL error number for an INSERT that omits a column with no default.
+	codeNoDefault = 1364
 )
 
-type shardKey struct{}
+// shardKeyContextKey is the context key for an explicit shard key. OnShard sets it and shardKeyFrom
+// reads it. It can't be an argument because Watermill fixes the signature of Publish.
+type shardKeyContextKey struct{}
 
-// OnShard adds a shard key to a context from [InTx]. You need it only when you publish from outside a handler in a
-// sharded Vitess keyspace, since messages published by a handler use the event's shard key. Pass the value that your
-// transaction's rows are sharded by.
+// OnShard adds a shard key to a context from [InTx]. You need it only when you publish from outside
+// a handler in a sharded Vitess keyspace, since messages published by a handler use the event's
+// shard key. Pass the value that your transaction's rows are sharded by.
 //
-// Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages in order, even
-// across a shard split. Publishing needs that shard and the sequence to be available. Forwarding pauses while any shard
-// is down.
+// Each message is stored on the same shard as its transaction, and a Vitess sequence keeps messages
+// in order, even across a shard split. Publishing needs that shard and the sequence to be
+// available. Forwarding pauses while any shard is down.
 func OnShard(ctx context.Context, key string) context.Context {
-	return context.WithValue(ctx, shardKey{}, key)
+	return context.WithValue(ctx, shardKeyContextKey{}, key)
 }
 
+// shardKeyFrom returns the shard key set by OnShard, or else that of the event being handled.
 func shardKeyFrom(ctx context.Context) (string, bool) {
-	if key, ok := ctx.Value(shardKey{}).(string); ok {
+	if key, ok := ctx.Value(shardKeyContextKey{}).(string); ok {
 		return key, true
 	}
+
+	// Outside a handler, the event ID is empty and so has no shard key.
 	event, _ := idempotency.KeyFromContext(ctx)
 	return tables.ShardKeyOf(event.EventID)
 }
 
-// vitess is the [dialect] behind vtgate. Its own statements commit one by one, because no transaction is atomic across shards.
+// vitess is the [dialect] for MySQL behind vtgate, the Vitess proxy. Transactions aren't atomic
+// across shards, so the forwarder's statements run in autocommit mode, and begin, commit and
+// rollback only change and restore session settings.
 type vitess struct {
 	mySQL
+
 	session   tables.Vitess
 	isSharded bool
 }
 
-// findVitess returns nil if the pool does not lead to vtgate.
-func findVitess(ctx context.Context, db *sql.DB, m mySQL) (*vitess, error) {
-	session, isFound, err := tables.FindVitess(ctx, db)
-	if !isFound {
+// detectVitess returns the Vitess dialect for m's table, or nil if db isn't connected to vtgate.
+func detectVitess(ctx context.Context, db *sql.DB, m mySQL) (*vitess, error) {
+	session, isVitess, err := tables.FindVitess(ctx, db)
+	if err != nil || !isVitess {
 		return nil, err
 	}
+
+	isSharded, err := isKeyspaceSharded(ctx, db, m.schema)
+	if err != nil {
+		return nil, err
+	}
+
+	return &vitess{mySQL: m, session: session, isSharded: isSharded}, nil
+}
+
+// isKeyspaceSharded reports whether a keyspace is sharded. schema is its quoted name, followed by a
+// dot.
+func isKeyspaceSharded(ctx context.Context, db *sql.DB, schema string) (bool, error) {
 	type keyspace struct {
 		name      string
 		isSharded bool
 	}
-	rows, err := db.QueryContext(ctx, "show vschema keyspaces")
-	all, err := readAll(rows, err, func(k *keyspace) error { return rows.Scan(&k.name, &k.isSharded, new(any), new(any)) })
-	isSharded := slices.ContainsFunc(all, func(k keyspace) bool { return k.isSharded && "`"+k.name+"`." == m.schema })
-	return &vitess{m, session, isSharded}, err
+	scan := func(rows *sql.Rows, k *keyspace) error {
+		var ignored any
+		return rows.Scan(&k.name, &k.isSharded, &ignored, &ignored)
+	}
+
+	keyspaces, err := queryAll(ctx, db, scan, "show vschema keyspaces")
+	if err != nil {
+		return false, err
+	}
+
+	for _, k := range keyspaces {
+		if k.isSharded && "`"+k.name+"`." == schema {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
-func (v vitess) insert(ctx context.Context, tx any, envelopes [][]byte) (place, error) {
-	if !v.isSharded {
-		_, err := v.insertWith(ctx, tx, envelopes, "", "")
-		return place{}, err
+func (v vitess) insert(ctx context.Context, tx any, envelopes [][]byte) (location, error) {
+	shardColumn, err := v.shardKeyColumn(ctx)
+	if err != nil {
+		return location{}, err
 	}
+
+	sqlTx, err := asMySQLTx(tx)
+	if err != nil {
+		return location{}, err
+	}
+
+	err = v.insertRows(ctx, sqlTx, envelopes, shardColumn)
+	if code, _ := drivers.MySQLCode(err); v.isSharded && code == codeNoDefault {
+		return location{}, fmt.Errorf("%w; give %s a sequence in the VSchema", err, v.table)
+	}
+	return location{}, err
+}
+
+// shardKeyColumn returns the column that routes a message to its transaction's shard. An unsharded
+// keyspace needs none.
+func (v vitess) shardKeyColumn(ctx context.Context) (extraColumn, error) {
+	if !v.isSharded {
+		return extraColumn{}, nil
+	}
+
 	key, ok := shardKeyFrom(ctx)
 	if !ok {
-		return place{}, fmt.Errorf("%w: the message has no shard key; use sqlstore.WithShardKey, or OnShard outside of handlers", idempotency.ErrSetup)
+		return extraColumn{}, fmt.Errorf(
+			"%w: the message has no shard key; use sqlstore.WithShardKey, or OnShard outside of handlers",
+			idempotency.ErrSetup)
 	}
-	_, err := v.insertWith(ctx, tx, envelopes, ", shard_key", fmt.Sprintf(", x'%x'", key))
-	if number, _ := drivers.MySQLCode(err); number == noDefault {
-		err = fmt.Errorf("%w; give %s a sequence in the VSchema", err, v.table)
-	}
-	return place{}, err
+	return extraColumn{nameSQL: ", shard_key", valueSQL: fmt.Sprintf(", x'%x'", key)}, nil
 }
 
-// locate finds no server, because each shard has its own.
-func (vitess) locate(context.Context, querier) (place, error) { return place{}, nil }
+// locate always returns the zero location, because each shard has its own server.
+func (vitess) locate(context.Context, querier) (location, error) {
+	return location{}, nil
+}
 
-// rehearse tries nothing, because Vitess has one privilege for all writes.
-func (vitess) rehearse(context.Context, *sql.Tx) error { return nil }
+// checkPrivileges does nothing. Vitess has a single privilege for all writes, which the dry run's
+// INSERT has already tested.
+func (vitess) checkPrivileges(context.Context, *sql.Tx) error {
+	return nil
+}
 
 func (vitess) begin(ctx context.Context, conn *sql.Conn) error {
 	return execute(ctx, conn, "set autocommit = 1, transaction_mode = 'multi'")
 }
 
 func (v vitess) commit(ctx context.Context, conn *sql.Conn) error {
-	v.session.On(conn).Restore(ctx, false)
+	const hasChangedIsolation = false
+	v.session.On(conn).Restore(ctx, hasChangedIsolation)
 	return nil
 }
 
-func (v vitess) rollback(ctx context.Context, conn *sql.Conn) error { return v.commit(ctx, conn) }
+// rollback is the same as commit, since every statement has already committed.
+func (v vitess) rollback(ctx context.Context, conn *sql.Conn) error {
+	return v.commit(ctx, conn)
+}
 
-// peek is that of MySQL for a proxy that always asks the primary, and knows only a plain ROLLBACK.
+// peek is like [mySQL.peek], except that vtgate always queries the primary and supports only a
+// plain ROLLBACK.
 func (v vitess) peek(ctx context.Context, conn *sql.Conn) (bool, error) {
 	var first sql.NullInt64
 	var hasAutocommit bool
-	err := conn.QueryRowContext(ctx, v.text("select min(id), @@autocommit from {table}")).Scan(&first, &hasAutocommit)
+	err := conn.QueryRowContext(ctx, v.expand("select min(id), @@autocommit from {table}")).Scan(&first, &hasAutocommit)
+
 	if !hasAutocommit {
-		err = errors.Join(err, execute(ctx, conn, "rollback"))
+		rollbackErr := execute(ctx, conn, "rollback")
+		err = errors.Join(err, rollbackErr)
 	}
 	return first.Valid, err
 }
 
-// take stops at the message that was last before it began, for the same reason as a pass of an [index]. Shards answer at
-// different times.
-func (v vitess) take(ctx context.Context, on querier) ([]stored, error) {
-	last, err := v.last(ctx, on)
+func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+	const takeQuery = `update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second
+		where id = 1 and held_until <= utc_timestamp(6)`
+
+	// Shards respond at different times, so stop at the message that's last right now. A later
+	// message might have to follow one that was still uncommitted when its shard responded.
+	last, err := v.lastOffset(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	next, err := v.list(ctx, on, 0, last, maxMessages)
-	if err != nil || len(next) == 0 {
-		return nil, err
-	}
-	ids := fit(next, maxMessages, maxBytes)
-	hasLease, err := hasChanged(on.ExecContext(ctx, v.text(`update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second
-		where id = 1 and held_until <= utc_timestamp(6)`, ids[0], lease/time.Second)))
-	if !hasLease {
-		return nil, err
-	}
-	batch, err := v.load(ctx, on, ids)
-	if err == nil && (len(batch) == 0 || batch[0].offset != ids[0]) {
-		// The last holder has deleted the message that names this lease.
-		return nil, v.setLease(ctx, on, ids[0], 0)
-	}
-	return batch, err
-}
 
-// load streams its result, which may exceed a tablet's limit of 16 MB.
-func (v vitess) load(ctx context.Context, on querier, ids []int64) ([]stored, error) {
-	if err := execute(ctx, on, "set workload = 'olap'"); err != nil {
+	offsets, err := nextBatchOffsets(ctx, v, q, last)
+	if err != nil || len(offsets) == 0 {
 		return nil, err
 	}
-	return v.mySQL.load(ctx, on, ids)
-}
+	firstOffset := offsets[0]
 
-// delete names the index, because a scan would wait for handlers that have not committed yet.
-func (v vitess) delete(ctx context.Context, on querier, published []rowID) error {
-	offsets, stamps := split(published)
-	err := execute(ctx, on, v.text("delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ from {table} where id in (%s) and %s in (%s)",
-		v.table[len(v.schema):], commas(offsets), outboxes.MySQLStamp, commas(stamps)))
+	hasLease, err := execAffected(ctx, q, v.expand(takeQuery, firstOffset, leaseDuration/time.Second))
+	if err != nil || !hasLease {
+		return nil, err
+	}
+
+	messages, err := v.load(ctx, q, offsets)
 	if err != nil {
+		return nil, err
+	}
+
+	// The previous holder may have deleted the first message since it was listed. Its offset
+	// identifies the new lease, so the caller wouldn't be able to renew or release it.
+	if len(messages) == 0 || messages[0].offset != firstOffset {
+		return nil, v.releaseLease(ctx, q, firstOffset)
+	}
+	return messages, nil
+}
+
+func (v vitess) load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error) {
+	// The OLAP workload streams the result, which may exceed a tablet's limit of 16 MB.
+	if err := execute(ctx, q, "set workload = 'olap'"); err != nil {
+		return nil, err
+	}
+	return v.mySQL.load(ctx, q, offsets)
+}
+
+func (v vitess) delete(ctx context.Context, q querier, published []rowID) error {
+	// The index hint prevents a table scan, which would wait for handlers that haven't committed
+	// yet.
+	const query = "delete /*+ index(%s primary) */ /*vt+ MULTI_SHARD_AUTOCOMMIT=1 */ " +
+		"from {table} where id in (%s) and %s in (%s)"
+
+	unqualifiedTable := strings.TrimPrefix(v.table, v.schema)
+	offsets, stamps := joinRowIDs(published)
+	if err := execute(ctx, q, v.expand(query, unqualifiedTable, offsets, outboxes.MySQLStamp, stamps)); err != nil {
 		return err
 	}
-	return v.setLease(ctx, on, offsets[0], 0)
+
+	return v.releaseLease(ctx, q, published[0].offset)
 }
 
-// backlog lets each shard compute its age, because vtgate cannot.
-func (v vitess) backlog(ctx context.Context, on querier) (messages int, seconds float64, err error) {
+func (v vitess) backlog(ctx context.Context, q querier) (backlogStats, error) {
+	// vtgate can't compute the age, so each shard does, and vtgate only takes the maximum.
+	const query = "select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from {table}"
+
+	var messages int
 	var age sql.NullFloat64
-	err = on.QueryRowContext(ctx, v.text("select count(*), max(timestampdiff(second, created_at, utc_timestamp(6))) from {table}")).Scan(&messages, &age)
-	return messages, age.Float64, err
+	err := q.QueryRowContext(ctx, v.expand(query)).Scan(&messages, &age)
+	return backlogStats{messages: messages, ageSeconds: age.Float64}, err
 }

@@ -8,79 +8,77 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
 
-// The bell is a token bucket that may go into debt. It has five tokens, gets one back with each poll interval, and loses one with each commit.
 const (
-	// maxQuietDebt stands for those tokens, so that five commits in a row wake the forwarder, as in a chain of handlers.
-	maxQuietDebt = 5 * pollInterval
-	// maxDebt keeps a gap in busy traffic from counting as quiet, unless it lasts for more than two seconds.
-	maxDebt = 3 * maxQuietDebt
+	// maxWakeDebt is the most debt at which a commit still wakes the forwarder. It allows a burst
+	// of five commits, such as from a chain of handlers.
+	maxWakeDebt = 5 * pollInterval
+
+	// maxDebt caps the debt, so that wakeups resume once heavy traffic has paused for just over two
+	// seconds. Shorter gaps don't count as light traffic.
+	maxDebt = 3 * maxWakeDebt
 )
 
-// bell lets a commit end the pause of a forwarder, but only while commits are rarer than polls. A poll would then find one message at a
-// time anyway. With more traffic, the pause gathers messages into groups, which need far fewer statements.
-type bell struct {
-	rung chan struct{}
+// commitWaker wakes a forwarder as soon as a handler commits a message, ahead of the next poll.
+//
+// It does so only while commits are less frequent than polls, when each poll would find a single
+// message anyway. Under heavier traffic, waiting for the poll groups messages into batches, which
+// takes far fewer statements.
+//
+// The rate limit is a token bucket that can go into debt, expressed as a duration: each commit adds
+// one pollInterval of debt, which is paid off as time passes.
+type commitWaker struct {
+	// wakeups holds at most one pending wakeup.
+	wakeups chan struct{}
 
-	mu sync.Mutex
-	// paidAt is the time at which the bucket is full again.
-	paidAt time.Time
+	// mu guards debtPaidAt.
+	mu         sync.Mutex
+	debtPaidAt time.Time
 }
 
-func newBell() *bell { return &bell{rung: make(chan struct{}, 1)} }
-
-// wakeAfterCommit lets the commit of a handler wake a forwarder of the table at p. Outside of handlers, the user commits, so nobody
-// learns of it.
-func (o *Outbox) wakeAfterCommit(ctx context.Context, p place) {
-	if handler := handlerctx.From(ctx); handler != nil {
-		if f := o.forwarderOf(p); f != nil {
-			handler.WakeAfterCommit(f.bell) //nolint:contextcheck // The handler is the context.
-		}
-	}
+func newCommitWaker() *commitWaker {
+	return &commitWaker{wakeups: make(chan struct{}, 1)}
 }
 
 // Wake implements [handlerctx.Waker].
-func (b *bell) Wake() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	debt := min(max(time.Until(b.paidAt), 0)+pollInterval, maxDebt)
-	b.paidAt = time.Now().Add(debt)
-	if debt <= maxQuietDebt {
-		signal(b.rung)
+func (w *commitWaker) Wake() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	unpaid := max(time.Until(w.debtPaidAt), 0)
+	debt := min(unpaid+pollInterval, maxDebt)
+	w.debtPaidAt = time.Now().Add(debt)
+
+	if debt <= maxWakeDebt {
+		notify(w.wakeups)
 	}
 }
 
-// clear comes before each poll, which will see the messages of all commits so far. It reports whether the bell had rung.
-func (b *bell) clear() bool {
+// clearPending discards any pending wakeup and reports whether there was one. Forwarders call it
+// before each poll, since the poll will see everything that has been committed so far.
+func (w *commitWaker) clearPending() bool {
 	select {
-	case <-b.rung:
+	case <-w.wakeups:
 		return true
 	default:
 		return false
 	}
 }
 
-// ringsIf returns the channel of the bell, or else nil, which never has a signal.
-func (b *bell) ringsIf(isListening bool) <-chan struct{} {
-	if isListening {
-		return b.rung
+// wakeAfterCommit arranges for the handler's commit to wake a forwarder of the table at loc. It
+// does nothing outside a handler, because the library can't tell when the user commits.
+func (o *Outbox) wakeAfterCommit(ctx context.Context, loc location) {
+	handler := handlerctx.From(ctx)
+	if handler == nil {
+		return
 	}
-	return nil
+
+	if f := runningForwarders.find(o, loc); f != nil {
+		handler.WakeAfterCommit(f.waker) //nolint:contextcheck // The handler is the context.
+	}
 }
 
-// pauseFor pauses for d, or until a channel has a signal. It reports whether that was rung.
-func pauseFor(ctx context.Context, d time.Duration, rung, other <-chan struct{}) (isWoken bool) {
-	select {
-	case <-rung:
-		return true
-	case <-other:
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return false
-}
-
-// signal fills a channel with room for one signal.
-func signal(ch chan<- struct{}) {
+// notify sends a signal on a buffered channel, unless one is already pending.
+func notify(ch chan<- struct{}) {
 	select {
 	case ch <- struct{}{}:
 	default:

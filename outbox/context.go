@@ -1,0 +1,93 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// errNoTx is [idempotency.ErrNoTx] with advice for the outbox, where the usual mistake is to
+// publish a new message without setting its context.
+var errNoTx = fmt.Errorf(
+	"%w; call msg.SetContext with the handler's context or with outbox.InTx, "+
+		"and check that Install protects the handler",
+	idempotency.ErrNoTx,
+)
+
+// txKey is the context key for a transaction that the user manages. InTx sets it and
+// userOrHandlerTx reads it. It can't be an argument because Watermill fixes the signature of
+// Publish.
+type txKey struct{}
+
+// InTx returns a context that makes [Publisher.Publish] store messages in tx, which must be a
+// pgx.Tx or a [*sql.Tx]. Use it to publish from outside a handler, such as in an HTTP endpoint.
+// Pass the context to your CQRS bus or to the message's SetContext.
+//
+// You're responsible for committing tx. Once you do, the outbox picks up the messages on its next
+// poll.
+func InTx(ctx context.Context, tx any) context.Context {
+	ctx = handlerctx.WithScope(ctx, handlerctx.UserTx)
+	return context.WithValue(ctx, txKey{}, tx)
+}
+
+// txFinder returns the transaction in which to store a message that has the given context.
+type txFinder func(ctx context.Context) (any, error)
+
+// userOrHandlerTx is the [txFinder] for an [Outbox]. It prefers a transaction from [InTx] to the
+// handler's transaction.
+func userOrHandlerTx(ctx context.Context) (any, error) {
+	if tx := ctx.Value(txKey{}); tx != nil {
+		return tx, nil
+	}
+
+	tx, err := idempotency.TxFromContext[any](ctx)
+	if errors.Is(err, idempotency.ErrNoTx) {
+		return nil, errNoTx
+	}
+	return tx, err
+}
+
+// innermostTx is the [txFinder] for a [Publisher]. It uses whichever transaction was added to the
+// context last. An in-memory broker can pass the producer's context on to a handler, and the
+// handler's messages must not end up in the producer's [InTx] transaction.
+func innermostTx(ctx context.Context) (any, error) {
+	if handlerctx.HasScope(ctx, handlerctx.UserTx) {
+		return userOrHandlerTx(ctx)
+	}
+	return idempotency.TxFromContext[any](ctx)
+}
+
+// outsideHandler hides the values of ctx if it belongs to a handler. The outbox may have been given
+// store.DB(), which would otherwise run the outbox's own statements, including COMMIT, in the
+// handler's transaction.
+func outsideHandler(ctx context.Context) context.Context {
+	if handlerctx.From(ctx) == nil {
+		return ctx
+	}
+	return withoutValues{Context: ctx}
+}
+
+// withoutValues is a context that has its parent's deadline and cancellation, but no values.
+type withoutValues struct {
+	context.Context //nolint:containedctx // This type is itself a context.
+}
+
+func (withoutValues) Value(any) any {
+	return nil
+}
+
+// withShutdownGrace returns a context that stays alive for shutdownGrace after ctx is canceled.
+func withShutdownGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), shutdownGrace)
+}
+
+// withPollGrace returns a context that gives a running poll time to finish after ctx is canceled.
+// Interrupting the poll's COMMIT could leave a lease that nobody releases, which would block
+// Shutdown.
+func withPollGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	return wait.Outlast(ctx, ctx.Done(), cleanupTime)
+}

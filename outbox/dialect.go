@@ -1,0 +1,104 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"time"
+)
+
+// dialect runs the outbox's SQL on one kind of database.
+//
+// Messages are ordered by their offset, the auto-incrementing number that each row gets when it's
+// inserted. The logs and the CLI call it the message's number.
+type dialect interface {
+	sessionDialect
+	leaseDialect
+
+	// tableName returns the schema-qualified name of the outbox table.
+	tableName() string
+
+	// insert stores encoded messages in the caller's transaction and returns that transaction's
+	// location.
+	insert(ctx context.Context, tx any, envelopes [][]byte) (location, error)
+
+	// locate returns the server and database that q is connected to.
+	locate(ctx context.Context, q querier) (location, error)
+
+	// checkPrivileges tries out the statements that forwarding needs, because the database checks
+	// some privileges only when a statement uses them. The caller must roll tx back.
+	checkPrivileges(ctx context.Context, tx *sql.Tx) error
+
+	// peek reports whether any messages are waiting. It uses a single query and needs no
+	// transaction.
+	peek(ctx context.Context, conn *sql.Conn) (bool, error)
+
+	// firstOffset returns the lowest offset, or NULL if the table is empty.
+	firstOffset(ctx context.Context, q querier) (sql.NullInt64, error)
+
+	// lastOffset returns the highest offset, or zero if the table is empty.
+	lastOffset(ctx context.Context, q querier) (int64, error)
+
+	// list returns the offsets and sizes of up to limit messages in the range (after, last], in
+	// order.
+	list(ctx context.Context, q querier, after, last int64, limit int) ([]entry, error)
+
+	// load returns the messages with the given offsets, in order, omitting any that no longer
+	// exist.
+	load(ctx context.Context, q querier, offsets []int64) ([]storedMessage, error)
+
+	// delete deletes published messages, of which there must be at least one. If they're the start
+	// of a batch from takeBatch, it also releases the batch's lease.
+	delete(ctx context.Context, q querier, published []rowID) error
+
+	// backlog measures the messages that are waiting.
+	backlog(ctx context.Context, q querier) (backlogStats, error)
+}
+
+// sessionDialect controls the outbox's own transactions. The outbox shares its pool with handlers,
+// so these methods must work no matter which settings a handler has left in the session.
+type sessionDialect interface {
+	begin(ctx context.Context, conn *sql.Conn) error
+	commit(ctx context.Context, conn *sql.Conn) error
+	rollback(ctx context.Context, conn *sql.Conn) error
+}
+
+// leaseDialect manages the lease, which lets only one instance forward the table at a time.
+//
+// A [sequentialForwarder] takes the lease for one batch and identifies it by the batch's first
+// offset. A [keyedForwarder] holds the lease continuously under an owner ID. Both compete for the
+// same lease, so they can run side by side.
+type leaseDialect interface {
+	// takeBatch leases the next batch and returns its messages. It returns no messages if another
+	// instance has the lease.
+	takeBatch(ctx context.Context, q querier) ([]storedMessage, error)
+
+	// setLease makes the lease on the batch that starts at firstOffset expire after ttl. A ttl of
+	// zero releases the lease.
+	setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error
+
+	// holdLease takes or renews the lease for owner, and reports whether owner now has it.
+	holdLease(ctx context.Context, q querier, owner int64) (bool, error)
+
+	// releaseLease releases the lease if owner has it.
+	releaseLease(ctx context.Context, q querier, owner int64) error
+}
+
+// noOwner is an ID that never holds the lease, since offsets are positive and owner IDs are
+// negative.
+const noOwner = 0
+
+// backlogStats holds the number of waiting messages and the age of the oldest.
+type backlogStats struct {
+	messages   int
+	ageSeconds float64
+}
+
+// nextBatchOffsets returns the offsets of the messages in the next batch, ignoring any above
+// maxOffset.
+func nextBatchOffsets(ctx context.Context, d dialect, q querier, maxOffset int64) ([]int64, error) {
+	entries, err := d.list(ctx, q, 0, maxOffset, maxBatchMessages)
+	if err != nil {
+		return nil, err
+	}
+	return offsetsWithin(entries, maxBatchMessages, maxBatchBytes), nil
+}

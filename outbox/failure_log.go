@@ -1,0 +1,117 @@
+package outbox
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+)
+
+const (
+	// logAfter is how long a problem has to last before it's logged.
+	logAfter = 10 * time.Second
+
+	// maxLogInterval caps the time between log lines, which doubles after each one. Skipping
+	// repeated errors isn't enough, because some differ on every attempt, for example by a port
+	// number.
+	maxLogInterval = 5 * time.Minute
+)
+
+// failureLog is where a forwarder's failure trackers write. They share it so that the latest log
+// line always gives the current reason for a stall, even if the database and the broker fail in
+// turn.
+type failureLog struct {
+	logger watermill.LoggerAdapter
+	table  string
+
+	// lastError is the error in the latest log line, or empty if that line reported a recovery.
+	lastError string
+}
+
+// failureTracker reports the failures of one dependency, the database or the broker, without
+// flooding the log. It logs when failures have lasted for logAfter, when the error changes, and on
+// recovery. It isn't safe for concurrent use.
+type failureTracker struct {
+	log *failureLog
+
+	// text describes the problem and its fix.
+	text string
+
+	// failingSince is zero while the dependency is healthy.
+	failingSince time.Time
+
+	// nextLogAt is the earliest time for the next log line.
+	nextLogAt time.Time
+
+	// logInterval is zero until the current failures have been logged.
+	logInterval time.Duration
+}
+
+// record notes a failure, and logs it if a log line is due.
+func (t *failureTracker) record(err error) {
+	now := time.Now()
+	if !t.isFailing() {
+		t.failingSince = now
+		t.nextLogAt = now.Add(logAfter)
+	}
+
+	if now.Before(t.nextLogAt) || err.Error() == t.log.lastError {
+		return
+	}
+
+	t.logInterval = min(max(2*t.logInterval, logAfter), maxLogInterval)
+	t.nextLogAt = now.Add(t.logInterval)
+	t.log.writeFailure(t.text, err)
+}
+
+// resolve marks the dependency as healthy, and logs the recovery if a failure was logged.
+func (t *failureTracker) resolve() {
+	if t.logInterval > 0 {
+		t.log.writeRecovery(time.Since(t.failingSince))
+	}
+
+	t.failingSince = time.Time{}
+	t.logInterval = 0
+}
+
+func (t *failureTracker) isFailing() bool {
+	return !t.failingSince.IsZero()
+}
+
+func (l *failureLog) writeFailure(text string, err error) {
+	l.lastError = err.Error()
+
+	name := outboxes.FullName(l.table)
+	fields := watermill.LogFields{"table": l.table, "outbox": name}
+
+	var msgErr messageError
+	if errors.As(err, &msgErr) {
+		text += fmt.Sprintf(", or if it can never take this message, run: idempotency discard-outbox %s %d",
+			name, msgErr.offset)
+		fields["number"] = msgErr.offset
+	}
+
+	l.logger.Error("idempotency: "+text, err, fields)
+}
+
+func (l *failureLog) writeRecovery(after time.Duration) {
+	l.lastError = ""
+	l.logger.Info("idempotency: outbox goes on", watermill.LogFields{
+		"table": l.table,
+		"after": after.Round(time.Second),
+	})
+}
+
+// messageError attaches a message's offset to an error, so that the log can tell the operator which
+// message to discard.
+type messageError struct {
+	offset int64
+	error
+}
+
+func (e messageError) Unwrap() error {
+	return e.error
+}

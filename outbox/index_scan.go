@@ -1,0 +1,195 @@
+package outbox
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+const (
+	// pageSize and maxPagesPerStep limit how many messages one step lists, so that scanning never
+	// holds up publishing for long.
+	pageSize        = 1000
+	maxPagesPerStep = 20
+
+	// maxScanDelay is the longest delay between two scans.
+	maxScanDelay = time.Second
+)
+
+// tableScan is the state of one pass over the table, which adds new messages to the [index] and
+// removes deleted ones. A scan advances by at most one step per poll.
+//
+// Transactions don't commit in offset order, so a new message can appear anywhere, and every scan
+// has to start from the beginning. It stops at the message that was last when it started. A later
+// message might have to follow one that was still uncommitted when the scan went past.
+type tableScan struct {
+	// The scan has yet to list the offsets in the range (after, last]. Both are zero before its
+	// first step.
+	after int64
+	last  int64
+
+	// startAt is when the scan started or, before its first step, when it's due.
+	startAt time.Time
+
+	hasFoundNew bool
+
+	// skipsNew is set when the index is full. It stays set for the rest of the scan, or a later
+	// message could overtake one that was skipped.
+	skipsNew bool
+}
+
+// scanStep is the part of a scan that one transaction has read. It's applied to the index only
+// after that transaction commits.
+type scanStep struct {
+	// scan is the scan's state after this step.
+	scan tableScan
+
+	// knownOffsets lists the messages that were already indexed, and newMessages those that
+	// weren't.
+	knownOffsets []int64
+	newMessages  []storedMessage
+}
+
+// needsScanStep reports whether the index is short of work, and a scan is due or in progress.
+func (idx *index) needsScanStep() bool {
+	return idx.needsReadyQueues() && !time.Now().Before(idx.scan.startAt)
+}
+
+// readStep reads the next step of the scan, without changing the index.
+func (idx *index) readStep(ctx context.Context, d dialect, q querier) (*scanStep, error) {
+	step := &scanStep{scan: idx.scan}
+
+	if !step.scan.hasStarted() {
+		step.scan.startAt = time.Now()
+		last, err := d.lastOffset(ctx, q)
+		if err != nil {
+			return nil, err
+		}
+		step.scan.last = last
+	}
+	if idx.isFull() {
+		step.scan.skipsNew = true
+	}
+
+	newEntries, err := idx.listUntilNew(ctx, d, q, step)
+	if err != nil {
+		return nil, err
+	}
+	if len(newEntries) == 0 {
+		return step, nil
+	}
+	step.scan.hasFoundNew = true
+
+	// The new messages have to be loaded to compute their ordering keys. If they don't all fit in
+	// memory, rewind the scan so that the next step picks up the rest.
+	offsets := offsetsWithin(newEntries, pageSize, maxBatchBytes)
+	if len(offsets) < len(newEntries) {
+		step.scan.after = offsets[len(offsets)-1]
+	}
+
+	step.newMessages, err = d.load(ctx, q, offsets)
+	if err != nil {
+		return nil, err
+	}
+	return step, nil
+}
+
+// listUntilNew advances step a page at a time until it finds messages that aren't indexed yet, and
+// returns those. It returns none if it first reaches maxPagesPerStep or the end of the scan.
+func (idx *index) listUntilNew(ctx context.Context, d dialect, q querier, step *scanStep) ([]entry, error) {
+	scan := &step.scan
+
+	for pages := 0; pages < maxPagesPerStep && !scan.isAtEnd(); pages++ {
+		page, err := d.list(ctx, q, scan.after, scan.last, pageSize)
+		if err != nil {
+			return nil, err
+		}
+
+		if len(page) == pageSize {
+			scan.after = page[pageSize-1].offset
+		} else {
+			scan.after = scan.last
+		}
+
+		var newEntries []entry
+		for _, e := range page {
+			if idx.indexed.has(e.offset) {
+				step.knownOffsets = append(step.knownOffsets, e.offset)
+			} else if !scan.skipsNew {
+				newEntries = append(newEntries, e)
+			}
+		}
+		if len(newEntries) > 0 {
+			return newEntries, nil
+		}
+	}
+
+	return nil, nil
+}
+
+// applyStep adds a step's new messages to the index and advances the scan.
+func (idx *index) applyStep(step *scanStep, hashKey func(storedMessage) uint64) {
+	for _, offset := range step.knownOffsets {
+		idx.scanned.add(offset)
+	}
+	for _, stored := range step.newMessages {
+		idx.add(hashKey(stored), stored)
+	}
+
+	idx.scan = step.scan
+	if idx.scan.isAtEnd() {
+		idx.finishScan()
+	}
+}
+
+// finishScan removes the messages that have left the table and schedules the next scan.
+func (idx *index) finishScan() {
+	if idx.scanned.count != idx.indexed.count {
+		idx.removeUnscanned()
+	}
+	idx.indexed = idx.scanned
+	idx.scanned = offsetSet{}
+
+	// After a scan that found nothing new, wait about as long as it took, to limit the load on the
+	// database.
+	var delay time.Duration
+	if !idx.scan.hasFoundNew {
+		elapsed := time.Since(idx.scan.startAt)
+		delay = min(max(elapsed, pollInterval), maxScanDelay)
+	}
+	idx.scan = tableScan{startAt: time.Now().Add(delay)}
+}
+
+// removeUnscanned removes the messages that the scan didn't see from their queues. Either another
+// instance has published them or an operator has discarded them.
+func (idx *index) removeUnscanned() {
+	isDeleted := func(e entry) bool { return !idx.scanned.has(e.offset) }
+
+	for _, queue := range idx.queues {
+		isPublishingDeleted := queue.run != nil && len(queue.entries) > 0 && isDeleted(queue.entries[0])
+		if isPublishingDeleted {
+			// The call may never return, and the key's other messages no longer have to wait for
+			// it.
+			queue.run.abandon()
+			idx.ready = append(idx.ready, queue)
+		}
+
+		queue.entries = slices.DeleteFunc(queue.entries, isDeleted)
+	}
+}
+
+// skipScanDelay makes the next scan due now. It keeps any delay longer than pollInterval, which
+// means that the last scan was expensive.
+func (idx *index) skipScanDelay() {
+	if !idx.scan.hasStarted() && time.Until(idx.scan.startAt) <= pollInterval {
+		idx.scan.startAt = time.Time{}
+	}
+}
+
+func (s tableScan) hasStarted() bool {
+	return s.last != 0
+}
+
+func (s tableScan) isAtEnd() bool {
+	return s.after >= s.last
+}

@@ -1,0 +1,98 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"time"
+)
+
+// updateLease tries to take or renew the lease if messages are waiting, and reports whether that
+// succeeded. Otherwise, it releases whatever is left of this instance's lease.
+func (f *keyedForwarder) updateLease(ctx context.Context, conn *sql.Conn) (bool, error) {
+	if f.tableState == tableHasMessages {
+		acquired, err := f.outbox.dialect.holdLease(ctx, conn, f.owner)
+		if err != nil {
+			return false, err
+		}
+		if acquired {
+			return true, nil
+		}
+	}
+
+	if f.hasLease() {
+		return false, f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+	}
+	return false, nil
+}
+
+// hasLease reports whether this instance had the lease after its last successful poll and hasn't
+// released it since.
+func (f *keyedForwarder) hasLease() bool {
+	return !f.leasedAt.IsZero()
+}
+
+// recordLease handles a poll that got the lease. A new lease resets the record of the publisher's
+// successes and failures, while a renewal keeps it.
+func (f *keyedForwarder) recordLease() {
+	if f.hasLease() {
+		return
+	}
+
+	f.leasedAt = time.Now()
+	f.hasFailed = false
+	f.hasPublished.Store(false)
+}
+
+// standBy handles a poll that didn't get the lease, and returns the delay before the next one. The
+// index is expensive to build, so it's kept for the next lease unless the table is empty.
+func (f *keyedForwarder) standBy() time.Duration {
+	f.leasedAt = time.Time{}
+
+	if f.tableState == tableEmpty {
+		f.abandonRuns()
+		f.index = newIndex()
+		f.brokerFailures.resolve()
+	}
+
+	if f.publisherSeemsBroken() {
+		// Healthy instances poll more often than this, so one of them will get the next lease.
+		return retryInterval
+	}
+	return pollInterval
+}
+
+// shouldYield reports whether to release the lease so that another instance can try. A failure
+// doesn't show whether the message or this instance's publisher is to blame, so any failure leads
+// to yielding eventually, and sooner if nothing has succeeded.
+func (f *keyedForwarder) shouldYield() bool {
+	if !f.hasLease() || !f.hasFailed {
+		return false
+	}
+
+	leaseAge := time.Since(f.leasedAt)
+	if f.publisherSeemsBroken() {
+		return leaseAge >= retryInterval
+	}
+	return leaseAge >= leaseDuration
+}
+
+// publisherSeemsBroken reports whether there have only been failures since this instance last took
+// the lease.
+func (f *keyedForwarder) publisherSeemsBroken() bool {
+	return f.hasFailed && !f.hasPublished.Load()
+}
+
+// releaseLease gives the active runs until deadline to finish, then deletes the published messages
+// and releases the lease.
+func (f *keyedForwarder) releaseLease(ctx context.Context, deadline time.Time) {
+	f.waitForRuns(ctx, deadline)
+
+	if f.hasLease() || len(f.published) > 0 {
+		// If this fails, the lease expires by itself.
+		_ = f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
+			return f.outbox.dialect.releaseLease(ctx, conn, f.owner)
+		})
+	}
+
+	f.leasedAt = time.Time{}
+}

@@ -1,0 +1,135 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+)
+
+// pollPlan is what a [keyedForwarder] wants from a poll. It's decided before the transaction
+// begins, because the transaction can run more than once on SQLite.
+type pollPlan struct {
+	needsFirstOffset bool
+	needsScanStep    bool
+
+	// runs lists the runs to load messages for.
+	runs []*run
+}
+
+// pollResult is the outcome of a poll. Its other fields are set only if hasLease is true.
+type pollResult struct {
+	hasLease bool
+
+	// runs lists the runs that have their messages and are ready to start.
+	runs []*run
+
+	// scanStep is nil if the poll didn't scan the table.
+	scanStep *scanStep
+}
+
+// poll does the database work for one iteration of the main loop. While the table stays empty,
+// that's just a peek.
+func (f *keyedForwarder) poll(ctx context.Context) (pollResult, error) {
+	plan := pollPlan{needsFirstOffset: true}
+
+	wasIdle := f.tableState == tableEmpty && len(f.published) == 0
+	if wasIdle {
+		f.peek(ctx)
+		if f.tableState == tableEmpty {
+			return pollResult{}, nil
+		}
+
+		// If the peek found messages, the transaction doesn't have to check again.
+		plan.needsFirstOffset = f.tableState == tableUnknown
+	}
+
+	plan.needsScanStep = f.index.needsScanStep()
+	f.index.promoteDueRetries()
+	plan.runs = f.planRuns()
+
+	var result pollResult
+	err := f.deletePublishedThen(ctx, func(conn *sql.Conn) error {
+		var err error
+		result, err = f.executePlan(ctx, conn, plan)
+		return err
+	})
+	if err != nil {
+		return pollResult{}, err
+	}
+	return result, nil
+}
+
+// deletePublishedThen deletes the published messages and then calls fn, all in one transaction.
+func (f *keyedForwarder) deletePublishedThen(ctx context.Context, fn func(conn *sql.Conn) error) error {
+	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
+		if len(f.published) > 0 {
+			if err := f.outbox.dialect.delete(ctx, conn, f.published); err != nil {
+				return err
+			}
+		}
+		return fn(conn)
+	})
+	if err != nil {
+		return err
+	}
+
+	f.published = nil
+	return nil
+}
+
+// executePlan tries to take or renew the lease and, if that succeeds, reads what the plan asks for.
+func (f *keyedForwarder) executePlan(ctx context.Context, conn *sql.Conn, plan pollPlan) (pollResult, error) {
+	if plan.needsFirstOffset {
+		first, err := f.outbox.dialect.firstOffset(ctx, conn)
+		f.recordFirstOffset(first) // After an error, this clears the previous offset.
+		if err != nil {
+			return pollResult{}, err
+		}
+	}
+
+	hasLease, err := f.updateLease(ctx, conn)
+	if err != nil || !hasLease {
+		return pollResult{}, err
+	}
+
+	if err := f.loadRuns(ctx, conn, plan.runs); err != nil {
+		return pollResult{}, err
+	}
+
+	result := pollResult{hasLease: true, runs: plan.runs}
+	if plan.needsScanStep {
+		result.scanStep, err = f.index.readStep(ctx, f.outbox.dialect, conn)
+		if err != nil {
+			return pollResult{}, err
+		}
+	}
+	return result, nil
+}
+
+// loadRuns fills in the messages of all the planned runs with a single query.
+func (f *keyedForwarder) loadRuns(ctx context.Context, conn *sql.Conn, runs []*run) error {
+	var offsets []int64
+	for _, r := range runs {
+		offsets = append(offsets, r.offsets...)
+	}
+	if len(offsets) == 0 {
+		return nil
+	}
+
+	messages, err := f.outbox.dialect.load(ctx, conn, offsets)
+	if err != nil {
+		return err
+	}
+
+	byID := make(map[rowID]storedMessage, len(messages))
+	for _, stored := range messages {
+		byID[stored.rowID] = stored
+	}
+
+	for _, r := range runs {
+		r.messages = make([]storedMessage, len(r.offsets))
+		for i := range r.offsets {
+			r.messages[i] = byID[r.queue.entries[i].rowID]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,276 @@
+package outbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+)
+
+const (
+	// maxRuns is how many ordering keys can be published at once.
+	maxRuns = 128
+
+	// maxRunMessages and maxRunBytes limit the size of a run. A message over maxRunBytes counts as
+	// large, and gets a run to itself.
+	maxRunMessages = 16
+	maxRunBytes    = maxBatchBytes / maxRuns
+
+	// maxLargeBytes is the memory budget shared by runs of large messages. It's separate so that a
+	// large message that hangs doesn't take memory away from small ones.
+	maxLargeBytes = 32 << 20
+
+	// maxRunTime is how long a run may keep starting to publish messages. The remaining ones then
+	// have to be read again, in case an operator has discarded any.
+	maxRunTime = outboxes.FreshFor
+)
+
+// run is a goroutine that publishes the first few messages of one ordering key, in order. It never
+// touches the index or the database. Instead, it records its progress in atomic fields, which the
+// [keyedForwarder]'s main loop collects.
+type run struct {
+	queue   *keyQueue
+	offsets []int64
+
+	// messages has an element for each offset. It's the zero value if that message has been deleted
+	// since it was indexed.
+	messages []storedMessage
+
+	// largeBytes is the run's share of maxLargeBytes, which is zero if its messages are small.
+	largeBytes int
+
+	startedAt time.Time
+
+	// cancel stops the run and cancels the context of its in-flight message.
+	cancel context.CancelFunc
+
+	// completed counts the messages that the run has published or skipped, and collected counts
+	// those that the main loop has processed.
+	completed atomic.Int32
+	collected int32
+
+	// err is the run's result. It must not be read until hasEnded is true.
+	err      error
+	hasEnded atomic.Bool
+}
+
+// planRuns returns a run for each ready queue that fits within the concurrency and memory limits.
+// It changes no state, so the runs can be dropped if the poll fails.
+func (f *keyedForwarder) planRuns() []*run {
+	totalLargeBytes := 0
+	for _, r := range f.runs {
+		totalLargeBytes += r.largeBytes
+	}
+
+	var planned []*run
+	for _, queue := range f.index.ready {
+		if len(f.runs)+len(planned) == maxRuns {
+			break
+		}
+
+		largeBytes := 0
+		if queue.startsWithLargeMessage() {
+			// Count the message even if it has to wait, or smaller ones could overtake it forever.
+			largeBytes = queue.entries[0].size
+			totalLargeBytes += largeBytes
+
+			isOnlyLargeMessage := totalLargeBytes == largeBytes
+			if totalLargeBytes > maxLargeBytes && !isOnlyLargeMessage {
+				continue
+			}
+		}
+
+		planned = append(planned, &run{
+			queue:      queue,
+			offsets:    offsetsWithin(queue.entries, maxRunMessages, maxRunBytes),
+			largeBytes: largeBytes,
+		})
+	}
+	return planned
+}
+
+// startRuns starts a goroutine for each run. Canceling ctx stops the runs after their current
+// message, while canceling graceCtx interrupts that message too.
+func (f *keyedForwarder) startRuns(ctx, graceCtx context.Context, runs []*run) {
+	for _, r := range runs {
+		msgCtx, cancel := context.WithCancel(graceCtx)
+		r.cancel = cancel
+		r.startedAt = time.Now()
+		r.queue.run = r
+
+		go func() {
+			defer cancel()
+
+			r.err = f.publishRun(ctx, msgCtx, r)
+			r.hasEnded.Store(true)
+			notify(f.runEnded)
+		}()
+	}
+
+	f.runs = append(f.runs, runs...)
+	f.index.ready = slices.DeleteFunc(f.index.ready, func(queue *keyQueue) bool { return queue.run != nil })
+}
+
+// publishRun publishes a run's messages until one fails, time runs out, or either context is
+// canceled.
+func (f *keyedForwarder) publishRun(ctx, msgCtx context.Context, r *run) error {
+	for i, stored := range r.messages {
+		isOutOfTime := i > 0 && time.Since(r.startedAt) >= maxRunTime
+		if ctx.Err() != nil || msgCtx.Err() != nil || isOutOfTime {
+			break
+		}
+
+		if stored.exists() {
+			if err := f.publishMessage(msgCtx, stored); err != nil {
+				return messageError{offset: stored.offset, error: err}
+			}
+			f.hasPublished.Store(true)
+		}
+		r.completed.Add(1)
+	}
+
+	return nil //nolint:nilerr // A run that was stopped hasn't failed.
+}
+
+func (f *keyedForwarder) publishMessage(ctx context.Context, stored storedMessage) error {
+	topic, msg, err := decodeMessage(stored)
+	if err != nil {
+		return err
+	}
+
+	msg.SetContext(ctx)
+	if err := <-f.publishAsync(topic, msg); err != nil {
+		return wrapPublishError(topic, msg, err)
+	}
+	return nil
+}
+
+// collectRuns processes the progress of every run, and drops the runs that have ended.
+func (f *keyedForwarder) collectRuns() {
+	active := f.runs[:0]
+	for _, r := range f.runs {
+		// Read hasEnded first, or the run could complete one more message and be dropped without
+		// that message being collected.
+		hasEnded := r.hasEnded.Load()
+		f.collectCompleted(r)
+
+		if hasEnded {
+			f.finishRun(r)
+			continue
+		}
+		f.reportIfHung(r)
+		active = append(active, r)
+	}
+
+	clear(f.runs[len(active):]) // Let the dropped runs' messages be garbage collected.
+	f.runs = active
+}
+
+// collectCompleted removes a run's newly completed messages from the index and schedules them for
+// deletion.
+func (f *keyedForwarder) collectCompleted(r *run) {
+	for r.collected < r.completed.Load() {
+		if stored := r.messages[r.collected]; stored.exists() {
+			f.published = append(f.published, stored.rowID)
+		}
+		f.index.removeFirst(r.queue, r.offsets[r.collected])
+		r.collected++
+	}
+}
+
+// finishRun hands the queue of an ended run back to the index.
+func (f *keyedForwarder) finishRun(r *run) {
+	if r.isAbandoned() {
+		return
+	}
+	r.queue.run = nil
+
+	if r.err != nil {
+		f.recordPublishFailure(r.err)
+		f.index.retryLater(r.queue)
+		return
+	}
+	f.index.requeue(r.queue)
+}
+
+// reportIfHung records a failure if an overdue run is still waiting for the publisher.
+func (f *keyedForwarder) reportIfHung(r *run) {
+	hasPendingMessage := int(r.collected) < len(r.offsets)
+	if !r.isAbandoned() && r.isOverdue() && hasPendingMessage {
+		err := errors.New("the publisher has not returned")
+		f.recordPublishFailure(messageError{offset: r.offsets[r.collected], error: err})
+	}
+}
+
+// checkBrokerHealth records a failure if hung calls have used up all the runs, and a recovery once
+// no ordering key is hanging or being retried.
+func (f *keyedForwarder) checkBrokerHealth() {
+	allRunsHang := len(f.runs) == maxRuns && time.Since(f.lastRunStart()) >= leaseDuration
+	if allRunsHang {
+		f.recordPublishFailure(fmt.Errorf("%d calls of the publisher have not returned", maxRuns))
+		return
+	}
+
+	if !f.index.hasPendingRetries() && !slices.ContainsFunc(f.runs, (*run).isStuck) {
+		f.brokerFailures.resolve()
+	}
+}
+
+func (f *keyedForwarder) recordPublishFailure(err error) {
+	f.hasFailed = true
+	f.brokerFailures.record(err)
+}
+
+// waitForRuns collects the runs until they have all ended, the deadline passes or ctx is canceled.
+func (f *keyedForwarder) waitForRuns(ctx context.Context, deadline time.Time) {
+	f.collectRuns()
+	for len(f.runs) > 0 && ctx.Err() == nil && time.Now().Before(deadline) {
+		select {
+		case <-f.runEnded:
+		case <-time.After(time.Until(deadline)):
+		case <-ctx.Done():
+		}
+		f.collectRuns()
+	}
+}
+
+// abandonRuns cancels every run and empties its queue, so that its result can't affect a new index.
+func (f *keyedForwarder) abandonRuns() {
+	for _, r := range f.runs {
+		r.abandon()
+		r.queue.entries = nil
+	}
+}
+
+// lastRunStart returns when the newest active run started, or the zero time if there is none.
+func (f *keyedForwarder) lastRunStart() time.Time {
+	if len(f.runs) == 0 {
+		return time.Time{}
+	}
+	return f.runs[len(f.runs)-1].startedAt
+}
+
+// abandon cancels the run and frees its queue without waiting for the publisher, which may never
+// return. The run counts toward maxRuns until it ends.
+func (r *run) abandon() {
+	r.cancel()
+	r.queue.run = nil
+}
+
+func (r *run) isAbandoned() bool {
+	return r.queue.run != r
+}
+
+func (r *run) isOverdue() bool {
+	return time.Since(r.startedAt) >= leaseDuration
+}
+
+// isStuck reports whether the run's ordering key is blocked by a message that has failed or is
+// hanging.
+func (r *run) isStuck() bool {
+	return !r.isAbandoned() && (r.queue.isRetrying() || r.isOverdue())
+}

@@ -1,0 +1,102 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+)
+
+// locationCheckTimeout limits the background check that checkLocation starts.
+const locationCheckTimeout = time.Minute
+
+// location identifies a database, so that outbox tables with the same name can be told apart.
+//
+// Messages are stored in the caller's transaction, which may belong to a different database than
+// the outbox's pool. Comparing locations reveals messages that nothing in this process will
+// forward.
+type location struct {
+	// server may change when the server restarts or fails over.
+	server string
+
+	// database is empty on MySQL, where it's part of the table's name instead.
+	database string
+}
+
+// checkLocation logs an error if messages were stored in another database that this process doesn't
+// forward. It checks each location once, and only logs because another process may forward that
+// table.
+func (o *Outbox) checkLocation(ctx context.Context, loc location) {
+	if o.isAt(loc) {
+		return
+	}
+
+	_, alreadyChecked := o.checkedLocations.LoadOrStore(loc, true)
+	if alreadyChecked {
+		return
+	}
+
+	logger := o.logger
+	if handler := handlerctx.From(ctx); handler != nil {
+		logger = handler.Logger.With(handler.Fields())
+	}
+
+	// The check needs a connection, and the caller may be holding the pool's last one.
+	go o.logUnknownLocation(ctx, loc, logger)
+}
+
+func (o *Outbox) logUnknownLocation(ctx context.Context, loc location, logger watermill.LoggerAdapter) {
+	ctx = context.WithoutCancel(outsideHandler(ctx))
+	ctx, cancel := context.WithTimeout(ctx, locationCheckTimeout)
+	defer cancel()
+
+	isKnown, err := o.isKnownLocation(ctx, loc)
+	if isKnown {
+		return
+	}
+
+	text := logs.Mistake(logs.OutboxDatabase,
+		"idempotency: outbox stored messages in another database; start a Publisher on that database")
+	logs.To(logger).ErrorContext(ctx, text,
+		"table", o.table, "database", loc.database, "server", loc.server, "err", err)
+}
+
+// isKnownLocation reports whether loc belongs to this outbox or to one that this process is
+// forwarding. It refreshes each outbox's location first, in case there has been a failover. If none
+// matches, it also returns the errors of any refreshes that failed.
+func (o *Outbox) isKnownLocation(ctx context.Context, loc location) (bool, error) {
+	candidates := append([]*Outbox{o}, runningForwarders.outboxesIn(loc.database, o.table)...)
+
+	var refreshErrs error
+	for _, candidate := range candidates {
+		err := candidate.transact(ctx, func(conn *sql.Conn) error {
+			return candidate.refreshLocation(ctx, conn)
+		})
+		refreshErrs = errors.Join(refreshErrs, err)
+
+		if candidate.isAt(loc) {
+			return true, nil
+		}
+	}
+	return false, refreshErrs
+}
+
+// refreshLocation updates the outbox's location. q must come from the outbox's own pool.
+func (o *Outbox) refreshLocation(ctx context.Context, q querier) error {
+	loc, err := o.dialect.locate(ctx, q)
+	if err != nil {
+		return err
+	}
+
+	o.location.Store(&loc)
+	return nil
+}
+
+func (o *Outbox) isAt(loc location) bool {
+	return *o.location.Load() == loc
+}

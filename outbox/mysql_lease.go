@@ -1,0 +1,63 @@
+package outbox
+
+import (
+	"context"
+	"math"
+	"time"
+)
+
+// On MySQL, the lease is the only row in {table}_lease. Its message_id column identifies the
+// holder, by either a batch's first offset or an owner ID. Releasing the lease just makes it
+// expire.
+
+func (m mySQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+	const (
+		lockQuery = "select held_until <= utc_timestamp(6) from {table}_lease for update"
+		takeQuery = "update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second " +
+			"where id = 1"
+	)
+
+	var isFree bool
+	if err := q.QueryRowContext(ctx, m.expand(lockQuery)).Scan(&isFree); err != nil {
+		return nil, err
+	}
+	if !isFree {
+		return nil, nil
+	}
+
+	offsets, err := nextBatchOffsets(ctx, m, q, math.MaxInt64)
+	if err != nil || len(offsets) == 0 {
+		return nil, err
+	}
+
+	if err := execute(ctx, q, m.expand(takeQuery, offsets[0], leaseDuration/time.Second)); err != nil {
+		return nil, err
+	}
+	return m.load(ctx, q, offsets)
+}
+
+func (m mySQL) setLease(ctx context.Context, q querier, holder int64, ttl time.Duration) error {
+	const query = "update {table}_lease set held_until = utc_timestamp(6) + interval %d second " +
+		"where id = 1 and message_id = %d"
+	return execute(ctx, q, m.expand(query, ttl/time.Second, holder))
+}
+
+func (m mySQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+	const (
+		takeQuery = `update {table}_lease set held_until = utc_timestamp(6) + interval %d second, message_id = %d
+		where id = 1 and (message_id = %[2]d or utc_timestamp(6) >= held_until)`
+		checkQuery = "select message_id = %d from {table}_lease where id = 1"
+	)
+
+	if err := execute(ctx, q, m.expand(takeQuery, leaseDuration/time.Second, owner)); err != nil {
+		return false, err
+	}
+
+	var hasLease bool
+	err := q.QueryRowContext(ctx, m.expand(checkQuery, owner)).Scan(&hasLease)
+	return hasLease, err
+}
+
+func (m mySQL) releaseLease(ctx context.Context, q querier, holder int64) error {
+	return m.setLease(ctx, q, holder, 0)
+}

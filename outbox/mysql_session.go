@@ -1,0 +1,47 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+)
+
+const (
+	// mySQLOverrideSettings saves and overrides the session settings that could get in the way of
+	// forwarding:
+	//
+	//   - lock_wait_timeout makes a locked table cause an error rather than a silent stall.
+	//   - wait_timeout frees the locks of an instance whose host has disappeared.
+	//   - sql_safe_updates would make MariaDB reject the join in [mySQL.delete].
+	//   - timestamp would freeze the clock that the lease depends on.
+	mySQLOverrideSettings = `set @idempotency_lock_wait = @@lock_wait_timeout, ` +
+		`@idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
+			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`
+
+	// mySQLRestoreSettings restores the saved settings for the next handler that uses the
+	// connection.
+	mySQLRestoreSettings = "set lock_wait_timeout = @idempotency_lock_wait, " +
+		"wait_timeout = @idempotency_wait, sql_safe_updates = @idempotency_safe"
+)
+
+// Depending on the session's completion_type, a plain COMMIT or ROLLBACK could begin another
+// transaction or close the connection.
+const (
+	mySQLCommit   = "commit and no chain no release"
+	mySQLRollback = "rollback and no chain no release"
+)
+
+func (mySQL) begin(ctx context.Context, conn *sql.Conn) error {
+	return execute(ctx, conn,
+		mySQLOverrideSettings,
+		"set transaction isolation level read committed",
+		"start transaction",
+	)
+}
+
+func (mySQL) commit(ctx context.Context, conn *sql.Conn) error {
+	return execute(ctx, conn, mySQLCommit, mySQLRestoreSettings)
+}
+
+func (mySQL) rollback(ctx context.Context, conn *sql.Conn) error {
+	return execute(ctx, conn, mySQLRollback, mySQLRestoreSettings)
+}

@@ -1,0 +1,106 @@
+package outbox
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// On PostgreSQL, the lease has no table of its own. It's a JSON object in the metadata column of
+// whichever message was first when the lease was taken. A late commit can put another message in
+// front of that one, so the queries search the first maxBatchMessages rows for the lease.
+const (
+	// pgNewLease is the metadata for a lease that expires in $1 seconds.
+	pgNewLease = `json_build_object('leased_until', (extract(epoch from clock_timestamp()) + $1::float8)::text)`
+
+	// pgIsLeased is true for a row with an unexpired lease.
+	pgIsLeased = `coalesce((metadata ->> 'leased_until')::float8, 0) > extract(epoch from clock_timestamp())`
+)
+
+// An advisory lock on the table's name ($1) serializes attempts to take the lease. It needs a
+// separate statement, or the lease query's snapshot would miss what the lock's previous holder
+// committed. Instances running older versions hold this lock, as well as row locks, while they
+// publish.
+const (
+	pgTryLockQuery = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
+	pgLockQuery    = "select pg_advisory_xact_lock(hashtextextended($1, 0))"
+)
+
+// pgTakeBatchQuery takes the lease for $1 seconds and returns a batch of up to $2 messages and $3
+// bytes, unless another instance has the lease. If several rows share the first offset, they all
+// get the lease, so "limit 1" is needed to keep the join from duplicating messages.
+const pgTakeBatchQuery = `with next as (
+		select "offset", {stamp} as stamp, payload, ` + pgIsLeased + ` as is_leased, ` +
+	`sum({payloadSize}) over (order by "offset") as size
+		from (select * from {table} order by "offset" limit $2) first
+	), lease as (
+		update {table} set metadata = ` + pgNewLease + `
+		where "offset" = (select min("offset") from next having not bool_or(is_leased)) and not ` + pgIsLeased + `
+		returning "offset"
+	)
+	select next."offset", next.stamp, next.payload from next, (select "offset" from lease limit 1) lease
+	where next.size <= $3 or next."offset" = lease."offset" order by next."offset"`
+
+func pgTakeBatchArgs() []any {
+	return []any{leaseDuration.Seconds(), maxBatchMessages, maxBatchBytes}
+}
+
+func (p postgreSQL) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+	var hasLock bool
+	if err := q.QueryRowContext(ctx, pgTryLockQuery, p.table).Scan(&hasLock); err != nil {
+		return nil, err
+	}
+	if !hasLock {
+		return nil, nil
+	}
+
+	return queryMessages(ctx, q, p.expand(pgTakeBatchQuery), pgTakeBatchArgs()...)
+}
+
+func (p postgreSQL) setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+	const query = `update {table} set metadata = ` + pgNewLease + ` where "offset" = $2`
+
+	rowExists, err := execAffected(ctx, q, p.expand(query), ttl.Seconds(), firstOffset)
+	if err != nil {
+		return err
+	}
+	if !rowExists {
+		return p.setMovedLease(ctx, q, firstOffset, ttl)
+	}
+	return nil
+}
+
+// setMovedLease is setLease for a batch whose first message an operator has discarded. Discarding
+// moves the lease to a later message and records the original offset under "batch".
+func (p postgreSQL) setMovedLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+	const query = `update {table} set metadata = (metadata::jsonb || ` + pgNewLease + `::jsonb)::json
+	where "offset" = any (array(select "offset" from {table} order by "offset" limit $2)) and metadata ->> 'batch' = $3`
+
+	_, err := q.ExecContext(ctx, p.expand(query), ttl.Seconds(), maxBatchMessages, fmt.Sprint(firstOffset))
+	return err
+}
+
+// holdLease puts the lease on the first message, where takeBatch will see it. Messages that used to
+// be first keep their copy of the lease until it's released or they're deleted.
+func (p postgreSQL) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+	const query = `with next as (select "offset", metadata from {table} order by "offset" limit $2)
+	update {table} set metadata = (` + pgNewLease + `::jsonb || jsonb_build_object('owner', $3::text))::json
+	where "offset" = (select min("offset") from next ` +
+		`having not bool_or(` + pgIsLeased + ` and metadata ->> 'owner' is distinct from $3))`
+
+	// Wait for the lock, or the owner would lose its lease whenever another instance happened to be
+	// polling.
+	if _, err := q.ExecContext(ctx, pgLockQuery, p.table); err != nil {
+		return false, err
+	}
+
+	return execAffected(ctx, q, p.expand(query), leaseDuration.Seconds(), maxBatchMessages, fmt.Sprint(owner))
+}
+
+func (p postgreSQL) releaseLease(ctx context.Context, q querier, owner int64) error {
+	const query = `update {table} set metadata = '{}'
+	where "offset" = any (array(select "offset" from {table} order by "offset" limit $1)) and metadata ->> 'owner' = $2`
+
+	_, err := q.ExecContext(ctx, p.expand(query), maxBatchMessages, fmt.Sprint(owner))
+	return err
+}

@@ -1,0 +1,95 @@
+package outbox
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+)
+
+// runningForwarders is global because separately created outboxes can share a table, so a message
+// stored through one of them may be forwarded by another.
+var runningForwarders forwarderRegistry
+
+// forwarderRegistry tracks the forwarders running in this process. It's used to find the forwarder
+// to wake after a commit, and to detect setup mistakes. It's safe for concurrent use.
+type forwarderRegistry struct {
+	// mu guards forwarders.
+	mu         sync.Mutex
+	forwarders []*forwarder
+}
+
+// add registers f, and logs an error if its table is already being forwarded to a different
+// publisher. That isn't fatal, because both publishers may be connected to the same broker.
+func (r *forwarderRegistry) add(f *forwarder) {
+	r.mu.Lock()
+	hasConflict := slices.ContainsFunc(r.forwarders, f.conflictsWith)
+	r.forwarders = append(r.forwarders, f)
+	r.mu.Unlock()
+
+	if hasConflict {
+		const text = "idempotency: outbox has two publishers, and each gets some of its messages; " +
+			"give each an outbox with WithName"
+		err := fmt.Errorf("%w: table %s is forwarded twice", idempotency.ErrSetup, f.outbox.table)
+		f.logger.Error(logs.Mistake(logs.OutboxPublishers, text), err, nil)
+	}
+}
+
+func (r *forwarderRegistry) remove(f *forwarder) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.forwarders = slices.DeleteFunc(r.forwarders, func(other *forwarder) bool { return other == f })
+}
+
+// find returns a forwarder for the messages that o has stored at loc, or nil if there is none. If
+// several qualify, only one of them can get the lease, and find prefers o's own.
+func (r *forwarderRegistry) find(o *Outbox, loc location) *forwarder {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	var best *forwarder
+	for _, f := range r.forwarders {
+		if f.outbox.table != o.table {
+			continue
+		}
+
+		switch {
+		case f.outbox.isAt(loc) && f.outbox == o:
+			return f
+		case f.outbox.isAt(loc):
+			best = f
+		case best == nil && f.outbox.initialLocation == o.initialLocation:
+			// A failover changes the location, but outboxes that started at the same one still
+			// share a table.
+			best = f
+		}
+	}
+	return best
+}
+
+// outboxesIn returns the forwarded outboxes that have the given database and table name, on any
+// server.
+func (r *forwarderRegistry) outboxesIn(database, table string) []*Outbox {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	var matches []*Outbox
+	for _, f := range r.forwarders {
+		if f.outbox.table == table && f.outbox.location.Load().database == database {
+			matches = append(matches, f.outbox)
+		}
+	}
+	return matches
+}
+
+// conflictsWith reports whether other forwards the same table to a different publisher.
+func (f *forwarder) conflictsWith(other *forwarder) bool {
+	// Comparing two interfaces panics if the values in them aren't comparable.
+	isSamePublisher := reflect.ValueOf(f.broker).Comparable() && other.broker == f.broker
+	isSameTable := other.outbox.table == f.outbox.table && other.outbox.isAt(*f.outbox.location.Load())
+	return isSameTable && !isSamePublisher
+}

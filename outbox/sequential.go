@@ -1,0 +1,166 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+)
+
+// slowPublishThreshold is how long a message can take to publish before this instance lets the
+// others go first. A healthy broker is much faster.
+const slowPublishThreshold = time.Second
+
+// sequentialForwarder publishes messages one at a time, in order. It leases a batch, publishes it,
+// deletes it, and then competes with the other instances for the next batch.
+//
+// An instance with a broken or slow broker connection would hold up the whole outbox each time it
+// won the lease. It therefore polls less often, and stands by for as long as other instances are
+// making progress.
+type sequentialForwarder struct {
+	*forwarder
+
+	// lastPublishErr and lastPublishWasSlow describe the latest attempt to publish a message.
+	lastPublishErr     error
+	lastPublishWasSlow bool
+
+	// failedOffset is the offset of the latest message that couldn't be published.
+	failedOffset int64
+}
+
+func newSequentialForwarder(f *forwarder) *sequentialForwarder {
+	return &sequentialForwarder{forwarder: f}
+}
+
+// loop forwards batches until ctx is canceled or the table has been drained.
+func (f *sequentialForwarder) loop(ctx context.Context) {
+	for ctx.Err() == nil {
+		f.waker.clearPending()
+
+		delay := f.forwardBatch(ctx)
+		if f.isDrained() {
+			return
+		}
+
+		f.waitForNextPoll(ctx, delay)
+	}
+}
+
+// forwardBatch forwards the next batch, if there is one, and returns the delay before the next
+// poll.
+func (f *sequentialForwarder) forwardBatch(ctx context.Context) time.Duration {
+	messages, err := f.poll(ctx)
+	if err != nil {
+		f.recordPollFailure(err)
+		return retryInterval
+	}
+	f.databaseFailures.resolve()
+
+	if len(messages) > 0 {
+		f.publishBatch(ctx, messages)
+	}
+
+	switch {
+	case f.lastPublishErr != nil:
+		// Healthy instances poll more often than this, so one of them will get the next lease.
+		return retryInterval
+	case len(messages) > 0:
+		return 0
+	case f.lastPublishWasSlow:
+		return yieldInterval
+	default:
+		return pollInterval
+	}
+}
+
+// poll leases the next batch and returns its messages. It returns none if there's nothing to
+// forward, another instance has the lease, or this instance is standing by.
+func (f *sequentialForwarder) poll(ctx context.Context) ([]storedMessage, error) {
+	ctx, cancel := withPollGrace(ctx)
+	defer cancel()
+
+	f.peek(ctx)
+	if f.tableState == tableEmpty {
+		f.recordProgress(sql.NullInt64{})
+		return nil, nil
+	}
+
+	needsFirstOffset := f.needsFirstOffset()
+
+	var messages []storedMessage
+	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
+		var err error
+		if needsFirstOffset {
+			messages, err = f.takeBatchIfNeeded(ctx, conn)
+		} else {
+			messages, err = f.outbox.dialect.takeBatch(ctx, conn)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return messages, nil
+}
+
+// needsFirstOffset reports whether a poll has to query the first offset. In normal operation, the
+// peek replaces that query, so peeking doesn't add to the cost of a batch.
+func (f *sequentialForwarder) needsFirstOffset() bool {
+	return f.tableState == tableUnknown || f.isPublisherUnhealthy() || f.brokerFailures.isFailing() || f.isDraining()
+}
+
+// takeBatchIfNeeded checks how far forwarding has progressed, and leases the next batch only if
+// there's work left for this instance.
+func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, conn *sql.Conn) ([]storedMessage, error) {
+	first, err := f.outbox.dialect.firstOffset(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+
+	shouldStandBy := f.recordProgress(first)
+	if shouldStandBy || f.tableState == tableEmpty || f.isDrained() {
+		return nil, nil
+	}
+
+	return f.outbox.dialect.takeBatch(ctx, conn)
+}
+
+// recordProgress compares the table's first offset with the previous one and logs what has changed.
+// It reports whether this instance should stand by and leave the messages to the others.
+func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
+	isFailedMessageGone := !first.Valid || first.Int64 > f.failedOffset
+	if isFailedMessageGone {
+		f.brokerFailures.resolve()
+	}
+
+	hasProgressed := first.Int64 != f.firstOffset
+	wasBlocked := f.lastPublishErr != nil && f.firstOffset == f.failedOffset
+	if hasProgressed && wasBlocked {
+		f.logger.Info("idempotency: outbox stands by while other instances publish, or for a second after a discard",
+			watermill.LogFields{"table": f.outbox.table, "failure": f.lastPublishErr})
+	}
+
+	f.recordFirstOffset(first)
+	return hasProgressed && f.isPublisherUnhealthy()
+}
+
+func (f *sequentialForwarder) isPublisherUnhealthy() bool {
+	return f.lastPublishErr != nil || f.lastPublishWasSlow
+}
+
+// waitForNextPoll sleeps for delay. A commit cuts the sleep short only if the forwarder is simply
+// idle, since a new message doesn't fix a failure or free another instance's lease.
+func (f *sequentialForwarder) waitForNextPoll(ctx context.Context, delay time.Duration) {
+	var wakeups <-chan struct{}
+	isIdle := f.tableState == tableEmpty && delay == pollInterval
+	if isIdle {
+		wakeups = f.waker.wakeups
+	}
+
+	select {
+	case <-wakeups:
+	case <-time.After(delay):
+	case <-ctx.Done():
+	}
+}

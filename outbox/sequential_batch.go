@@ -1,0 +1,190 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
+)
+
+// These limits apply to each batch, whose messages are all in memory at once. A message larger than
+// maxBatchBytes gets a batch to itself.
+const (
+	maxBatchMessages = 100
+	maxBatchBytes    = 8 << 20
+)
+
+// While a call to the publisher is pending, the lease is renewed every renewalInterval, up to
+// maxRenewals times.
+const (
+	renewalInterval = leaseDuration / 3
+	maxRenewals     = 2
+)
+
+// batchLease tracks a [sequentialForwarder]'s lease on a batch, and the work done under it.
+type batchLease struct {
+	// firstOffset is the offset of the batch's first message, which identifies the lease in the
+	// database.
+	firstOffset int64
+
+	// published lists the messages that the broker has accepted but that haven't been deleted yet.
+	published []rowID
+
+	isReleased bool
+}
+
+// publishBatch publishes leased messages in order until one fails or time runs out. It then deletes
+// the published messages and releases the lease. Any others are left for the next batch.
+func (f *sequentialForwarder) publishBatch(ctx context.Context, messages []storedMessage) {
+	lease := &batchLease{firstOffset: messages[0].offset}
+	defer f.releaseBatch(ctx, lease)
+
+	batchStart := time.Now()
+	for _, stored := range messages {
+		// A stale batch has to be read again, in case an operator has discarded one of its
+		// messages.
+		if ctx.Err() != nil || time.Since(batchStart) >= outboxes.FreshFor {
+			return
+		}
+
+		publishStart := time.Now()
+		f.lastPublishErr = f.publishMessage(ctx, lease, stored)
+		f.lastPublishWasSlow = time.Since(publishStart) >= slowPublishThreshold
+		if f.lastPublishErr != nil {
+			f.recordPublishFailure(stored.offset, f.lastPublishErr)
+			return
+		}
+
+		lease.published = append(lease.published, stored.rowID)
+	}
+}
+
+// publishMessage publishes one message and maintains the lease while it waits. There's deliberately
+// no timeout, since that would keep a slow message from ever being published.
+func (f *sequentialForwarder) publishMessage(ctx context.Context, lease *batchLease, stored storedMessage) error {
+	topic, msg, err := decodeMessage(stored)
+	if err != nil {
+		return err
+	}
+
+	graceCtx, cancel := wait.Outlast(ctx, ctx.Done(), f.publishGrace)
+	defer cancel()
+	msgCtx, cancelMessage := context.WithCancel(graceCtx)
+	defer cancelMessage()
+
+	msg.SetContext(msgCtx)
+	result := f.publishAsync(topic, msg)
+
+	ticker := time.NewTicker(renewalInterval)
+	defer ticker.Stop()
+
+	for renewals := 0; ; renewals++ {
+		select {
+		case err := <-result:
+			if err != nil {
+				return wrapPublishError(topic, msg, err)
+			}
+			return nil
+
+		case <-graceCtx.Done():
+			return wrapPublishError(topic, msg, graceCtx.Err())
+
+		case <-ticker.C:
+			f.renewOrRelease(ctx, lease, renewals)
+			if f.isDeleted(graceCtx, stored.offset) {
+				cancelMessage()
+			}
+
+			hungErr := fmt.Errorf("message %s to topic %q: the publisher has not returned", msg.UUID, topic)
+			f.brokerFailures.record(messageError{offset: stored.offset, error: hungErr})
+		}
+	}
+}
+
+// renewOrRelease renews the lease during a slow call to the publisher. Once the renewals are used
+// up, it assumes that the call is hanging and lets another instance take over.
+func (f *sequentialForwarder) renewOrRelease(ctx context.Context, lease *batchLease, renewals int) {
+	switch {
+	case renewals < maxRenewals:
+		f.setLease(ctx, lease, leaseDuration)
+	case renewals == maxRenewals:
+		f.releaseBatch(ctx, lease)
+	}
+}
+
+// isDeleted reports whether a message is known to have left the table, because another instance
+// published it or an operator discarded it. It returns false if the query fails.
+func (f *sequentialForwarder) isDeleted(ctx context.Context, offset int64) bool {
+	ctx, cancel := context.WithTimeout(ctx, renewalInterval)
+	defer cancel()
+
+	var first sql.NullInt64
+	err := f.outbox.transact(ctx, func(conn *sql.Conn) error {
+		var err error
+		first, err = f.outbox.dialect.firstOffset(ctx, conn)
+		return err
+	})
+	if err != nil {
+		return false
+	}
+
+	return !first.Valid || first.Int64 > offset
+}
+
+func (f *sequentialForwarder) recordPublishFailure(offset int64, err error) {
+	f.failedOffset = offset
+
+	// The failed message will be first once the earlier ones are deleted. Recording that now keeps
+	// the next poll from mistaking it for another instance's progress.
+	f.firstOffset = offset
+
+	f.brokerFailures.record(messageError{offset: offset, error: err})
+}
+
+// releaseBatch deletes the messages published so far and releases the lease. It runs twice for a
+// batch whose publisher hangs, and the second call deletes the hung message if it went out after
+// all.
+func (f *sequentialForwarder) releaseBatch(ctx context.Context, lease *batchLease) {
+	if len(lease.published) > 0 {
+		// Deleting the batch's first message also releases the lease.
+		f.deletePublished(ctx, lease.published)
+	} else if !lease.isReleased {
+		f.setLease(ctx, lease, 0)
+	}
+
+	lease.published = nil
+	lease.isReleased = true
+}
+
+// deletePublished retries until it has deleted the messages or ctx is canceled, because the next
+// batch would otherwise publish them again.
+func (f *sequentialForwarder) deletePublished(ctx context.Context, published []rowID) {
+	for {
+		graceCtx, cancel := withShutdownGrace(ctx)
+		err := f.outbox.transact(graceCtx, func(conn *sql.Conn) error {
+			return f.outbox.dialect.delete(graceCtx, conn, published)
+		})
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+
+		f.databaseFailures.record(err)
+		wait.Sleep(ctx, retryInterval)
+	}
+}
+
+// setLease makes the lease expire after ttl, even if ctx has been canceled.
+func (f *sequentialForwarder) setLease(ctx context.Context, lease *batchLease, ttl time.Duration) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewalInterval)
+	defer cancel()
+
+	// If this fails, the lease keeps its old expiry. At worst, another instance publishes the same
+	// messages.
+	_ = f.outbox.transact(ctx, func(conn *sql.Conn) error {
+		return f.outbox.dialect.setLease(ctx, conn, lease.firstOffset, ttl)
+	})
+}

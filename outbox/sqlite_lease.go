@@ -1,0 +1,92 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"math"
+	"time"
+)
+
+// On SQLite, the lease is a row in {table}_lease, whose holder is either a batch's first offset or
+// an owner ID. Releasing the lease deletes the row, so an expired row means that its holder hasn't
+// finished.
+
+func (s *sqlite) takeBatch(ctx context.Context, q querier) ([]storedMessage, error) {
+	isAvailable, err := s.isLeaseAvailable(ctx, q, noOwner)
+	if err != nil || !isAvailable {
+		return nil, err
+	}
+
+	offsets, err := nextBatchOffsets(ctx, s, q, math.MaxInt64)
+	if err != nil || len(offsets) == 0 {
+		return nil, err
+	}
+
+	if err := s.writeLease(ctx, q, offsets[0]); err != nil {
+		return nil, err
+	}
+	return s.load(ctx, q, offsets)
+}
+
+func (s *sqlite) setLease(ctx context.Context, q querier, firstOffset int64, ttl time.Duration) error {
+	if ttl == 0 {
+		return s.releaseLease(ctx, q, firstOffset)
+	}
+
+	const query = "update {table}_lease set held_until = {time ?} where holder = ?"
+	return s.execWrite(ctx, q, query, int(ttl.Seconds()), firstOffset)
+}
+
+func (s *sqlite) holdLease(ctx context.Context, q querier, owner int64) (bool, error) {
+	isAvailable, err := s.isLeaseAvailable(ctx, q, owner)
+	if err != nil || !isAvailable {
+		return false, err
+	}
+
+	if err := s.writeLease(ctx, q, owner); err != nil {
+		return false, err
+	}
+	return true, nil
+}
+
+func (s *sqlite) releaseLease(ctx context.Context, q querier, holder int64) error {
+	return s.execWrite(ctx, q, "delete from {table}_lease where holder = ?", holder)
+}
+
+// isLeaseAvailable reports whether nobody other than owner has the lease. It requests the write
+// lock only if the lease is available, so an instance that's standing by never does more than read.
+func (s *sqlite) isLeaseAvailable(ctx context.Context, q querier, owner int64) (bool, error) {
+	const query = "select max(held_until > {time 0}) from {table}_lease where holder <> ?"
+
+	// The result is NULL if there's no other holder, and false if that holder's lease has expired.
+	var isHeldByOther sql.NullBool
+	if err := s.queryRow(ctx, q, query, owner).Scan(&isHeldByOther); err != nil {
+		return false, err
+	}
+
+	switch {
+	case isHeldByOther.Bool:
+		return false, nil
+	case s.hasWriteLock(q):
+		return true, nil
+	case isHeldByOther.Valid:
+		return false, errNeedsLockForTakeover
+	default:
+		return false, errNeedsLock
+	}
+}
+
+// writeLease gives the lease to holder. q must hold the write lock.
+//
+// It deletes and reinserts the row because that always changes a page, which an UPDATE within the
+// same millisecond wouldn't. The commit therefore syncs the log to disk, including any messages
+// that the service committed with a weaker synchronous setting, so a power failure can't undo a
+// transaction whose messages have been published.
+func (s *sqlite) writeLease(ctx context.Context, q querier, holder int64) error {
+	if err := s.exec(ctx, q, "delete from {table}_lease"); err != nil {
+		return err
+	}
+
+	const query = "insert into {table}_lease (holder, held_until) values (?, {time ?})"
+	return s.exec(ctx, q, query, holder, int(leaseDuration.Seconds()))
+}
