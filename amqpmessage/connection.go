@@ -10,14 +10,18 @@ import (
 	amqp091 "github.com/rabbitmq/amqp091-go"
 )
 
-// connection connects when it is needed, and again after RabbitMQ was away.
+// connection is a RabbitMQ connection that's dialed on first use, and redialed on the next use
+// after it's lost. It's safe for concurrent use.
 type connection struct {
 	config amqp.ConnectionConfig
-	// properties is a copy, because the client writes to it in each handshake. Other connections may do that to the user's map at any time.
+
+	// properties is a copy of the user's client properties. amqp091 writes to the map during each
+	// handshake, so sharing it with the user's other connections would be a data race.
 	properties amqp091.Table
 
+	// mu guards conn, which is nil until a dial has succeeded.
 	mu   sync.Mutex
-	open *amqp091.Connection
+	conn *amqp091.Connection
 }
 
 func newConnection(config amqp.ConnectionConfig) *connection {
@@ -28,54 +32,86 @@ func newConnection(config amqp.ConnectionConfig) *connection {
 	return c
 }
 
-func (c *connection) channel() (*amqp091.Channel, error) {
+// openChannel opens a new channel, connecting first if necessary.
+func (c *connection) openChannel() (*amqp091.Channel, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open == nil || c.open.IsClosed() {
-		var config amqp091.Config
-		if c.config.AmqpConfig != nil {
-			config = *c.config.AmqpConfig
-		}
-		config.Properties = c.properties
-		// The client writes the server's name to the TLS configuration.
-		config.TLSClientConfig = cmp.Or(c.config.TLSConfig, config.TLSClientConfig).Clone()
-		// The client's recovery numbers the deliveries of a channel anew, so a late ack would remove another message.
-		config.Recovery = nil
-		open, err := amqp091.DialConfig(c.config.AmqpURI, config)
+
+	if c.conn == nil || c.conn.IsClosed() {
+		conn, err := amqp091.DialConfig(c.config.AmqpURI, c.dialConfig())
 		if err != nil {
 			return nil, err
 		}
-		c.open = open
+		c.conn = conn
 	}
-	return c.open.Channel()
+
+	return c.conn.Channel()
 }
 
-// inspect returns how many messages and consumers a queue has, or zeros if RabbitMQ refuses. It uses its own channel, because a
-// refusal closes that.
-func (c *connection) inspect(queue string) amqp091.Queue {
-	channel, err := c.channel()
+// inspectQueue returns a queue's message and consumer counts, or zeros if it can't get them. It
+// uses a separate channel, because RabbitMQ closes the channel when it refuses a request.
+func (c *connection) inspectQueue(name string) amqp091.Queue {
+	channel, err := c.openChannel()
 	if err != nil {
 		return amqp091.Queue{}
 	}
-	state, _ := channel.QueueDeclarePassive(queue, false, false, false, false, nil)
+
+	queue, _ := declarePassive(channel, name)
 	_ = channel.Close()
-	return state
+	return queue
 }
 
-// isAtLeast reports whether the server has this version or a newer one.
-func (c *connection) isAtLeast(major, minor int) bool {
+// serverIsAtLeast reports whether RabbitMQ's version is major.minor or newer. Call it only after
+// openChannel has succeeded.
+func (c *connection) serverIsAtLeast(major, minor int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var hasMajor, hasMinor int
-	_, _ = fmt.Sscanf(text(c.open.Properties["version"]), "%d.%d", &hasMajor, &hasMinor)
-	return hasMajor > major || hasMajor == major && hasMinor >= minor
+
+	// Any part of the version that can't be parsed counts as zero.
+	var serverMajor, serverMinor int
+	_, _ = fmt.Sscanf(formatValue(c.conn.Properties["version"]), "%d.%d", &serverMajor, &serverMinor)
+
+	if serverMajor != major {
+		return serverMajor > major
+	}
+	return serverMinor >= minor
 }
 
 func (c *connection) close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open == nil || c.open.IsClosed() {
+
+	if c.conn == nil || c.conn.IsClosed() {
 		return nil
 	}
-	return c.open.Close()
+	return c.conn.Close()
+}
+
+func (c *connection) dialConfig() amqp091.Config {
+	var config amqp091.Config
+	if c.config.AmqpConfig != nil {
+		config = *c.config.AmqpConfig
+	}
+	config.Properties = c.properties
+
+	// Clone the user's TLS config, because amqp091 writes the server's name to it.
+	config.TLSClientConfig = cmp.Or(c.config.TLSConfig, config.TLSClientConfig).Clone()
+
+	// amqp091's automatic recovery restarts a channel's delivery tags, so a late ack would remove
+	// the wrong message.
+	config.Recovery = nil
+
+	return config
+}
+
+// declarePassive looks up an existing queue without changing it.
+func declarePassive(channel *amqp091.Channel, queue string) (amqp091.Queue, error) {
+	return channel.QueueDeclarePassive(
+		queue,
+		false, // durable
+		false, // autoDelete
+		false, // exclusive
+		false, // noWait
+		nil,   // args
+	)
 }

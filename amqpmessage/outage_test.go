@@ -88,11 +88,11 @@ func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) an
 	subscriber, err := ParallelByKey(config, 2, func(msg *message.Message) string { return msg.Metadata.Get("key") }, nil)
 	require.NoError(t, err)
 	s := &subscription{Subscriber: subscriber, out: make(chan *message.Message)}
-	t.Cleanup(s.wait)
+	t.Cleanup(s.waitForMessages)
 	consumer := &consumer{subscription: s, channel: &amqp091.Channel{}}
 	return func(key, body string) answers {
 		answer := make(answers, 1)
-		s.read(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})
+		s.dispatch(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})
 		return answer
 	}, s.out
 }

@@ -1,131 +1,141 @@
 package amqpmessage
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"log/slog"
+	"slices"
 	"strings"
-	"sync"
 
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill-amqp/v2/pkg/amqp"
 )
 
-func logSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
-	ignore := func(isSet bool, setting, instead string) {
-		if isSet {
-			logger.Info("ParallelByKey ignores "+setting+"; "+instead, nil)
-		}
+// logIgnoredSubscriberSettings logs each setting in config that [ParallelByKey] doesn't honor.
+func logIgnoredSubscriberSettings(config amqp.Config, logger watermill.LoggerAdapter) {
+	logIgnored := func(setting, instead string) {
+		logger.Info("ParallelByKey ignores "+setting+"; "+instead, nil)
 	}
-	qos := config.Consume.Qos
-	ignore(qos.PrefetchCount > 1 || qos.PrefetchSize != 0 || qos.Global, "Consume.Qos", "it fetches 4 times as many messages as it handles at once")
-	ignore(config.Consume.NoWait, "Consume.NoWait", "it waits for RabbitMQ's answer")
-	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "it tries to connect each second")
-	ignore(hasRecovery(config), "Connection.AmqpConfig.Recovery", "it tries to connect each second")
-	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
-		logger.Error("Consume.NoRequeueOnNack deletes failed messages, unless a policy gives the queue a dead-letter exchange",
-			errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off"), nil)
+
+	if hasCustomQos(config) {
+		logIgnored("Consume.Qos", "it fetches 4 times as many messages as it handles at once")
 	}
-	// A number or a time names a fixed place in the stream. The other offsets count from the moment of each subscription.
-	offset := config.Consume.Arguments["x-stream-offset"]
-	if name, isName := offset.(string); isName && name != "first" || offset == nil && config.Queue.Arguments["x-queue-type"] == "stream" {
-		logger.Error("The stream skips events after each restart or lost connection",
-			errors.New(`RabbitMQ keeps no position for its reader; set x-stream-offset in Consume.Arguments to "first"`), nil)
+	if config.Consume.NoWait {
+		logIgnored("Consume.NoWait", "it waits for RabbitMQ's answer")
 	}
-	queue, drops := config.Queue, !hasDeadLetterExchange(config)
-	overflows := drops && !strings.HasPrefix(text(queue.Arguments["x-overflow"]), "reject-publish")
-	for setting, deletes := range map[string]bool{
-		"Queue.Durable=false": !queue.Durable, "Queue.AutoDelete": queue.AutoDelete, "Queue.Exclusive": queue.Exclusive,
-		"x-expires": queue.Arguments["x-expires"] != nil, "x-message-ttl": drops && queue.Arguments["x-message-ttl"] != nil,
-		"x-max-length": overflows && queue.Arguments["x-max-length"] != nil, "x-max-length-bytes": overflows && queue.Arguments["x-max-length-bytes"] != nil,
-	} {
-		// This is not an error, because some queues are meant to be temporary.
-		if deletes {
-			logger.Info("RabbitMQ can delete messages of this queue before they are processed", watermill.LogFields{"setting": setting})
-		}
+	if config.Connection.Reconnect != nil {
+		logIgnored("Connection.Reconnect", "it tries to connect each second")
+	}
+	if hasRecovery(config) {
+		logIgnored("Connection.AmqpConfig.Recovery", "it tries to connect each second")
 	}
 }
 
-func logPublisherSettings(config amqp.Config, logger watermill.LoggerAdapter) {
-	if logger == nil {
-		logger = watermill.NewSlogLoggerWithLevelMapping(nil, map[slog.Level]slog.Level{slog.LevelInfo: slog.LevelWarn})
+// logIgnoredPublisherSettings logs each setting in config that [NewPublisher] doesn't honor.
+func logIgnoredPublisherSettings(config amqp.Config, logger watermill.LoggerAdapter) {
+	logIgnored := func(setting, instead string) {
+		fields := watermill.LogFields{"setting": setting, "instead": instead}
+		logger.Info("amqpmessage: NewPublisher ignores a setting", fields)
 	}
-	ignore := func(isSet bool, setting, instead string) {
-		if isSet {
-			logger.Info("amqpmessage: NewPublisher ignores a setting", watermill.LogFields{"setting": setting, "instead": instead})
-		}
+
+	if config.Publish.Transactional {
+		logIgnored("Publish.Transactional", "RabbitMQ confirms each message on its own")
 	}
-	ignore(config.Publish.Transactional, "Publish.Transactional", "RabbitMQ confirms each message on its own")
-	ignore(config.Publish.Immediate, "Publish.Immediate", "messages wait in their queues")
-	ignore(config.Connection.Reconnect != nil, "Connection.Reconnect", "each Publish connects if necessary")
-	ignore(hasRecovery(config), "Connection.AmqpConfig.Recovery", "each Publish connects if necessary")
+	if config.Publish.Immediate {
+		logIgnored("Publish.Immediate", "messages wait in their queues")
+	}
+	if config.Connection.Reconnect != nil {
+		logIgnored("Connection.Reconnect", "each Publish connects if necessary")
+	}
+	if hasRecovery(config) {
+		logIgnored("Connection.AmqpConfig.Recovery", "each Publish connects if necessary")
+	}
+}
+
+// logSettingsThatLoseMessages logs each setting in config that can keep a message from ever being
+// processed.
+func logSettingsThatLoseMessages(config amqp.Config, logger watermill.LoggerAdapter) {
+	if config.Consume.NoRequeueOnNack && !hasDeadLetterExchange(config) {
+		err := errors.New("the queue has no x-dead-letter-exchange; add one or turn the setting off")
+		logger.Error("Consume.NoRequeueOnNack deletes failed messages, "+
+			"unless a policy gives the queue a dead-letter exchange", err, nil)
+	}
+
+	if hasRelativeStreamOffset(config) {
+		err := errors.New("RabbitMQ keeps no position for its reader; " +
+			`set x-stream-offset in Consume.Arguments to "first"`)
+		logger.Error("The stream skips events after each restart or lost connection", err, nil)
+	}
+
+	// These aren't logged as errors, because some queues are meant to be temporary.
+	for _, setting := range slices.Concat(temporaryQueueSettings(config), limitsThatDropMessages(config)) {
+		fields := watermill.LogFields{"setting": setting}
+		logger.Info("RabbitMQ can delete messages of this queue before they are processed", fields)
+	}
+}
+
+// hasCustomQos reports whether the user has changed Consume.Qos. A prefetch count of one doesn't
+// count, since watermill-amqp's config constructors set it.
+func hasCustomQos(config amqp.Config) bool {
+	qos := config.Consume.Qos
+	return qos.PrefetchCount > 1 || qos.PrefetchSize != 0 || qos.Global
 }
 
 func hasRecovery(config amqp.Config) bool {
 	return config.Connection.AmqpConfig != nil && config.Connection.AmqpConfig.Recovery != nil
 }
 
-func hasDeadLetterExchange(config amqp.Config) bool {
-	return config.Queue.Arguments["x-dead-letter-exchange"] != nil
-}
-
-// checkBinding logs settings that were copied from version 3 of watermill-amqp. That version makes the binding's key from the
-// topic, and version 2 from the queue's name.
-func (s *subscription) checkBinding(ctx context.Context) {
-	_, isDefault := s.config.TopologyBuilder.(*amqp.DefaultTopologyBuilder)
-	kind := s.config.Exchange.Type
-	if !isDefault || kind != "topic" && kind != "direct" || s.config.Exchange.GenerateName(s.topic) == "" {
-		return
-	}
-	if key := s.config.QueueBind.GenerateRoutingKey(s.queue); key == s.queue && key != s.topic {
-		noteMistake(ctx, wrongBinding)
-		s.logger.Error("The queue may get no messages of its topic",
-			fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key), s.fields)
+// hasRelativeStreamOffset reports whether config reads a stream from a position that depends on
+// when it subscribes. Such a consumer can miss events that are published while it's disconnected.
+func hasRelativeStreamOffset(config amqp.Config) bool {
+	switch offset := config.Consume.Arguments["x-stream-offset"].(type) {
+	case nil:
+		// By default, a stream consumer starts with the next message to be published.
+		return isStream(config)
+	case string:
+		// The alternatives are "last", "next" and an age such as "1h".
+		return offset != "first"
+	default:
+		// A number or a timestamp is a fixed position.
+		return false
 	}
 }
 
-type address struct{ uri, vhost, queue string }
-
-// readers counts the subscriptions of this process, because services often make a subscriber for each handler.
-var readers = struct {
-	sync.Mutex
-	of map[address]int
-}{of: map[address]int{}}
-
-// register logs an error if the subscription competes with another one. The readers of a stream do not compete.
-func (s *subscription) register(ctx context.Context) (leave func()) {
-	queue := address{uri: s.config.Connection.AmqpURI, queue: s.queue}
-	if config := s.config.Connection.AmqpConfig; config != nil {
-		queue.vhost = config.Vhost
+// temporaryQueueSettings lists the settings in config that let RabbitMQ delete the whole queue.
+func temporaryQueueSettings(config amqp.Config) []string {
+	var settings []string
+	if !config.Queue.Durable {
+		settings = append(settings, "Queue.Durable=false")
 	}
-	readers.Lock()
-	defer readers.Unlock()
-	if readers.of[queue]++; readers.of[queue] > 1 && s.queue != "" && s.config.Queue.Arguments["x-queue-type"] != "stream" {
-		noteMistake(ctx, sharedQueue)
-		if ctx.Value(competesKey{}) == nil {
-			s.logger.Error("Two handlers read one queue, so each gets only a part of its messages",
-				errors.New("the queue is subscribed twice; give each handler its own queue, as with amqp.NewDurablePubSubConfig"), s.fields)
+	if config.Queue.AutoDelete {
+		settings = append(settings, "Queue.AutoDelete")
+	}
+	if config.Queue.Exclusive {
+		settings = append(settings, "Queue.Exclusive")
+	}
+	if config.Queue.Arguments["x-expires"] != nil {
+		settings = append(settings, "x-expires")
+	}
+	return settings
+}
+
+// limitsThatDropMessages lists the queue arguments in config that make RabbitMQ drop messages when
+// they get too old or the queue gets too long.
+func limitsThatDropMessages(config amqp.Config) []string {
+	if hasDeadLetterExchange(config) {
+		return nil
+	}
+
+	var limits []string
+	arguments := config.Queue.Arguments
+	if arguments["x-message-ttl"] != nil {
+		limits = append(limits, "x-message-ttl")
+	}
+
+	// A length limit is safe if a full queue refuses new messages instead of dropping old ones.
+	refusesWhenFull := strings.HasPrefix(formatValue(arguments["x-overflow"]), "reject-publish")
+	for _, name := range []string{"x-max-length", "x-max-length-bytes"} {
+		if arguments[name] != nil && !refusesWhenFull {
+			limits = append(limits, name)
 		}
 	}
-	return func() {
-		readers.Lock()
-		defer readers.Unlock()
-		if readers.of[queue]--; readers.of[queue] == 0 {
-			delete(readers.of, queue)
-		}
-	}
-}
-
-// These are labels of the metric idempotency_wiring_mistake. Users match them in their alerts, so they never change.
-const (
-	wrongBinding = "The queue may get no messages of its topic"
-	sharedQueue  = "Two handlers read one queue, so each gets only a part of its messages"
-)
-
-// noteMistake passes the label of a mistake in the wiring to the middleware's metrics. ctx is the context of Subscribe.
-func noteMistake(ctx context.Context, label string) {
-	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
-		note(label)
-	}
+	return limits
 }

@@ -2,44 +2,65 @@ package amqpmessage
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// AllowUnrouted wraps a publisher from [NewPublisher] so that you can publish events that may have no subscriber. If a
-// message on one of the given topics isn't routed to any queue, RabbitMQ drops it and Publish succeeds.
+// lenient is a publisher that swallows [unroutedError].
+type lenient struct {
+	message.Publisher
+
+	// topics lists the topics whose messages may go unrouted. If it's empty, all of them may.
+	topics []string
+}
+
+// AllowUnrouted wraps a publisher from [NewPublisher] so that you can publish events that may have
+// no subscriber. If a message on one of the given topics isn't routed to any queue, RabbitMQ drops
+// it and Publish succeeds.
 //
-// If you don't list any topics, unrouted messages are allowed on every topic. When a PoisonQueue uses the publisher,
-// directly or through the outbox, always list the topics and leave out the dead-letter topic. Otherwise, dead letters
-// are silently lost if their queue is missing.
+// If you don't list any topics, unrouted messages are allowed on every topic. When a PoisonQueue
+// uses the publisher, directly or through the outbox, always list the topics and leave out the
+// dead-letter topic. Otherwise, dead letters are silently lost if their queue is missing.
 //
 // The returned publisher is safe for concurrent use. Closing it closes the wrapped publisher.
 func AllowUnrouted(publisher message.Publisher, topics ...string) message.Publisher {
-	return &lenient{publisher, slices.Clone(topics)}
-}
-
-type lenient struct {
-	message.Publisher
-	topics []string
+	return &lenient{Publisher: publisher, topics: slices.Clone(topics)}
 }
 
 // Publish implements [message.Publisher].
 func (p *lenient) Publish(topic string, messages ...*message.Message) error {
-	if len(p.topics) > 0 && !slices.Contains(p.topics, topic) {
+	allowsUnrouted := len(p.topics) == 0 || slices.Contains(p.topics, topic)
+	if !allowsUnrouted {
 		return p.Publisher.Publish(topic, messages...)
 	}
-	// A headers exchange may have a queue for one message and none for the message before it.
+
+	// Publish the messages separately, because the wrapped publisher stops at the first unrouted
+	// one. With a headers exchange, later messages on the same topic may still have a queue.
 	for _, msg := range messages {
-		if err := p.Publisher.Publish(topic, msg); err != nil && !errors.As(err, new(unroutedError)) {
+		err := p.Publisher.Publish(topic, msg)
+		if err != nil && !errors.As(err, new(unroutedError)) {
 			return err
 		}
 	}
 	return nil
 }
 
-// unroutedError is the error for a message that no queue takes.
+// unroutedError means that RabbitMQ couldn't route a message to any queue.
 type unroutedError string
 
+func newUnroutedError(exchange, routingKey string) error {
+	// The default exchange treats the routing key as a queue name.
+	if exchange == "" {
+		return unroutedError(fmt.Sprintf("queue %q does not exist; declare it", routingKey))
+	}
+
+	return unroutedError(fmt.Sprintf("no queue is bound to exchange %q with routing key %q; "+
+		"bind one, or drop such messages with AllowUnrouted", exchange, routingKey))
+}
+
 // Error implements error.
-func (e unroutedError) Error() string { return string(e) }
+func (e unroutedError) Error() string {
+	return string(e)
+}

@@ -1,0 +1,131 @@
+package amqpmessage
+
+import (
+	"bytes"
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	amqp091 "github.com/rabbitmq/amqp091-go"
+)
+
+// retryInterval is the wait after a nack. It keeps a message that always fails from using a whole
+// CPU core.
+const retryInterval = 100 * time.Millisecond
+
+// deliver sends a message to the handler, repeatedly if necessary, until the message is settled
+// (acked or rejected for good). Retries happen here rather than through RabbitMQ, because requeuing
+// the message would let later ones overtake it.
+//
+// If ctx is canceled or the consumer is lost, deliver leaves the message for RabbitMQ to redeliver.
+func (s *subscription) deliver(
+	ctx context.Context,
+	c *consumer,
+	delivery amqp091.Delivery,
+	msg *message.Message,
+	entry *queueEntry,
+) {
+	for {
+		handover := entry.awaitTurn()
+		if ctx.Err() != nil || c.isLost() {
+			return
+		}
+
+		settled := s.attempt(ctx, c, delivery, msg, handover)
+		if settled {
+			return
+		}
+
+		// A postponed message hasn't failed, so it only has to wait for its next turn.
+		if handover.isPostponed.Load() {
+			continue
+		}
+
+		entry.hasFailed.Store(true)
+		entry.awaitEarlier()
+		sleep(ctx, retryInterval)
+	}
+}
+
+// attempt sends a message to the handler once, and settles it with RabbitMQ if the result is final.
+func (s *subscription) attempt(
+	ctx context.Context,
+	c *consumer,
+	delivery amqp091.Delivery,
+	msg *message.Message,
+	handover *handover,
+) (settled bool) {
+	if isSuspect(delivery) {
+		endTurn := s.awaitSuspectTurn(ctx, c, handover.entry)
+		defer endTurn()
+	}
+
+	// Handlers may modify their message, so each attempt gets a deep copy.
+	handover.msg = msg.Copy()
+	handover.msg.Payload = bytes.Clone(msg.Payload)
+
+	// The middleware calls keep before it nacks a healthy message, such as during an outage.
+	var isKept atomic.Bool
+	keep := keepFunc(func() { isKept.Store(true) }) //nolint:unconvert // The compiler checks the contract.
+	msgCtx := context.WithValue(ctx, lineKey{}, handover)
+	msgCtx = context.WithValue(msgCtx, keepKey{}, keep)
+
+	acked := s.sendToHandler(msgCtx, c, handover.msg)
+	if acked {
+		c.ack(delivery)
+		return true
+	}
+
+	isHealthy := isKept.Load() || handover.isPostponed.Load()
+	if isHealthy || !s.config.Consume.NoRequeueOnNack {
+		return false
+	}
+
+	// Wait before rejecting the message, so that dead letters keep their order too.
+	handover.entry.awaitEarlier()
+	if ctx.Err() != nil {
+		return false
+	}
+	c.reject(delivery)
+	return true
+}
+
+// sendToHandler waits for a free slot, sends msg to the handler and waits for the result.
+func (s *subscription) sendToHandler(ctx context.Context, c *consumer, msg *message.Message) (acked bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	slot := s.awaitSlot(ctx)
+	defer slot.close()
+	defer cancel() // This must run before slot.close, which could otherwise block.
+
+	msg.SetContext(context.WithValue(slot.addToContext(ctx), lostKey{}, c.isLost))
+
+	// The subscription may have stopped or lost its consumer during the wait for a slot.
+	if ctx.Err() != nil || c.isLost() {
+		return false
+	}
+
+	select {
+	case s.out <- msg:
+		return awaitAck(ctx, msg)
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// awaitAck waits for an ack, a nack or ctx's cancellation, and reports whether msg was acked.
+func awaitAck(ctx context.Context, msg *message.Message) bool {
+	select {
+	case <-msg.Acked():
+	case <-msg.Nacked():
+	case <-ctx.Done():
+	}
+
+	// Check again, so that an ack counts even if ctx was canceled at the same time.
+	select {
+	case <-msg.Acked():
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,176 @@
+package amqpmessage
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// keyedJobs runs a goroutine per job, and lines up the jobs that share an ordering key in a
+// [keyQueue]. The zero value is ready to use.
+type keyedJobs struct {
+	sync.WaitGroup
+
+	// mu guards queues and each queue's tail.
+	mu sync.Mutex
+
+	// queues has an element for each key with unfinished jobs.
+	queues map[string]*keyQueue
+}
+
+// enqueue adds an entry to key's queue and starts job immediately. It's up to job to wait, by
+// calling either [queueEntry.awaitTurn] or [queueEntry.awaitEarlier].
+func (j *keyedJobs) enqueue(key string, job func(*queueEntry)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	if j.queues == nil {
+		j.queues = map[string]*keyQueue{}
+	}
+	queue := j.queues[key]
+	if queue == nil {
+		queue = &keyQueue{}
+		j.queues[key] = queue
+	}
+
+	entry := queue.push()
+	j.Go(func() {
+		job(entry)
+		entry.finish()
+		j.removeQueueIfLast(key, entry)
+	})
+}
+
+// activeKeys returns the number of keys that have unfinished jobs.
+func (j *keyedJobs) activeKeys() int {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	return len(j.queues)
+}
+
+// removeQueueIfLast removes key's queue unless another entry was added behind the finished one.
+func (j *keyedJobs) removeQueueIfLast(key string, finished *queueEntry) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	if finished.queue.tail == finished {
+		delete(j.queues, key)
+	}
+}
+
+// keyQueue is the in-memory queue of unfinished messages that share an ordering key. It's a linked
+// list in which each entry waits for the previous one.
+//
+// Normally, a message is delivered only after all earlier ones have finished. An ordered batch
+// handler needs several messages with the same key at once, so the middleware can invite the next
+// message early. The middleware is then responsible for keeping them in order.
+type keyQueue struct {
+	tail   *queueEntry
+	length atomic.Int64
+}
+
+// push adds an entry to the end of the queue.
+func (q *keyQueue) push() *queueEntry {
+	entry := &queueEntry{
+		queue:      q,
+		previous:   q.tail,
+		invitation: make(chan any, 1),
+		finished:   make(chan struct{}),
+	}
+
+	q.tail = entry
+	q.length.Add(1)
+	return entry
+}
+
+// queueEntry is one message's position in a [keyQueue]. Only that message's goroutine may call its
+// methods.
+type queueEntry struct {
+	queue *keyQueue
+
+	// previous is nil once all earlier entries are known to have finished.
+	previous *queueEntry
+
+	// invitation carries the middleware's token to the next entry, allowing it to start early.
+	invitation chan any
+
+	// finished is closed once this entry and all earlier ones are done.
+	finished chan struct{}
+
+	// hasFailed stops a message that keeps failing from inviting the next one on every retry.
+	hasFailed atomic.Bool
+}
+
+// awaitTurn waits until the previous message has either finished or invited this one.
+func (e *queueEntry) awaitTurn() *handover {
+	if e.previous == nil {
+		return &handover{entry: e}
+	}
+
+	select {
+	case token := <-e.previous.invitation:
+		return &handover{entry: e, token: token}
+	case <-e.previous.finished:
+		return &handover{entry: e}
+	}
+}
+
+// awaitEarlier waits until all earlier messages have finished, ignoring invitations.
+func (e *queueEntry) awaitEarlier() {
+	if e.previous != nil {
+		<-e.previous.finished
+		e.previous = nil
+	}
+}
+
+// finish lets the next message proceed. It waits for earlier messages first, because an invited
+// message can be done before they are.
+func (e *queueEntry) finish() {
+	e.awaitEarlier()
+	e.queue.length.Add(-1)
+	close(e.finished)
+}
+
+// handover is a single attempt to hand a queued message to the handler. It implements
+// [orderedLine], through which the middleware controls the message's queue.
+type handover struct {
+	entry *queueEntry
+
+	// msg is the copy of the message that the handler gets in this attempt.
+	msg *message.Message
+
+	token       any
+	isPostponed atomic.Bool
+}
+
+// Invite lets the next message be delivered before this one is acked, and passes token to it. It
+// does nothing if msg isn't this attempt's message, or if an earlier attempt has failed.
+func (h *handover) Invite(msg *message.Message, token any) {
+	if msg != h.msg || h.entry.hasFailed.Load() {
+		return
+	}
+
+	select {
+	case h.entry.invitation <- token:
+	default:
+		// An earlier attempt's token hasn't been picked up yet. That's harmless, because the stale
+		// token only makes the middleware postpone the next message once more.
+	}
+}
+
+// Token returns the token that this message was invited with, or nil if it wasn't invited.
+func (h *handover) Token() any {
+	return h.token
+}
+
+// Postpone marks the upcoming nack as a request to deliver the message again rather than a failure.
+func (h *handover) Postpone() {
+	h.isPostponed.Store(true)
+}
+
+// Length returns the number of unfinished messages with this message's ordering key.
+func (h *handover) Length() int {
+	return int(h.entry.queue.length.Load())
+}

@@ -1,0 +1,91 @@
+package amqpmessage
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	amqp091 "github.com/rabbitmq/amqp091-go"
+)
+
+const (
+	// stallTimeout is how long a subscription goes without a delivery before it checks for a stall.
+	stallTimeout = 5 * time.Second
+
+	// stallLogInterval is the minimum time between log lines about a stall.
+	stallLogInterval = time.Minute
+
+	// extendedPrefetchPerSlot and extendedPrefetchBytes limit how much a consumer prefetches to get
+	// past messages that are waiting for a shard. The byte limit is approximate.
+	extendedPrefetchPerSlot = 100
+	extendedPrefetchBytes   = 64 << 20
+)
+
+// checkForStall is called when nothing has arrived on deliveries for a while. The queue may simply
+// be empty, but RabbitMQ also stops sending once stuck messages have used up the prefetch count.
+//
+// If messages are waiting for an unavailable shard, prefetching more can reach those for healthy
+// shards. Any other stall can only be logged.
+func (s *subscription) checkForStall(ctx context.Context, c *consumer, deliveries <-chan amqp091.Delivery) {
+	shardWaiters := int(s.shardWaiters.Load())
+	if shardWaiters > 0 {
+		extended := c.extendPrefetch()
+		if extended {
+			// Re-registering has closed deliveries. Anything left in it must go first.
+			for delivery := range deliveries {
+				c.accept(delivery)
+				s.dispatch(ctx, c, delivery)
+			}
+			return
+		}
+	}
+
+	if !c.isPrefetchExhausted() {
+		return
+	}
+
+	// If there are enough ordering keys to fill every slot, the handler is merely slow.
+	hasIdleSlots := s.delivering.activeKeys()-shardWaiters < s.concurrency
+	if hasIdleSlots && time.Since(c.stallLoggedAt) > stallLogInterval {
+		c.stallLoggedAt = time.Now()
+		err := fmt.Errorf("their messages fill the prefetch limit of %d; find the message that hangs or fails",
+			c.fullPrefetch())
+		s.logger.Error("A few ordering keys stop the whole queue", err, s.logFields)
+	}
+}
+
+// extendPrefetch tries to raise the prefetch count above its usual value, and reports whether it
+// did. It does so at most once per consumer.
+func (c *consumer) extendPrefetch() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.extendedPrefetch > 0 || !canReregisterConsumer(c.config) {
+		return false
+	}
+
+	// Until the prefetch count is used up, a message may be in transit. Re-registering could then
+	// put that message out of order.
+	if len(c.unsettled) < c.fullPrefetch() {
+		return false
+	}
+
+	limitByCount := extendedPrefetchPerSlot * c.concurrency
+	limitBySize := extendedPrefetchBytes / max(c.largestPayload, 1)
+	extended := min(limitByCount, limitBySize)
+	if extended <= c.fullPrefetch() {
+		return false
+	}
+
+	c.extendedPrefetch = extended
+	c.raisePrefetchLocked()
+	return true
+}
+
+// isPrefetchExhausted reports whether unsettled messages have used up the full prefetch count.
+func (c *consumer) isPrefetchExhausted() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	return len(c.unsettled) >= c.fullPrefetch()
+}
