@@ -173,7 +173,7 @@ func TestInvalidAddresses(t *testing.T) {
 		"mysql://me:%secret@tcp(HOST)/shop", "mysql://me:secret/@tcp(HOST)",
 	} {
 		_, err := parseMySQL(address)
-		require.Equal(t, errAddress, err, address)
+		require.Equal(t, errInvalidURL, err, address)
 	}
 	host := refusingAddress(t)
 	for _, address := range []string{

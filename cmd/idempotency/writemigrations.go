@@ -1,0 +1,104 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/sqlstore"
+)
+
+var errWriteUsage = errors.New("wrong arguments; " +
+	"run idempotency write-migrations postgres|mysql|sqlite DIR [--outbox] [--outbox=NAME]")
+
+var dialects = map[string]sqlstore.Dialect{
+	"postgres": sqlstore.PostgreSQL(),
+	"mysql":    sqlstore.MySQL(),
+	"sqlite":   sqlstore.SQLite(),
+	"sqlite3":  sqlstore.SQLite(), // This is goose's name for it.
+}
+
+// writeArgs holds the arguments to the write-migrations command.
+type writeArgs struct {
+	dialect sqlstore.Dialect
+	dir     string
+
+	// outboxes lists the outboxes to include. The default outbox has an empty name.
+	outboxes []string
+}
+
+// writeMigrations runs the write-migrations command, and prints the files that it adds.
+func writeMigrations(rawArgs []string, schema string, out io.Writer) error {
+	args, err := parseWriteArgs(rawArgs)
+	if err != nil {
+		return err
+	}
+
+	opts := []sqlstore.Option{sqlstore.WithSchema(schema)}
+	for _, name := range args.outboxes {
+		opts = append(opts, sqlstore.WithOutboxMigration(name))
+	}
+
+	// The directory may not exist yet, and WriteMigrations reports any other problem with it.
+	before, _ := os.ReadDir(args.dir)
+	if err := sqlstore.WriteMigrations(args.dir, args.dialect, opts...); err != nil {
+		return err
+	}
+	return printNewFiles(out, args.dir, before)
+}
+
+func parseWriteArgs(args []string) (writeArgs, error) {
+	var positional, outboxes []string
+	for _, arg := range args {
+		if !strings.HasPrefix(arg, "-") {
+			positional = append(positional, arg)
+			continue
+		}
+
+		flag, name, _ := strings.Cut(arg, "=")
+		if flag != "--outbox" && flag != "-outbox" {
+			return writeArgs{}, errWriteUsage
+		}
+
+		// Someone who writes --outbox=false doesn't want an outbox named "false".
+		if name == "true" || name == "false" {
+			return writeArgs{}, errWriteUsage
+		}
+		outboxes = append(outboxes, name)
+	}
+
+	if len(positional) != 2 {
+		return writeArgs{}, errWriteUsage
+	}
+	dialectName := positional[0]
+	dir := positional[1]
+
+	dialect, ok := dialects[dialectName]
+	if !ok {
+		return writeArgs{}, errWriteUsage
+	}
+	return writeArgs{dialect: dialect, dir: dir, outboxes: outboxes}, nil
+}
+
+// printNewFiles prints the files in dir that weren't there before.
+func printNewFiles(out io.Writer, dir string, before []os.DirEntry) error {
+	after, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+
+	if len(after) == len(before) {
+		fmt.Fprintln(out, "The folder has all steps.")
+	}
+	for _, file := range after {
+		existed := slices.ContainsFunc(before, func(old os.DirEntry) bool { return old.Name() == file.Name() })
+		if !existed {
+			fmt.Fprintln(out, "Wrote", filepath.Join(dir, file.Name()))
+		}
+	}
+	return nil
+}
