@@ -14,7 +14,13 @@ import (
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 )
 
-func main() { shipping.Main(connect) }
+// concurrency is how many messages are processed at once. The database pool needs a connection for
+// each, plus a spare.
+const concurrency = 3
+
+func main() {
+	shipping.Main(connect)
+}
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	config := amqp.NewDurableQueueConfig(os.Getenv("IDEMPOTENCY_AMQP_URL"))
@@ -24,24 +30,38 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		"x-dead-letter-exchange":    "",
 		"x-dead-letter-routing-key": topic + ".dead",
 	}
-	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000} // one day, since a timeout can reorder messages
-	config.Marshaler = amqpmessage.Marshaler{}                                 // the default one refuses redelivered messages
+
+	// A consumer timeout can reorder messages, so raise it to one day.
+	config.Consume.Arguments = amqp091.Table{"x-consumer-timeout": 86_400_000}
+
+	// Watermill's default marshaler fails on messages that a quorum queue has redelivered.
+	config.Marshaler = amqpmessage.Marshaler{}
 
 	publisher, err := amqpmessage.NewPublisher(config)
 	if err != nil {
 		return nil, nil, err
 	}
-	orderID := func(msg *message.Message) string { return string(msg.Payload) }
-	subscriber, err := amqpmessage.ParallelByKey(config, 3, orderID, logger) // the pool needs a connection for each, and one more
+	subscriber, err := amqpmessage.ParallelByKey(config, concurrency, orderID, logger)
 	if err != nil {
 		return nil, nil, err
 	}
-	return publisher, subscriber, errors.Join(declareQueue(forDeadLetters(config), topic+".dead"), subscriber.SubscribeInitialize(topic))
+
+	// Declare both queues up front, since publishing to a missing queue fails.
+	deadLetterErr := declareQueue(forDeadLetters(config), topic+".dead")
+	topicErr := subscriber.SubscribeInitialize(topic)
+	return publisher, subscriber, errors.Join(deadLetterErr, topicErr)
+}
+
+// orderID returns an event's ordering key. Events for the same order are processed in sequence,
+// while different orders are processed concurrently.
+func orderID(msg *message.Message) string {
+	return string(msg.Payload)
 }
 
 // forDeadLetters configures a queue that keeps its messages no matter how often you read them.
 func forDeadLetters(config amqp.Config) amqp.Config {
-	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000} // -1 means 0 on RabbitMQ 3
+	// Use a high limit rather than -1 (unlimited), which RabbitMQ 3 treats as 0.
+	config.Queue.Arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000_000}
 	return config
 }
 
@@ -51,5 +71,6 @@ func declareQueue(config amqp.Config, topic string) error {
 		return err
 	}
 	defer func() { _ = subscriber.Close() }()
+
 	return subscriber.SubscribeInitialize(topic)
 }

@@ -13,20 +13,37 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// publishViews publishes 500 views for each of 10 pages. Their event IDs are the same in each run, so they count only once.
+const (
+	viewCount          = 5000
+	pageCount          = 10
+	publishConcurrency = 100
+)
+
+// publishViews publishes sample views, spread evenly over the pages. It uses the same event IDs on
+// every run, so running the example again doesn't change the totals.
 func publishViews(brokers []string, topic string) error {
 	config := kafka.DefaultSaramaSyncPublisherConfig()
-	config.Version, config.Producer.RequiredAcks = sarama.V2_8_0_0, sarama.WaitForAll
-	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{Brokers: brokers, Marshaler: kafka.DefaultMarshaler{}, OverwriteSaramaConfig: config}, nil)
+	config.Version = sarama.V2_8_0_0
+	config.Producer.RequiredAcks = sarama.WaitForAll
+
+	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
+		Brokers:               brokers,
+		Marshaler:             kafka.DefaultMarshaler{},
+		OverwriteSaramaConfig: config,
+	}, nil)
 	if err != nil {
 		return err
 	}
+
 	var publishing errgroup.Group
-	publishing.SetLimit(100)
-	for i := range 5000 {
-		msg := message.NewMessage(watermill.NewUUID(), fmt.Appendf(nil, `{"page": "/products/%d"}`, i%10))
+	publishing.SetLimit(publishConcurrency)
+	for i := range viewCount {
+		payload := fmt.Appendf(nil, `{"page": "/products/%d"}`, i%pageCount)
+		msg := message.NewMessage(watermill.NewUUID(), payload)
 		msg.Metadata.Set(idempotency.EventIDMetadata, fmt.Sprint("view/", i))
 		publishing.Go(func() error { return publisher.Publish(topic, msg) })
 	}
-	return errors.Join(publishing.Wait(), publisher.Close())
+
+	err = publishing.Wait()
+	return errors.Join(err, publisher.Close())
 }

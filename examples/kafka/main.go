@@ -14,20 +14,21 @@ import (
 	"github.com/watermill-idempotency/idempotency/kafkamessage"
 )
 
-func main() { shipping.Main(connect) }
+// concurrency is how many events are processed at once. Each needs a database connection, and
+// pgxpool allows at least four by default.
+const concurrency = 3
+
+func main() {
+	shipping.Main(connect)
+}
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	brokers := strings.Split(os.Getenv("IDEMPOTENCY_KAFKA_BROKERS"), ",")
 
-	producer := kafka.DefaultSaramaSyncPublisherConfig()
-	producer.Version = sarama.V2_8_0_0                 // the adapter's default is too old for Kafka 4
-	producer.Producer.RequiredAcks = sarama.WaitForAll // by default, an event is lost with the one replica that has it
-	// A dead letter must fit, even if only compression let its event pass Kafka's limit.
-	producer.Producer.Compression, producer.Producer.MaxMessageBytes = sarama.CompressionZSTD, 64<<20
 	publisher, err := kafka.NewPublisher(kafka.PublisherConfig{
 		Brokers:               brokers,
-		Marshaler:             kafka.NewWithPartitioningMarshaler(orderOf),
-		OverwriteSaramaConfig: producer,
+		Marshaler:             kafka.NewWithPartitioningMarshaler(orderID),
+		OverwriteSaramaConfig: producerConfig(),
 	}, logger)
 	if err != nil {
 		return nil, nil, err
@@ -37,9 +38,29 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		Brokers:       brokers,
 		Unmarshaler:   kafka.DefaultMarshaler{},
 		ConsumerGroup: "shipping-" + topic,
-	}, 3, logger) // pgxpool opens four connections or more
+	}, concurrency, logger)
 	return publisher, subscriber, err
 }
 
-// orderOf returns the key of an event. Events of one order stay in order, and those of different orders are processed at once.
-func orderOf(_ string, msg *message.Message) (string, error) { return string(msg.Payload), nil }
+// orderID returns an event's record key. Events for the same order are processed in sequence, while
+// different orders are processed concurrently.
+func orderID(_ string, msg *message.Message) (string, error) {
+	return string(msg.Payload), nil
+}
+
+func producerConfig() *sarama.Config {
+	config := kafka.DefaultSaramaSyncPublisherConfig()
+
+	// watermill-kafka's default protocol version is too old for Kafka 4.
+	config.Version = sarama.V2_8_0_0
+
+	// The default waits for only one replica, so an event is lost if that replica fails.
+	config.Producer.RequiredAcks = sarama.WaitForAll
+
+	// An event may have fit within Kafka's size limit only because it was compressed. These
+	// settings let its dead letter fit too.
+	config.Producer.Compression = sarama.CompressionZSTD
+	config.Producer.MaxMessageBytes = 64 << 20
+
+	return config
+}

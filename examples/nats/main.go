@@ -14,7 +14,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 )
 
-func main() { shipping.Main(connect) }
+func main() {
+	shipping.Main(connect)
+}
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	url := os.Getenv("IDEMPOTENCY_NATS_URL")
@@ -23,18 +25,25 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		return nil, nil, err
 	}
 	defer conn.Close()
+
 	js, err := conn.JetStream()
 	if err != nil {
 		return nil, nil, err
 	}
-	if _, err := js.AddStream(&client.StreamConfig{Name: topic, Subjects: []string{topic, topic + ".dead"}}); err != nil {
+	stream := &client.StreamConfig{Name: topic, Subjects: []string{topic, topic + ".dead"}}
+	if _, err := js.AddStream(stream); err != nil {
 		return nil, nil, err
 	}
-	// By default, the client gives up after an outage of two minutes.
-	publisher, err := nats.NewPublisher(nats.PublisherConfig{URL: url, NatsOptions: []client.Option{client.MaxReconnects(-1)}}, logger)
+
+	publisher, err := nats.NewPublisher(nats.PublisherConfig{
+		URL: url,
+		// By default, the client stops reconnecting after a two-minute outage.
+		NatsOptions: []client.Option{client.MaxReconnects(-1)},
+	}, logger)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	subscriber, err := newNATSSubscriber(js, url, topic, "shipping", logger)
 	return publisher, subscriber, err
 }

@@ -1,7 +1,10 @@
 package main
 
-// history is what a shop has after two weeks. Search had an outage and refused an order, a payment got no answer, the broker
-// refuses some messages, and the handler for mail has stopped.
+// history fills the library's tables with two weeks of made-up activity, so that the web UI has
+// something to show. A real service should never write to these tables directly.
+//
+// In this history, the search handler had an outage and failed on one order, a payment call got no
+// response, the broker is refusing some of shipping's messages, and the mail handler has stopped.
 const history = `
 insert into idempotency_claim (subscriber_id, event_id, claimed_at, topic)
 	with recursive n (i) as (select 1 union all select i + 1 from n where i < 5000)

@@ -24,7 +24,7 @@ func TestOrderIsChargedOnce(t *testing.T) {
 		store, err := sqlstore.Open(s.Context(), db, sqlstore.SQLite())
 		require.NoError(s, err)
 
-		return s.Handle(store, (&shop{once: true}).handler(store.DB(), idempotency.Call[string, receipt]{
+		return s.Handle(store, (&shop{usesOnce: true}).handler(store.DB(), idempotency.Call[string, receipt]{
 			Name: "charge",
 			Do: func(_ context.Context, _, order string) (receipt, error) {
 				s.Effect("", "charge of "+order)

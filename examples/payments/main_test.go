@@ -48,7 +48,7 @@ func TestProviderRunsAsAProcess(t *testing.T) {
 	t.Parallel()
 	url, stop, err := startProvider(t.Context())
 	require.NoError(t, err)
-	post := (&shop{provider: url}).post("/charge/")
+	post := (&shop{providerURL: url}).post("/charge/")
 
 	_, err = post(t.Context(), "", "O-0")
 	require.NoError(t, err)

@@ -1,120 +1,112 @@
 package main
 
 import (
-	"bufio"
-	"context"
 	"encoding/json"
-	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"os"
-	"os/exec"
-	"strings"
 	"sync"
 )
 
-// provider takes payments and sends mails. It fails on the first request for some orders.
+// fault is a way in which a request to the provider can go wrong.
+type fault int
+
+const (
+	noFault fault = iota
+	serverError
+	lostRequest
+	lostResponse
+	timeout
+)
+
+// faults says what goes wrong with the first request for each path. Later requests succeed.
+var faults = map[string]fault{
+	"/charge/O-1": serverError,
+	"/charge/O-2": lostResponse,
+	"/charge/O-3": timeout,
+	"/charge/O-4": lostRequest,
+	"/mail/O-6":   lostResponse,
+}
+
+// provider simulates an unreliable service that takes payments and sends emails.
 type provider struct {
-	mu    sync.Mutex
-	seen  map[string]bool
-	Made  map[string]int // by path and order, such as "/charge/O-1"
-	known map[string]bool
+	// mu guards the fields below.
+	mu        sync.Mutex
+	seenPaths map[string]bool
+	seenKeys  map[string]bool
+
+	// executed counts the requests that took effect for each path, such as "/charge/O-1".
+	executed map[string]int
 }
 
 func newProvider() *provider {
-	return &provider{seen: make(map[string]bool), Made: make(map[string]int), known: make(map[string]bool)}
-}
-
-// serveProvider runs the provider in this process until stdin is closed.
-func serveProvider() error {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return err
+	return &provider{
+		seenPaths: make(map[string]bool),
+		seenKeys:  make(map[string]bool),
+		executed:  make(map[string]int),
 	}
-	fmt.Println(listener.Addr())
-	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin)
-		os.Exit(0)
-	}()
-	return http.Serve(listener, newProvider()) //nolint:gosec // it serves this example alone
 }
 
+// ServeHTTP implements [http.Handler].
 func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/made" {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		_ = json.NewEncoder(w).Encode(p.Made)
+		p.serveExecuted(w)
 		return
 	}
-	fault := ""
-	if p.isFirst(r.URL.Path) {
-		fault = map[string]string{
-			"/charge/O-1": "answers 500",
-			"/charge/O-2": "loses the answer",
-			"/charge/O-3": "times out",
-			"/charge/O-4": "loses the request",
-			"/mail/O-6":   "loses the answer",
-		}[r.URL.Path]
+
+	// With every fault but one, the request takes effect even though the caller gets an error.
+	fault := p.takeFault(r.URL.Path)
+	if fault != lostRequest {
+		p.execute(r.URL.Path, r.Header.Get("Idempotency-Key"))
 	}
-	if fault == "loses the request" {
-		hangUp(w)
-		return
-	}
-	p.execute(r.URL.Path, r.Header.Get("Idempotency-Key"))
+
 	switch fault {
-	case "answers 500":
+	case noFault:
+		w.WriteHeader(http.StatusOK)
+	case serverError:
 		http.Error(w, "out of memory", http.StatusInternalServerError)
-	case "loses the answer":
+	case lostRequest, lostResponse:
 		hangUp(w)
-	case "times out":
+	case timeout:
 		<-r.Context().Done()
 	}
 }
 
-// hangUp closes the connection.
-func hangUp(w http.ResponseWriter) {
-	if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
-		_ = conn.Close()
-	}
-}
-
-func (p *provider) isFirst(path string) bool {
+func (p *provider) serveExecuted(w http.ResponseWriter) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer func() { p.seen[path] = true }()
-	return !p.seen[path]
+
+	_ = json.NewEncoder(w).Encode(p.executed)
 }
 
-// execute executes a request, unless it knows the key.
+// takeFault returns a path's fault the first time it's called for that path, and noFault after
+// that.
+func (p *provider) takeFault(path string) fault {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.seenPaths[path] {
+		return noFault
+	}
+	p.seenPaths[path] = true
+	return faults[path]
+}
+
+// execute carries out a request, unless its idempotency key shows that it's a repeat.
 func (p *provider) execute(path, key string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if key == "" || !p.known[key] {
-		p.Made[path]++
+
+	if key != "" && p.seenKeys[key] {
+		return
 	}
-	p.known[key] = true
+	p.seenKeys[key] = true
+	p.executed[path]++
 }
 
-// starter starts a provider.
-type starter func(ctx context.Context) (url string, stop func() error, err error)
-
-// startProvider starts a provider as a process of its own.
-func startProvider(ctx context.Context) (url string, stop func() error, err error) {
-	cmd := exec.CommandContext(ctx, os.Args[0], "provider") //nolint:gosec // this program
-	cmd.Stderr = io.Discard
-	stdin, err := cmd.StdinPipe()
+// hangUp closes the connection without sending a response.
+func hangUp(w http.ResponseWriter) {
+	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {
-		return "", nil, err
+		return
 	}
-	stdout, err := cmd.StdoutPipe()
-	if err != nil {
-		return "", nil, err
-	}
-	if err := cmd.Start(); err != nil {
-		return "", nil, err
-	}
-	address, err := bufio.NewReader(stdout).ReadString('\n')
-	stop = func() error { _ = stdin.Close(); return cmd.Wait() }
-	return "http://" + strings.TrimSpace(address), stop, err
+	_ = conn.Close()
 }

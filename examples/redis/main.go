@@ -13,7 +13,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 )
 
-func main() { shipping.Main(connect) }
+func main() {
+	shipping.Main(connect)
+}
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
 	url := os.Getenv("IDEMPOTENCY_REDIS_URL")
@@ -21,10 +23,12 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	if err != nil {
 		return nil, nil, err
 	}
+
 	publisher, err := redisstream.NewPublisher(redisstream.PublisherConfig{Client: redis.NewClient(options)}, logger)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	subscriber, err := newRedisSubscriber(url, topic, "shipping", logger)
 	return publisher, subscriber, err
 }

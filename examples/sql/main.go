@@ -1,4 +1,4 @@
-// Command sql runs the shipping service on topics in PostgreSQL, with version 3 of watermill-sql.
+// Command sql runs the shipping service with PostgreSQL as the broker, using watermill-sql v3.
 package main
 
 import (
@@ -14,20 +14,25 @@ import (
 	"github.com/watermill-idempotency/idempotency/examples/shipping"
 )
 
-func main() { shipping.Main(connect) }
+func main() {
+	shipping.Main(connect)
+}
 
 func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, message.Subscriber, error) {
-	// The topics have a pool of their own, because the subscriber holds a connection while the handler needs another.
+	// Give the broker its own pool, because the subscriber holds one connection while the handler
+	// needs another.
 	db, err := sql.Open("pgx", os.Getenv("IDEMPOTENCY_POSTGRES_URL"))
 	if err != nil {
 		return nil, nil, err
 	}
-	// The default column refuses payloads that are not JSON.
+
+	// The default column type rejects payloads that aren't JSON.
 	schema := wsql.DefaultPostgreSQLSchema{GeneratePayloadType: func(string) string { return "BYTEA" }}
 	publisher, err := wsql.NewPublisher(db, wsql.PublisherConfig{SchemaAdapter: schema}, logger)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	subscriber, err := wsql.NewSubscriber(db, wsql.SubscriberConfig{
 		ConsumerGroup:  "shipping",
 		SchemaAdapter:  schema,
@@ -36,5 +41,9 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	if err != nil {
 		return nil, nil, err
 	}
-	return publisher, subscriber, errors.Join(subscriber.SubscribeInitialize(topic), subscriber.SubscribeInitialize(topic+".dead"))
+
+	// Create the tables for both topics before anything is published.
+	topicErr := subscriber.SubscribeInitialize(topic)
+	deadLetterErr := subscriber.SubscribeInitialize(topic + ".dead")
+	return publisher, subscriber, errors.Join(topicErr, deadLetterErr)
 }
