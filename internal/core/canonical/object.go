@@ -8,121 +8,197 @@ import (
 	"slices"
 )
 
-// member is the position of "name":value in the output.
+// maxInsertionSort is the largest number of members that are sorted by [rewriter.insertionSort].
+const maxInsertionSort = 16
+
+// member locates one "name":value pair by its offsets in the rewriter's output.
 type member struct {
-	start, colon, end int
-	// prefix has the first 8 bytes of the name, which decide most comparisons. Zeros pad a shorter name.
+	start int
+	colon int
+	end   int
+
+	// prefix is the first 8 bytes of the name as a big-endian integer, padded with zeros if the
+	// name is shorter. Prefixes sort in the same order as names, so most comparisons don't need to
+	// read the names.
 	prefix uint64
 }
 
-func (r *rewriter) object(at, depth int) int {
-	start, outer := r.position(at+1), len(r.members)
-	if at = r.next(at + 1); r.peek(at) != '}' {
-		at = r.member(at, depth)
-		for r.peek(at) == ',' {
-			at = r.member(r.next(at+1), depth)
+// scanObject writes an object's members to the output in their original order, and then rearranges
+// them there.
+func (r *rewriter) scanObject(pos, depth int) int {
+	if depth > MaxDepth {
+		return invalid
+	}
+
+	bodyOffset := r.outputOffset(pos + 1)
+	firstMember := len(r.members)
+
+	pos = r.skipSpace(pos + 1)
+	if r.peek(pos) != '}' {
+		pos = r.scanMember(pos, depth)
+		for r.peek(pos) == ',' {
+			pos = r.skipSpace(pos + 1)
+			pos = r.scanMember(pos, depth)
 		}
 	}
-	if r.peek(at) != '}' {
+	if r.peek(pos) != '}' {
 		return invalid
 	}
-	r.flush(at)
-	members := r.members[outer:]
-	if depth == 1 {
-		members = r.withoutTrace(members)
+	r.flush(pos)
+
+	members := r.members[firstMember:]
+	if isTopLevel := depth == 1; isTopLevel {
+		members = r.removeTraceAttributes(members)
 	}
-	r.sort(members)
-	r.replace(start, members)
-	r.members = r.members[:outer]
-	return at + 1
+	r.sortMembers(members)
+	r.replaceBody(bodyOffset, members)
+
+	r.members = r.members[:firstMember]
+	return pos + 1
 }
 
-// member also leaves out the white space behind the value.
-func (r *rewriter) member(at, depth int) int {
-	if r.peek(at) != '"' {
+// scanMember scans a "name":value pair and the whitespace after it. It pushes the member onto
+// r.members unless its path is ignored.
+func (r *rewriter) scanMember(pos, depth int) int {
+	if r.peek(pos) != '"' {
 		return invalid
 	}
-	start := r.position(at)
-	if at = r.next(r.string(at)); r.peek(at) != ':' {
+	m := member{start: r.outputOffset(pos)}
+
+	pos = r.scanString(pos)
+	pos = r.skipSpace(pos)
+	if r.peek(pos) != ':' {
 		return invalid
 	}
-	colon, isIgnored := r.position(at), false
+	m.colon = r.outputOffset(pos)
+
+	isIgnored := false
 	if len(r.ignored) == 0 {
-		at = r.value(at+1, depth)
+		pos = r.scanValue(pos+1, depth)
 	} else {
-		r.flush(at)
-		outer := r.ignored
-		r.ignored, isIgnored = descend(outer, r.out[start+1:colon-1])
-		at = r.value(at+1, depth)
-		r.ignored = outer
+		// Paths are matched against the canonical name, so the name has to be in the output first.
+		r.flush(pos)
+
+		parentPaths := r.ignored
+		r.ignored, isIgnored = matchPaths(parentPaths, r.name(m))
+		pos = r.scanValue(pos+1, depth)
+		r.ignored = parentPaths
 	}
+
 	if !isIgnored {
-		r.members = append(r.members, member{start: start, colon: colon, end: r.position(at)})
+		m.end = r.outputOffset(pos)
+		r.members = append(r.members, m)
 	}
-	return r.next(at)
+	return r.skipSpace(pos)
 }
 
-// descend returns the rest of the paths that lead through a member, and reports whether one ends there.
-func descend(paths []string, name []byte) (below []string, isEnd bool) {
+// name returns a member's canonical name without the quotes. The name must have been flushed.
+func (r *rewriter) name(m member) []byte {
+	return r.out[m.start+1 : m.colon-1]
+}
+
+// matchPaths reports whether one of the paths refers to the named member itself. If none does, it
+// returns the paths that lead into the member, relative to its value.
+func matchPaths(paths []string, name []byte) (subpaths []string, isMatch bool) {
+	n := len(name)
 	for _, path := range paths {
-		switch n := len(name); {
-		case path == string(name):
+		if path == string(name) {
 			return nil, true
-		case len(path) > n && path[n] == '.' && path[:n] == string(name):
-			below = append(below, path[n+1:])
+		}
+		if len(path) > n && path[n] == '.' && path[:n] == string(name) {
+			subpaths = append(subpaths, path[n+1:])
 		}
 	}
-	return below, false
+	return subpaths, false
 }
 
-// withoutTrace removes the attributes that a producer renews each time it sends a CloudEvent.
-func (r *rewriter) withoutTrace(members []member) []member {
-	if !slices.ContainsFunc(members, func(m member) bool { return string(r.name(m)) == "specversion" }) {
+// removeTraceAttributes removes a CloudEvent's tracing attributes, which change each time the
+// producer sends the event. Other objects keep all their members.
+func (r *rewriter) removeTraceAttributes(members []member) []member {
+	isCloudEvent := slices.ContainsFunc(members, func(m member) bool {
+		return string(r.name(m)) == "specversion"
+	})
+	if !isCloudEvent {
 		return members
 	}
+
 	return slices.DeleteFunc(members, func(m member) bool {
-		return string(r.name(m)) == "traceparent" || string(r.name(m)) == "tracestate"
+		name := r.name(m)
+		return string(name) == "traceparent" || string(name) == "tracestate"
 	})
 }
 
-// sort orders members by their names. Members with one name keep their order, because decoders disagree on which one counts.
-func (r *rewriter) sort(members []member) {
-	r.out = slices.Grow(r.out, 8)
-	for i := range members {
-		name := r.name(members[i])
-		members[i].prefix = binary.BigEndian.Uint64(name[:8]) &^ (math.MaxUint64 >> (8 * uint(len(name))))
-	}
-	if len(members) > 16 {
+// sortMembers sorts members by name. Members with the same name keep their order, because decoders
+// disagree on which one wins.
+func (r *rewriter) sortMembers(members []member) {
+	r.setPrefixes(members)
+
+	if len(members) > maxInsertionSort {
 		slices.SortFunc(members, r.compare)
 		return
 	}
-	// SortFunc would also use an insertion sort for so few, but it would call a function for each comparison.
-	for i := 1; i < len(members); i++ {
-		m, j := members[i], i
-		for ; j > 0 && members[j-1].prefix >= m.prefix && (members[j-1].prefix > m.prefix || r.compare(members[j-1], m) > 0); j-- {
-			members[j] = members[j-1]
-		}
-		members[j] = m
+	r.insertionSort(members)
+}
+
+// setPrefixes sets each member's prefix by loading a whole word and clearing the bytes that lie
+// past the end of the name.
+func (r *rewriter) setPrefixes(members []member) {
+	// The word for the last name may extend past the end of the output.
+	r.out = slices.Grow(r.out, wordSize)
+
+	for i := range members {
+		name := r.name(members[i])
+		word := binary.BigEndian.Uint64(name[:wordSize])
+		pastName := uint64(math.MaxUint64) >> (bitsPerByte * uint(len(name)))
+		members[i].prefix = word &^ pastName
 	}
 }
 
+// insertionSort is the fast path for small objects. Unlike [slices.SortFunc], which calls a
+// function for every comparison, it does so only when two prefixes are equal.
+func (r *rewriter) insertionSort(members []member) {
+	for i := 1; i < len(members); i++ {
+		current := members[i]
+
+		j := i
+		for ; j > 0; j-- {
+			previous := &members[j-1]
+			if previous.prefix < current.prefix {
+				break
+			}
+			if previous.prefix == current.prefix && r.compare(*previous, current) <= 0 {
+				break
+			}
+			members[j] = *previous
+		}
+		members[j] = current
+	}
+}
+
+// compare orders members by name, and then by their original position.
 func (r *rewriter) compare(a, b member) int {
 	if a.prefix != b.prefix {
 		return cmp.Compare(a.prefix, b.prefix)
 	}
-	return cmp.Or(bytes.Compare(r.name(a), r.name(b)), a.start-b.start)
+	if order := bytes.Compare(r.name(a), r.name(b)); order != 0 {
+		return order
+	}
+	return cmp.Compare(a.start, b.start)
 }
 
-// replace replaces the output from start on by the members.
-func (r *rewriter) replace(start int, members []member) {
-	out, end := r.out, len(r.out)
+// replaceBody replaces the output from bodyOffset onward with the comma-separated members. Since
+// the members point into the old body, it builds the new body after the old one and then moves it
+// into place.
+func (r *rewriter) replaceBody(bodyOffset int, members []member) {
+	out := r.out
+	oldEnd := len(out)
+
 	for i, m := range members {
 		if i > 0 {
 			out = append(out, ',')
 		}
 		out = append(out, out[m.start:m.end]...)
 	}
-	r.out = append(out[:start], out[end:]...)
-}
 
-func (r *rewriter) name(m member) []byte { return r.out[m.start+1 : m.colon-1] }
+	r.out = append(out[:bodyOffset], out[oldEnd:]...)
+}

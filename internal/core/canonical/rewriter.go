@@ -1,0 +1,195 @@
+package canonical
+
+import (
+	"bytes"
+	"math"
+	"strings"
+	"sync"
+)
+
+const (
+	// invalid is the position that the scan methods return for a syntax error. It's past the end of
+	// any input, so scanning from it fails too, and callers don't have to check for it after every
+	// step.
+	invalid = math.MaxInt
+
+	// maxPooledInput is the size in bytes of the largest input whose buffers are reused. Without a
+	// limit, steady traffic would keep the buffers for one huge payload alive indefinitely.
+	maxPooledInput = 1 << 20
+)
+
+// rewriterPool lets payloads reuse each other's buffers. They'd be costly to allocate for every
+// message, because sorting needs room for two copies of the payload.
+var rewriterPool = sync.Pool{
+	New: func() any { return new(rewriter) },
+}
+
+// rewriter is a recursive descent parser that validates JSON and writes its canonical form in a
+// single pass. Each scan method takes the input position where a piece of JSON starts, and returns
+// the position just after it, or [invalid].
+//
+// Most of a typical payload is already canonical, so the output is written lazily. The scan methods
+// simply move past such input, and it's copied in bulk once something has to be dropped, replaced
+// or sorted.
+type rewriter struct {
+	in  []byte
+	out []byte
+
+	// flushed is the position of the first input byte that has been neither copied to out nor
+	// dropped.
+	flushed int
+
+	// members is a stack of the members scanned so far in all open objects, with the innermost
+	// object's on top.
+	members []member
+
+	// ignored lists the paths to omit, relative to the value being scanned.
+	ignored []string
+}
+
+// newRewriter takes a rewriter from the pool. The caller must release it.
+func newRewriter(in []byte, ignored []string) *rewriter {
+	r, _ := rewriterPool.Get().(*rewriter) // The pool holds no other type.
+	r.in = in
+	r.ignored = ignored
+	return r
+}
+
+// release returns r to the pool. Neither r nor its output may be used afterward.
+func (r *rewriter) release() {
+	if len(r.in) > maxPooledInput {
+		return
+	}
+
+	*r = rewriter{out: r.out[:0], members: r.members[:0]}
+	rewriterPool.Put(r)
+}
+
+// rewrite writes the canonical form of the whole input to r.out. It returns false if the input is a
+// bare number or can't be parsed.
+func (r *rewriter) rewrite() bool {
+	// Every JSON value except a number starts with one of these bytes.
+	const firstBytes = `{["tfn`
+	if strings.IndexByte(firstBytes, r.peek(0)) < 0 {
+		return false
+	}
+
+	pos := r.scanValue(0, 0)
+	pos = r.skipSpace(pos)
+	if pos != len(r.in) {
+		return false
+	}
+
+	r.flush(pos)
+	return true
+}
+
+// scanValue scans a value of any type, along with the whitespace before it. The depth is the number
+// of objects and arrays that enclose the value.
+func (r *rewriter) scanValue(pos, depth int) int {
+	pos = r.skipSpace(pos)
+
+	switch r.peek(pos) {
+	case '"':
+		return r.scanString(pos)
+	case '{':
+		return r.scanObject(pos, depth+1)
+	case '[':
+		return r.scanArray(pos, depth+1)
+	case 't':
+		return r.scanLiteral(pos, "true")
+	case 'f':
+		return r.scanLiteral(pos, "false")
+	case 'n':
+		return r.scanLiteral(pos, "null")
+	default:
+		return r.scanNumber(pos)
+	}
+}
+
+func (r *rewriter) scanArray(pos, depth int) int {
+	if depth > MaxDepth {
+		return invalid
+	}
+
+	pos = r.skipSpace(pos + 1)
+	if r.peek(pos) == ']' {
+		return pos + 1
+	}
+
+	for {
+		pos = r.scanValue(pos, depth)
+		pos = r.skipSpace(pos)
+
+		switch r.peek(pos) {
+		case ',':
+			pos++
+		case ']':
+			return pos + 1
+		default:
+			return invalid
+		}
+	}
+}
+
+func (r *rewriter) scanLiteral(pos int, literal string) int {
+	if !bytes.HasPrefix(r.in[pos:], []byte(literal)) {
+		return invalid
+	}
+	return pos + len(literal)
+}
+
+// peek returns the input byte at pos. Past the end of the input it returns 0, which isn't valid
+// anywhere in JSON.
+func (r *rewriter) peek(pos int) byte {
+	// The unsigned comparison lets the compiler eliminate the bounds check.
+	if uint(pos) < uint(len(r.in)) {
+		return r.in[pos]
+	}
+	return 0
+}
+
+// skipSpace drops any whitespace at pos and returns the position after it. The loop is in
+// skipSpaceSlow so that this method stays small enough to be inlined.
+func (r *rewriter) skipSpace(pos int) int {
+	if pos < len(r.in) && r.in[pos] <= ' ' {
+		return r.skipSpaceSlow(pos)
+	}
+	return pos
+}
+
+// skipSpaceSlow must not be inlined, or skipSpace would exceed the compiler's inlining budget and
+// rewriting would be about 10% slower.
+//
+//go:noinline
+func (r *rewriter) skipSpaceSlow(start int) int {
+	end := start
+	for isSpace(r.peek(end)) {
+		end++
+	}
+
+	r.drop(start, end)
+	return end
+}
+
+func isSpace(c byte) bool {
+	return c == ' ' || c == '\n' || c == '\t' || c == '\r'
+}
+
+// drop omits r.in[start:end] from the output. It flushes everything before start, so the caller can
+// append a replacement to r.out.
+func (r *rewriter) drop(start, end int) {
+	r.flush(start)
+	r.flushed = end
+}
+
+// flush copies the pending input before pos to the output.
+func (r *rewriter) flush(pos int) {
+	r.out = append(r.out, r.in[r.flushed:pos]...)
+	r.flushed = pos
+}
+
+// outputOffset returns the offset in r.out that the input byte at pos will have once it's flushed.
+func (r *rewriter) outputOffset(pos int) int {
+	return len(r.out) + pos - r.flushed
+}
