@@ -10,69 +10,102 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// Unmarshaler is documented in the root package.
+// Unmarshaler is the subset of a Watermill CQRS marshaler that [ProtobufTypes] needs. It mirrors
+// the root package's EventUnmarshaler.
 type Unmarshaler interface {
 	Name(event any) string
 	NameFromMessage(msg *message.Message) string
 	Unmarshal(msg *message.Message, event any) error
 }
 
-// NewProtobufTypes keeps a mistake in its arguments for [Comparison.Validate].
-func NewProtobufTypes[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, error), events ...any) *ProtobufTypes {
-	p := &ProtobufTypes{unmarshaler: unmarshaler, encoders: make(map[string]encoder)}
-	p.err = fault.Guard(func() error {
-		if unmarshaler == nil || marshal == nil || len(events) == 0 {
-			return errors.New("an argument is missing; give a marshaler, a function and at least one event type")
-		}
-		for _, event := range events {
-			if _, ok := event.(M); !ok || reflect.TypeOf(event).Kind() != reflect.Pointer {
-				return fmt.Errorf("%T is not a protobuf message; give a pointer, such as &pb.OrderPlaced{}", event)
-			}
-			name := unmarshaler.Name(event)
-			if p.encoders[name] != nil {
-				return fmt.Errorf("two event types have the name %q; remove one", name)
-			}
-			p.encoders[name] = newEncoder(unmarshaler, marshal, reflect.TypeOf(event).Elem())
-			if len(events) == 1 {
-				p.encoders[""] = p.encoders[name]
-			}
-		}
-		return nil
-	})
-	return p
-}
-
-// ProtobufTypes holds the arguments of WithProtobuf, or the mistake in them.
+// ProtobufTypes implements WithProtobuf. Protobuf encodes maps in random order, so two copies of an
+// event can have different payloads. To make them comparable, ProtobufTypes decodes each payload
+// and encodes it again with a deterministic function that the user supplies.
 type ProtobufTypes struct {
 	unmarshaler Unmarshaler
-	encoders    map[string]encoder
-	err         error
+
+	// reencoders is keyed by event name.
+	reencoders map[string]reencoder
+
+	// err is set if the arguments to WithProtobuf were invalid.
+	err error
 }
 
-// encoder decodes a message of one type and encodes it again.
-type encoder func(msg *message.Message) ([]byte, error)
+// reencoder decodes a message as one particular event type, and returns the event's deterministic
+// encoding.
+type reencoder func(msg *message.Message) ([]byte, error)
 
-func newEncoder[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, error), eventType reflect.Type) encoder {
+// NewProtobufTypes returns a [ProtobufTypes] for the types of the given events. Since an option
+// can't return an error, invalid arguments are reported later by [Comparison.Validate].
+func NewProtobufTypes[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, error), events ...any) *ProtobufTypes {
+	var reencoders map[string]reencoder
+	err := fault.Guard(func() (err error) {
+		reencoders, err = reencodersByName(unmarshaler, marshal, events)
+		return err
+	})
+	return &ProtobufTypes{unmarshaler: unmarshaler, reencoders: reencoders, err: err}
+}
+
+// reencode returns the deterministic encoding of a message's payload. It returns false if the
+// event's type isn't registered or the payload can't be converted. The error is dropped because
+// it's up to the handler to report a malformed payload.
+func (p *ProtobufTypes) reencode(msg *message.Message) ([]byte, bool) {
+	var (
+		payload      []byte
+		isRegistered bool
+	)
+	err := fault.Guard(func() (err error) {
+		convert, ok := p.reencoders[p.unmarshaler.NameFromMessage(msg)]
+		if !ok {
+			return nil
+		}
+
+		isRegistered = true
+		payload, err = convert(msg)
+		return err
+	})
+	return payload, isRegistered && err == nil
+}
+
+// reencodersByName validates the arguments to WithProtobuf, and builds a reencoder for each event's
+// type.
+func reencodersByName[M any](
+	unmarshaler Unmarshaler,
+	marshal func(M) ([]byte, error),
+	events []any,
+) (map[string]reencoder, error) {
+	if unmarshaler == nil || marshal == nil || len(events) == 0 {
+		return nil, errors.New("an argument is missing; give a marshaler, a function and at least one event type")
+	}
+
+	reencoders := make(map[string]reencoder)
+	for _, event := range events {
+		pointerType := reflect.TypeOf(event)
+		if _, ok := event.(M); !ok || pointerType.Kind() != reflect.Pointer {
+			return nil, fmt.Errorf("%T is not a protobuf message; give a pointer, such as &pb.OrderPlaced{}", event)
+		}
+
+		name := unmarshaler.Name(event)
+		if reencoders[name] != nil {
+			return nil, fmt.Errorf("two event types have the name %q; remove one", name)
+		}
+		reencoders[name] = newReencoder(unmarshaler, marshal, pointerType.Elem())
+
+		// If there's only one type, it's also used for messages that have no event name.
+		if len(events) == 1 {
+			reencoders[""] = reencoders[name]
+		}
+	}
+	return reencoders, nil
+}
+
+func newReencoder[M any](unmarshaler Unmarshaler, marshal func(M) ([]byte, error), eventType reflect.Type) reencoder {
 	return func(msg *message.Message) ([]byte, error) {
+		// reencodersByName has already checked that a pointer to eventType is an M.
 		event, _ := reflect.TypeAssert[M](reflect.New(eventType))
 		if err := unmarshaler.Unmarshal(msg, event); err != nil {
 			return nil, err
 		}
 		return marshal(event)
 	}
-}
-
-// encodeAgain returns the payload in its deterministic encoding. It leaves it to the handler to report a broken payload.
-func (p *ProtobufTypes) encodeAgain(msg *message.Message) (payload []byte, ok bool) {
-	if p == nil {
-		return nil, false
-	}
-	err := fault.Guard(func() (err error) {
-		var encode encoder
-		if encode, ok = p.encoders[p.unmarshaler.NameFromMessage(msg)]; ok {
-			payload, err = encode(msg)
-		}
-		return err
-	})
-	return payload, ok && err == nil
 }

@@ -1,0 +1,104 @@
+package event
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/canonical"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// CheckConflict compares a message and its fingerprint with the existing claim for the same event
+// ID. It returns nil if the message is a duplicate, and an error that wraps [fault.ErrConflict] if
+// the content differs.
+func (c *Comparison) CheckConflict(msg *message.Message, fingerprint []byte, record *Record) error {
+	if !c.isConflict(msg, fingerprint, record.Fingerprint) {
+		return nil
+	}
+
+	if strings.HasPrefix(record.Topic, DiscardedPrefix) {
+		return fault.ErrConflictWithDiscarded
+	}
+	return fmt.Errorf("%w: type, source or payload differ from what was processed at %s; give each event its own ID, "+
+		"use WithIgnoredFields or WithProtobuf, or compare other content by WithFingerprint",
+		fault.ErrConflict, record.ClaimedAt.UTC().Format(time.RFC3339))
+}
+
+// isConflict reports whether msg, whose fingerprint is received, is known to differ from the event
+// with the stored fingerprint.
+//
+// Unequal fingerprints don't prove that. The stored one may have been computed by another release,
+// with other options, or from a CloudEvent in the other mode. So the message is a conflict only if
+// none of the digests it could have produced is among the stored ones.
+func (c *Comparison) isConflict(msg *message.Message, received, stored []byte) bool {
+	if len(received) == 0 || len(stored) == 0 || bytes.Equal(received, stored) {
+		return false
+	}
+
+	receivedKind, receivedDigests := parseFingerprint(received)
+	storedKind, storedDigests := parseFingerprint(stored)
+	if len(receivedDigests) == 0 || len(storedDigests) == 0 {
+		// An opaque fingerprint can be compared only with another of the same kind.
+		return receivedKind == storedKind
+	}
+
+	// Older releases always hash the payload exactly as it arrived.
+	receivedDigests = append(receivedDigests, contentDigest(msg, msg.Payload))
+	if anyDigestMatches(receivedDigests, storedDigests) {
+		return false
+	}
+
+	return !anyDigestMatches(c.cloudEventDigests(msg), storedDigests)
+}
+
+// parseFingerprint splits a non-empty fingerprint into its kind and its short digests. Kinds that
+// don't come from the default comparison are opaque, and have no digests.
+func parseFingerprint(fingerprint []byte) (kind byte, digests [][]byte) {
+	kind = fingerprint[0]
+	body := fingerprint[1:]
+
+	switch kind {
+	case kindExact:
+		return kind, [][]byte{shorten(body)}
+	case kindCanonical:
+		return kind, slices.Collect(slices.Chunk(body, shortDigestSize))
+	default:
+		return kind, nil
+	}
+}
+
+// anyDigestMatches reports whether any of the candidates, once shortened, is among the stored short
+// digests.
+func anyDigestMatches(candidates, stored [][]byte) bool {
+	for _, candidate := range candidates {
+		for _, digest := range stored {
+			if bytes.Equal(shorten(candidate), digest) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// cloudEventDigests returns the other digests that a claim for the CloudEvent in msg might have.
+func (c *Comparison) cloudEventDigests(msg *message.Message) [][]byte {
+	comparedPayload := c.applyOptions(msg, canonical.JSON(msg.Payload))
+
+	binaryMsg, isStructured := toBinaryMode(msg, comparedPayload)
+	if !isStructured {
+		// The event may have first arrived in structured mode, whose digest covers the subject.
+		return [][]byte{contentDigestWithSubject(msg, comparedPayload)}
+	}
+
+	return [][]byte{
+		// The event may have first arrived in binary mode, whose digest omits the subject.
+		contentDigest(binaryMsg, binaryMsg.Payload),
+		// It may also have been claimed by an older release, which hashes the whole envelope.
+		contentDigest(msg, comparedPayload),
+	}
+}

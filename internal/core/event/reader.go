@@ -1,0 +1,118 @@
+package event
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// emptyShardSuffix is the shard suffix for an event whose shard key can't be determined. Without a
+// suffix, part of an event ID that contains "@" would be mistaken for the shard key.
+const emptyShardSuffix = "@"
+
+// Reader determines a message's event ID, fingerprint and age according to the middleware's
+// options.
+type Reader struct {
+	Comparison
+
+	// Key extracts the event ID.
+	Key KeyFunc
+
+	// IsDebezium reports whether Key is [DebeziumKey].
+	IsDebezium bool
+
+	// ShardSuffix returns the suffix that adds a message's shard key to its event ID. It's nil
+	// unless the store is sharded.
+	//
+	// Shards can't see each other's claims, so two messages with the same ID but different shard
+	// keys are separate events. If they shared a [Key], publishing one event's returned messages
+	// would delete the other's too.
+	ShardSuffix func(msg *message.Message) (string, error)
+
+	// Horizon is the maximum age of a new event, or nil if there's no limit.
+	Horizon *time.Duration
+
+	// HappenedAt returns the time that an event's age is measured from. It's used only if Horizon
+	// is set.
+	HappenedAt TimeFunc
+}
+
+// ID returns a message's event ID in two forms. The plain ID is what the key function returned, and
+// the stored ID also includes the shard suffix, if there is one.
+//
+// If only the shard key can't be determined, ID returns both forms along with the error, so that
+// the refused event can still be identified.
+func (r *Reader) ID(msg *message.Message) (stored, plain string, err error) {
+	plain, err = extractID(r.Key, msg)
+	if err != nil {
+		return "", "", r.addDebeziumHint(msg, err)
+	}
+	if r.ShardSuffix == nil {
+		return plain, plain, nil
+	}
+
+	var suffix string
+	err = fault.Guard(func() (err error) {
+		suffix, err = r.ShardSuffix(msg)
+		return err
+	})
+	if err != nil {
+		return plain + emptyShardSuffix, plain, fmt.Errorf("%w: %w", fault.ErrShardKey, err)
+	}
+	return plain + suffix, plain, nil
+}
+
+// Fingerprint is like [Comparison.Fingerprint], but returns the same constant for all Debezium
+// change events. Their payloads can't be compared, because a resent change has new timestamps, and
+// the event ID already covers the row data.
+func (r *Reader) Fingerprint(msg *message.Message) ([]byte, error) {
+	if r.IsDebezium && !hasMetadata(msg, debeziumOutboxHeader) {
+		// With a nil fingerprint, parking would fall back to comparing payloads and store a resent
+		// change twice.
+		return []byte{kindContentInID}, nil
+	}
+	return r.Comparison.Fingerprint(msg)
+}
+
+// CheckAge returns [fault.ErrTooOld] if an event is older than the horizon or its age is unknown.
+// Such an event may look new only because its claim has been purged.
+//
+// The time that the event spent parked doesn't count toward its age, because the event is known to
+// have had no claim when it was parked.
+func (r *Reader) CheckAge(msg *message.Message, eventID string, parkedFor time.Duration) error {
+	if r.Horizon == nil {
+		return nil
+	}
+
+	var happenedAt time.Time
+	err := fault.Guard(func() (err error) {
+		happenedAt, err = r.HappenedAt(msg, eventID)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: its time is unknown: %w", fault.ErrTooOld, err)
+	}
+
+	age := time.Since(happenedAt)
+	if age-parkedFor > *r.Horizon {
+		return fmt.Errorf("%w: it happened %v ago; the limit is %v",
+			fault.ErrTooOld, age.Round(time.Second), *r.Horizon)
+	}
+	return nil
+}
+
+// addDebeziumHint extends err to suggest WithDebezium if the event ID is missing from what turns
+// out to be a Debezium change event.
+func (r *Reader) addDebeziumHint(msg *message.Message, err error) error {
+	if r.IsDebezium || !errors.Is(err, fault.ErrMissingKey) {
+		return err
+	}
+	if _, ok := parseChangeEvent(msg.Payload); !ok {
+		return err
+	}
+	return fmt.Errorf("%w; this is a change of Debezium, so use WithDebezium", err)
+}

@@ -1,0 +1,99 @@
+package event
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/google/uuid"
+	"github.com/oklog/ulid"
+)
+
+// TimeFunc returns the time an event occurred.
+type TimeFunc = func(msg *message.Message, eventID string) (time.Time, error)
+
+// MetadataTime returns a [TimeFunc] that reads a timestamp from the named metadata key.
+func MetadataTime(name string) TimeFunc {
+	return func(msg *message.Message, _ string) (time.Time, error) {
+		value, ok := msg.Metadata[name]
+		if !ok {
+			return time.Time{}, fmt.Errorf("metadata %q is not set", name)
+		}
+		return parseTimestamp(value)
+	}
+}
+
+// Time implements the root package's EventTime. It tries the CloudEvents time attribute first, then
+// the timestamp embedded in the event ID, and finally the time of a Debezium change.
+func Time(msg *message.Message, eventID string) (time.Time, error) {
+	// Invalid JSON is reported only if the time can't be found anywhere else.
+	attributes, err := cloudEventAttributes(msg, "time")
+	isInvalidJSON := errors.Is(err, errInvalidJSON)
+	if err != nil && !isInvalidJSON {
+		return time.Time{}, err
+	}
+
+	if value, ok := attributes["time"]; ok {
+		return parseTimestamp(value)
+	}
+	if embedded, ok := timeFromID(eventID); ok {
+		return embedded, nil
+	}
+	if change, ok := parseChangeEvent(msg.Payload); ok && change.Source.ChangedMillis > 0 {
+		return time.UnixMilli(change.Source.ChangedMillis), nil
+	}
+
+	if isInvalidJSON {
+		return time.Time{}, fmt.Errorf("the event ID contains no time, and %w", err)
+	}
+	return time.Time{}, errors.New("the message has no CloudEvents time, and its event ID contains none")
+}
+
+// timeFromID returns the timestamp embedded in an event ID that's a ULID or a time-based UUID.
+func timeFromID(eventID string) (time.Time, bool) {
+	// Strip the source that CloudEventKey puts before the ID.
+	id := eventID[strings.LastIndexByte(eventID, ' ')+1:]
+
+	if parsed, err := uuid.Parse(id); err == nil {
+		return timeFromUUID(parsed)
+	}
+	if parsed, err := ulid.ParseStrict(id); err == nil {
+		return ulid.Time(parsed.Time()), true
+	}
+	return time.Time{}, false
+}
+
+func timeFromUUID(id uuid.UUID) (time.Time, bool) {
+	switch id.Version() {
+	case 1, 7:
+		return time.Unix(id.Time().UnixTime()), true
+	case 6:
+		return time.Unix(uuidV6Time(id).UnixTime()), true
+	default:
+		return time.Time{}, false
+	}
+}
+
+// uuidV6Time returns the timestamp of a version 6 UUID, which can have one of two layouts.
+//
+// RFC 9562 inserts the version between the timestamp's high 48 bits and its low 12 bits, whereas
+// google/uuid 1.6.0 writes the timestamp as a plain 64-bit integer. The latter always starts with
+// four zero bits, which in the RFC's layout would mean a time before 1811.
+func uuidV6Time(id uuid.UUID) uuid.Time {
+	const (
+		timestampBits = 60
+		versionBits   = 4
+		lowBits       = 12
+	)
+
+	ticks := binary.BigEndian.Uint64(id[:])
+	if isRFCLayout := ticks>>timestampBits != 0; isRFCLayout {
+		high := ticks >> (versionBits + lowBits)
+		low := ticks & (1<<lowBits - 1)
+		ticks = high<<lowBits | low
+	}
+	return uuid.Time(ticks) //nolint:gosec // A 60-bit value can't overflow an int64.
+}
