@@ -1,124 +1,162 @@
 package display
 
-import (
-	"bytes"
-	"encoding/json"
-	"strings"
+import "bytes"
+
+const (
+	// contextLines is the number of unchanged lines shown before and after a change.
+	contextLines = 2
+
+	// changeChunkLines is the number of lines taken from each payload when the end of a change is
+	// too far ahead to find. A long change is therefore shown in several chunks.
+	changeChunkLines = 20
+
+	// lookaheadLines limits the search for the end of a change.
+	lookaheadLines = 2 * changeChunkLines
+
+	// maxDiffLines limits a diff to about as much as anyone will read.
+	maxDiffLines = 300
 )
 
 const (
-	// diffContext is how many unchanged lines stand before and after a change.
-	diffContext = 2
-	// diffReach is how many lines a search for the end of a change may pass. A longer change is still shown.
-	diffReach = 20
-	// maxDiffLines is about as much as a person reads.
-	maxDiffLines = 300
-	// maxIndented is in bytes. Indenting can take a hundred times as much memory as the payload.
-	maxIndented = 256 << 10
+	signRemoved = "-"
+	signAdded   = "+"
+	signNone    = " "
 )
 
-// DiffLine is an escaped line. Sign is "-" if it is removed, "+" if it is added, and else a space.
-type DiffLine struct{ Sign, Text string }
+// DiffLine is one line of a diff.
+type DiffLine struct {
+	// Sign is "-" for a removed line, "+" for an added line, and a space for an unchanged line or a
+	// note.
+	Sign string
 
-// Diff returns the first lines that differ. It need not find the shortest such list, so it takes little time for any input.
-func Diff(before, after []byte) (shown []DiffLine) {
-	old, edited := lineReaders(before, after)
-	for len(shown) <= maxDiffLines {
-		start := old
-		same := skipSame(&old, &edited)
-		isEnd := old.isDone && edited.isDone
-		if isEnd && shown == nil {
-			return []DiffLine{{" ", "Only white space differs."}}
+	// Text is the line's content, truncated and escaped.
+	Text string
+}
+
+// Diff compares two payloads line by line, and returns the first changes with some context around
+// them.
+//
+// Payloads can have millions of lines, and finding a minimal diff would be too slow for them.
+// Instead, Diff reads through both payloads in step, and wherever they diverge it looks a fixed
+// distance ahead for a line that they share. The result may be longer than necessary, but it's
+// quick to compute for any input.
+func Diff(before, after []byte) []DiffLine {
+	original, edited := splitPayloads(before, after)
+
+	var diff []DiffLine
+	for len(diff) <= maxDiffLines {
+		run := readUnchanged(&original, &edited)
+		run.followsChange = len(diff) > 0
+		run.precedesChange = !original.isDone || !edited.isDone
+		if !run.followsChange && !run.precedesChange {
+			return []DiffLine{{Sign: signNone, Text: "Only white space differs."}}
 		}
-		shown = append(shown, unchanged(start, same, shown != nil, !isEnd)...)
-		if isEnd {
-			return shown
+
+		diff = append(diff, run.diffLines()...)
+		if !run.precedesChange {
+			return diff
 		}
-		removed, added := nextChange(ahead(old), ahead(edited))
-		for i := range removed {
-			shown = append(shown, DiffLine{"-", excerpt(old.next(), added, i)})
+
+		removed, added := findChange(original.peek(lookaheadLines), edited.peek(lookaheadLines))
+		diff = append(diff, changedLines(signRemoved, removed, added)...)
+		diff = append(diff, changedLines(signAdded, added, removed)...)
+		original.skip(len(removed))
+		edited.skip(len(added))
+	}
+
+	note := "Only the first " + Plural(maxDiffLines, "line") + " of the difference are shown."
+	return append(diff[:maxDiffLines], DiffLine{Sign: signNone, Text: note})
+}
+
+// unchangedRun is a sequence of zero or more lines that are the same in both payloads.
+type unchangedRun struct {
+	start          lineReader
+	length         int
+	followsChange  bool
+	precedesChange bool
+}
+
+// readUnchanged advances both readers to their next difference, and returns the lines that it
+// passed.
+func readUnchanged(original, edited *lineReader) unchangedRun {
+	run := unchangedRun{start: *original}
+	for !original.isDone && !edited.isDone && bytes.Equal(original.line, edited.line) {
+		original.advance()
+		edited.advance()
+		run.length++
+	}
+	return run
+}
+
+// diffLines returns the run's lines that are close to a change, with a single ellipsis in place of
+// the rest.
+func (u unchangedRun) diffLines() []DiffLine {
+	ellipsis := DiffLine{Sign: signNone, Text: "…"}
+
+	var diff []DiffLine
+	reader := u.start
+	for i := range u.length {
+		isNearPrevious := u.followsChange && i < contextLines
+		isNearNext := u.precedesChange && i >= u.length-contextLines
+
+		if isNearPrevious || isNearNext {
+			diff = append(diff, DiffLine{Sign: signNone, Text: escape(Cut(reader.line, MaxLine))})
+		} else if len(diff) == 0 || diff[len(diff)-1] != ellipsis {
+			diff = append(diff, ellipsis)
 		}
-		for i := range added {
-			shown = append(shown, DiffLine{"+", excerpt(edited.next(), removed, i)})
+		reader.advance()
+	}
+	return diff
+}
+
+// findChange finds the nearest line that both sides share, and returns the lines that come before
+// it on each side. If there's no such line within reach, it returns a chunk of each side.
+func findChange(original, edited [][]byte) (removed, added [][]byte) {
+	// Try the smallest changes first. A change's size is its i removed lines plus its j added
+	// lines.
+	for size := range lookaheadLines {
+		for i := range size + 1 {
+			j := size - i
+			if i < len(original) && j < len(edited) && bytes.Equal(original[i], edited[j]) {
+				return original[:i], edited[:j]
+			}
 		}
 	}
-	return append(shown[:maxDiffLines], DiffLine{" ", "Only the first " + Plural(maxDiffLines, "line") + " of the difference are shown."})
+
+	removed = original[:min(len(original), changeChunkLines)]
+	added = edited[:min(len(edited), changeChunkLines)]
+	return removed, added
 }
 
-// lineReader keeps no list of lines, because there may be millions. A copy of it can read ahead.
-type lineReader struct {
-	rest      []byte
-	separator string
-	isDone    bool
-}
-
-// lineReaders indents JSON. If that is too large, each comma ends a line.
-func lineReaders(before, after []byte) (old, edited lineReader) {
-	separator := "\n"
-	if max(len(before), len(after)) <= maxIndented {
-		before, after = []byte(strings.Join(PayloadLines(before), "\n")), []byte(strings.Join(PayloadLines(after), "\n"))
-	} else if json.Valid(before) && json.Valid(after) {
-		before, after, separator = Compact(before), Compact(after), ","
+// changedLines formats one side of a change. Each line is paired with the one at the same index on
+// the other side to choose which part of it to show.
+func changedLines(sign string, lines, otherSide [][]byte) []DiffLine {
+	diff := make([]DiffLine, len(lines))
+	for i, line := range lines {
+		firstDifference := 0
+		if i < len(otherSide) {
+			firstDifference = commonPrefixLength(line, otherSide[i])
+		}
+		diff[i] = DiffLine{Sign: sign, Text: excerpt(line, firstDifference)}
 	}
-	return lineReader{rest: before, separator: separator}, lineReader{rest: after, separator: separator}
+	return diff
 }
 
-func (r *lineReader) next() []byte {
-	line, rest, hasMore := bytes.Cut(r.rest, []byte(r.separator))
-	r.rest, r.isDone = rest, !hasMore
-	return line
-}
-
-func ahead(r lineReader) (lines [][]byte) {
-	for !r.isDone && len(lines) < 2*diffReach {
-		lines = append(lines, r.next())
-	}
-	return lines
-}
-
-// skipSame moves both readers to their next difference, and returns how many lines that took.
-func skipSame(old, edited *lineReader) (n int) {
-	a, b := *old, *edited
-	for !a.isDone && !b.isDone && bytes.Equal(a.next(), b.next()) {
-		*old, *edited, n = a, b, n+1
+func commonPrefixLength(a, b []byte) int {
+	n := 0
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
 	}
 	return n
 }
 
-// unchanged returns those of the next n lines that are near a change.
-func unchanged(r lineReader, n int, followsChange, precedesChange bool) (shown []DiffLine) {
-	gap := DiffLine{" ", "…"}
-	for i := range n {
-		if line := r.next(); followsChange && i < diffContext || precedesChange && i >= n-diffContext {
-			shown = append(shown, DiffLine{" ", escape(Cut(line, MaxLine))})
-		} else if len(shown) == 0 || shown[len(shown)-1] != gap {
-			shown = append(shown, gap)
-		}
-	}
-	return shown
-}
-
-// nextChange returns the lines of each text that precede the nearest one that both have.
-func nextChange(before, after [][]byte) (removed, added [][]byte) {
-	for distance := range 2 * diffReach {
-		for i := range distance + 1 {
-			if j := distance - i; i < len(before) && j < len(after) && bytes.Equal(before[i], after[j]) {
-				return before[:i], after[:j]
-			}
-		}
-	}
-	return before[:min(len(before), diffReach)], after[:min(len(after), diffReach)]
-}
-
-// excerpt escapes a line. If it is too long, it begins shortly before it differs from others[i].
-func excerpt(line []byte, others [][]byte, i int) string {
-	same := 0
-	for i < len(others) && same < min(len(line), len(others[i])) && line[same] == others[i][same] {
-		same++
-	}
-	if same < MaxLine/2 {
+// excerpt truncates and escapes a changed line. If the first difference is far into the line, the
+// excerpt starts shortly before it, so that truncation doesn't hide the change.
+func excerpt(line []byte, firstDifference int) string {
+	if firstDifference < MaxLine/2 {
 		return escape(Cut(line, MaxLine))
 	}
-	start := len(prefix(line, same-MaxSummary))
-	return "(" + Plural(start, "byte") + " left out) … " + escape(Cut(line[start:], MaxLine))
+
+	omitted := len(prefix(line, firstDifference-MaxSummary))
+	return "(" + Plural(omitted, "byte") + " left out) … " + escape(Cut(line[omitted:], MaxLine))
 }

@@ -44,7 +44,7 @@ func FuzzDiff(f *testing.F) {
 
 func TestDiffShowsEachChangeOfLargeJSON(t *testing.T) {
 	t.Parallel()
-	items := strings.Repeat(`{"n":1},`, maxIndented/8)
+	items := strings.Repeat(`{"n":1},`, maxIndentedBytes/8)
 	before := `[{"zip":9008},` + items + `{"id":12345678901234567890}]`
 
 	shown := Diff([]byte(before), []byte(`[{"zip": "9008"}, `+items+`{"id":12345678901234567000}]`))
