@@ -12,231 +12,300 @@ import (
 )
 
 // callTests run if the store implements [idempotency.CallLedger] and [idempotency.Operator].
-var callTests = []test{
-	{"AnswerIsKept", withLedger(testCallAnswer)},
-	{"OneHolderCalls", withLedger(testCallHolder)},
-	{"RepeatedOnlyInTime", withLedger(testCallRepeat)},
-	{"NotExecutedIsForgotten", withLedger(testCallNotExecuted)},
-	{"IDsAreComparedByteByByte", withLedger(testCallIDs)},
-	{"OpenCalls", withLedger(testOpenCalls)},
-	{"SettledByHand", withLedger(testCallSettled)},
+var callTests = []testCase{
+	{name: "AnswerIsKept", run: withCallStore(testCallResponse)},
+	{name: "OneHolderCalls", run: withCallStore(testCallHolder)},
+	{name: "RepeatedOnlyInTime", run: withCallStore(testCallRepeat)},
+	{name: "NotExecutedIsForgotten", run: withCallStore(testCallNotExecuted)},
+	{name: "IDsAreComparedByteByByte", run: withCallStore(testCallIDs)},
+	{name: "OpenCalls", run: withCallStore(testOpenCalls)},
+	{name: "SettledByHand", run: withCallStore(testCallSettled)},
 }
 
-type ledger interface {
+// callStore is a store that records the calls made by Call.Once, and lets an operator inspect and
+// resolve them.
+type callStore interface {
 	idempotency.CallLedger
 	idempotency.Operator
 }
 
-func withLedger(run func(t *testing.T, l ledger)) func(t *testing.T, s *suite) {
+// withCallStore adapts a test that needs a [callStore], and skips it if the store isn't one.
+func withCallStore(run func(t *testing.T, store callStore)) testFunc {
 	return func(t *testing.T, s *suite) {
-		l, ok := s.Store.(ledger)
+		store, ok := s.Store.(callStore)
 		if !ok {
 			t.Skip("the store does not implement both idempotency.CallLedger and idempotency.Operator")
 		}
-		run(t, l)
+		run(t, store)
 	}
 }
 
-// intentOf is a call that must not be repeated.
-func intentOf(key string) idempotency.CallIntent {
-	return idempotency.CallIntent{
-		CallID:  idempotency.CallID{Name: "capture", Key: key},
-		Request: []byte(`{"amount":"1\\€\u0000"}`), Holder: "a", Timeout: time.Hour,
-	}
-}
+func testCallResponse(t *testing.T, store callStore) {
+	const firstResponse = `"first \\ \u0000"`
+	call := intentOf("1")
+	call.Repeat = time.Hour
 
-// requireBegun begins a call that is permitted.
-func requireBegun(t *testing.T, l ledger, c idempotency.CallIntent) {
-	t.Helper()
-	record, err := l.BeginCall(bounded(t), c)
-	require.NoError(t, err)
-	require.Nil(t, record, "the call is not permitted")
-}
-
-// requireForbidden returns the record that forbids a call.
-func requireForbidden(t *testing.T, l ledger, c idempotency.CallIntent) *idempotency.CallRecord {
-	t.Helper()
-	record, err := l.BeginCall(bounded(t), c)
-	require.NoError(t, err)
-	require.NotNil(t, record, "the call is permitted")
-	require.Equal(t, c.CallID, record.CallID)
-	return record
-}
-
-func requireAnswer(t *testing.T, l ledger, c idempotency.CallIntent, answer, want string) {
-	t.Helper()
-	first, err := l.EndCall(bounded(t), c, []byte(answer))
-	require.NoError(t, err)
-	require.Equal(t, want, string(first))
-}
-
-func testCallAnswer(t *testing.T, l ledger) {
-	c := intentOf("1")
-	c.Repeat = time.Hour
-	record, err := l.LookupCall(bounded(t), c.CallID)
+	record, err := store.LookupCall(timeoutCtx(t), call.CallID)
 	require.NoError(t, err)
 	require.Nil(t, record)
-	requireBegun(t, l, c)
+	requireBegun(t, store, call)
 
-	requireAnswer(t, l, c, `"first \\ \u0000"`, `"first \\ \u0000"`)
-	requireAnswer(t, l, c, `"second"`, `"first \\ \u0000"`)
+	// The first response wins.
+	requireEndCall(t, store, call, firstResponse, firstResponse)
+	requireEndCall(t, store, call, `"second"`, firstResponse)
 
-	record = requireForbidden(t, l, c)
-	require.Equal(t, string(c.Request), string(record.Request))
-	require.Equal(t, `"first \\ \u0000"`, string(record.Answer))
+	record = requireDenied(t, store, call)
+	require.Equal(t, string(call.Request), string(record.Request))
+	require.Equal(t, firstResponse, string(record.Answer))
 	require.WithinDuration(t, time.Now(), record.BegunAt, time.Minute)
 	require.Equal(t, 1, record.Attempts)
 	require.False(t, record.IsUnderWay)
-	found, err := l.LookupCall(bounded(t), c.CallID)
+
+	found, err := store.LookupCall(timeoutCtx(t), call.CallID)
 	require.NoError(t, err)
 	require.Equal(t, record, found)
 
-	requireAnswer(t, l, intentOf("without an intent"), `null`, `null`)
-	require.Equal(t, `null`, string(requireForbidden(t, l, intentOf("without an intent")).Answer))
+	// A response is stored even if the call has no record.
+	requireEndCall(t, store, intentOf("without an intent"), `null`, `null`)
+	require.Equal(t, `null`, string(requireDenied(t, store, intentOf("without an intent")).Answer))
 }
 
-func testCallHolder(t *testing.T, l ledger) {
+func testCallHolder(t *testing.T, store callStore) {
+	winner := intentOf("1")
+	winner.Repeat = time.Hour
+	winner.Holder = raceToBegin(t, store, winner.Key)
+
+	other := winner
+	other.Holder = "other"
+	require.True(t, requireDenied(t, store, other).IsUnderWay)
+
+	// The current holder doesn't have to wait for its own timeout to retry.
+	requireBegun(t, store, winner)
+
+	// A retry with a zero timeout expires immediately, which lets another holder take over.
+	winner.Timeout = 0
+	requireBegun(t, store, winner)
+	requireBegun(t, store, other)
+	require.Equal(t, 4, requireDenied(t, store, winner).Attempts)
+}
+
+// raceToBegin has several holders begin the same call concurrently. It checks that the store denies
+// all but one of them, and returns that holder.
+func raceToBegin(t *testing.T, store callStore, key string) string {
 	const holders = 10
-	begun := make(chan string, holders)
-	var all sync.WaitGroup
+	notDenied := make(chan string, holders)
+
+	var workers sync.WaitGroup
 	for i := range holders {
-		all.Go(func() {
-			c := intentOf("1")
-			c.Holder, c.Repeat = fmt.Sprint(i), time.Hour
-			record, err := l.BeginCall(bounded(t), c)
+		workers.Go(func() {
+			call := intentOf(key)
+			call.Repeat = time.Hour
+			call.Holder = fmt.Sprint(i)
+
+			record, err := store.BeginCall(timeoutCtx(t), call)
 			if err != nil || record == nil {
-				begun <- fmt.Sprint(c.Holder, err)
+				notDenied <- call.Holder
 			}
 		})
 	}
-	all.Wait()
+	workers.Wait()
 
-	require.Len(t, begun, 1)
-	first := intentOf("1")
-	first.Holder, first.Repeat = (<-begun)[:1], time.Hour
-	other := first
-	other.Holder = "other"
-	require.True(t, requireForbidden(t, l, other).IsUnderWay)
-	// The holder may repeat the call at once.
-	requireBegun(t, l, first)
-
-	// A repetition without a timeout ends the holder's time.
-	first.Timeout = 0
-	requireBegun(t, l, first)
-	requireBegun(t, l, other)
-	require.Equal(t, 4, requireForbidden(t, l, first).Attempts)
+	require.Len(t, notDenied, 1)
+	return <-notDenied
 }
 
-func testCallRepeat(t *testing.T, l ledger) {
-	c := intentOf("1")
-	c.Timeout = 0
-	requireBegun(t, l, c)
+func testCallRepeat(t *testing.T, store callStore) {
+	call := intentOf("1")
+	call.Timeout = 0
+	requireBegun(t, store, call)
+
+	// A retry is denied once the Repeat period has passed.
 	for _, repeat := range []time.Duration{0, -time.Second} {
-		c.Repeat = repeat
-		record := requireForbidden(t, l, c)
+		call.Repeat = repeat
+		record := requireDenied(t, store, call)
 		require.Nil(t, record.Answer)
 		require.False(t, record.IsUnderWay)
 	}
 
-	c.Repeat = time.Hour
-	requireBegun(t, l, c)
-	c.Request = []byte(`{"amount":2}`)
-	require.Equal(t, string(intentOf("1").Request), string(requireForbidden(t, l, c).Request))
+	// Within that period, a retry is allowed as long as the request is the same.
+	call.Repeat = time.Hour
+	requireBegun(t, store, call)
+	call.Request = []byte(`{"amount":2}`)
+	require.Equal(t, string(intentOf("1").Request), string(requireDenied(t, store, call).Request))
 }
 
-func testCallNotExecuted(t *testing.T, l ledger) {
-	c := intentOf("1")
-	c.Repeat = time.Hour
-	end := func(c idempotency.CallIntent) {
+func testCallNotExecuted(t *testing.T, store callStore) {
+	call := intentOf("1")
+	call.Repeat = time.Hour
+
+	endNotExecuted := func(call idempotency.CallIntent) {
 		t.Helper()
-		answer, err := l.EndCall(bounded(t), c, nil)
+		response, err := store.EndCall(timeoutCtx(t), call, nil)
 		require.NoError(t, err)
-		require.Nil(t, answer)
+		require.Nil(t, response)
 	}
-	end(c)
-	requireBegun(t, l, c)
-	other := c
+
+	// Ending a call that hasn't begun does nothing.
+	endNotExecuted(call)
+	requireBegun(t, store, call)
+
+	// Only the call's holder can report that it wasn't executed.
+	other := call
 	other.Holder = "other"
-	end(other)
-	require.True(t, requireForbidden(t, l, other).IsUnderWay, "another holder's call was not executed")
+	endNotExecuted(other)
+	require.True(t, requireDenied(t, store, other).IsUnderWay, "another holder's call was not executed")
 
-	end(c)
-	requireBegun(t, l, other)
+	// When the holder does so, the record is deleted and anyone can begin the call.
+	endNotExecuted(call)
+	requireBegun(t, store, other)
 
-	requireBegun(t, l, other)
-	end(other)
-	require.Equal(t, 2, requireForbidden(t, l, c).Attempts, "the first attempt may have been executed")
-	requireAnswer(t, l, c, `1`, `1`)
-	end(other)
-	require.Equal(t, `1`, string(requireForbidden(t, l, c).Answer))
+	// The record is kept if there was an earlier attempt.
+	requireBegun(t, store, other)
+	endNotExecuted(other)
+	require.Equal(t, 2, requireDenied(t, store, call).Attempts, "the first attempt may have been executed")
+
+	// It's also kept if it has a response.
+	requireEndCall(t, store, call, `1`, `1`)
+	endNotExecuted(other)
+	require.Equal(t, `1`, string(requireDenied(t, store, call).Answer))
 }
 
-func testCallIDs(t *testing.T, l ledger) {
-	for _, id := range []idempotency.CallID{{Name: "a", Key: "b"}, {Name: "A", Key: "b"}, {Name: "a", Key: "B"}, {Name: "a", Key: "b "}, {Name: "b", Key: "a"}} {
-		c := intentOf("")
-		c.CallID = id
-		requireBegun(t, l, c)
-		requireForbidden(t, l, c)
+func testCallIDs(t *testing.T, store callStore) {
+	ids := []idempotency.CallID{
+		{Name: "a", Key: "b"},
+		{Name: "A", Key: "b"},
+		{Name: "a", Key: "B"},
+		{Name: "a", Key: "b "},
+		{Name: "b", Key: "a"},
+	}
+
+	for _, id := range ids {
+		call := intentOf("")
+		call.CallID = id
+		requireBegun(t, store, call)
+		requireDenied(t, store, call)
 	}
 }
 
-func testOpenCalls(t *testing.T, l ledger) {
-	list := func(name string, olderThan time.Duration, limit int) (keys []string) {
+func testOpenCalls(t *testing.T, store callStore) {
+	list := func(name string, olderThan time.Duration, limit int) []string {
 		t.Helper()
-		calls, err := l.OpenCalls(bounded(t), name, olderThan, limit)
+		calls, err := store.OpenCalls(timeoutCtx(t), name, olderThan, limit)
 		require.NoError(t, err)
-		for _, c := range calls {
-			require.True(t, c.IsUnderWay)
-			require.Equal(t, string(intentOf("").Request), string(c.Request))
-			keys = append(keys, c.String())
+
+		var keys []string
+		for _, call := range calls {
+			require.True(t, call.IsUnderWay)
+			require.Equal(t, string(intentOf("").Request), string(call.Request))
+			keys = append(keys, call.String())
 		}
 		return keys
 	}
+
 	for _, key := range []string{"answered", "1", "2"} {
-		requireBegun(t, l, intentOf(key))
-		// A coarse clock needs a moment to advance.
-		for began := time.Now(); !time.Now().After(began.Add(2 * time.Millisecond)); {
-		}
+		requireBegun(t, store, intentOf(key))
+		waitForClockTick()
 	}
-	requireAnswer(t, l, intentOf("answered"), `1`, `1`)
+	requireEndCall(t, store, intentOf("answered"), `1`, `1`)
 
 	require.Equal(t, []string{"capture/1", "capture/2"}, list("", anyAge, 10))
 	require.Equal(t, []string{"capture/1"}, list("capture", anyAge, 1), "the oldest")
 	require.Empty(t, list("refund", anyAge, 10))
-	require.Empty(t, list("", tooOld, 10))
+	require.Empty(t, list("", unreachedAge, 10))
 }
 
-func testCallSettled(t *testing.T, l ledger) {
-	c := intentOf("1")
-	forget := func(want bool) {
+// testCallSettled checks the two ways an operator can resolve a call: supplying its response, or
+// forgetting it so that it can be made again.
+func testCallSettled(t *testing.T, store callStore) {
+	const (
+		applied = true
+		ignored = false
+	)
+	requireForgetCall := func(id idempotency.CallID, want bool) {
 		t.Helper()
-		deleted, err := l.ForgetCall(bounded(t), c.CallID)
+		deleted, err := store.ForgetCall(timeoutCtx(t), id)
 		require.NoError(t, err)
 		require.Equal(t, want, deleted)
 	}
-	answer := func(answer string, want bool) {
+	requireAnswerCall := func(id idempotency.CallID, response string, want bool) {
 		t.Helper()
-		existed, err := l.AnswerCall(bounded(t), c.CallID, []byte(answer))
+		existed, err := store.AnswerCall(timeoutCtx(t), id, []byte(response))
 		require.NoError(t, err)
 		require.Equal(t, want, existed)
 	}
-	forget(false)
-	answer(`1`, false)
-	requireBegun(t, l, c)
-	// A call that is under way cannot be forgotten.
-	forget(false)
 
-	answer(`1`, true)
-	require.Equal(t, `1`, string(requireForbidden(t, l, c).Answer))
-	answer(`2`, true)
-	require.Equal(t, `2`, string(requireForbidden(t, l, c).Answer), "a person may correct an answer")
-	forget(false)
-	_, err := l.AnswerCall(bounded(t), c.CallID, []byte(`{`))
+	// Neither method affects a call that hasn't begun.
+	call := intentOf("1")
+	requireForgetCall(call.CallID, ignored)
+	requireAnswerCall(call.CallID, `1`, ignored)
+
+	// A call that's in progress can be given a response, but can't be forgotten.
+	requireBegun(t, store, call)
+	requireForgetCall(call.CallID, ignored)
+	requireAnswerCall(call.CallID, `1`, applied)
+	require.Equal(t, `1`, string(requireDenied(t, store, call).Answer))
+
+	// The same goes for a call that already has a response.
+	requireAnswerCall(call.CallID, `2`, applied)
+	require.Equal(t, `2`, string(requireDenied(t, store, call).Answer), "a person may correct an answer")
+	requireForgetCall(call.CallID, ignored)
+
+	_, err := store.AnswerCall(timeoutCtx(t), call.CallID, []byte(`{`))
 	require.ErrorContains(t, err, "not JSON")
 
-	c = intentOf("2")
-	c.Timeout = 0
-	requireBegun(t, l, c)
-	forget(true)
-	requireBegun(t, l, c)
+	// A call that timed out without a response can be forgotten and then made again.
+	timedOut := intentOf("2")
+	timedOut.Timeout = 0
+	requireBegun(t, store, timedOut)
+	requireForgetCall(timedOut.CallID, applied)
+	requireBegun(t, store, timedOut)
+}
+
+// intentOf returns the intent for a call that may not be retried, because its Repeat is zero.
+func intentOf(key string) idempotency.CallIntent {
+	return idempotency.CallIntent{
+		CallID:  idempotency.CallID{Name: "capture", Key: key},
+		Request: []byte(`{"amount":"1\\€\u0000"}`),
+		Holder:  "a",
+		Timeout: time.Hour,
+	}
+}
+
+// requireBegun begins a call, and checks that the store allows it.
+func requireBegun(t *testing.T, store callStore, call idempotency.CallIntent) {
+	t.Helper()
+
+	record, err := store.BeginCall(timeoutCtx(t), call)
+	require.NoError(t, err)
+	require.Nil(t, record, "the call is not permitted")
+}
+
+// requireDenied checks that the store refuses to begin a call, and returns the call's existing
+// record.
+func requireDenied(t *testing.T, store callStore, call idempotency.CallIntent) *idempotency.CallRecord {
+	t.Helper()
+
+	record, err := store.BeginCall(timeoutCtx(t), call)
+	require.NoError(t, err)
+	require.NotNil(t, record, "the call is permitted")
+	require.Equal(t, call.CallID, record.CallID)
+	return record
+}
+
+// requireEndCall ends a call with the given response, and checks which response the store keeps.
+func requireEndCall(t *testing.T, store callStore, call idempotency.CallIntent, response, want string) {
+	t.Helper()
+
+	stored, err := store.EndCall(timeoutCtx(t), call, []byte(response))
+	require.NoError(t, err)
+	require.Equal(t, want, string(stored))
+}
+
+// waitForClockTick waits until even a coarse clock has advanced, so that consecutive calls get
+// different timestamps.
+func waitForClockTick() {
+	deadline := time.Now().Add(2 * time.Millisecond)
+	for !time.Now().After(deadline) {
+		// Spin, since the wait is very short.
+	}
 }

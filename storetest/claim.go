@@ -14,19 +14,20 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-var claimTests = []test{
-	{"CommitMakesADuplicate", testCommit},
-	{"RollbackMakesTheEventNewAgain", testRollback},
-	{"EventsAndSubscribersAreIndependent", testIndependence},
-	{"KeysAreComparedByteByByte", testKeysAreBytes},
-	{"DuplicateReturnsTheFirstFingerprint", testFingerprint},
-	{"WaitsForACommit", testWaitForCommit},
-	{"WaitsForARollback", testWaitForRollback},
-	{"OneOfManyDeliveriesTakesEffect", testManyDeliveries},
-	{"ContextEndsTheWait", testContextEndsWait},
-	{"ContextDoesNotEndTheTransaction", testContextOutlived},
-	{"CancelledContextIsAnError", testCancelledContext},
-	{"IdentityIsStable", testIdentity},
+// claimTests check that [idempotency.Store.Claim] lets each event commit exactly once.
+var claimTests = []testCase{
+	{name: "CommitMakesADuplicate", run: testCommit},
+	{name: "RollbackMakesTheEventNewAgain", run: testRollback},
+	{name: "EventsAndSubscribersAreIndependent", run: testIndependence},
+	{name: "KeysAreComparedByteByByte", run: testKeysAreBytes},
+	{name: "DuplicateReturnsTheFirstFingerprint", run: testFingerprint},
+	{name: "WaitsForACommit", run: testWaitForCommit},
+	{name: "WaitsForARollback", run: testWaitForRollback},
+	{name: "OneOfManyDeliveriesTakesEffect", run: testManyDeliveries},
+	{name: "ContextEndsTheWait", run: testContextEndsWait},
+	{name: "ContextDoesNotEndTheTransaction", run: testTxOutlivesContext},
+	{name: "CancelledContextIsAnError", run: testCancelledContext},
+	{name: "IdentityIsStable", run: testIdentity},
 }
 
 func testCommit(t *testing.T, s *suite) {
@@ -39,23 +40,27 @@ func testCommit(t *testing.T, s *suite) {
 		s.requireEffects(t)
 	}
 
-	require.NoError(t, tx.Commit(bounded(t), nil))
+	require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 
 	s.requireEffects(t, "label")
+
+	// A redelivery is a duplicate even if it arrives on another topic.
 	other := claimOf("1")
 	other.Topic = "orders.retry"
-	for _, c := range []idempotency.Claim{claimOf("1"), other} {
-		record := s.requireDuplicate(t, c)
+	for _, claim := range []idempotency.Claim{claimOf("1"), other} {
+		record := s.requireDuplicate(t, claim)
 		require.Equal(t, "orders", record.Topic, "the topic of the first delivery")
 		require.Nil(t, record.Fingerprint)
 		require.Empty(t, record.Produced)
 		require.WithinRange(t, record.ClaimedAt, before.Add(-time.Minute), time.Now().Add(time.Minute))
-		if tx, ok := tx.(interface{ ClaimedAt() time.Time }); ok {
-			require.True(t, record.ClaimedAt.Equal(tx.ClaimedAt()), "the middleware recognises its own claim by the time")
+		if timed, ok := tx.(idempotency.TimedTx); ok {
+			require.True(t, record.ClaimedAt.Equal(timed.ClaimedAt()),
+				"the middleware recognises its own claim by the time")
 		}
 	}
-	require.NoError(t, tx.Rollback(bounded(t)), "Rollback does nothing after Commit")
-	require.ErrorIs(t, tx.Commit(bounded(t), nil), idempotency.ErrTxEnded)
+
+	require.NoError(t, tx.Rollback(timeoutCtx(t)), "Rollback does nothing after Commit")
+	require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
 	s.requireEffects(t, "label")
 }
 
@@ -64,31 +69,39 @@ func testRollback(t *testing.T, s *suite) {
 		tx := s.requireNew(t, claimOf("1"))
 		s.write(t, tx, "label")
 
-		require.NoError(t, tx.Rollback(bounded(t)))
+		require.NoError(t, tx.Rollback(timeoutCtx(t)))
 
-		require.NoError(t, tx.Rollback(bounded(t)), "a second Rollback does nothing")
-		require.ErrorIs(t, tx.Commit(bounded(t), nil), idempotency.ErrTxEnded)
+		require.NoError(t, tx.Rollback(timeoutCtx(t)), "a second Rollback does nothing")
+		require.ErrorIs(t, tx.Commit(timeoutCtx(t), nil), idempotency.ErrTxEnded)
 		s.requireEffects(t)
 	}
+
 	s.process(t, claimOf("1"))
 	s.requireEffects(t, "1")
 }
 
 func testIndependence(t *testing.T, s *suite) {
-	keys := []idempotency.Key{{SubscriberID: "a", EventID: "1"}, {SubscriberID: "b", EventID: "1"}, {SubscriberID: "a", EventID: "2"}}
+	keys := []idempotency.Key{
+		{SubscriberID: "a", EventID: "1"},
+		{SubscriberID: "b", EventID: "1"},
+		{SubscriberID: "a", EventID: "2"},
+	}
+
 	var open []idempotency.Tx
 	for i, key := range keys {
 		tx := s.requireNew(t, idempotency.Claim{Key: key})
 		s.write(t, tx, fmt.Sprint(i))
 		if s.OneWriter {
-			require.NoError(t, tx.Commit(bounded(t), nil))
+			require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 			continue
 		}
-		// The transactions stay open, so claims that wrongly conflict would block.
+
+		// Leave the transaction open, so that a later claim blocks if the store confuses their
+		// keys.
 		open = append(open, tx)
 	}
 	for _, tx := range open {
-		require.NoError(t, tx.Commit(bounded(t), nil))
+		require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 	}
 
 	s.requireEffects(t, "0", "1", "2")
@@ -97,27 +110,21 @@ func testIndependence(t *testing.T, s *suite) {
 	}
 }
 
-// oddIDs are IDs that some collation, number or trimming takes for the same.
-var oddIDs = []string{
-	"a1", "A1", "a1 ", " a1", "a1\t", "a1\n", "á1", "a\u03011", "ａ1", "01", "1", "1.0", "1e0", "+1", "ß", "ss", "ı", "i", "I",
-	"'", "''", `"`, `\`, `\\`, "%", "_", "$1", "?", "--", "/*", "😀", "\u200b", "\ufeff", "null", "NULL", "<&>",
-	strings.Repeat("x", idempotency.MaxEventIDLength), strings.Repeat("x", idempotency.MaxEventIDLength-1),
-	strings.Repeat("é", idempotency.MaxEventIDLength/2),
-}
-
 func testKeysAreBytes(t *testing.T, s *suite) {
 	var keys []idempotency.Key
-	for _, id := range oddIDs {
+	for _, id := range confusableIDs {
 		keys = append(keys, idempotency.Key{SubscriberID: "s", EventID: id})
 	}
 	for _, id := range []string{"S", "s ", strings.Repeat("s", idempotency.MaxSubscriberIDLength)} {
-		keys = append(keys, idempotency.Key{SubscriberID: id, EventID: "a1"},
-			idempotency.Key{SubscriberID: id, EventID: strings.Repeat("x", idempotency.MaxEventIDLength)})
+		keys = append(keys,
+			idempotency.Key{SubscriberID: id, EventID: "a1"},
+			idempotency.Key{SubscriberID: id, EventID: strings.Repeat("x", idempotency.MaxEventIDLength)},
+		)
 	}
 
 	for _, key := range keys {
 		tx := s.requireNew(t, idempotency.Claim{Key: key})
-		require.NoError(t, tx.Commit(bounded(t), nil), "key %q", key)
+		require.NoError(t, tx.Commit(timeoutCtx(t), nil), "key %q", key)
 	}
 
 	for _, key := range keys {
@@ -126,13 +133,13 @@ func testKeysAreBytes(t *testing.T, s *suite) {
 }
 
 func testFingerprint(t *testing.T, s *suite) {
-	for _, fingerprint := range [][]byte{{0}, []byte("\x00\xff'\\"), []byte(strings.Repeat("f", 64))} {
-		c := claimOf(fmt.Sprintf("%x", fingerprint))
-		c.Fingerprint = fingerprint
-		s.process(t, c)
+	for _, fingerprint := range [][]byte{{0}, []byte("\x00\xff'\\"), longestFingerprint()} {
+		claim := claimOf(fmt.Sprintf("%x", fingerprint))
+		claim.Fingerprint = fingerprint
+		s.process(t, claim)
 
-		c.Fingerprint = []byte("another")
-		record := s.requireDuplicate(t, c)
+		claim.Fingerprint = []byte("another")
+		record := s.requireDuplicate(t, claim)
 
 		require.Equal(t, fingerprint, record.Fingerprint)
 	}
@@ -141,17 +148,17 @@ func testFingerprint(t *testing.T, s *suite) {
 func testWaitForCommit(t *testing.T, s *suite) {
 	holder := s.requireNew(t, claimOf("1"))
 	s.write(t, holder, "label")
-	var waiting []<-chan result
+	var waiting []<-chan claimResult
 	for range 3 {
-		waiting = append(waiting, s.claimInBackground(t, bounded(t), claimOf("1")))
+		waiting = append(waiting, s.startBlockedClaim(t, timeoutCtx(t), claimOf("1")))
 	}
 
-	require.NoError(t, holder.Commit(bounded(t), nil))
+	require.NoError(t, holder.Commit(timeoutCtx(t), nil))
 
 	for _, done := range waiting {
-		r := await(t, done)
-		require.NoError(t, r.err)
-		require.NotNil(t, r.record, "the claim that it waited for is committed")
+		result := await(t, done)
+		require.NoError(t, result.err)
+		require.NotNil(t, result.record, "the claim that it waited for is committed")
 	}
 	s.requireEffects(t, "label")
 }
@@ -159,53 +166,50 @@ func testWaitForCommit(t *testing.T, s *suite) {
 func testWaitForRollback(t *testing.T, s *suite) {
 	holder := s.requireNew(t, claimOf("1"))
 	s.write(t, holder, "of the first")
-	waiting := s.claimInBackground(t, bounded(t), claimOf("1"))
+	waiting := s.startBlockedClaim(t, timeoutCtx(t), claimOf("1"))
 
-	require.NoError(t, holder.Rollback(bounded(t)))
+	require.NoError(t, holder.Rollback(timeoutCtx(t)))
 
-	r := await(t, waiting)
-	require.NoError(t, r.err)
-	require.NotNil(t, r.tx, "the claim that it waited for is rolled back")
-	s.write(t, r.tx, "of the second")
-	require.NoError(t, r.tx.Commit(bounded(t), nil))
+	result := await(t, waiting)
+	require.NoError(t, result.err)
+	require.NotNil(t, result.tx, "the claim that it waited for is rolled back")
+	s.write(t, result.tx, "of the second")
+	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
 	s.requireEffects(t, "of the second")
 }
 
-// testManyDeliveries has more deliveries than connections, and half of the attempts fail.
+// testManyDeliveries delivers each event many times from concurrent workers. About half of the
+// deliveries roll back, and each event must still take effect exactly once.
 func testManyDeliveries(t *testing.T, s *suite) {
-	const events, deliveries, atOnce = 20, 12, 12
-	ctx := bounded(t)
-	deliver := func(eventID string, mayFail bool) error {
-		r := s.claim(ctx, claimOf(eventID))
-		if r.tx == nil {
-			return r.err
-		}
-		if err := s.Write(ctx, r.tx.Raw(), eventID); err != nil {
-			_ = r.tx.Rollback(ctx)
-			return err
-		}
-		if mayFail && rand.N(2) == 0 { //nolint:gosec // The number is not a secret.
-			return r.tx.Rollback(ctx)
-		}
-		return r.tx.Commit(ctx, nil)
-	}
+	const (
+		events             = 20
+		deliveriesPerEvent = 12
+		concurrency        = 12
+	)
+	ctx := timeoutCtx(t)
+	slots := make(chan struct{}, concurrency)
+	errs := make(chan error, events*deliveriesPerEvent)
 
-	slots := make(chan struct{}, atOnce)
-	errs := make(chan error, events*deliveries)
 	var workers sync.WaitGroup
-	for i := range events * deliveries {
-		slots <- struct{}{}
-		workers.Go(func() {
-			errs <- deliver(fmt.Sprint(i%events), i < events*(deliveries-1))
-			<-slots
-		})
+	for round := range deliveriesPerEvent {
+		// The last round never rolls back, so every event is eventually committed.
+		mayRollBack := round < deliveriesPerEvent-1
+
+		for event := range events {
+			slots <- struct{}{}
+			workers.Go(func() {
+				errs <- s.deliverEvent(ctx, fmt.Sprint(event), mayRollBack)
+				<-slots
+			})
+		}
 	}
 	workers.Wait()
-
 	close(errs)
+
 	for err := range errs {
 		require.NoError(t, err)
 	}
+
 	effects, err := s.Effects(ctx)
 	require.NoError(t, err)
 	require.Len(t, effects, events)
@@ -214,34 +218,54 @@ func testManyDeliveries(t *testing.T, s *suite) {
 	}
 }
 
+// deliverEvent processes an event unless it's a duplicate. If mayRollBack is set, it rolls back
+// half of the time, as if the handler had failed.
+func (s *suite) deliverEvent(ctx context.Context, eventID string, mayRollBack bool) error {
+	result := s.claimWithRetries(ctx, claimOf(eventID))
+	if result.tx == nil {
+		return result.err // The error is nil for a duplicate.
+	}
+
+	if err := s.Write(ctx, result.tx.Raw(), eventID); err != nil {
+		_ = result.tx.Rollback(ctx) // The failed write is the error to report.
+		return err
+	}
+
+	if mayRollBack && rand.N(2) == 0 { //nolint:gosec // The choice doesn't need to be unpredictable.
+		return result.tx.Rollback(ctx)
+	}
+	return result.tx.Commit(ctx, nil)
+}
+
 func testContextEndsWait(t *testing.T, s *suite) {
 	holder := s.requireNew(t, claimOf("1"))
 	ctx, cancel := context.WithCancel(t.Context())
-	waiting := s.claimInBackground(t, ctx, claimOf("1"))
+	waiting := s.startBlockedClaim(t, ctx, claimOf("1"))
 
 	cancel()
 
 	require.Error(t, await(t, waiting).err)
 	s.write(t, holder, "label")
-	require.NoError(t, holder.Commit(bounded(t), nil), "the transaction that holds the claim goes on")
+	require.NoError(t, holder.Commit(timeoutCtx(t), nil), "the transaction that holds the claim goes on")
 	s.requireDuplicate(t, claimOf("1"))
 	s.requireEffects(t, "label")
 }
 
-func testContextOutlived(t *testing.T, s *suite) {
+func testTxOutlivesContext(t *testing.T, s *suite) {
 	ctx, cancel := context.WithCancel(t.Context())
-	r := s.claim(ctx, claimOf("1"))
-	require.NoError(t, r.err)
+	result := s.claimWithRetries(ctx, claimOf("1"))
+	require.NoError(t, result.err)
 
 	cancel()
 
+	// A store that wrongly ties the transaction to ctx may roll back asynchronously, so keep
+	// writing long enough for that to happen.
 	var effects []string
-	// The writes leave time for a rollback in the background.
 	for i := range 50 {
 		effects = append(effects, fmt.Sprint(i))
-		s.write(t, r.tx, fmt.Sprint(i))
+		s.write(t, result.tx, fmt.Sprint(i))
 	}
-	require.NoError(t, r.tx.Commit(bounded(t), nil))
+	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
 	s.requireEffects(t, effects...)
 }
 
@@ -251,7 +275,7 @@ func testCancelledContext(t *testing.T, s *suite) {
 	cancel()
 
 	for _, eventID := range []string{"new", "processed"} {
-		require.Error(t, s.claim(ctx, claimOf(eventID)).err)
+		require.Error(t, s.claimWithRetries(ctx, claimOf(eventID)).err)
 	}
 
 	s.process(t, claimOf("new"))

@@ -8,61 +8,105 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// testFailures needs an [idempotency.Operator] that is an [idempotency.FailureLog].
-func testFailures(t *testing.T, s *suite, o idempotency.Operator) {
-	log, ok := o.(idempotency.FailureLog)
+// testFailures follows failed events through an [idempotency.FailureLog], from being saved to being
+// removed.
+func testFailures(t *testing.T, s *suite, operator idempotency.Operator) {
+	store, ok := operator.(idempotency.FailureLog)
 	if !ok {
 		t.Skip("the store does not implement idempotency.FailureLog")
 	}
-	fail := func(c idempotency.Claim, outcome idempotency.Outcome, text string) {
-		t.Helper()
-		require.NoError(t, log.SaveFailure(bounded(t), idempotency.FailedEvent{Key: c.Key, Topic: "orders", Outcome: outcome, Error: text}))
-	}
-	requireFailed := func(eventID string, limit int, texts ...string) []idempotency.FailedEvent {
-		t.Helper()
-		events, err := log.Failed(bounded(t), eventID, limit)
-		require.NoError(t, err)
-		require.Len(t, events, len(texts))
-		for i, text := range texts {
-			require.Equal(t, text, events[i].Error)
-			require.NotZero(t, events[i].FailedAt)
-		}
-		return events
-	}
+	log := failureLog{FailureLog: store}
 
-	fail(claimOf("1"), idempotency.Failed, "out of paper")
-	fail(billing("1"), idempotency.Failed, "no such card")
-	fail(claimOf(""), idempotency.Refused, "event ID is missing")
-	fail(claimOf("1"), idempotency.Failed, "it's \\ still ü")
+	const (
+		allEvents = ""
+		limit     = 10
 
-	requireFailed("", 10, "it's \\ still ü", "event ID is missing", "no such card")
-	requireFailed("", 1, "it's \\ still ü")
-	again := requireFailed("1", 10, "it's \\ still ü", "no such card")[0]
-	again.FailedAt = again.FailedAt.UTC()
+		firstError     = "out of paper"
+		secondError    = "it's \\ still ü"
+		billingError   = "no such card"
+		missingIDError = "event ID is missing"
+		conflictError  = "other content"
+	)
+	shipping := claimOf("1")
+	billing := billingClaimOf("1")
+	withoutID := claimOf("")
+
+	log.save(t, shipping.Key, idempotency.Failed, firstError)
+	log.save(t, billing.Key, idempotency.Failed, billingError)
+	log.save(t, withoutID.Key, idempotency.Refused, missingIDError)
+	log.save(t, shipping.Key, idempotency.Failed, secondError)
+
+	// The most recent failure is listed first.
+	log.requireErrors(t, allEvents, limit, secondError, missingIDError, billingError)
+	log.requireErrors(t, allEvents, 1, secondError)
+
+	// An event that failed twice has a single entry with the latest error.
+	events := log.requireErrors(t, "1", limit, secondError, billingError)
+	repeated := events[0]
+	repeated.FailedAt = repeated.FailedAt.UTC()
 	require.Equal(t, idempotency.FailedEvent{
-		Key: claimOf("1").Key, Topic: "orders", Outcome: idempotency.Failed, Error: "it's \\ still ü", FailedAt: again.FailedAt, Times: 2,
-	}, again)
+		Key:      shipping.Key,
+		Topic:    "orders",
+		Outcome:  idempotency.Failed,
+		Error:    secondError,
+		FailedAt: repeated.FailedAt,
+		Times:    2,
+	}, repeated)
 
-	// Events that are processed after all no longer count. A conflict does, because it is about another event.
-	s.process(t, claimOf("1"))
-	requireFailed("1", 10, "no such card")
-	fail(claimOf("1"), idempotency.Conflict, "other content")
-	requireFailed("1", 10, "other content", "no such card")
-	_, err := o.Forget(bounded(t), claimOf("1").Key)
+	// An event is no longer listed once it has been processed.
+	s.process(t, shipping)
+	log.requireErrors(t, "1", limit, billingError)
+
+	// A conflict is listed despite the claim, because it's a different event with the same ID.
+	// Forgetting the claim removes it.
+	log.save(t, shipping.Key, idempotency.Conflict, conflictError)
+	log.requireErrors(t, "1", limit, conflictError, billingError)
+	_, err := operator.Forget(timeoutCtx(t), shipping.Key)
 	require.NoError(t, err)
-	requireFailed("1", 10, "no such card")
+	log.requireErrors(t, "1", limit, billingError)
 
-	existed, err := log.ForgetFailure(bounded(t), billing("1").Key)
+	// ForgetFailure removes an entry and reports whether it existed.
+	existed, err := log.ForgetFailure(timeoutCtx(t), billing.Key)
 	require.NoError(t, err)
 	require.True(t, existed)
-	existed, err = log.ForgetFailure(bounded(t), billing("1").Key)
+	existed, err = log.ForgetFailure(timeoutCtx(t), billing.Key)
 	require.NoError(t, err)
 	require.False(t, existed)
-	requireFailed("", 10, "event ID is missing")
-	_, err = o.Purge(bounded(t), claimOf("").SubscriberID, tooOld)
+	log.requireErrors(t, allEvents, limit, missingIDError)
+
+	// Purge removes an entry only if it's old enough.
+	_, err = operator.Purge(timeoutCtx(t), withoutID.SubscriberID, unreachedAge)
 	require.NoError(t, err)
-	requireFailed("", 10, "event ID is missing")
-	_, err = o.Purge(bounded(t), claimOf("").SubscriberID, anyAge)
+	log.requireErrors(t, allEvents, limit, missingIDError)
+	_, err = operator.Purge(timeoutCtx(t), withoutID.SubscriberID, anyAge)
 	require.NoError(t, err)
-	requireFailed("", 10)
+	log.requireErrors(t, allEvents, limit)
+}
+
+// failureLog adds test helpers to an [idempotency.FailureLog].
+type failureLog struct {
+	idempotency.FailureLog
+}
+
+func (l failureLog) save(t *testing.T, key idempotency.Key, outcome idempotency.Outcome, errorText string) {
+	t.Helper()
+
+	event := idempotency.FailedEvent{Key: key, Topic: "orders", Outcome: outcome, Error: errorText}
+	require.NoError(t, l.SaveFailure(timeoutCtx(t), event))
+}
+
+// requireErrors lists the failed events, checks that they have exactly the given errors in order,
+// and returns them.
+func (l failureLog) requireErrors(t *testing.T, eventID string, limit int, want ...string) []idempotency.FailedEvent {
+	t.Helper()
+
+	events, err := l.Failed(timeoutCtx(t), eventID, limit)
+	require.NoError(t, err)
+
+	require.Len(t, events, len(want))
+	for i, errorText := range want {
+		require.Equal(t, errorText, events[i].Error)
+		require.NotZero(t, events[i].FailedAt)
+	}
+	return events
 }

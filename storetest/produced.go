@@ -13,41 +13,15 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-var producedTests = []test{
-	{"DuplicateReturnsThem", testProduced},
-	{"OrderIsKept", testProducedOrder},
-	{"CallerOwnsThem", testProducedOwnership},
-	{"RollbackDropsThem", testProducedRollback},
-	{"DeleteKeepsTheClaims", testDeleteProduced},
-	{"DeleteFromManyInstances", testDeleteAtOnce},
-}
-
-func newMessage(uuid string, payload []byte, metadata message.Metadata) *message.Message {
-	msg := message.NewMessage(uuid, payload)
-	msg.Metadata = metadata
-	return msg
-}
-
-// newMessages returns n messages that differ.
-func newMessages(n int) []*message.Message {
-	messages := make([]*message.Message, n)
-	for i := range messages {
-		messages[i] = newMessage(fmt.Sprint(i), []byte("payload"), message.Metadata{"number": fmt.Sprint(i)})
-	}
-	return messages
-}
-
-func requireSame(t *testing.T, want, got []*message.Message) {
-	t.Helper()
-	require.Len(t, got, len(want), "returned messages of the record")
-	for i := range want {
-		require.Equal(t, want[i].UUID, got[i].UUID, "UUID of returned message %d", i)
-		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "payload of returned message %d", i)
-		require.Len(t, got[i].Metadata, len(want[i].Metadata), "metadata of returned message %d", i)
-		for name, value := range want[i].Metadata {
-			require.Equal(t, value, got[i].Metadata[name], "metadata %q of returned message %d", name, i)
-		}
-	}
+// producedTests check that the messages a handler returns are stored with its claim until they're
+// deleted.
+var producedTests = []testCase{
+	{name: "DuplicateReturnsThem", run: testProduced},
+	{name: "OrderIsKept", run: testProducedOrder},
+	{name: "CallerOwnsThem", run: testProducedOwnership},
+	{name: "RollbackDropsThem", run: testProducedRollback},
+	{name: "DeleteKeepsTheClaims", run: testDeleteProduced},
+	{name: "DeleteFromManyInstances", run: testConcurrentDeletes},
 }
 
 func testProduced(t *testing.T, s *suite) {
@@ -57,45 +31,61 @@ func testProduced(t *testing.T, s *suite) {
 		newMessage("empty", []byte{}, message.Metadata{}),
 		newMessage("same", []byte("twice"), nil),
 		newMessage("same", []byte("twice"), nil),
-		newMessage("binary", []byte("\x00\xff\xfe'\\"), message.Metadata{"": "", "a": "\x00\xff", "\xff\x00": "b", "<&>": "\u2028", "quote\"": `\`}),
-		// This payload has 1 MiB.
-		newMessage("large", bytes.Repeat([]byte("0123456789abcdef"), 1<<16), nil),
+		newMessage("binary", []byte("\x00\xff\xfe'\\"), message.Metadata{
+			"":         "",
+			"a":        "\x00\xff",
+			"\xff\x00": "b",
+			"<&>":      "\u2028",
+			"quote\"":  `\`,
+		}),
+		newMessage("large", bytes.Repeat([]byte("0123456789abcdef"), 1<<16), nil), // 1 MiB
 	}
 
 	s.process(t, claimOf("1"), produced...)
 	s.process(t, claimOf("2"))
 
-	requireSame(t, produced, s.requireDuplicate(t, claimOf("1")).Produced)
+	requireSameMessages(t, produced, s.requireDuplicate(t, claimOf("1")).Produced)
 	require.Empty(t, s.requireDuplicate(t, claimOf("2")).Produced)
 }
 
 func testProducedOrder(t *testing.T, s *suite) {
+	const (
+		count = 1000
+		prime = 7919
+	)
+
 	var produced []*message.Message
-	for i := range 1000 {
-		produced = append(produced, newMessage(fmt.Sprint(i*7919%1000), []byte(fmt.Sprint(i)), nil))
+	for i := range count {
+		// Multiplying by a prime shuffles the UUIDs, so a store can't pass by sorting on them.
+		uuid := fmt.Sprint(i * prime % count)
+		produced = append(produced, newMessage(uuid, []byte(fmt.Sprint(i)), nil))
 	}
 
 	s.process(t, claimOf("1"), produced...)
 
-	requireSame(t, produced, s.requireDuplicate(t, claimOf("1")).Produced)
+	requireSameMessages(t, produced, s.requireDuplicate(t, claimOf("1")).Produced)
 }
 
+// testProducedOwnership checks that the store doesn't share memory with the messages that it
+// receives or returns.
 func testProducedOwnership(t *testing.T, s *suite) {
 	original := newMessage("1", []byte("payload"), message.Metadata{"a": "b"})
 	s.process(t, claimOf("1"), original)
 	want := []*message.Message{newMessage("1", []byte("payload"), message.Metadata{"a": "b"})}
 	change := func(msg *message.Message) {
-		msg.UUID, msg.Payload[0] = "x", 'x'
+		msg.UUID = "x"
+		msg.Payload[0] = 'x'
 		msg.Metadata.Set("a", "x")
 		msg.Ack()
 	}
 
 	change(original)
 	first := s.requireDuplicate(t, claimOf("1")).Produced
-	requireSame(t, want, first)
+	requireSameMessages(t, want, first)
+
 	change(first[0])
 	second := s.requireDuplicate(t, claimOf("1")).Produced
-	requireSame(t, want, second)
+	requireSameMessages(t, want, second)
 
 	select {
 	case <-second[0].Acked():
@@ -105,11 +95,11 @@ func testProducedOwnership(t *testing.T, s *suite) {
 }
 
 func testProducedRollback(t *testing.T, s *suite) {
-	require.NoError(t, s.requireNew(t, claimOf("1")).Rollback(bounded(t)))
+	require.NoError(t, s.requireNew(t, claimOf("1")).Rollback(timeoutCtx(t)))
 	if s.Abort != nil {
 		tx := s.requireNew(t, claimOf("1"))
-		require.NoError(t, s.Abort(bounded(t), tx.Raw()))
-		require.Error(t, tx.Commit(bounded(t), []*message.Message{newMessage("dropped", nil, nil)}))
+		require.NoError(t, s.Abort(timeoutCtx(t), tx.Raw()))
+		require.Error(t, tx.Commit(timeoutCtx(t), []*message.Message{newMessage("dropped", nil, nil)}))
 	}
 
 	s.process(t, claimOf("1"))
@@ -118,43 +108,54 @@ func testProducedRollback(t *testing.T, s *suite) {
 }
 
 func testDeleteProduced(t *testing.T, s *suite) {
-	keys := []idempotency.Key{claimOf("never claimed").Key}
+	var claimed []idempotency.Key
 	for i := range 20 {
-		c := claimOf(fmt.Sprintf(`%d <&> "\ é`, i))
-		// A key may occur twice.
-		keys = append(keys, c.Key, c.Key)
-		s.process(t, c, newMessage("a", nil, nil), newMessage("b", nil, nil))
+		claim := claimOf(fmt.Sprintf(`%d <&> "\ é`, i))
+		claimed = append(claimed, claim.Key, claim.Key) // DeleteProduced must accept repeated keys.
+		s.process(t, claim, newMessage("a", nil, nil), newMessage("b", nil, nil))
 	}
 	s.process(t, claimOf("kept"), newMessage("c", nil, nil))
+	keys := append([]idempotency.Key{claimOf("never claimed").Key}, claimed...)
 
-	require.NoError(t, s.Store.DeleteProduced(bounded(t), nil))
-	require.NoError(t, s.Store.DeleteProduced(bounded(t), keys))
-	require.NoError(t, s.Store.DeleteProduced(bounded(t), keys), "messages that are gone may be deleted again")
+	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), nil))
+	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), keys))
+	require.NoError(t, s.Store.DeleteProduced(timeoutCtx(t), keys), "messages that are gone may be deleted again")
 
-	for _, key := range keys[1:] {
+	for _, key := range claimed {
 		require.Empty(t, s.requireDuplicate(t, idempotency.Claim{Key: key}).Produced)
 	}
 	require.Len(t, s.requireDuplicate(t, claimOf("kept")).Produced, 1)
 }
 
-// testDeleteAtOnce deletes the same messages in different orders while more events are processed.
-func testDeleteAtOnce(t *testing.T, s *suite) {
-	const n = 50
+// testConcurrentDeletes has several instances delete the same messages in opposite orders while
+// more events are being processed.
+func testConcurrentDeletes(t *testing.T, s *suite) {
+	const (
+		events    = 50
+		instances = 8
+	)
+
 	var keys []idempotency.Key
-	for i := range n {
+	for i := range events {
 		keys = append(keys, claimOf(fmt.Sprint(i)).Key)
 		s.process(t, claimOf(fmt.Sprint(i)), newMessage("a", nil, nil))
 	}
 	reversed := slices.Clone(keys)
 	slices.Reverse(reversed)
 
-	ctx := bounded(t)
-	errs := make([]error, 8)
+	ctx := timeoutCtx(t)
+	errs := make([]error, instances)
 	var workers sync.WaitGroup
 	for i := range errs {
-		workers.Go(func() { errs[i] = s.Store.DeleteProduced(ctx, [][]idempotency.Key{keys, reversed}[i%2]) })
+		order := keys
+		if i%2 == 1 {
+			order = reversed
+		}
+		workers.Go(func() {
+			errs[i] = s.Store.DeleteProduced(ctx, order)
+		})
 	}
-	for i := range n {
+	for i := range events {
 		s.process(t, claimOf(fmt.Sprintf("more %d", i)), newMessage("a", nil, nil))
 	}
 	workers.Wait()
@@ -162,8 +163,24 @@ func testDeleteAtOnce(t *testing.T, s *suite) {
 	for _, err := range errs {
 		require.NoError(t, err)
 	}
-	for i := range n {
+	for i := range events {
 		require.Empty(t, s.requireDuplicate(t, claimOf(fmt.Sprint(i))).Produced)
 		require.Len(t, s.requireDuplicate(t, claimOf(fmt.Sprintf("more %d", i))).Produced, 1)
+	}
+}
+
+// requireSameMessages checks that two lists have the same messages in the same order. It doesn't
+// distinguish between nil and empty payloads or metadata.
+func requireSameMessages(t *testing.T, want, got []*message.Message) {
+	t.Helper()
+
+	require.Len(t, got, len(want), "returned messages of the record")
+	for i := range want {
+		require.Equal(t, want[i].UUID, got[i].UUID, "UUID of returned message %d", i)
+		require.True(t, bytes.Equal(want[i].Payload, got[i].Payload), "payload of returned message %d", i)
+		require.Len(t, got[i].Metadata, len(want[i].Metadata), "metadata of returned message %d", i)
+		for name, value := range want[i].Metadata {
+			require.Equal(t, value, got[i].Metadata[name], "metadata %q of returned message %d", name, i)
+		}
 	}
 }

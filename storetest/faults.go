@@ -1,0 +1,190 @@
+package storetest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// faultTests check how a transaction behaves when something goes wrong, and whether
+// [idempotency.Tx.Fault] blames the handler or the database.
+var faultTests = []testCase{
+	{name: "ErrorsOfTheHandlerAreItsOwn", run: testHandlerErrors},
+	{name: "IgnoredStatementErrorIsNotCommitted", run: testAborted},
+	{name: "HandlerEndsTheTransaction", run: testEndedByHand},
+	{name: "LostConnection", run: testDisconnected},
+	{name: "TransactionIsRefusedAfterItsEnd", run: testUseAfterEnd},
+	{name: "CommitReportsTheTruthWhenItsContextHasEnded", run: testCancelledCommit},
+}
+
+// testHandlerErrors checks that the handler is blamed as long as the connection is healthy, even if
+// its error looks like a database outage.
+func testHandlerErrors(t *testing.T, s *suite) {
+	truncatedJSONErr := json.NewDecoder(strings.NewReader(`{"id":`)).Decode(new(any))
+	dialErr := &net.OpError{Op: "dial", Err: errors.New("no such host")}
+	handlerErrs := []error{
+		errors.New("out of paper"),
+		truncatedJSONErr,
+		io.EOF,
+		io.ErrUnexpectedEOF,
+		context.Canceled,
+		context.DeadlineExceeded,
+		&url.Error{Op: "Post", URL: "https://example.com", Err: dialErr},
+	}
+
+	for _, err := range handlerErrs {
+		tx := s.requireNew(t, claimOf("1"))
+		s.write(t, tx, "label")
+
+		require.NoError(t, tx.Rollback(timeoutCtx(t)))
+
+		require.Equal(t, idempotency.FaultHandler, tx.Fault(fmt.Errorf("handler: %w", err)), "%v", err)
+	}
+}
+
+func testAborted(t *testing.T, s *suite) {
+	if s.Abort == nil {
+		t.Skip("Backend.Abort is nil")
+	}
+
+	tx := s.requireNew(t, claimOf("1"))
+	s.write(t, tx, "label")
+	require.NoError(t, s.Abort(timeoutCtx(t), tx.Raw()))
+
+	err := tx.Commit(timeoutCtx(t), nil)
+
+	require.ErrorIs(t, err, idempotency.ErrRolledBack)
+	require.Equal(t, idempotency.FaultHandler, tx.Fault(err))
+	s.requireEffects(t)
+	s.process(t, claimOf("1"))
+}
+
+func testEndedByHand(t *testing.T, s *suite) {
+	if len(s.EndByHand) == 0 {
+		t.Skip("Backend.EndByHand is empty")
+	}
+
+	for method := range s.EndByHand {
+		checkCommitAfterEndByHand(t, s, method)
+	}
+	for method := range s.EndByHand {
+		checkRollbackAfterEndByHand(t, s, method)
+	}
+}
+
+// checkCommitAfterEndByHand simulates a handler that ends its transaction by the named method and
+// then returns a message. The message must be stored if and only if the claim was committed.
+func checkCommitAfterEndByHand(t *testing.T, s *suite, method string) {
+	claim := claimOf(method)
+	tx := s.requireNew(t, claim)
+	require.NoError(t, s.EndByHand[method](timeoutCtx(t), tx.Raw()), method)
+
+	err := tx.Commit(timeoutCtx(t), []*message.Message{newMessage("1", nil, nil)})
+	require.ErrorIs(t, err, idempotency.ErrTxEnded, method)
+	require.Equal(t, idempotency.FaultHandler, tx.Fault(err), method)
+
+	result := s.claimWithRetries(timeoutCtx(t), claim)
+	require.NoError(t, result.err, method)
+	if result.record != nil {
+		require.Len(t, result.record.Produced, 1,
+			"%s committed the claim, so the duplicate needs what the handler returned", method)
+		return
+	}
+
+	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil), method)
+	require.Empty(t, s.requireDuplicate(t, claim).Produced, "%s rolled back what the handler returned", method)
+}
+
+// checkRollbackAfterEndByHand simulates a handler that ends its transaction by the named method and
+// then fails. Rollback may either succeed or report that the transaction has ended.
+func checkRollbackAfterEndByHand(t *testing.T, s *suite, method string) {
+	tx := s.requireNew(t, claimOf(method+", then an error"))
+	require.NoError(t, s.EndByHand[method](timeoutCtx(t), tx.Raw()), method)
+
+	if err := tx.Rollback(timeoutCtx(t)); err != nil {
+		require.ErrorIs(t, err, idempotency.ErrTxEnded, method)
+	}
+}
+
+// testDisconnected checks that a lost connection is blamed on the database, whichever operation
+// runs into it first. Errors from Rollback are ignored, since it may fail without a connection.
+func testDisconnected(t *testing.T, s *suite) {
+	if s.Disconnect == nil {
+		t.Skip("Backend.Disconnect is nil")
+	}
+
+	handlerErr := errors.New("an error that hides the cause")
+
+	// Commit is the first to use the lost connection.
+	tx := s.requireNew(t, claimOf("1"))
+	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
+	err := tx.Commit(timeoutCtx(t), nil)
+	require.Error(t, err)
+	require.Equal(t, idempotency.FaultDatabase, tx.Fault(err))
+
+	// The handler is the first to use it, and doesn't wrap the driver's error.
+	tx = s.requireNew(t, claimOf("1"))
+	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
+	require.Error(t, s.Write(timeoutCtx(t), tx.Raw(), "label"))
+	_ = tx.Rollback(timeoutCtx(t))
+	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr), "a statement failed")
+
+	// Rollback is the first to use it.
+	tx = s.requireNew(t, claimOf("1"))
+	require.NoError(t, s.Disconnect(timeoutCtx(t), tx.Raw()))
+	_ = tx.Rollback(timeoutCtx(t))
+	require.Equal(t, idempotency.FaultDatabase, tx.Fault(handlerErr), "nobody used the connection since it was lost")
+
+	s.process(t, claimOf("1"))
+	s.requireEffects(t, "1")
+}
+
+func testUseAfterEnd(t *testing.T, s *suite) {
+	committed := s.requireNew(t, claimOf("committed"))
+	ended := []any{committed.Raw()}
+	require.NoError(t, committed.Commit(timeoutCtx(t), nil))
+
+	rolledBack := s.requireNew(t, claimOf("rolled back"))
+	ended = append(ended, rolledBack.Raw())
+	require.NoError(t, rolledBack.Rollback(timeoutCtx(t)))
+
+	for _, raw := range ended {
+		require.Error(t, s.Write(timeoutCtx(t), raw, "too late"))
+	}
+
+	s.requireEffects(t)
+}
+
+// testCancelledCommit calls Commit with a canceled context. The store may commit or roll back, but
+// what it returns must not contradict what happened.
+func testCancelledCommit(t *testing.T, s *suite) {
+	tx := s.requireNew(t, claimOf("1"))
+	s.write(t, tx, "label")
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	err := tx.Commit(ctx, nil)
+
+	result := s.claimWithRetries(timeoutCtx(t), claimOf("1"))
+	require.NoError(t, result.err)
+	if result.record != nil {
+		require.NotErrorIs(t, err, idempotency.ErrRolledBack, "the claim is committed")
+		s.requireEffects(t, "label")
+		return
+	}
+
+	require.Error(t, err, "nothing is committed")
+	require.NoError(t, result.tx.Rollback(timeoutCtx(t)))
+	s.requireEffects(t)
+}

@@ -1,0 +1,180 @@
+package storetest
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/stretchr/testify/require"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+const (
+	// operationTimeout is how long the suite waits for an operation that should finish.
+	operationTimeout = 2 * time.Minute
+
+	// blockedWait is how long the suite watches an operation that should block, before concluding
+	// that it does.
+	blockedWait = 50 * time.Millisecond
+
+	// maxClaimAttempts is the number of times the suite tries a claim that keeps returning errors.
+	maxClaimAttempts = 20
+)
+
+// suite wraps one test's [Backend] with the steps and assertions that all the tests share.
+type suite struct {
+	Backend
+}
+
+// process does what a successful delivery would: it claims a new event, writes the event ID as an
+// effect and commits.
+func (s *suite) process(t *testing.T, claim idempotency.Claim, produced ...*message.Message) {
+	t.Helper()
+
+	tx := s.requireNew(t, claim)
+	s.write(t, tx, claim.EventID)
+	require.NoError(t, tx.Commit(timeoutCtx(t), produced))
+}
+
+func (s *suite) write(t *testing.T, tx idempotency.Tx, effect string) {
+	t.Helper()
+
+	require.NoError(t, s.Write(timeoutCtx(t), tx.Raw(), effect))
+}
+
+// requireNew claims an event that must not have been processed yet, and returns its open
+// transaction.
+func (s *suite) requireNew(t *testing.T, claim idempotency.Claim) idempotency.Tx {
+	t.Helper()
+
+	result := s.claimWithRetries(timeoutCtx(t), claim)
+	require.NoError(t, result.err)
+	require.Nil(t, result.record, "event %q was never committed but counts as a duplicate", claim.EventID)
+	return result.tx
+}
+
+// requireDuplicate claims an event that must have been processed already, and returns its record.
+func (s *suite) requireDuplicate(t *testing.T, claim idempotency.Claim) *idempotency.Record {
+	t.Helper()
+
+	result := s.claimWithRetries(timeoutCtx(t), claim)
+	require.NoError(t, result.err)
+	if result.tx != nil {
+		_ = result.tx.Rollback(timeoutCtx(t)) // This only cleans up, since the check below fails.
+	}
+
+	require.NotNil(t, result.record, "event %q was committed but counts as new", claim.EventID)
+	require.Equal(t, claim.Key, result.record.Key)
+	return result.record
+}
+
+// requireEffects checks that exactly the given effects have been committed, in any order.
+func (s *suite) requireEffects(t *testing.T, effects ...string) {
+	t.Helper()
+
+	want := make(map[string]int)
+	for _, effect := range effects {
+		want[effect]++
+	}
+
+	got, err := s.Effects(timeoutCtx(t))
+	require.NoError(t, err)
+	if len(want) == 0 && len(got) == 0 {
+		return // Effects may return a nil map, which wouldn't equal an empty one.
+	}
+	require.Equal(t, want, got, "committed effects")
+}
+
+// requireNoLeak checks that the store is still usable after a test. It runs more transactions than
+// the pool is expected to have connections, so that a leaked connection or lock makes one of them
+// fail.
+func (s *suite) requireNoLeak(t *testing.T) {
+	t.Helper()
+
+	const transactions = 20
+	for i := range transactions {
+		tx := s.requireNew(t, claimOf(fmt.Sprintf("leak %d", i)))
+		require.NoError(t, tx.Rollback(timeoutCtx(t)),
+			"transaction %d after the test; was a connection not returned, or a lock kept?", i)
+	}
+}
+
+// claimResult holds the return values of [idempotency.Store.Claim].
+type claimResult struct {
+	tx     idempotency.Tx
+	record *idempotency.Record
+	err    error
+}
+
+// claimWithRetries calls Claim and retries errors, as the middleware does. It reports an error
+// unless the store returns exactly one non-nil value.
+func (s *suite) claimWithRetries(ctx context.Context, claim idempotency.Claim) claimResult {
+	var result claimResult
+	for range maxClaimAttempts {
+		result.tx, result.record, result.err = s.Store.Claim(ctx, claim)
+		if result.err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+
+	nonNil := countTrue(result.tx != nil, result.record != nil, result.err != nil)
+	if nonNil != 1 {
+		result.err = fmt.Errorf("the method Claim must return one result that is not nil; it returned %d: %+v",
+			nonNil, result)
+	}
+	return result
+}
+
+// startBlockedClaim starts a claim in the background and checks that it blocks. Use [await] to get
+// its result.
+func (s *suite) startBlockedClaim(t *testing.T, ctx context.Context, claim idempotency.Claim) <-chan claimResult {
+	t.Helper()
+
+	done := make(chan claimResult, 1)
+	go func() {
+		done <- s.claimWithRetries(ctx, claim)
+	}()
+
+	select {
+	case result := <-done:
+		require.FailNow(t, "the claim did not wait for the one that holds the event", "%+v", result)
+	case <-time.After(blockedWait):
+	}
+	return done
+}
+
+// await returns the result of a background claim, and fails the test if the claim stays blocked.
+func await[R any](t *testing.T, done <-chan R) R {
+	t.Helper()
+
+	var result R
+	select {
+	case result = <-done:
+	case <-time.After(operationTimeout):
+		require.FailNow(t, "the claim does not return")
+	}
+	return result
+}
+
+// timeoutCtx returns a context that expires after [operationTimeout], so that a stuck store fails
+// the test instead of hanging it.
+func timeoutCtx(t *testing.T) context.Context {
+	t.Helper()
+
+	ctx, cancel := context.WithTimeout(t.Context(), operationTimeout)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func countTrue(conditions ...bool) int {
+	count := 0
+	for _, condition := range conditions {
+		if condition {
+			count++
+		}
+	}
+	return count
+}
