@@ -8,49 +8,73 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// CheckCitus logs one line if Citus would commit an insert into a table of PostgreSQL apart from the writes to a worker. The name of
-// the table includes its quoted schema. Handlers may use only plain tables, so no result stops the start.
+// CheckCitus logs a problem if Citus could commit an insert into the table separately from the
+// handler's writes on a worker node. The table name must include its quoted schema. The check never
+// prevents startup, because the handlers may not use any distributed tables.
 //
-// One write to a table that Citus manages gives the whole transaction two phases. The transaction of an event begins with its claim,
-// so the other tables of a store need no check.
+// The fix, described in docs/guides/citus.md, is a trigger that makes each insert also write to a
+// table managed by Citus. One such write switches the whole transaction to two-phase commit. Since
+// every event's transaction begins with its claim, the store's other tables don't need to be
+// checked.
 func CheckCitus(ctx context.Context, db *sql.DB, log *slog.Logger, table string) {
-	c, err := inspectCitus(ctx, db, table)
+	if !isCitusInstalled(ctx, db) {
+		return
+	}
+
+	state, err := readCitusState(ctx, db, table)
+	if err != nil {
+		log.ErrorContext(ctx,
+			"idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md",
+			"table", table, "err", err)
+		return
+	}
+	if state.hasTrigger && state.mayDelete {
+		return
+	}
+
 	switch {
-	case err != nil:
-		log.ErrorContext(ctx, "idempotency: cannot confirm that Citus commits this table with your rows; see docs/guides/citus.md", "table", table, "err", err)
-	case !c.isInstalled, c.hasTrigger && c.mayDelete:
-	case c.hasTrigger:
-		log.ErrorContext(ctx, logs.Mistake(logs.CitusTrigger, "idempotency: the trigger for Citus fails each insert of this role; grant DELETE as in docs/guides/citus.md"), "table", table)
-	case c.isUsed:
-		log.ErrorContext(ctx, logs.Mistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, so a crash can repeat an event or lose a message; "+
-			"execute the statements of docs/guides/citus.md"), "table", table)
+	case state.hasTrigger:
+		msg := logs.Mistake(logs.CitusTrigger, "idempotency: the trigger for Citus fails each insert of this role; "+
+			"grant DELETE as in docs/guides/citus.md")
+		log.ErrorContext(ctx, msg, "table", table)
+
+	case state.isInUse:
+		msg := logs.Mistake(logs.CitusTable, "idempotency: Citus commits this table apart from your rows, "+
+			"so a crash can repeat an event or lose a message; execute the statements of docs/guides/citus.md")
+		log.ErrorContext(ctx, msg, "table", table)
+
 	default:
-		log.WarnContext(ctx, "idempotency: Citus is installed; execute the statements of docs/guides/citus.md before you distribute a table", "table", table)
+		log.WarnContext(ctx,
+			"idempotency: Citus is installed; "+
+				"execute the statements of docs/guides/citus.md before you distribute a table",
+			"table", table)
 	}
 }
 
+func isCitusInstalled(ctx context.Context, db *sql.DB) bool {
+	// An error here says nothing about Citus, and the rest of startup will report a broken
+	// connection.
+	var isInstalled bool
+	_ = db.QueryRowContext(ctx, "select to_regclass('pg_dist_partition') is not null").Scan(&isInstalled)
+	return isInstalled
+}
+
+// citusState describes how a Citus installation affects one table.
 type citusState struct {
-	isInstalled, isUsed   bool
-	hasTrigger, mayDelete bool
+	// isInUse is true if Citus manages any table or has any worker node.
+	isInUse bool
+
+	// hasTrigger is true if the table has a trigger that forces two-phase commit.
+	hasTrigger bool
+
+	// mayDelete is true if that trigger runs with the DELETE privilege that it needs.
+	mayDelete bool
 }
 
-func inspectCitus(ctx context.Context, db *sql.DB, table string) (c citusState, err error) {
-	// An error of this query says nothing about Citus, and the rest of the start reports a broken connection.
-	_ = db.QueryRowContext(ctx, "select to_regclass('pg_dist_partition') is not null").Scan(&c.isInstalled)
-	if !c.isInstalled {
-		return c, nil
-	}
-	var hasNodes bool
-	err = db.QueryRowContext(ctx, citusQuery, table).Scan(&c.isUsed, &hasNodes, &c.hasTrigger, &c.mayDelete)
-	if err == nil && !c.isUsed && hasNodes {
-		// A service may distribute its first table right after this check.
-		err = db.QueryRowContext(ctx, "select exists (select from pg_dist_node where groupid <> 0)").Scan(&c.isUsed)
-	}
-	return c, err
-}
-
-// citusQuery looks for a trigger of any name that fires at each insert and deletes from a table that Citus manages. It reads the
-// function's text, because PostgreSQL does not record which tables a function uses. In tgtype, the bit 4 stands for INSERT.
+// citusQuery looks for a trigger, whatever its name, that fires on every insert into the table $1
+// and deletes from a table managed by Citus. It has to search the trigger function's source,
+// because PostgreSQL doesn't track which tables a function uses. In tgtype, the bit with value 4
+// means INSERT.
 const citusQuery = `select exists (select from pg_dist_partition), to_regclass('pg_dist_node') is not null, count(*) > 0,
 		coalesce(bool_and(has_table_privilege(
 			case when f.prosecdef then pg_get_userbyid(f.proowner) else current_user end, managed.logicalrelid, 'delete')), false)
@@ -62,3 +86,22 @@ const citusQuery = `select exists (select from pg_dist_partition), to_regclass('
 		offset 0 -- keeps the planner from reading other functions
 	) f, regexp_matches(f.body, 'delete\s+from\s+((?:"[^"]+"|[\w.$])+)', 'gi') target, pg_dist_partition managed
 	where managed.logicalrelid = to_regclass(target[1])`
+
+func readCitusState(ctx context.Context, db *sql.DB, table string) (citusState, error) {
+	var state citusState
+	var hasNodeCatalog bool
+	row := db.QueryRowContext(ctx, citusQuery, table)
+	if err := row.Scan(&state.isInUse, &hasNodeCatalog, &state.hasTrigger, &state.mayDelete); err != nil {
+		return citusState{}, err
+	}
+
+	// Having workers counts as using Citus, because the service may distribute its first table
+	// right after this check.
+	if !state.isInUse && hasNodeCatalog {
+		const hasWorkersQuery = "select exists (select from pg_dist_node where groupid <> 0)"
+		if err := db.QueryRowContext(ctx, hasWorkersQuery).Scan(&state.isInUse); err != nil {
+			return citusState{}, err
+		}
+	}
+	return state, nil
+}

@@ -100,7 +100,7 @@ func TestStepCountsOnlyIfTheToolReadsIt(t *testing.T) {
 	} {
 		f := folderWith(t, map[string]string{c.beside: own[c.beside], c.name: c.text})
 
-		require.Equal(t, c.counts, f.has(claimsFile), "%s beside %s", c.name, c.beside)
+		require.Equal(t, c.counts, f.hasStep(claimsFile), "%s beside %s", c.name, c.beside)
 	}
 }
 
@@ -191,7 +191,7 @@ func adviceFor(t *testing.T, dir string) (advice string) {
 func TestEachIndexOnPostgreSQLHasACondition(t *testing.T) {
 	t.Parallel()
 	for _, set := range []Set{Store, Parking, Outbox} {
-		steps, err := set.read(tables.PostgreSQL{})
+		steps, err := set.readSteps(tables.PostgreSQL{})
 		require.NoError(t, err)
 		for _, s := range steps {
 			require.Equal(t, strings.Count(s.source, " index if not exists")+strings.Count(s.source, "}if not exists"), strings.Count(s.source, "{unlessIndex "), s.source)
@@ -213,7 +213,7 @@ func TestNoStepIsMistakenForAnother(t *testing.T) {
 		for _, step := range all {
 			others := strings.Replace(strings.Join(all, ""), step, "", 1)
 
-			require.False(t, folderWith(t, map[string]string{"1_a.sql": others}).has(step), step)
+			require.False(t, folderWith(t, map[string]string{"1_a.sql": others}).hasStep(step), step)
 		}
 	}
 }

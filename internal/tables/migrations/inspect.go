@@ -11,58 +11,101 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Inspect finds the tables and their version. Its errors wrap [idempotency.ErrSetup] if claims would get lost. The caller adds the
-// access to the pool.
-func Inspect(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) (_ *tables.Tables, version int, err error) {
-	d, t := dialectOf(kind, config.Log()), &tables.Tables{Logger: config.Logger, RequireLatest: config.RequireLatest}
-	if t.Sharding, err = findSharding(ctx, kind, db, config); err != nil {
-		return nil, 0, err
-	}
-	if t.Sharding != nil && config.ShardKey == nil && !config.ForOperators {
-		return nil, 0, errNoShardKey
-	}
-	t.Dialect, t.Schema, t.Identity, err = d.inspect(ctx, db, config.Schema)
-	if err == nil {
-		version, err = d.version(ctx, db, Store, t.Schema)
-	}
-	if err == nil && version == 0 {
-		err = noVersion(ctx, kind, db, t.Schema)
-	}
-	if err == nil {
-		err = checkVersion(ctx, config.Log(), kind, t.Schema, version)
-	}
-	if _, isPostgreSQL := d.(postgreSQL); err == nil && isPostgreSQL && !config.ForOperators {
-		CheckCitus(ctx, db, config.Log(), t.Schema+claimTable)
-		err = keepPlace(ctx, db, config.Log(), config.Schema, claimTable, t.Schema)
-	}
-	return t, version, err
+// These versions of the store each add a feature that the library can run without.
+const (
+	// FailuresVersion adds the table of failed events.
+	FailuresVersion = 4
+
+	// openCallsVersion adds an index on calls that have no response yet. Only MySQL needs this
+	// step.
+	openCallsVersion = 5
+
+	// changesVersion adds the audit log.
+	changesVersion = 6
+)
+
+// featureByVersion names the feature that stays disabled until the store reaches each version.
+var featureByVersion = map[int]string{
+	FailuresVersion:  "the list of failed events",
+	openCallsVersion: "the index of open calls",
+	changesVersion:   "the record of changes by people",
 }
 
-// checkVersion fails if the tables are too old for claims, and logs the features that they are too old for.
-func checkVersion(ctx context.Context, log *slog.Logger, kind tables.Dialect, quoted string, version int) error {
-	steps, err := Store.read(kind)
+// Inspect locates the store's tables and returns them along with their version. If the setup could
+// lose claims, the error wraps [idempotency.ErrSetup]. The caller must set the result's Access
+// field before using it.
+func Inspect(
+	ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config,
+) (*tables.Tables, int, error) {
+	sharding, err := findSharding(ctx, dialect, db, config)
+	if err != nil {
+		return nil, 0, err
+	}
+	needsShardKey := sharding != nil && !config.ForOperators
+	if needsShardKey && config.ShardKey == nil {
+		return nil, 0, errNoShardKey
+	}
+
+	backend := backendFor(dialect, config.Log())
+	info, err := backend.inspect(ctx, db, config.Schema)
+	if err != nil {
+		return nil, 0, err
+	}
+
+	version, err := backend.version(ctx, db, Store, info.schemaPrefix)
+	if err != nil {
+		return nil, 0, err
+	}
+	if version == 0 {
+		return nil, 0, missingVersionError(ctx, dialect, db, info.schemaPrefix)
+	}
+	if err := checkVersion(ctx, config.Log(), dialect, info.schemaPrefix, version); err != nil {
+		return nil, 0, err
+	}
+
+	if isPostgreSQL(dialect) && !config.ForOperators {
+		CheckCitus(ctx, db, config.Log(), info.schemaPrefix+claimTable)
+		if err := pinSchema(ctx, db, config.Log(), config.Schema, claimTable, info.schemaPrefix); err != nil {
+			return nil, 0, err
+		}
+	}
+
+	return &tables.Tables{
+		Dialect:       info.dialect,
+		Schema:        info.schemaPrefix,
+		Identity:      info.identity,
+		Sharding:      sharding,
+		Logger:        config.Logger,
+		RequireLatest: config.RequireLatest,
+	}, version, nil
+}
+
+// checkVersion returns an error if the store's tables are too old to use. If they're usable but
+// outdated, it logs which features are disabled.
+func checkVersion(
+	ctx context.Context, log *slog.Logger, dialect tables.Dialect, schemaPrefix string, version int,
+) error {
+	steps, err := Store.readSteps(dialect)
 	if err != nil {
 		return err
 	}
-	if version < Store.oldest {
-		return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; run Migrate, or apply the file of idempotency write-migrations",
-			idempotency.ErrSetup, withoutDot(quoted), version, latest(steps))
+	if version < Store.minVersion {
+		return fmt.Errorf("%w: the tables in %s have version %d, and %d is needed; "+
+			"run Migrate, or apply the file of idempotency write-migrations",
+			idempotency.ErrSetup, withoutDot(schemaPrefix), version, latestVersion(steps))
 	}
-	var off []string
-	for _, s := range steps {
-		if s.version > version {
-			off = append(off, features[s.version])
+
+	var disabled []string
+	for _, step := range steps {
+		if step.version > version {
+			disabled = append(disabled, featureByVersion[step.version])
 		}
 	}
-	if len(off) > 0 {
-		log.WarnContext(ctx, "idempotency: some features are off, because the tables are older than the library; run Migrate, or apply the file of idempotency write-migrations",
-			"off", strings.Join(off, ", "), "schema", withoutDot(quoted), "version", version)
+	if len(disabled) > 0 {
+		log.WarnContext(ctx,
+			"idempotency: some features are off, because the tables are older than the library; "+
+				"run Migrate, or apply the file of idempotency write-migrations",
+			"off", strings.Join(disabled, ", "), "schema", withoutDot(schemaPrefix), "version", version)
 	}
 	return nil
-}
-
-// MissingOutbox returns the error for an outbox whose table does not exist.
-func MissingOutbox(table string) error {
-	return fmt.Errorf("%w: table %s does not exist; run Migrate, or add it to your migrations with idempotency write-migrations --outbox, "+
-		"or --outbox=NAME if it has a name; if your tool has applied that file before, the table was lost, so restore it or run outbox.Migrate", idempotency.ErrSetup, table)
 }

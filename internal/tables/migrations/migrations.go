@@ -1,159 +1,150 @@
-// Package migrations makes sure that the database has tables that are fit for the library. [Set.Migrate] creates or updates those of
-// the store, of parking or of an outbox, and [Inspect] checks what is there. [Write] hands the same steps to another tool.
-//
-// # Changing a table
-//
-// Add a file with the next number to each folder of its set. The migrator records that number as the version:
-//
-//   - On PostgreSQL, it is in the comment of the set's main table.
-//   - On MySQL, the store has it in idempotency_schema, and other sets in the comment of their main table.
-//   - On SQLite, which has no comments, the store has it in idempotency_schema, and other sets in a table such as idempotency_parked_version.
-//
-// Older releases must work on the new tables. The new code must work on the old ones, because a service may lack the privilege to change
-// them. [Set.Version] says which it has. In a sharded keyspace, vtgate refuses a new column for a few seconds after its step.
-//
-// For Write, a step must succeed on tables that already have it, and no other step may begin with the same statement. Write builds
-// indexes without {concurrently}, so a new index on a large table needs a file of its own there.
 package migrations
 
 import (
 	"cmp"
 	"context"
 	"database/sql"
-	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// These are versions of the store.
-const (
-	// FailuresVersion adds the table of failed events.
-	FailuresVersion = 4
-	// Only MySQL needs this step.
-	openCallsVersion = 5
-	changesVersion   = 6
-)
+// retryInterval is how long a migration waits before it tries again to get a lock.
+const retryInterval = 500 * time.Millisecond
 
-// features says what is off before each version of the store.
-var features = map[int]string{
-	FailuresVersion:  "the list of failed events",
-	openCallsVersion: "the index of open calls",
-	changesVersion:   "the record of changes by people",
-}
-
-// versionComment is the comment of a table that records its version.
-const versionComment = "watermill-idempotency, schema version %d"
-
-// dialect holds how each database finds and changes the tables. The argument schema is "" for the default, and quoted is a quoted
-// schema with a dot.
-type dialect interface {
-	// locate returns the quoted schema of a set.
-	locate(ctx context.Context, db *sql.DB, set Set, schema string) (quoted string, err error)
-	// inspect returns the dialect as this server understands it, the quoted schema and the identity of the store's tables. It fails if
-	// claims would not last.
-	inspect(ctx context.Context, db *sql.DB, schema string) (d tables.Dialect, quoted, identity string, err error)
-	// version returns the version of a set, or 0 without tables. With an error, it returns the version that the set has at least.
-	version(ctx context.Context, db queryer, set Set, quoted string) (int, error)
-	// record returns the SQL that raises the version.
-	record(set Set, from, to int) string
-	// migrate takes the steps that the tables lack.
-	migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error
-
-	// schemaScript returns a schema in its quoted form, and the SQL that prepares it for [Write].
-	schemaScript(schema string) (quoted, script string)
-	// scripts returns the SQL of some steps for [Write]. last is the version that the set has afterwards.
-	scripts(set Set, steps []step, last int, quoted string) []string
-}
-
-func dialectOf(d tables.Dialect, log *slog.Logger) dialect {
-	return tables.Choose[dialect](d, postgreSQL{log}, mySQL{}, sqlite{})
-}
-
-// Migrate migrates the tables of the store, with a shard key if they need one.
-func Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
-	sharding, err := findSharding(ctx, kind, db, config)
+// Migrate creates or updates the store's tables, giving them a shard key if they need one.
+func Migrate(ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config) error {
+	sharding, err := findSharding(ctx, dialect, db, config)
 	if err != nil {
 		return err
 	}
 	set := Store
 	set.IsSharded = sharding != nil
-	d := dialectOf(kind, config.Log())
-	quoted, err := d.locate(ctx, db, set, config.Schema)
-	if err != nil {
-		return err
-	}
-	version, err := d.version(ctx, db, set, quoted)
-	// Tables without a version may still have claims, for example after a dump.
-	isNew := err == nil && version == 0 && findClaim(ctx, db, quoted) != nil
-	if err = set.Migrate(ctx, kind, db, config); err == nil && isNew {
-		// Each new service does this once, so the line is not a warning.
-		config.Log().InfoContext(ctx, "idempotency: created an empty table of claims; if this service has run before with this library, "+
-			"its old events count as new and its parked events are missing, so stop it and see docs/troubleshooting.md",
-			"table", quoted+claimTable, "other_schemas", cmp.Or(nameOtherSchemas(ctx, kind, db, quoted), "none"))
-	}
-	return err
-}
 
-// MigrateParking migrates the tables of parking beside those of a store.
-func MigrateParking(ctx context.Context, t *tables.Tables) error {
-	config := tables.Config{Schema: tables.Unquote(t.Schema), RequireLatest: t.RequireLatest, Logger: t.Logger}
-	return t.Access(func(db *sql.DB) error {
-		err := Parking.Migrate(ctx, t.Dialect, db, config)
-		if err == nil && t.Dialect == (tables.PostgreSQL{}) {
-			restoreGate(ctx, t, db)
-		}
+	backend := backendFor(dialect, config.Log())
+	schemaPrefix, err := backend.resolveSchema(ctx, db, set, config.Schema)
+	if err != nil {
 		return err
-	})
-}
+	}
+	isNew := isNewStore(ctx, backend, db, set, schemaPrefix)
 
-// Migrate creates the tables or brings them up to date. An update of the library must not stop a service whose role may not change
-// them. So if the tables work as they are, it only logs its error, unless the config requires the latest.
-func (s Set) Migrate(ctx context.Context, kind tables.Dialect, db *sql.DB, config tables.Config) error {
-	d := dialectOf(kind, config.Log())
-	steps, err := s.read(kind)
-	if err != nil {
+	if err := set.Migrate(ctx, dialect, db, config); err != nil {
 		return err
 	}
-	if config.RequireLatest {
-		return d.migrate(ctx, db, s, config.Schema, steps)
+
+	if isNew {
+		// The service may have lost its tables, but this isn't a warning because every new service
+		// also gets here once.
+		config.Log().InfoContext(ctx,
+			"idempotency: created an empty table of claims; if this service has run before with this library, "+
+				"its old events count as new and its parked events are missing, "+
+				"so stop it and see docs/troubleshooting.md",
+			"table", schemaPrefix+claimTable,
+			"other_schemas", cmp.Or(describeOtherSchemas(ctx, dialect, db, schemaPrefix), "none"))
 	}
-	quoted, err := d.locate(ctx, db, s, config.Schema)
-	if err != nil {
-		return err
-	}
-	tablesWork := func() bool {
-		// The migration reads the version too, and reports the error.
-		version, _ := d.version(ctx, db, s, quoted)
-		return version >= s.oldest
-	}
-	attempt := ctx
-	// A step may wait for a lock, and the rest of the start often has the same deadline.
-	if deadline, ok := ctx.Deadline(); ok && tablesWork() {
-		var cancel context.CancelFunc
-		attempt, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
-	err = d.migrate(attempt, db, s, config.Schema, steps)
-	if err == nil || !tablesWork() {
-		return err
-	}
-	config.Log().ErrorContext(ctx, "idempotency: tables were not updated, but still work; run Migrate as their owner",
-		"schema", withoutDot(quoted), "table", s.Table, "err", err)
 	return nil
 }
 
-// Version returns the version of the set as it is now. Without tables, it returns 0.
-func (s Set) Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, error) {
-	return dialectOf(t.Dialect, t.Log(ctx)).version(ctx, db, s, t.Schema)
+// MigrateParking creates or updates the parking tables in the store's schema.
+func MigrateParking(ctx context.Context, t *tables.Tables) error {
+	config := tables.Config{
+		Schema:        tables.Unquote(t.Schema),
+		RequireLatest: t.RequireLatest,
+		Logger:        t.Logger,
+	}
+
+	return t.Access(func(db *sql.DB) error {
+		if err := Parking.Migrate(ctx, t.Dialect, db, config); err != nil {
+			return err
+		}
+		if isPostgreSQL(t.Dialect) {
+			restoreGateFunction(ctx, t, db)
+		}
+		return nil
+	})
 }
 
-func withoutDot(quoted string) string { return strings.TrimSuffix(quoted, ".") }
+// Migrate creates the set's tables or brings them up to date.
+//
+// If the migration fails but the existing tables are still usable, Migrate logs the error instead
+// of returning it, unless config.RequireLatest is set. That way, upgrading the library doesn't stop
+// a service whose role isn't allowed to alter the tables.
+func (s Set) Migrate(ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config) error {
+	steps, err := s.readSteps(dialect)
+	if err != nil {
+		return err
+	}
 
-// pause waits for half a second, or until ctx ends.
-func pause(ctx context.Context) error {
-	wait.Sleep(ctx, 500*time.Millisecond)
+	backend := backendFor(dialect, config.Log())
+	if config.RequireLatest {
+		return backend.migrate(ctx, db, s, config.Schema, steps)
+	}
+	return s.migrateBestEffort(ctx, backend, db, config, steps)
+}
+
+// Version reads the set's current version from the database. It returns 0 if the tables don't
+// exist.
+func (s Set) Version(ctx context.Context, t *tables.Tables, db *sql.DB) (int, error) {
+	return backendFor(t.Dialect, t.Log(ctx)).version(ctx, db, s, t.Schema)
+}
+
+// isNewStore reports whether the schema has neither a recorded version nor any claims. The version
+// alone isn't enough, because tables restored from a dump can lose their version and keep their
+// claims.
+func isNewStore(ctx context.Context, backend backend, db *sql.DB, set Set, schemaPrefix string) bool {
+	version, err := backend.version(ctx, db, set, schemaPrefix)
+	if err != nil || version != 0 {
+		return false
+	}
+
+	// An error is expected here, since a new store has no table to query.
+	hasClaims, _ := hasAnyClaim(ctx, db, schemaPrefix)
+	return !hasClaims
+}
+
+// migrateBestEffort applies the missing steps, and tolerates a failure as long as the tables are
+// usable afterwards.
+func (s Set) migrateBestEffort(
+	ctx context.Context, backend backend, db *sql.DB, config tables.Config, steps []step,
+) error {
+	schemaPrefix, err := backend.resolveSchema(ctx, db, s, config.Schema)
+	if err != nil {
+		return err
+	}
+
+	// A step can block on a lock, and the rest of startup often shares this deadline. If the
+	// service can run without the migration, leave half of the time for the rest.
+	migrateCtx := ctx
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && s.isUsable(ctx, backend, db, schemaPrefix) {
+		var cancel context.CancelFunc
+		migrateCtx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+
+	if err := backend.migrate(migrateCtx, db, s, config.Schema, steps); err != nil {
+		if !s.isUsable(ctx, backend, db, schemaPrefix) {
+			return err
+		}
+		config.Log().ErrorContext(ctx,
+			"idempotency: tables were not updated, but still work; run Migrate as their owner",
+			"schema", withoutDot(schemaPrefix), "table", s.Table, "err", err)
+	}
+	return nil
+}
+
+// isUsable reports whether the library can run on the set's tables as they are now.
+func (s Set) isUsable(ctx context.Context, backend backend, db *sql.DB, schemaPrefix string) bool {
+	// The error can be ignored because the migration reads the version too, and reports any
+	// failure.
+	version, _ := backend.version(ctx, db, s, schemaPrefix)
+	return version >= s.minVersion
+}
+
+// waitBeforeRetry sleeps for [retryInterval]. If ctx is canceled, it returns early with the
+// context's error.
+func waitBeforeRetry(ctx context.Context) error {
+	wait.Sleep(ctx, retryInterval)
 	return ctx.Err()
 }

@@ -15,152 +15,213 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-type postgreSQL struct{ log *slog.Logger }
+const (
+	// fromTimeoutSettings selects the timeouts that are often set on a service's role, and that
+	// would interrupt a migration. It goes through pg_settings because not every PostgreSQL version
+	// has all of them.
+	fromTimeoutSettings = `from pg_settings where name in
+		('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')`
 
-func (postgreSQL) record(_ Set, _, to int) string {
+	disableTxTimeouts      = "select set_config(name, '0', true) " + fromTimeoutSettings
+	disableSessionTimeouts = "select set_config(name, '0', false) " + fromTimeoutSettings
+
+	// saveTimeoutsQuery returns the SET statements that restore the session's current timeouts.
+	saveTimeoutsQuery = "select string_agg(format('set %s = %L', name, current_setting(name)), '; ') " +
+		fromTimeoutSettings
+)
+
+// postgreSQL is the [backend] for PostgreSQL. It keeps a set's version in the comment on the main
+// table, so it needs no version table.
+type postgreSQL struct {
+	log *slog.Logger
+}
+
+// migrate implements [backend].
+//
+// Several instances may migrate at once while others keep consuming events. Each pass of the loop
+// therefore takes an advisory lock, applies a single step and releases the lock again, until the
+// catalog shows that nothing is left to do.
+func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error {
+	choice, err := chooseSchema(ctx, db, schema, set.Table)
+	if err != nil {
+		return err
+	}
+	if choice.hidden != "" {
+		p.log.WarnContext(ctx,
+			"idempotency: a new table will hide one further on in the search path; "+
+				"if this service used that one, name its schema with WithSchema",
+			"table", set.Table, "new", choice.schema.name, "hidden", choice.hidden)
+	}
+
+	for {
+		state, err := readCatalog(ctx, db, choice.schema.name, set)
+		if err != nil {
+			return err
+		}
+		if state.isUpToDate(latestVersion(steps)) {
+			// The migrating role is often the only one that's allowed to record the skipped
+			// schemas, so do it now. The error can be ignored because pinSchema tries again when
+			// the store opens, and logs any failure.
+			_ = choice.recordSkipped(ctx, db, state.schemaPrefix+set.Table)
+			return nil
+		}
+
+		tx, err := beginWithMigrationLock(ctx, db, state.schemaPrefix)
+		if err != nil {
+			return err
+		}
+		err = applyNextStep(ctx, db, tx, choice.schema.name, set, steps)
+		_ = tx.Rollback() // Releases the lock if the step didn't commit.
+
+		if sqlstate.Of(err) == sqlstate.LockNotAvailable {
+			if err := waitBeforeRetry(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// recordVersionSQL implements [backend].
+func (postgreSQL) recordVersionSQL(_ Set, _, to int) string {
 	return fmt.Sprintf("comment on table {table} is '"+versionComment+"'", to)
 }
 
-// migrate implements [dialect].
-func (d postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error {
-	table, version := set.Table, latest(steps)
-	p, err := choose(ctx, db, schema, table)
-	if err != nil {
-		return err
-	}
-	if p.hidden != "" {
-		d.log.WarnContext(ctx, "idempotency: a new table will hide one further on in the search path; if this service used that one, name its schema with WithSchema",
-			"table", table, "new", p.name, "hidden", p.hidden)
-	}
-	for {
-		s, err := lookUp(ctx, db, p.name, set)
-		if err != nil {
-			return err
-		}
-		if s.isUpToDate(version) {
-			// A comment on the table records which schemas of the search path are missing. Often only the role that migrates may write it,
-			// so it is written here. The error is ignored, because [keepPlace] tries again when the store opens, and logs a failure.
-			_ = p.note(ctx, db, s.schema+table)
-			return nil
-		}
-		lock, err := lockMigration(ctx, db, s.schema)
-		if err != nil {
-			return err
-		}
-		// Another instance may have been faster.
-		if s, err = lookUp(ctx, lock, p.name, set); err == nil && !s.isUpToDate(version) {
-			err = takeStep(ctx, db, lock, s, steps)
-		}
-		_ = lock.Rollback()
-		if sqlstate.Of(err) == sqlstate.LockNotAvailable {
-			err = pause(ctx)
-		}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// takeStep runs the next migration while consumers keep working. Only index builds need a second connection.
-func takeStep(ctx context.Context, db *sql.DB, lock *sql.Tx, s state, steps []step) error {
-	// The lock must outlive a long index build. Besides, the last query keeps its snapshot until there is another statement.
-	if _, err := lock.ExecContext(ctx, disableTimeouts); err != nil {
-		return err
-	}
-	next, inSchema := slices.IndexFunc(steps, func(c step) bool { return c.version > s.version }), tables.In(s.schema)
-	switch {
-	case !s.exists:
-		return create(ctx, lock, s, steps)
-	case next < 0:
-		return buildIndexes(ctx, db, "reindex index concurrently "+s.invalidIndex)
-	case steps[next].isConcurrent():
-		return buildIndexes(ctx, db, inSchema(steps[next].text))
-	}
-	// Events queue behind a statement that waits for its lock, so the migration gives up soon and tries again later.
-	if _, err := lock.ExecContext(ctx, "set local lock_timeout = '500ms'; "+inSchema(steps[next].text)); err != nil {
-		return err
-	}
-	return lock.Commit()
-}
-
-const (
-	// timeouts are settings that roles of services often have. Some versions of PostgreSQL lack some of them.
-	timeouts = `from pg_settings where name in
-		('statement_timeout', 'lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')`
-
-	disableTimeouts = "select set_config(name, '0', true) " + timeouts
-)
-
-// withoutTimeouts lends a session that has no timeouts meanwhile.
-func withoutTimeouts(ctx context.Context, db *sql.DB, do func(conn *sql.Conn) error) error {
-	conn, err := conns.Acquire(ctx, nil, db.Conn)
-	if err != nil {
-		return fmt.Errorf("changing the tables takes two connections at once: %w", err)
-	}
-	defer func() { _ = conn.Close() }()
-	var restore string
-	err = conn.QueryRowContext(ctx, "select string_agg(format('set %s = %L', name, current_setting(name)), '; ') "+timeouts).Scan(&restore)
-	if err == nil {
-		_, err = conn.ExecContext(ctx, "select set_config(name, '0', false) "+timeouts)
-	}
-	if err == nil {
-		err = do(conn)
-	}
-	if _, restoreErr := conn.ExecContext(context.WithoutCancel(ctx), restore); restoreErr != nil {
-		drivers.Discard(conn)
-	}
-	return err
-}
-
-// lockMigration lets one instance migrate at a time, until the transaction ends. A session that waits for a lock has a
-// snapshot, and a concurrent index build waits for old snapshots. So this polls, and holds nothing in between.
-func lockMigration(ctx context.Context, db *sql.DB, schema string) (*sql.Tx, error) {
+// beginWithMigrationLock returns a transaction that holds the schema's migration lock, which keeps
+// other instances from migrating until the transaction ends.
+//
+// It polls for the lock, and holds nothing between attempts. A session that blocked on the lock
+// would keep a snapshot open, and the lock holder's concurrent index build would in turn wait for
+// that snapshot.
+func beginWithMigrationLock(ctx context.Context, db *sql.DB, schemaPrefix string) (*sql.Tx, error) {
 	for {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			return nil, err
 		}
-		var isLocked bool
-		// Older versions of bun's pgdriver refuse a level in BeginTx.
-		if _, err = tx.ExecContext(ctx, "set transaction isolation level read committed"); err == nil {
-			err = tx.QueryRowContext(ctx, "select pg_try_advisory_xact_lock(hashtextextended($1, 0))", schema+"idempotency").Scan(&isLocked)
-		}
-		if err == nil && isLocked {
+
+		acquired, err := tryMigrationLock(ctx, tx, schemaPrefix)
+		if err == nil && acquired {
 			return tx, nil
 		}
-		if err = errors.Join(err, tx.Rollback()); err != nil {
-			return nil, err
+
+		rollbackErr := tx.Rollback()
+		if err != nil || rollbackErr != nil {
+			return nil, errors.Join(err, rollbackErr)
 		}
-		if err := pause(ctx); err != nil {
+		if err := waitBeforeRetry(ctx); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// create takes all steps in one transaction. Nobody uses the tables yet, so indexes need no concurrent build.
-func create(ctx context.Context, tx *sql.Tx, s state, steps []step) error {
-	// Even "if not exists" needs the privilege to create.
-	if !s.schemaExists {
-		if _, err := tx.ExecContext(ctx, "create schema "+withoutDot(s.schema)); err != nil {
+// tryMigrationLock tries to take the migration lock in a new transaction, and reports whether it
+// succeeded.
+func tryMigrationLock(ctx context.Context, tx *sql.Tx, schemaPrefix string) (bool, error) {
+	// Older versions of bun's pgdriver reject an isolation level in BeginTx, so it's set here
+	// instead.
+	if _, err := tx.ExecContext(ctx, "set transaction isolation level read committed"); err != nil {
+		return false, err
+	}
+
+	const query = "select pg_try_advisory_xact_lock(hashtextextended($1, 0))"
+	var acquired bool
+	err := tx.QueryRowContext(ctx, query, schemaPrefix+"idempotency").Scan(&acquired)
+	return acquired, err
+}
+
+// applyNextStep makes the next change that the tables need, if any. lockedTx must hold the
+// migration lock.
+//
+// Most changes run in lockedTx and commit it. Concurrent index builds can't run in a transaction,
+// so they take a second connection from db and leave lockedTx open.
+func applyNextStep(ctx context.Context, db *sql.DB, lockedTx *sql.Tx, schema string, set Set, steps []step) error {
+	// Another instance may have migrated while this one was waiting for the lock.
+	state, err := readCatalog(ctx, lockedTx, schema, set)
+	if err != nil {
+		return err
+	}
+	if state.isUpToDate(latestVersion(steps)) {
+		return nil
+	}
+
+	// The lock has to outlast a long index build. Running another statement also releases the
+	// previous query's snapshot, which the build would otherwise wait for.
+	if _, err := lockedTx.ExecContext(ctx, disableTxTimeouts); err != nil {
+		return err
+	}
+
+	if !state.tableExists {
+		return createTables(ctx, lockedTx, state, steps)
+	}
+
+	next := slices.IndexFunc(steps, func(s step) bool { return s.version > state.version })
+	if next < 0 {
+		// Every step has been applied, so all that's left is to repair an interrupted index build.
+		return buildIndexes(ctx, db, "reindex index concurrently "+state.invalidIndex)
+	}
+
+	script := tables.In(state.schemaPrefix)(steps[next].forLiveTables)
+	if steps[next].buildsIndexConcurrently() {
+		return buildIndexes(ctx, db, script)
+	}
+
+	// Events queue up behind a statement that's waiting for a table lock, so give up quickly and
+	// let the caller retry.
+	if _, err := lockedTx.ExecContext(ctx, "set local lock_timeout = '500ms'; "+script); err != nil {
+		return err
+	}
+	return lockedTx.Commit()
+}
+
+// createTables applies all the steps in tx and commits it. Nothing is using the tables yet, so
+// their indexes don't have to be built concurrently.
+func createTables(ctx context.Context, tx *sql.Tx, state catalogState, steps []step) error {
+	// CREATE SCHEMA IF NOT EXISTS would require the CREATE privilege even if the schema exists.
+	if !state.schemaExists {
+		if _, err := tx.ExecContext(ctx, "create schema "+withoutDot(state.schemaPrefix)); err != nil {
 			return err
 		}
 	}
+
 	for _, step := range steps {
-		if _, err := tx.ExecContext(ctx, tables.In(s.schema)(step.onEmpty)); err != nil {
+		if _, err := tx.ExecContext(ctx, tables.In(state.schemaPrefix)(step.forNewTables)); err != nil {
 			return err
 		}
 	}
 	return tx.Commit()
 }
 
-// buildIndexes executes statements that cannot be in a transaction. They wait without blocking consumers.
-func buildIndexes(ctx context.Context, db *sql.DB, step string) error {
-	return withoutTimeouts(ctx, db, func(conn *sql.Conn) error {
-		for statement := range strings.SplitSeq(strings.TrimSpace(step), ";\n") {
-			if _, err := conn.ExecContext(ctx, statement); err != nil {
-				return err
-			}
+// buildIndexes executes a script's statements one at a time, outside a transaction. It disables
+// timeouts, since a concurrent build doesn't block consumers however long it waits.
+func buildIndexes(ctx context.Context, db *sql.DB, script string) error {
+	conn, err := conns.Acquire(ctx, nil, db.Conn)
+	if err != nil {
+		return fmt.Errorf("changing the tables takes two connections at once: %w", err)
+	}
+	defer func() { _ = conn.Close() }()
+
+	// The connection may only go back to the pool with its original timeouts.
+	var restoreTimeouts string
+	defer func() {
+		if _, err := conn.ExecContext(context.WithoutCancel(ctx), restoreTimeouts); err != nil {
+			drivers.Discard(conn)
 		}
-		return nil
-	})
+	}()
+	if err := conn.QueryRowContext(ctx, saveTimeoutsQuery).Scan(&restoreTimeouts); err != nil {
+		return err
+	}
+	if _, err := conn.ExecContext(ctx, disableSessionTimeouts); err != nil {
+		return err
+	}
+
+	for statement := range strings.SplitSeq(strings.TrimSpace(script), ";\n") {
+		if _, err := conn.ExecContext(ctx, statement); err != nil {
+			return err
+		}
+	}
+	return nil
 }

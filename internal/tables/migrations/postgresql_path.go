@@ -3,80 +3,107 @@ package migrations
 import (
 	"context"
 	"database/sql"
-	"log/slog"
 	"slices"
-	"strconv"
-	"strings"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// place is where the search path leads for a table.
-type place struct {
-	candidate
-	// awaited are schemas that come earlier in the path, but were missing or closed to the role when it began to use the table.
-	awaited []string
-	// hidden is a schema that comes later in the path and has the table, although this one does not.
+// schemaChoice is the result of [chooseSchema].
+type schemaChoice struct {
+	// schema is where the table is, or should be created. If the user configured the schema, only
+	// its name is set.
+	schema pathEntry
+
+	// skipped lists the schemas that come earlier on the search path, but were missing or
+	// inaccessible when the role started using the table.
+	skipped []string
+
+	// hidden is a later schema on the search path that has the table while the chosen schema
+	// doesn't. It's empty if there is none.
 	hidden string
 }
 
-// candidate is a schema of the search path, or public as the last resort.
-type candidate struct {
+// pathEntry describes a schema on the search path, from the point of view of the current role and
+// one table.
+type pathEntry struct {
 	name string
-	// isOfRole says that this is the role's own schema, which the path calls "$user".
-	isInPath, isOfRole    bool
-	isUsable, isCreatable bool
-	hasTable, hasAnyTable bool
-	// isGranted says that the table belongs to the role or is granted to it by name.
-	isGranted bool
-	// notes holds what [place.note] has written.
-	notes string
+
+	// isInPath is false only for the last entry, which adds the public schema as a fallback.
+	isInPath bool
+
+	// isUserSchema is true for "$user", the schema that's named after the role.
+	isUserSchema bool
+
+	// isUsable is true if the schema exists and the role has the USAGE privilege on it.
+	isUsable bool
+
+	// isCreatable is true if the schema doesn't exist and the role is allowed to create it.
+	isCreatable bool
+
+	// hasTable is true if the schema contains the table in question.
+	hasTable bool
+
+	// hasLibraryTables is true if the schema contains a claims table or any outbox.
+	hasLibraryTables bool
+
+	// isGrantedDirectly is true if the role owns the table or was granted INSERT by name, rather
+	// than through a group.
+	isGrantedDirectly bool
+
+	// columnComment is the comment on the table's first column, which [schemaChoice.recordSkipped]
+	// appends to.
+	columnComment string
 }
 
-// choose returns the place of a table. schema is "" for the default, which is the first usable schema of the search path.
-//
-// That schema may be empty because it has appeared after the tables were made. But it may also be a new tenant's, who must not
-// share claims. So tables further on count only if they are known to be this path's.
-func choose(ctx context.Context, db *sql.DB, schema, table string) (p place, err error) {
-	if schema != "" {
-		return place{candidate: candidate{name: schema}}, nil
-	}
-	path, err := readPath(ctx, db, table)
+// resolveSchema implements [backend].
+func (postgreSQL) resolveSchema(ctx context.Context, db *sql.DB, set Set, schema string) (string, error) {
+	choice, err := chooseSchema(ctx, db, schema, set.Table)
 	if err != nil {
-		return p, err
+		return "", err
 	}
-	i := slices.IndexFunc(path, func(c candidate) bool { return c.isUsable || !c.isInPath })
-	first := path[i]
-	p.candidate = first
-	for _, c := range path[i:] {
-		if c.hasTable && (c == first || strings.Contains(c.notes, noteFor(first.name)) || first.isOfRole && c.isInPath && c.isGranted) {
-			p = place{candidate: c}
-			if c != first && !first.isOfRole {
-				p.awaited = []string{first.name}
-			}
-			break
-		}
-		if c.hasTable && c.isInPath && p.hidden == "" {
-			p.hidden = c.name
-		}
+
+	var schemaPrefix string
+	err = db.QueryRowContext(ctx, `select quote_ident($1) || '.'`, choice.schema.name).Scan(&schemaPrefix)
+	return schemaPrefix, err
+}
+
+// chooseSchema decides which schema a table belongs in. Unless the user configured one, that's
+// normally the first usable schema on the search path.
+//
+// The hard case is when that schema lacks the table but a later one has it. The first schema may
+// have been created after the table, and then switching to it would lose every claim. But it may
+// also belong to a new tenant, who must not share claims with anyone else. A table in a later
+// schema is therefore used only if there's evidence that it belongs to this search path, as decided
+// by [pathEntry.standsInFor].
+func chooseSchema(ctx context.Context, db *sql.DB, schema, table string) (schemaChoice, error) {
+	if schema != "" {
+		return schemaChoice{schema: pathEntry{name: schema}}, nil
 	}
-	for _, c := range path[:i] {
-		if c.isOfRole || c.name == p.name {
+
+	entries, err := readSearchPath(ctx, db, table)
+	if err != nil {
+		return schemaChoice{}, err
+	}
+
+	// There's always a match, because the entries end with the fallback.
+	firstUsable := slices.IndexFunc(entries, func(e pathEntry) bool { return e.isUsable || !e.isInPath })
+	choice := chooseFirstOrLater(entries[firstUsable], entries[firstUsable+1:])
+
+	for _, unusable := range entries[:firstUsable] {
+		if unusable.isUserSchema || unusable.name == choice.schema.name {
 			continue
 		}
-		// Without tables to keep, Migrate creates the schema that the path asks for.
-		if c.isCreatable && !p.hasAnyTable {
-			p.candidate = c
+		if unusable.isCreatable && !choice.schema.hasLibraryTables {
+			// There are no tables to keep, so Migrate can create the schema that the path asks for.
+			choice.schema = unusable
 			break
 		}
-		p.awaited = append(p.awaited, c.name)
+		choice.skipped = append(choice.skipped, unusable.name)
 	}
-	return p, nil
+	return choice, nil
 }
 
-// readPath reads the setting itself, because current_schemas leaves out what does not exist.
-func readPath(ctx context.Context, db *sql.DB, table string) (path []candidate, err error) {
-	rows, err := db.QueryContext(ctx, `with entry as (
+// searchPathQuery takes a table, and returns the fields of [pathEntry] for each schema. It parses
+// the search_path setting itself, because current_schemas omits schemas that don't exist.
+const searchPathQuery = `with entry as (
 			select coalesce(replace(m[1], '""', '"'), lower(m[2] collate "C")) as word, position
 			from regexp_matches(current_setting('search_path'), '"((?:[^"]|"")*)"|([^,"[:space:]]+)', 'g') with ordinality found (m, position)
 			union all select 'public', null
@@ -91,72 +118,74 @@ func readPath(ctx context.Context, db *sql.DB, table string) (path []candidate, 
 		cross join lateral (select case word when '$user' then current_user else word::name end as name) s
 		left join pg_namespace n on n.nspname = s.name
 		left join pg_class c on c.relnamespace = n.oid and c.relname = $1
-		where word <> '' and left(word, 3) <> 'pg_' order by position`, table)
+		where word <> '' and left(word, 3) <> 'pg_' order by position`
+
+// readSearchPath returns the schemas on the search path in order, followed by public as a fallback.
+func readSearchPath(ctx context.Context, db *sql.DB, table string) ([]pathEntry, error) {
+	rows, err := db.QueryContext(ctx, searchPathQuery, table)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
+
+	var entries []pathEntry
 	for rows.Next() {
-		var c candidate
-		err := rows.Scan(&c.name, &c.isInPath, &c.isOfRole, &c.isUsable, &c.isCreatable, &c.hasTable, &c.hasAnyTable, &c.isGranted, &c.notes)
+		var entry pathEntry
+		err := rows.Scan(
+			&entry.name,
+			&entry.isInPath,
+			&entry.isUserSchema,
+			&entry.isUsable,
+			&entry.isCreatable,
+			&entry.hasTable,
+			&entry.hasLibraryTables,
+			&entry.isGrantedDirectly,
+			&entry.columnComment,
+		)
 		if err != nil {
 			return nil, err
 		}
-		path = append(path, c)
+		entries = append(entries, entry)
 	}
-	return path, rows.Err()
+	return entries, rows.Err()
 }
 
-// keepPlace lets later starts find the table after an awaited schema has appeared.
-func keepPlace(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table, quoted string) error {
-	p, err := choose(ctx, db, schema, table)
-	if err != nil || len(p.awaited) == 0 {
-		return err
+// chooseFirstOrLater chooses the first usable schema, unless it lacks the table and a later schema
+// stands in for it.
+func chooseFirstOrLater(first pathEntry, later []pathEntry) schemaChoice {
+	if first.hasTable {
+		return schemaChoice{schema: first}
 	}
-	log = log.With("table", quoted+table, "skipped", strings.Join(p.awaited, ", "))
-	if err := p.note(ctx, db, quoted+table); err != nil {
-		log.ErrorContext(ctx, logs.Mistake(logs.MissingSchema, "idempotency: a missing schema of the search path will hide the table once it exists; use WithSchema"), "err", err)
-	} else {
-		log.WarnContext(ctx, "idempotency: table is not in the schema that the search path names first, so tenants may share it; use WithSchema")
-	}
-	return nil
-}
 
-// note records which schemas of the search path were missing when the role began to use the table. If one appears later, [choose]
-// then keeps the table instead of making an empty one there. The record is in the comment of the first column, because that of the table
-// holds its version.
-func (p place) note(ctx context.Context, db *sql.DB, quotedTable string) error {
-	var added strings.Builder
-	for _, name := range p.awaited {
-		if !strings.Contains(p.notes, noteFor(name)) {
-			added.WriteString(noteFor(name))
+	var hidden string
+	for _, entry := range later {
+		if !entry.hasTable {
+			continue
+		}
+		if entry.standsInFor(first) {
+			choice := schemaChoice{schema: entry}
+			if !first.isUserSchema {
+				choice.skipped = []string{first.name}
+			}
+			return choice
+		}
+		if entry.isInPath && hidden == "" {
+			hidden = entry.name
 		}
 	}
-	if added.Len() == 0 {
-		return nil
-	}
-	tx, err := db.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = tx.Rollback() }()
-	// Consumers do not wait for this lock. Without it, two services could overwrite each other's note.
-	_, err = tx.ExecContext(ctx, "set local lock_timeout = '2s'; lock table "+quotedTable+" in share update exclusive mode")
-	if err != nil {
-		return err
-	}
-	var comment string
-	err = tx.QueryRowContext(ctx, `select format('comment on column %s.%I is %L', $1::text, attname, concat(col_description(attrelid, 1), $2::text))
-		from pg_attribute where attrelid = to_regclass($1) and attnum = 1`, quotedTable, added.String()).Scan(&comment)
-	if err != nil {
-		return err
-	}
-	if _, err := tx.ExecContext(ctx, comment); err != nil {
-		return err
-	}
-	return tx.Commit()
+	return schemaChoice{schema: first, hidden: hidden}
 }
 
-func noteFor(schema string) string {
-	return "[watermill-idempotency, also for schema " + strconv.QuoteToASCII(schema) + "]"
+// standsInFor reports whether the table in e should be used even though another schema comes first
+// on the search path.
+func (e pathEntry) standsInFor(first pathEntry) bool {
+	// An earlier startup recorded that it was using this table before the first schema became
+	// usable.
+	if e.hasSkipMarker(first.name) {
+		return true
+	}
+
+	// The role has gained a schema of its own, but the table is still meant for it. A grant to a
+	// group doesn't count, because a new tenant in the same group would have that too.
+	return first.isUserSchema && e.isInPath && e.isGrantedDirectly
 }

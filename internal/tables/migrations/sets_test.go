@@ -15,13 +15,13 @@ func TestEachFolderHasEachStep(t *testing.T) {
 	for _, set := range []Set{Store, Parking, Outbox} {
 		newest := func(kind tables.Dialect, isSharded bool) int {
 			set.IsSharded = isSharded
-			steps, err := set.read(kind)
+			steps, err := set.readSteps(kind)
 			require.NoError(t, err)
 			if set.isStore() {
-				require.Contains(t, features, latest(steps), "say what is off without the step")
-				return max(latest(steps), openCallsVersion)
+				require.Contains(t, featureByVersion, latestVersion(steps), "say what is off without the step")
+				return max(latestVersion(steps), openCallsVersion)
 			}
-			return latest(steps)
+			return latestVersion(steps)
 		}
 
 		want := newest(tables.PostgreSQL{}, false)

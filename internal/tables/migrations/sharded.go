@@ -12,109 +12,190 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// vindex is the primary vindex of a table.
-type vindex struct{ column, name, kind, params string }
+const (
+	shardKeyColumn = "shard_key"
 
-var (
-	errNoShardKey = fmt.Errorf("%w: the keyspace or its tables are sharded; name the shard key of messages with WithShardKey", idempotency.ErrSetup)
-	errNoColumn   = fmt.Errorf("%w: the tables were created without WithShardKey, so their claims have no shard; see docs/guides/vitess.md", idempotency.ErrSetup)
+	// callTable is sharded by operation key, rather than by the event's shard key.
+	callTable = "idempotency_call"
 )
 
-// findSharding returns nil unless the tables have a shard key or need one. It fails if the rows of an event would not be on one shard.
-func findSharding(ctx context.Context, d tables.Dialect, db *sql.DB, config tables.Config) (*tables.Sharding, error) {
-	if _, isMySQL := d.(tables.MySQL); !isMySQL {
+var (
+	errNoShardKey = fmt.Errorf("%w: the keyspace or its tables are sharded; "+
+		"name the shard key of messages with WithShardKey", idempotency.ErrSetup)
+
+	errNoShardKeyColumn = fmt.Errorf("%w: the tables were created without WithShardKey, "+
+		"so their claims have no shard; see docs/guides/vitess.md", idempotency.ErrSetup)
+)
+
+// findSharding returns how the store's tables are sharded on Vitess, or nil if they neither have
+// nor need a shard key. It returns an error if an event's rows wouldn't all end up on the same
+// shard.
+func findSharding(
+	ctx context.Context, dialect tables.Dialect, db *sql.DB, config tables.Config,
+) (*tables.Sharding, error) {
+	if _, isMySQL := dialect.(tables.MySQL); !isMySQL {
 		if config.ShardKey != nil {
-			return nil, fmt.Errorf("%w: WithShardKey is for Vitess; remove it, or use the dialect MySQL", idempotency.ErrSetup)
+			return nil, fmt.Errorf("%w: WithShardKey is for Vitess; remove it, or use the dialect MySQL",
+				idempotency.ErrSetup)
 		}
 		return nil, nil
 	}
-	quoted, err := MySQLSchema(ctx, db, config.Schema)
+
+	schemaPrefix, err := MySQLSchema(ctx, db, config.Schema)
 	if err != nil {
 		return nil, err
 	}
-	s := &tables.Sharding{ShardKey: config.ShardKey}
-	var isSharded bool
-	if s.Keyspace, isSharded, err = findKeyspace(ctx, db, quoted); isSharded {
-		var ofClaims vindex
-		ofClaims, err = checkVSchema(ctx, db, quoted)
-		s.Vindex = ofClaims.kind
-	}
+	keyspace, err := findKeyspace(ctx, db, schemaPrefix)
 	if err != nil {
 		return nil, err
 	}
-	columns, err := schemaColumns(ctx, db, quoted)
-	switch {
-	case err != nil && !isMissing(err):
+
+	sharding := &tables.Sharding{ShardKey: config.ShardKey, Keyspace: keyspace.name}
+	if keyspace.isSharded {
+		claimVindex, err := checkVSchema(ctx, db, schemaPrefix)
+		if err != nil {
+			return nil, err
+		}
+		sharding.Vindex = claimVindex.kind
+	}
+
+	columns, err := versionTableColumns(ctx, db, schemaPrefix)
+	if err != nil && !isMissingOnMySQL(err) {
 		return nil, err
-	case slices.Contains(columns, "shard_key"):
-		return s, nil
-	case config.ShardKey == nil && !isSharded:
+	}
+	tablesExist := len(columns) > 0
+	hasShardKey := slices.Contains(columns, shardKeyColumn)
+	needsShardKey := config.ShardKey != nil || keyspace.isSharded
+
+	if !hasShardKey && !needsShardKey {
 		return nil, nil
-	case len(columns) > 0:
-		return nil, errNoColumn
 	}
-	return s, nil
+	if tablesExist && !hasShardKey {
+		return nil, errNoShardKeyColumn
+	}
+	return sharding, nil
 }
 
-// findKeyspace returns the name of a quoted schema if it is a keyspace of Vitess.
-func findKeyspace(ctx context.Context, db *sql.DB, quoted string) (name string, isSharded bool, err error) {
-	if _, isVitess, err := tables.FindVitess(ctx, db); !isVitess {
-		return "", false, err
+// keyspace is Vitess's equivalent of a MySQL database.
+type keyspace struct {
+	name      string
+	isSharded bool
+}
+
+// findKeyspace returns the keyspace that schemaPrefix names. It returns the zero value if there is
+// none, or if the server isn't Vitess.
+func findKeyspace(ctx context.Context, db *sql.DB, schemaPrefix string) (keyspace, error) {
+	_, isVitess, err := tables.FindVitess(ctx, db)
+	if err != nil {
+		return keyspace{}, err
 	}
+	if !isVitess {
+		return keyspace{}, nil
+	}
+
 	rows, err := db.QueryContext(ctx, "show vschema keyspaces")
 	if err != nil {
-		return "", false, err
+		return keyspace{}, err
 	}
 	defer func() { _ = rows.Close() }()
+
 	for rows.Next() {
-		if err := rows.Scan(&name, &isSharded, new(string), new(string)); err != nil {
-			return "", false, err
+		var candidate keyspace
+		var ignored string
+		if err := rows.Scan(&candidate.name, &candidate.isSharded, &ignored, &ignored); err != nil {
+			return keyspace{}, err
 		}
-		if "`"+name+"`." == quoted {
-			return name, isSharded, nil
+		if "`"+candidate.name+"`." == schemaPrefix {
+			return candidate, nil
 		}
 	}
-	return "", false, rows.Err()
+	return keyspace{}, rows.Err()
 }
 
-func schemaColumns(ctx context.Context, db *sql.DB, quoted string) ([]string, error) {
-	rows, err := db.QueryContext(ctx, tables.In(quoted)("select * from {schema}idempotency_schema limit 1"))
+// vindex is a table's primary vindex, which Vitess uses to assign each row to a shard.
+type vindex struct {
+	column string
+	name   string
+	kind   string
+	params string
+}
+
+// checkVSchema verifies that the store's tables have the right vindexes, and returns the one on the
+// claims table. Its error lists every table that needs fixing.
+func checkVSchema(ctx context.Context, db *sql.DB, schemaPrefix string) (vindex, error) {
+	// The claims table has to come first, because the others are compared with it.
+	tableNames := []string{
+		claimTable,
+		"idempotency_produced_message",
+		"idempotency_failure",
+		"idempotency_schema",
+		callTable,
+	}
+
+	var claimVindex vindex
+	var problems []string
+	for _, table := range tableNames {
+		actual, err := readVindex(ctx, db, schemaPrefix+table)
+		if err != nil {
+			return vindex{}, err
+		}
+		if table == claimTable {
+			claimVindex = actual
+		}
+		if problem := vindexProblem(table, actual, claimVindex); problem != "" {
+			problems = append(problems, problem)
+		}
+	}
+
+	if len(problems) > 0 {
+		return vindex{}, fmt.Errorf("%w: in the sharded keyspace %s, %s; apply the VSchema of docs/guides/vitess.md",
+			idempotency.ErrSetup, withoutDot(schemaPrefix), strings.Join(problems, ", "))
+	}
+	return claimVindex, nil
+}
+
+// readVindex returns a table's primary vindex, or the zero value if the VSchema has none for it.
+func readVindex(ctx context.Context, db *sql.DB, qualifiedTable string) (vindex, error) {
+	var primary vindex
+	var ignored string
+	row := db.QueryRowContext(ctx, "show vschema vindexes from "+qualifiedTable)
+	err := row.Scan(&primary.column, &primary.name, &primary.kind, &primary.params, &ignored)
+	if err != nil && !isMissingOnMySQL(err) {
+		return vindex{}, err
+	}
+	return primary, nil
+}
+
+// vindexProblem describes what's wrong with a table's vindex, or returns "" if nothing is.
+func vindexProblem(table string, actual, claimVindex vindex) string {
+	if table == callTable {
+		if actual.column != "call_key" || actual.kind != "xxhash" {
+			return table + " needs a vindex of type xxhash on call_key"
+		}
+		return ""
+	}
+
+	switch {
+	case actual.column != shardKeyColumn:
+		return table + " needs the vindex of your tables on shard_key"
+	case strings.Contains(actual.kind, "lookup"):
+		return table + " needs a vindex that is not a lookup"
+	case actual != claimVindex:
+		return table + " needs the same vindex as " + claimTable
+	default:
+		return ""
+	}
+}
+
+// versionTableColumns returns the columns of idempotency_schema, which show whether the store was
+// created with a shard key.
+func versionTableColumns(ctx context.Context, db *sql.DB, schemaPrefix string) ([]string, error) {
+	rows, err := db.QueryContext(ctx, tables.In(schemaPrefix)("select * from {schema}idempotency_schema limit 1"))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = rows.Close() }()
+
 	columns, err := rows.Columns()
 	return columns, errors.Join(err, rows.Err())
-}
-
-// checkVSchema returns the vindex of claims.
-func checkVSchema(ctx context.Context, db *sql.DB, quoted string) (ofClaims vindex, err error) {
-	var mistakes []string
-	for _, table := range []string{claimTable, "idempotency_produced_message", "idempotency_failure", "idempotency_schema", "idempotency_call"} {
-		var v vindex
-		err := db.QueryRowContext(ctx, "show vschema vindexes from "+quoted+table).Scan(&v.column, &v.name, &v.kind, &v.params, new(string))
-		if err != nil && !isMissing(err) {
-			return v, err
-		}
-		if table == claimTable {
-			ofClaims = v
-		}
-		switch {
-		case table == "idempotency_call":
-			if v.column != "call_key" || v.kind != "xxhash" {
-				mistakes = append(mistakes, table+" needs a vindex of type xxhash on call_key")
-			}
-		case v.column != "shard_key":
-			mistakes = append(mistakes, table+" needs the vindex of your tables on shard_key")
-		case strings.Contains(v.kind, "lookup"):
-			mistakes = append(mistakes, table+" needs a vindex that is not a lookup")
-		case v != ofClaims:
-			mistakes = append(mistakes, table+" needs the same vindex as "+claimTable)
-		}
-	}
-	if len(mistakes) > 0 {
-		err = fmt.Errorf("%w: in the sharded keyspace %s, %s; apply the VSchema of docs/guides/vitess.md",
-			idempotency.ErrSetup, withoutDot(quoted), strings.Join(mistakes, ", "))
-	}
-	return ofClaims, err
 }

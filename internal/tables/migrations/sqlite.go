@@ -13,97 +13,145 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// sqliteSchemaPrefix is the only schema that the library uses on SQLite.
+const sqliteSchemaPrefix = "main."
+
+// sqlite is the [backend] for SQLite.
 type sqlite struct{}
 
-func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (opened tables.Dialect, quoted, identity string, err error) {
-	var file string
-	err = tables.UntilFree(ctx, func() error {
-		return db.QueryRowContext(ctx, "select file from pragma_database_list where name = 'main'").Scan(&file)
-	})
+// migrate implements [backend]. It applies all the missing steps in a single transaction.
+func (s sqlite) migrate(ctx context.Context, db *sql.DB, set Set, _ string, steps []step) error {
+	version, err := s.version(ctx, db, set, sqliteSchemaPrefix)
 	if err != nil {
-		return nil, "", "", err
-	}
-	if file == "" && db.Stats().MaxOpenConnections != 1 {
-		return nil, "", "", fmt.Errorf("%w: each connection has an in-memory database of its own; call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
-	}
-	if path, err := filepath.EvalSymlinks(file); err == nil && file != "" {
-		file = path
-	}
-	return tables.SQLite{}, "main.", file, nil
-}
-
-// FindOnSQLite returns the table of an outbox with its schema. Its error wraps [idempotency.ErrSetup] if not all connections of the
-// pool have that table.
-func FindOnSQLite(ctx context.Context, db *sql.DB, set Set) (table string, err error) {
-	_, quoted, _, err := sqlite{}.inspect(ctx, db, "")
-	if err != nil {
-		return "", err
-	}
-	version, err := sqlite{}.version(ctx, db, set, quoted)
-	if err == nil && version == 0 {
-		err = MissingOutbox(quoted + set.Table)
-	}
-	return quoted + set.Table, err
-}
-
-func (sqlite) locate(context.Context, *sql.DB, Set, string) (string, error) { return "main.", nil }
-
-// version implements [dialect]. The tables of a store that are older than versions have 0.
-func (sqlite) version(ctx context.Context, db queryer, set Set, _ string) (version int, err error) {
-	scan := func(query string, to *int) (exists bool, err error) {
-		err = tables.UntilFree(ctx, func() error { return db.QueryRowContext(ctx, set.query(query, "main.")).Scan(to) })
-		// SQLite reports a missing table with its generic code.
-		if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-			return false, nil
-		}
-		// The lease of an outbox has no row while nobody holds it.
-		if errors.Is(err, sql.ErrNoRows) {
-			return true, nil
-		}
-		return err == nil, err
-	}
-	if set.isStore() {
-		_, err = scan("select coalesce(max(version), 0) from main.idempotency_schema", &version)
-		return version, err
-	}
-	if exists, err := scan(set.probe, new(int)); !exists {
-		return 0, err
-	}
-	_, err = scan("select max(version) from {table}_version", &version)
-	return max(version, set.unrecorded()), err
-}
-
-func (sqlite) record(set Set, _, to int) string {
-	if set.isStore() {
-		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
-	}
-	return fmt.Sprintf("drop table if exists {table}_version;\ncreate table {table}_version as select %d as version", to)
-}
-
-// migrate implements [dialect].
-func (d sqlite) migrate(ctx context.Context, db *sql.DB, set Set, _ string, steps []step) error {
-	if version, err := d.version(ctx, db, set, "main."); err != nil || version >= latest(steps) {
 		return err
 	}
+	if version >= latestVersion(steps) {
+		return nil
+	}
+
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	// COMMIT waits for readers.
+
+	// COMMIT has to wait for readers, so retry the whole transaction while the database is busy.
 	return tables.UntilFree(ctx, func() error {
 		return tables.InTx(ctx, tables.SQLite{}, conn, func() error {
-			// Another instance may have been faster.
-			version, err := d.version(ctx, conn, set, "main.")
-			if err != nil {
-				return err
-			}
-			for _, step := range textsAfter(version, steps, "main.") {
-				if _, err := conn.ExecContext(ctx, step); err != nil {
-					return err
-				}
-			}
-			return nil
+			return s.applyStepsLocked(ctx, conn, set, steps)
 		})
 	})
+}
+
+// applyStepsLocked applies the missing steps. conn must be in a transaction that holds the write
+// lock.
+func (s sqlite) applyStepsLocked(ctx context.Context, conn *sql.Conn, set Set, steps []step) error {
+	// Another instance may have migrated while this one was waiting for the lock.
+	version, err := s.version(ctx, conn, set, sqliteSchemaPrefix)
+	if err != nil {
+		return err
+	}
+
+	for _, script := range renderStepsAfter(version, steps, sqliteSchemaPrefix) {
+		if _, err := conn.ExecContext(ctx, script); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// inspect implements [backend]. A database's identity is the path of its file.
+func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (storeInfo, error) {
+	var path string
+	err := tables.UntilFree(ctx, func() error {
+		return db.QueryRowContext(ctx, "select file from pragma_database_list where name = 'main'").Scan(&path)
+	})
+	if err != nil {
+		return storeInfo{}, err
+	}
+
+	isInMemory := path == ""
+	if isInMemory && db.Stats().MaxOpenConnections != 1 {
+		return storeInfo{}, fmt.Errorf("%w: each connection has an in-memory database of its own; "+
+			"call db.SetMaxOpenConns(1) or use a file", idempotency.ErrSetup)
+	}
+
+	// Resolve symlinks where possible, so that different paths to the same file share an identity.
+	if !isInMemory {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil {
+			path = resolved
+		}
+	}
+	return storeInfo{dialect: tables.SQLite{}, schemaPrefix: sqliteSchemaPrefix, identity: path}, nil
+}
+
+// FindOnSQLite returns the schema-qualified name of an outbox's table. Unless every connection in
+// the pool can see that table, the error wraps [idempotency.ErrSetup].
+func FindOnSQLite(ctx context.Context, db *sql.DB, set Set) (string, error) {
+	info, err := sqlite{}.inspect(ctx, db, "")
+	if err != nil {
+		return "", err
+	}
+	table := info.schemaPrefix + set.Table
+
+	version, err := sqlite{}.version(ctx, db, set, info.schemaPrefix)
+	if err != nil {
+		return "", err
+	}
+	if version == 0 {
+		return "", MissingOutbox(table)
+	}
+	return table, nil
+}
+
+// resolveSchema implements [backend].
+func (sqlite) resolveSchema(context.Context, *sql.DB, Set, string) (string, error) {
+	return sqliteSchemaPrefix, nil
+}
+
+// recordVersionSQL implements [backend].
+func (sqlite) recordVersionSQL(set Set, _, to int) string {
+	if set.isStore() {
+		return fmt.Sprintf("insert or ignore into main.idempotency_schema values (%d)", to)
+	}
+	return fmt.Sprintf("drop table if exists {table}_version;\n"+
+		"create table {table}_version as select %d as version", to)
+}
+
+// version implements [backend]. A store whose tables predate idempotency_schema has version 0.
+func (s sqlite) version(ctx context.Context, db queryer, set Set, _ string) (int, error) {
+	if set.isStore() {
+		version, _, err := s.queryInt(ctx, db, "select coalesce(max(version), 0) from main.idempotency_schema")
+		return version, err
+	}
+
+	// The probe doesn't have to return a row, since an outbox's lease table is empty while nobody
+	// holds the lease.
+	_, tableExists, err := s.queryInt(ctx, db, set.Probe(sqliteSchemaPrefix))
+	if err != nil {
+		return 0, err
+	}
+	if !tableExists {
+		return 0, nil
+	}
+
+	version, _, err := s.queryInt(ctx, db, set.render("select max(version) from {table}_version", sqliteSchemaPrefix))
+	return max(version, set.impliedVersion()), err
+}
+
+// queryInt selects a single integer, retrying while the database is busy. If the table is missing
+// or there's no row, the value is 0.
+func (sqlite) queryInt(ctx context.Context, db queryer, query string) (value int, tableExists bool, err error) {
+	err = tables.UntilFree(ctx, func() error {
+		return db.QueryRowContext(ctx, query).Scan(&value)
+	})
+
+	// SQLite reports a missing table with its generic error code.
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+		return value, false, nil
+	}
+	if err != nil && !errors.Is(err, sql.ErrNoRows) {
+		return value, false, err
+	}
+	return value, true, nil
 }

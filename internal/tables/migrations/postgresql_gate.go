@@ -1,0 +1,63 @@
+package migrations
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// gateFunction is the SQL function that each claim calls to check whether its event has to wait
+// behind a parked one. Tools that only understand tables leave it out when they copy a schema.
+const gateFunction = "idempotency_parked_gate"
+
+// restoreGateFunction recreates [gateFunction] if it's missing. A failure is only logged, because a
+// service that doesn't use parking works without the function.
+func restoreGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) {
+	function := t.Schema + gateFunction
+
+	// The error can be ignored because package parking checks for the function again at startup.
+	var isMissing bool
+	_ = db.QueryRowContext(ctx, "select to_regprocedure($1) is null", function+"(text, text)").Scan(&isMissing)
+	if !isMissing {
+		return
+	}
+
+	log := t.Log(ctx).With("function", function)
+	if err := createGateFunction(ctx, t, db); err != nil {
+		log.WarnContext(ctx,
+			"idempotency: the function of parking was not restored; "+
+				"if you use parking, run idempotency migrate as the owner of the tables",
+			"err", err)
+		return
+	}
+	log.WarnContext(ctx, "idempotency: restored the missing function of parking; "+
+		"keep your migration tool away from it, as docs/guides/orms.md shows")
+}
+
+// createGateFunction splits the parking steps at blank lines, and reruns only the paragraphs that
+// mention the function. Rerunning the others would lock the tables and repeat their grants.
+func createGateFunction(ctx context.Context, t *tables.Tables, db *sql.DB) error {
+	steps, err := Parking.Steps(t.Dialect, t.Schema)
+	if err != nil {
+		return err
+	}
+
+	tx, err := beginWithMigrationLock(ctx, db, t.Schema)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+
+	script := strings.Join(steps, "\n\n")
+	for paragraph := range strings.SplitSeq(script, "\n\n") {
+		if !strings.Contains(paragraph, gateFunction) {
+			continue
+		}
+		if _, err := tx.ExecContext(ctx, paragraph); err != nil {
+			return err
+		}
+	}
+	return tx.Commit()
+}

@@ -1,0 +1,134 @@
+package migrations
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// identityQuery identifies the table $1 by its cluster, its database and its OID.
+const identityQuery = `select s.system_identifier || '/' || d.oid || '/' || to_regclass($1)::oid
+		from pg_control_system() s, pg_database d where d.datname = current_database()`
+
+// inspect implements [backend].
+func (p postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (storeInfo, error) {
+	state, err := p.inspectSet(ctx, db, schema, Store)
+	if err != nil {
+		return storeInfo{}, err
+	}
+
+	// Some hosting providers don't let users read the control file, so an error just leaves the
+	// identity empty.
+	var identity string
+	_ = db.QueryRowContext(ctx, identityQuery, state.schemaPrefix+claimTable).Scan(&identity)
+
+	return storeInfo{dialect: tables.PostgreSQL{}, schemaPrefix: state.schemaPrefix, identity: identity}, nil
+}
+
+// Find locates an outbox's table on PostgreSQL, and returns its quoted schema followed by a dot. If
+// the table is missing or the setup could lose rows, the error wraps [idempotency.ErrSetup].
+func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (string, error) {
+	state, err := postgreSQL{log: log}.inspectSet(ctx, db, schema, set)
+	if err != nil {
+		return "", err
+	}
+	if !state.tableExists {
+		return "", MissingOutbox(state.schemaPrefix + set.Table)
+	}
+
+	if err := pinSchema(ctx, db, log, schema, set.Table, state.schemaPrefix); err != nil {
+		return "", err
+	}
+	return state.schemaPrefix, nil
+}
+
+// inspectSet locates a set's tables and checks that they're safe to use. It's up to the caller to
+// report tables that don't exist.
+func (p postgreSQL) inspectSet(ctx context.Context, db *sql.DB, schema string, set Set) (catalogState, error) {
+	choice, err := chooseSchema(ctx, db, schema, set.Table)
+	if err != nil {
+		return catalogState{}, err
+	}
+	state, err := readCatalog(ctx, db, choice.schema.name, set)
+	if err != nil {
+		return catalogState{}, err
+	}
+
+	if err := checkPostgreSQLSetup(state, choice, set.Table); err != nil {
+		return catalogState{}, err
+	}
+
+	if state.tableExists {
+		// A conditional policy may well be correct, so this check doesn't prevent startup.
+		if err := checkRowSecurity(ctx, db, state.schemaPrefix, set.Table); err != nil {
+			p.log.ErrorContext(ctx, "idempotency: cannot confirm that the role may use all rows", "err", err)
+		}
+	}
+	return state, nil
+}
+
+// checkPostgreSQLSetup returns an error if the table can't be written to, wouldn't survive a crash,
+// or is hidden by an earlier schema on the search path.
+func checkPostgreSQLSetup(state catalogState, choice schemaChoice, table string) error {
+	if state.isStandby {
+		return fmt.Errorf("%w: the server is a standby; "+
+			"connect to the primary, for example with target_session_attrs=read-write",
+			idempotency.ErrSetup)
+	}
+	if state.hasUnloggedTables {
+		return fmt.Errorf("%w: a crash of the server would empty unlogged tables; "+
+			"execute: alter table %s%s set logged",
+			idempotency.ErrSetup, state.schemaPrefix, table)
+	}
+	if choice.hidden != "" {
+		return fmt.Errorf("%w: %s is in schema %s, but %s comes first in the search path; "+
+			"choose one with WithSchema, or run Migrate only for a new service, "+
+			"because old events count as new in empty tables",
+			idempotency.ErrSetup, table, choice.hidden, choice.schema.name)
+	}
+	return nil
+}
+
+// rowSecurityQuery takes a quoted schema and a table. It returns the current role, along with the
+// first table and command for which the policies don't unconditionally allow every row.
+const rowSecurityQuery = `with policy as (
+			select polrelid, polcmd, polpermissive,
+				coalesce(pg_get_expr(polwithcheck, polrelid), pg_get_expr(polqual, polrelid)) = 'true'
+					and coalesce(pg_get_expr(polqual, polrelid), 'true') = 'true' as is_open
+			from pg_policy
+			where exists (select from unnest(polroles) role where role = 0 or pg_has_role(role, 'usage'))
+		)
+		select current_user::text, c.relname::text, command.name
+		from pg_class c, (values ('r', 'select'), ('a', 'insert'), ('d', 'delete'), ('w', 'update')) command (code, name)
+		where c.relnamespace = to_regnamespace($1) and c.relname like 'idempotency\_%' and c.relkind in ('r', 'p') and row_security_active(c.oid)
+			and (c.relname = $2 or $2 = 'idempotency_claim' and right(c.relname, 7) <> '_outbox') and has_table_privilege(c.oid, command.name)
+			and (command.name <> 'update' or c.relname not in ('idempotency_claim', 'idempotency_produced_message')) -- which are never updated
+			and (
+				not exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and p.polpermissive and p.is_open)
+				or exists (select from policy p where p.polrelid = c.oid and p.polcmd in ('*', command.code) and not p.polpermissive and p.is_open is not true)
+			)
+		order by c.relname, command.code limit 1`
+
+// checkRowSecurity returns an error if row-level security might keep the role from reading or
+// writing some rows. Only an unconditional policy is certain not to. Passing the claims table
+// checks all of the store's tables.
+func checkRowSecurity(ctx context.Context, db *sql.DB, schemaPrefix, table string) error {
+	var role, restrictedTable, command string
+	row := db.QueryRowContext(ctx, rowSecurityQuery, withoutDot(schemaPrefix), table)
+	err := row.Scan(&role, &restrictedTable, &command)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	return fmt.Errorf("row-level security may keep role %s from some rows of %s%s on %s; "+
+		`add a policy with "using (true)", or execute: alter table %s%s disable row level security`,
+		role, schemaPrefix, restrictedTable, command, schemaPrefix, restrictedTable)
+}

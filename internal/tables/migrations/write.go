@@ -1,0 +1,60 @@
+package migrations
+
+import (
+	"errors"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// WriteAll calls [Write] for the store, parking and every outbox named in config.
+func WriteAll(dir string, dialect tables.Dialect, config tables.Config) error {
+	if config.ShardKey != nil {
+		return errors.New("sharded tables have no migration files; use Migrate, which also checks the VSchema")
+	}
+
+	sets := []Set{Store, Parking}
+	for _, name := range config.Outboxes() {
+		set, err := NamedOutbox(name)
+		if err != nil {
+			return err
+		}
+		sets = append(sets, set)
+	}
+	return Write(dir, dialect, config, sets...)
+}
+
+// Write adds a single migration to a third-party tool's folder, containing every step that isn't in
+// the folder yet. If no steps are missing, it writes nothing. The file works as is with
+// golang-migrate and goose. For other tools, Write logs what the user still has to do.
+//
+// The folder doesn't reveal the state of the database: the service may have started out with
+// [Set.Migrate], or the tool may have migrated down and up again. The migration therefore also
+// succeeds on tables that are already up to date, and in that case doesn't wait for their
+// consumers.
+func Write(dir string, dialect tables.Dialect, config tables.Config, sets ...Set) error {
+	if dialect == nil {
+		return errors.New("the dialect is not set; pass sqlstore.PostgreSQL(), MySQL() or SQLite()")
+	}
+
+	folder, err := readFolder(dir)
+	if err != nil {
+		return err
+	}
+	folder.warnAboutConcurrentIndex(config.Log())
+
+	script, err := buildScript(folder, dialect, config.Schema, sets)
+	if err != nil {
+		return err
+	}
+	if script == "" {
+		folder.repeatUnfollowedAdvice(config.Log())
+		return nil
+	}
+
+	name, err := folder.addMigration(script)
+	if err != nil {
+		return err
+	}
+	folder.logAdvice(config.Log(), name)
+	return nil
+}
