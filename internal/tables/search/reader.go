@@ -9,66 +9,91 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// reader has the server end each query in time. At the end of a context, some drivers only close the connection, and the query runs on.
+// timeoutMarginMillis is added to the server's timeout, so that the reader's own deadline has
+// definitely passed by the time the server aborts a query.
+const timeoutMarginMillis = 10
+
+// beginOnPostgreSQL begins a transaction with a statement timeout in milliseconds. It disables
+// sorting because, with stale statistics, the planner would read and sort the whole group for every
+// batch.
+const beginOnPostgreSQL = "begin read only, isolation level read committed; " +
+	"set local enable_sort = off; set local jit = off; set local statement_timeout = %d"
+
+// reader runs a search's queries with a server-side timeout. A context deadline isn't enough,
+// because some drivers just close the connection and leave the query running.
 type reader struct {
-	// stop is when the last query must end. It is zero if the context has no deadline.
-	stop time.Time
+	// deadline is when the last query has to finish. It's zero if there's no time limit.
+	deadline time.Time
 }
 
-// newReader leaves the last tenth of the time for the server to stop and the caller to answer. The new context ends halfway through
-// that tenth, in case the server is silent.
+// newReader returns a reader, along with the context to use for its queries.
+//
+// It reserves the last tenth of the remaining time for the server to abort the query and for the
+// caller to respond. The returned context expires halfway through that reserve, in case the server
+// is unresponsive.
 func newReader(ctx context.Context) (context.Context, reader, context.CancelFunc) {
-	deadline, ok := ctx.Deadline()
+	deadline, hasDeadline := ctx.Deadline()
 	reserve := time.Until(deadline) / 10
-	if !ok || reserve <= 0 {
+	if !hasDeadline || reserve <= 0 {
 		return ctx, reader{}, func() {}
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, deadline.Add(-reserve/2))
-	return ctx, reader{deadline.Add(-reserve)}, cancel
+	return ctx, reader{deadline: deadline.Add(-reserve)}, cancel
 }
 
-func (r reader) isLate() bool { return !r.stop.IsZero() && !time.Now().Before(r.stop) }
-
-// read calls scan for each row. It takes a connection only for this query, so that handlers get their turn in a small pool.
-func (r reader) read(ctx context.Context, t *tables.Tables, query string, args []any, scan func(rows *sql.Rows) error) error {
-	if r.isLate() {
+// read runs a query and calls scan for each row. It holds a connection for this query only, so that
+// a long search doesn't starve handlers that share a small pool.
+func (r reader) read(
+	ctx context.Context, t *tables.Tables, query string, args []any, scan func(rows *sql.Rows) error,
+) error {
+	if r.isOutOfTime() {
 		return context.DeadlineExceeded
 	}
+
 	err := t.Lend(ctx, nil, func(conn *sql.Conn) error {
-		run := func() error { return t.On(conn).Read(ctx, query, args, tables.EachRow(scan)) }
+		runQuery := func() error {
+			return t.On(conn).Read(ctx, query, args, tables.EachRow(scan))
+		}
+
 		switch t.Dialect.(type) {
 		case tables.PostgreSQL:
-			return r.inTransaction(ctx, conn, run)
+			return r.withStatementTimeout(ctx, conn, runQuery)
 		case tables.SQLite:
-			return tables.UntilFree(ctx, run)
+			return tables.UntilFree(ctx, runQuery)
+		default:
+			// MySQL's queries take the timeout as their last argument.
+			return t.On(conn).Read(ctx, query, append(args, r.timeoutMillis()), tables.EachRow(scan))
 		}
-		args = append(args, r.milliseconds())
-		return run()
 	})
-	if err != nil && r.isLate() {
+	if err != nil && r.isOutOfTime() {
 		return fmt.Errorf("%w; look for a lock on the table: %w", context.DeadlineExceeded, err)
 	}
 	return err
 }
 
-// inTransaction keeps the settings out of PostgreSQL's session. After an error, [tables.Tables.Lend] closes the connection.
-func (r reader) inTransaction(ctx context.Context, conn *sql.Conn, run func() error) error {
-	// With old statistics, the planner would rather read and sort the whole group in each step.
-	const begin = "begin read only, isolation level read committed; set local enable_sort = off; set local jit = off; set local statement_timeout = %d"
-	if _, err := conn.ExecContext(ctx, fmt.Sprintf(begin, r.milliseconds())); err != nil {
+func (r reader) isOutOfTime() bool {
+	return !r.deadline.IsZero() && !time.Now().Before(r.deadline)
+}
+
+// withStatementTimeout calls runQuery in a PostgreSQL transaction, so that the timeout and planner
+// settings don't leak into the session. It never has to roll back, because [tables.Tables.Lend]
+// closes the connection after an error.
+func (r reader) withStatementTimeout(ctx context.Context, conn *sql.Conn, runQuery func() error) error {
+	if _, err := conn.ExecContext(ctx, fmt.Sprintf(beginOnPostgreSQL, r.timeoutMillis())); err != nil {
 		return err
 	}
-	if err := run(); err != nil {
+	if err := runQuery(); err != nil {
 		return err
 	}
 	_, err := conn.ExecContext(ctx, "commit")
 	return err
 }
 
-// milliseconds returns the server's time limit, or 0 for none. It adds a little, so that the reader is surely late when the server stops.
-func (r reader) milliseconds() int64 {
-	if r.stop.IsZero() {
+// timeoutMillis returns the server-side timeout for a query that starts now, or 0 for no timeout.
+func (r reader) timeoutMillis() int64 {
+	if r.deadline.IsZero() {
 		return 0
 	}
-	return max(0, time.Until(r.stop).Milliseconds()) + 10
+	return max(0, time.Until(r.deadline).Milliseconds()) + timeoutMarginMillis
 }

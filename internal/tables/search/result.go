@@ -1,91 +1,68 @@
 package search
 
 import (
-	"cmp"
 	"slices"
-	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 )
 
-// Result is the answer to a search.
+// Result holds the matches that a search found, and says how far the search got.
 type Result[T Match] struct {
-	// Found begins with the IDs that have the text as a whole word, so that O-1042 cannot hide O-104. Otherwise, newer ones come first.
+	// Found holds the best matches. IDs that contain the text as a whole word come first, so that
+	// O-1042 can't crowd out O-104. Apart from that, newer matches come first.
 	Found []T
-	// HasMore says that the search saw more matches than its limit.
+
+	// HasMore is true if the search saw more matches than its limit.
 	HasMore bool
-	// IsComplete says that the search looked at all rows.
+
+	// IsComplete is true if the search examined every row.
 	IsComplete bool
-	// Since is the time from which an incomplete search looked at the rows of all subscribers. It is zero if that is unknown.
+
+	// Since is how far back an incomplete search got: it examined every subscriber's rows from this
+	// time on. It's zero if that time is unknown.
 	Since time.Time
 }
 
-// Match is a [Claim] or a [Call].
-type Match interface {
-	sortKey() (id, group string, at time.Time)
-}
-
-func (c Claim) sortKey() (id, group string, at time.Time) {
-	return c.EventID, c.SubscriberID, c.ClaimedAt
-}
-
-func (c Call) sortKey() (id, group string, at time.Time) { return c.Key, c.Name, c.BegunAt }
-
-// Merge joins the results that several databases have for the same text and limit. For a database that did not answer, pass the
-// zero result.
+// Merge combines the results of searching several databases with the same text and limit. Pass a
+// zero Result for each database that didn't respond.
 func Merge[T Match](text string, limit int, results ...Result[T]) Result[T] {
-	all, isSinceKnown := Result[T]{IsComplete: true}, true
-	for _, r := range results {
-		for _, match := range r.Found {
-			all.add(text, limit, match)
+	merged := Result[T]{IsComplete: true}
+	for _, result := range results {
+		for _, match := range result.Found {
+			merged.add(text, limit, match)
 		}
-		all.HasMore = all.HasMore || r.HasMore
-		all.IsComplete = all.IsComplete && r.IsComplete
-		isSinceKnown = isSinceKnown && (r.IsComplete || !r.Since.IsZero())
-		if r.Since.After(all.Since) {
-			all.Since = r.Since
-		}
+		merged.HasMore = merged.HasMore || result.HasMore
+		merged.IsComplete = merged.IsComplete && result.IsComplete
 	}
-	if !isSinceKnown {
-		all.Since = time.Time{}
-	}
-	return all
+
+	merged.Since = commonSince(results)
+	return merged
 }
 
-// add keeps only the best matches, because a short text can have millions.
+// add inserts a match in order. It keeps only the best ones, because a short text can match
+// millions of rows.
 func (r *Result[T]) add(text string, limit int, match T) {
-	place, _ := slices.BinarySearchFunc(r.Found, match, func(a, b T) int {
-		idA, groupA, atA := a.sortKey()
-		idB, groupB, atB := b.sortKey()
-		return cmp.Or(rank(idA, text)-rank(idB, text), atB.Compare(atA), strings.Compare(idA, idB), strings.Compare(groupA, groupB))
+	i, _ := slices.BinarySearchFunc(r.Found, match, func(a, b T) int {
+		return compareMatches(a.sortKey(), b.sortKey(), text)
 	})
-	r.Found = slices.Insert(r.Found, place, match)
+	r.Found = slices.Insert(r.Found, i, match)
+
 	if len(r.Found) > limit {
-		r.Found, r.HasMore = r.Found[:len(r.Found)-1], true
+		r.Found = r.Found[:len(r.Found)-1]
+		r.HasMore = true
 	}
 }
 
-// rank is 0 if the text begins and ends at a word boundary somewhere in the ID, and otherwise 1.
-func rank(id, text string) int {
-	for at := 0; at < len(id); at++ {
-		skipped := strings.Index(id[at:], text)
-		if skipped < 0 {
-			break
+// commonSince returns how far back all the searches got, or the zero time if that's unknown for any
+// of them.
+func commonSince[T Match](results []Result[T]) time.Time {
+	var since time.Time
+	for _, result := range results {
+		if !result.IsComplete && result.Since.IsZero() {
+			return time.Time{}
 		}
-		at += skipped
-		if isBoundary(id, at) && isBoundary(id, at+len(text)) {
-			return 0
+		if result.Since.After(since) {
+			since = result.Since
 		}
 	}
-	return 1
+	return since
 }
-
-// isBoundary reports whether no word spans the position. An underscore ends a word, because IDs use it as a separator.
-func isBoundary(id string, at int) bool {
-	before, _ := utf8.DecodeLastRuneInString(id[:at])
-	after, _ := utf8.DecodeRuneInString(id[at:])
-	return !isInWord(before) || !isInWord(after)
-}
-
-func isInWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }

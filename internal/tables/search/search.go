@@ -1,5 +1,7 @@
-// Package search finds claims and calls by a part of their ID. An index for that would slow down every event. So a search reads the
-// existing indexes in steps until its time is up, and reports how far it came.
+// Package search finds claims and calls by a substring of their ID.
+//
+// A dedicated index would slow down every event. Instead, a search scans the existing indexes in
+// batches until it runs out of time, and reports how far it got.
 package search
 
 import (
@@ -14,14 +16,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Claim is an event that a subscriber has processed, or that a person has discarded.
+// Claim is an event that a subscriber has processed, or that an operator has discarded.
 type Claim struct {
 	idempotency.Key
 	Topic     string
 	ClaimedAt time.Time
 }
 
-// Call is a call to another service.
+// Call is a recorded call to another service.
 type Call struct {
 	idempotency.CallID
 	BegunAt    time.Time
@@ -34,58 +36,110 @@ type Searcher struct {
 	tables *tables.Tables
 }
 
-// New returns the search on the tables.
+// New returns a Searcher for the given tables.
 func New(t *tables.Tables) (*Searcher, error) {
-	s, err := tables.Build(t, marks, tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements))
-	return &Searcher{s, t}, err
+	build := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
+	statements, err := tables.Build(t, marks, build)
+	return &Searcher{Statements: statements, tables: t}, err
 }
 
-// Claims returns the claims whose event ID contains the bytes of text. An empty text matches nothing.
+// Claims returns up to limit claims whose event ID contains text, compared byte for byte. An empty
+// text matches nothing.
 //
-// It reads from the newest claim back, and returns without an error shortly before the deadline of ctx. If it could read nothing
-// by then, it returns an error. If a shard is down, the matches of the others come with an error.
+// The search works backwards from the newest claim, and stops shortly before the deadline of ctx.
+// Running out of time is only an error if nothing could be read at all. If a shard is down, Claims
+// returns the other shards' matches along with an error.
 func (s *Searcher) Claims(ctx context.Context, text string, limit int) (Result[Claim], error) {
-	claims := index{groups: s.subscribers, bound: s.claimBound, matches: s.claimMatches, bottom: "0001-01-01", isByTime: true}
-	result, err := find(ctx, s.tables, claims, text, limit, func(subscriberID string, rows *sql.Rows) (c Claim, err error) {
-		c.SubscriberID = subscriberID
-		err = rows.Scan(&c.EventID, tables.Timestamp{To: &c.ClaimedAt}, &c.Topic)
-		return c, err
-	})
+	walk := indexWalk[Claim]{
+		index: index{
+			groupsQuery:  s.subscribers,
+			boundQuery:   s.claimBound,
+			matchesQuery: s.claimMatches,
+			floor:        "0001-01-01",
+			isByTime:     true,
+		},
+		scanMatch: scanClaim,
+		text:      text,
+		limit:     limit,
+	}
+
+	result, err := walk.run(ctx, s.tables)
 	return result, tables.Describe("search claims", err)
 }
 
-// Calls is like [Searcher.Claims] for operation keys. No index has all calls by time, so [Result.Since] is always zero. It reads
-// the keys of each name from the highest down, because keys often count up.
+// Calls is like [Searcher.Claims], but searches operation keys.
+//
+// No index orders all calls by time, so [Result.Since] is always zero. Instead, each call name's
+// keys are read in descending order, because keys often increase over time.
 func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Call], error) {
-	calls := index{groups: s.callNames, bound: s.callBound, matches: s.callMatches}
-	result, err := find(ctx, s.tables, calls, text, limit, func(name string, rows *sql.Rows) (c Call, err error) {
-		c.Name = name
-		err = rows.Scan(&c.Key, tables.Timestamp{To: &c.BegunAt}, &c.IsAnswered)
-		return c, err
-	})
+	walk := indexWalk[Call]{
+		index: index{
+			groupsQuery:  s.callNames,
+			boundQuery:   s.callBound,
+			matchesQuery: s.callMatches,
+		},
+		scanMatch: scanCall,
+		text:      text,
+		limit:     limit,
+	}
+
+	result, err := walk.run(ctx, s.tables)
 	return result, tables.Describe("search calls", err)
 }
 
-// Subscribers returns the sorted IDs of the subscribers that have the topic in one of their 20 newest claims. The claims of
-// discarded events do not count. If a shard is down, the IDs from the others come with an error.
-func (s *Searcher) Subscribers(ctx context.Context, topic string) (ids []string, err error) {
-	ctx, r, cancel := newReader(ctx)
+// Subscribers returns the sorted IDs of the subscribers that consume a topic, judging by each
+// subscriber's 20 newest claims. Claims for discarded events don't count. If a shard is down,
+// Subscribers returns the other shards' IDs along with an error.
+func (s *Searcher) Subscribers(ctx context.Context, topic string) ([]string, error) {
+	ctx, reader, cancel := newReader(ctx)
 	defer cancel()
-	cursors, err := index{groups: s.subscribers}.open(ctx, r, s.tables)
-	for _, c := range cursors {
-		readErr := r.read(ctx, c.shard, s.newestTopics, []any{c.group, parked.DiscardedPrefix + "%"}, func(rows *sql.Rows) error {
-			var found string
-			err := rows.Scan(&found)
-			if err == nil && found == topic {
-				ids = append(ids, c.group)
-			}
-			return err
-		})
+
+	// Carry on after an error, since there may still be cursors for the healthy shards.
+	claims := index{groupsQuery: s.subscribers}
+	cursors, err := claims.openCursors(ctx, reader, s.tables)
+
+	var ids []string
+	for _, cursor := range cursors {
+		topics, readErr := s.recentTopics(ctx, reader, cursor.shard, cursor.group)
+		if slices.Contains(topics, topic) {
+			ids = append(ids, cursor.group)
+		}
 		if readErr != nil {
 			err = errors.Join(err, readErr)
 			break
 		}
 	}
+
 	slices.Sort(ids)
 	return slices.Compact(ids), tables.Describe("list the subscribers of a topic", err)
+}
+
+func scanClaim(subscriberID string, rows *sql.Rows) (Claim, error) {
+	claim := Claim{Key: idempotency.Key{SubscriberID: subscriberID}}
+	err := rows.Scan(&claim.EventID, tables.Timestamp{To: &claim.ClaimedAt}, &claim.Topic)
+	return claim, err
+}
+
+func scanCall(name string, rows *sql.Rows) (Call, error) {
+	call := Call{CallID: idempotency.CallID{Name: name}}
+	err := rows.Scan(&call.Key, tables.Timestamp{To: &call.BegunAt}, &call.IsAnswered)
+	return call, err
+}
+
+// recentTopics returns the topics of a subscriber's newest claims. After an error, it returns the
+// ones it has read so far.
+func (s *Searcher) recentTopics(
+	ctx context.Context, reader reader, shard *tables.Tables, subscriberID string,
+) ([]string, error) {
+	var topics []string
+	args := []any{subscriberID, parked.DiscardedPrefix + "%"}
+	err := reader.read(ctx, shard, s.newestTopics, args, func(rows *sql.Rows) error {
+		var topic string
+		if err := rows.Scan(&topic); err != nil {
+			return err
+		}
+		topics = append(topics, topic)
+		return nil
+	})
+	return topics, err
 }

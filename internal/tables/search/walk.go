@@ -5,131 +5,103 @@ import (
 	"database/sql"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// These are numbers of rows. The first step is small, so that hundreds of subscribers all get a turn. Later ones grow, which saves
-// round trips.
-const firstStep, largestStep = 500, 16_000
+// indexWalk is a single search through an [index].
+//
+// A search may run out of time, so it should read the newest rows first. But the index only sorts
+// rows within each group. The walk therefore keeps a [cursor] per group, and always reads its next
+// batch from the group with the newest unread row. If the index isn't ordered by time, the groups
+// take turns.
+type indexWalk[T Match] struct {
+	index index
 
-// index has two columns. The group is a subscriber ID or the name of a call, and the position is a time or an operation key.
-type index struct {
-	// These texts are from [Statements].
-	groups, bound, matches string
-	// bottom is below all positions.
-	bottom   string
-	isByTime bool
+	// scanMatch scans a row of the index's matchesQuery.
+	scanMatch func(group string, rows *sql.Rows) (T, error)
+
+	// text is the substring to look for.
+	text string
+
+	// limit is the most matches to keep.
+	limit int
 }
 
-// cursor is how far one group of one shard was searched.
-type cursor struct {
-	shard *tables.Tables
-	group string
-	// top is the highest position that is left, and topTime is the same in an index by time.
-	top     string
-	topTime time.Time
-	step    int
-}
-
-func find[T Match](ctx context.Context, t *tables.Tables, in index, text string, limit int, scan func(group string, rows *sql.Rows) (T, error)) (Result[T], error) {
-	if text == "" {
+// run searches until it has read every row, runs out of time or fails. The result is valid even if
+// there's an error.
+func (w indexWalk[T]) run(ctx context.Context, t *tables.Tables) (Result[T], error) {
+	if w.text == "" {
 		return Result[T]{IsComplete: true}, nil
 	}
-	ctx, r, cancel := newReader(ctx)
+
+	ctx, reader, cancel := newReader(ctx)
 	defer cancel()
-	var result Result[T]
-	cursors, openErr := in.open(ctx, r, t)
-	// The table answers, but the time was too short to list its groups. With shards, the error names the one that is silent.
-	if len(cursors) > 0 && r.isLate() && t.Sharding == nil {
-		return result, nil
+
+	// Carry on after an error, since there may still be cursors for the healthy shards.
+	cursors, openErr := w.index.openCursors(ctx, reader, t)
+	if len(cursors) > 0 && reader.isOutOfTime() && t.Sharding == nil {
+		// The table is responding, but listing its groups used up all the time, which isn't an
+		// error. With shards, openErr is still worth returning because it names the shard that
+		// didn't respond.
+		return Result[T]{}, nil
 	}
+
+	var result Result[T]
 	for len(cursors) > 0 {
-		// The group with the newest unread row goes next. Without times, the groups take turns.
-		c := slices.MaxFunc(cursors, func(a, b *cursor) int { return a.topTime.Compare(b.topTime) })
-		isDone, err := in.advance(ctx, r, c, text, func(rows *sql.Rows) error {
-			match, err := scan(c.group, rows)
-			if err == nil {
-				result.add(text, limit, match)
+		newest := slices.MaxFunc(cursors, func(a, b *cursor) int { return a.position.time.Compare(b.position.time) })
+
+		if err := w.searchBatch(ctx, reader, newest, &result); err != nil {
+			if w.index.isByTime && openErr == nil {
+				// The rows at the cursor itself are still unread. No database stores times more
+				// precisely than a microsecond.
+				result.Since = newest.position.time.Add(time.Microsecond)
 			}
-			return err
-		})
-		if err != nil {
-			if in.isByTime && openErr == nil {
-				// The rows at the top are still unread, and no database has finer times.
-				result.Since = c.topTime.Add(time.Microsecond)
-			}
-			if r.isLate() {
+			if reader.isOutOfTime() {
 				return result, openErr
 			}
 			return result, errors.Join(openErr, err)
 		}
-		cursors = slices.DeleteFunc(cursors, func(other *cursor) bool { return other == c })
-		if !isDone {
-			cursors = append(cursors, c)
+
+		// Move the cursor to the back so that tied groups take turns, or drop it if it has
+		// finished.
+		cursors = slices.DeleteFunc(cursors, func(c *cursor) bool { return c == newest })
+		if newest.position.value != w.index.floor {
+			cursors = append(cursors, newest)
 		}
 	}
+
 	result.IsComplete = openErr == nil
 	return result, openErr
 }
 
-// open returns a cursor at the top of each group, for the shards that answer.
-func (in index) open(ctx context.Context, r reader, t *tables.Tables) (cursors []*cursor, err error) {
-	list := func(shard *tables.Tables) error {
-		add := func(rows *sql.Rows) error {
-			c := &cursor{shard: shard, step: firstStep}
-			if err := rows.Scan(&c.group, &c.top); err != nil {
-				return err
-			}
-			cursors = append(cursors, c)
-			return in.parseTop(c)
-		}
-		if listsAll := tables.Choose(t.Dialect, true, false, true); listsAll {
-			return r.read(ctx, shard, in.groups, nil, add)
-		}
-		// This byte is above all texts in UTF-8.
-		for last := "\xff"; ; last = cursors[len(cursors)-1].group {
-			known := len(cursors)
-			if err := r.read(ctx, shard, in.groups, []any{last}, add); err != nil || len(cursors) == known {
-				return err
-			}
-		}
+// searchBatch adds the matches in the cursor's next batch to result. It advances the cursor only if
+// it succeeds.
+//
+// PostgreSQL's index doesn't order claims that have the same time, so a batch can't end partway
+// through them. It includes every row at the cursor's position, however many there are, and leaves
+// every row at its lower bound to the next batch.
+func (w indexWalk[T]) searchBatch(ctx context.Context, reader reader, cursor *cursor, result *Result[T]) error {
+	lowerBound, err := w.index.lowerBound(ctx, reader, cursor)
+	if err != nil {
+		return err
 	}
-	if t.Sharding == nil {
-		err = list(t)
-	} else {
-		err = t.EachShard(ctx, list)
-	}
-	return cursors, err
-}
 
-// advance searches one step, and moves the cursor if that succeeds. PostgreSQL's index has no order among claims of the same time.
-// So a step takes all rows at the top, however many they are, and leaves all rows at its lower bound to the next.
-func (in index) advance(ctx context.Context, r reader, c *cursor, text string, scan func(rows *sql.Rows) error) (isDone bool, err error) {
-	next := cursor{shard: c.shard, group: c.group, top: in.bottom, step: min(2*c.step, largestStep)}
-	err = r.read(ctx, c.shard, in.bound, []any{c.group, c.top, c.step}, func(rows *sql.Rows) error {
-		if err := rows.Scan(&next.top); err != nil {
+	args := []any{cursor.group, lowerBound.value, cursor.position.value, []byte(w.text)}
+	err = reader.read(ctx, cursor.shard, w.index.matchesQuery, args, func(rows *sql.Rows) error {
+		match, err := w.scanMatch(cursor.group, rows)
+		if err != nil {
 			return err
 		}
-		return in.parseTop(&next)
+		result.add(w.text, w.limit, match)
+		return nil
 	})
 	if err != nil {
-		return false, err
+		return err
 	}
-	if err := r.read(ctx, c.shard, in.matches, []any{c.group, next.top, c.top, []byte(text)}, scan); err != nil {
-		return false, err
-	}
-	*c = next
-	return c.top == in.bottom, nil
-}
 
-func (in index) parseTop(c *cursor) error {
-	if !in.isByTime {
-		return nil
-	}
-	// PostgreSQL returns the time as JSON.
-	c.top = strings.Trim(c.top, `"`)
-	return tables.Timestamp{To: &c.topTime}.Scan(c.top)
+	cursor.position = lowerBound
+	cursor.batchSize = min(2*cursor.batchSize, maxBatchSize)
+	return nil
 }
