@@ -3,132 +3,193 @@ package outboxes
 import (
 	"context"
 	"database/sql"
-	"errors"
 	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// tableName matches the tables of outbox.WithName, which need no quotes.
-var tableName = regexp.MustCompile(`^idempotency_([a-z0-9_]{1,32}_)?outbox$`)
+// outboxTableName matches the table names that package outbox creates. None of them need quoting.
+var outboxTableName = regexp.MustCompile(`^idempotency_([a-z0-9_]{1,32}_)?outbox$`)
 
-// outbox is what the catalogue says about a table.
+// outbox is an outbox table, as described by the database's catalog.
 type outbox struct {
-	// schema is quoted and ends with a dot.
-	schema, table string
-	isInOwnSchema bool
-	// Only PostgreSQL sets these fields. hasLocalTime says that created_at is in the time zone of the sessions, as in watermill-sql's table.
-	isClosed, mayInsert, mayLease, hasLocalTime bool
+	// schemaPrefix is the quoted schema, followed by a dot.
+	schemaPrefix string
+
+	table           string
+	isInStoreSchema bool
+
+	// These fields describe the role's privileges, and are only set on PostgreSQL. Moving the
+	// forwarder's lease requires UPDATE on the metadata column.
+	isUnreadable bool
+	mayInsert    bool
+	mayMoveLease bool
+
+	// hasLocalTime is true if created_at is in the session's time zone rather than UTC, as it is in
+	// watermill-sql's table. It's only set on PostgreSQL.
+	hasLocalTime bool
 }
 
-// FullName returns the name that leads to an outbox whichever schema the store is in. quoted is the table with its quoted schema.
-func FullName(quoted string) string {
-	dot := strings.LastIndexByte(quoted, '.')
-	return tables.Unquote(quoted[:dot]) + quoted[dot:]
+// FullName returns a name that identifies an outbox no matter which schema the store is in.
+// qualifiedTable is the table's name, prefixed with its quoted schema.
+func FullName(qualifiedTable string) string {
+	dot := strings.LastIndexByte(qualifiedTable, '.')
+	return tables.Unquote(qualifiedTable[:dot]) + qualifiedTable[dot:]
 }
 
+// name returns the name shown to operators, which includes the schema only if it isn't the store's.
 func (o outbox) name() string {
-	if o.isInOwnSchema {
+	if o.isInStoreSchema {
 		return o.table
 	}
-	return FullName(o.schema + o.table)
+	return FullName(o.qualifiedTable())
 }
 
-// text returns a statement on the table.
-func (o outbox) text(statement string) string {
+func (o outbox) qualifiedTable() string {
+	return o.schemaPrefix + o.table
+}
+
+// render fills in the {table} and {zone} marks in one of the [Statements].
+func (o outbox) render(statement string) string {
 	zone := "'UTC'"
 	if o.hasLocalTime {
 		zone = "current_setting('TimeZone')"
 	}
-	return tables.Marks{"table": o.schema + o.table, "zone": zone}.Expand(statement)
+	return tables.Marks{"table": o.qualifiedTable(), "zone": zone}.Expand(statement)
 }
 
-// named takes a name of [Tables.List] or of [FullName], and returns nil for any other. So no text of a user reaches a statement.
-func (t *Tables) named(ctx context.Context, name string) (*outbox, error) {
-	found, err := t.find(ctx)
-	for _, o := range found {
-		if name == o.name() || name == FullName(o.schema+o.table) {
-			return &o, nil
+// findByName looks up an outbox by a name from [Tables.List] or [FullName]. Going through the
+// catalog ensures that user input never ends up in a SQL statement.
+func (t *Tables) findByName(ctx context.Context, name string) (outbox, bool, error) {
+	boxes, err := t.discover(ctx)
+	if err != nil {
+		return outbox{}, false, err
+	}
+
+	for _, box := range boxes {
+		if name == box.name() || name == FullName(box.qualifiedTable()) {
+			return box, true, nil
 		}
 	}
-	return nil, err
+	return outbox{}, false, nil
 }
 
-func (t *Tables) find(ctx context.Context) ([]outbox, error) {
-	found, err := tables.Choose(t.tables.Dialect, t.findOnPostgreSQL, t.findOnMySQL, t.findOnSQLite)(ctx)
+// discover returns the outboxes that may belong to the store, sorted by name. They're the ones in
+// the store's schema, and in any schema that has no claims table of its own.
+func (t *Tables) discover(ctx context.Context) ([]outbox, error) {
+	readCatalog := tables.Choose(t.tables.Dialect, t.discoverOnPostgreSQL, t.discoverOnMySQL, t.discoverOnSQLite)
+	boxes, err := readCatalog(ctx)
 	if err != nil {
 		return nil, tables.Describe("find the outboxes", err)
 	}
-	found = slices.DeleteFunc(found, func(o outbox) bool { return !tableName.MatchString(o.table) })
-	slices.SortFunc(found, func(a, b outbox) int { return strings.Compare(a.name(), b.name()) })
-	return found, nil
+
+	boxes = slices.DeleteFunc(boxes, func(box outbox) bool { return !outboxTableName.MatchString(box.table) })
+	slices.SortFunc(boxes, func(a, b outbox) int { return strings.Compare(a.name(), b.name()) })
+	return boxes, nil
 }
 
-func (t *Tables) findOnPostgreSQL(ctx context.Context) (found []outbox, err error) {
-	err = t.tables.Read(ctx, t.findOutboxes, []any{t.tables.Schema}, tables.EachRow(func(row *sql.Rows) error {
-		var o outbox
-		err := row.Scan(&o.schema, &o.table, &o.isClosed, &o.mayInsert, &o.mayLease, &o.hasLocalTime)
-		o.isInOwnSchema = o.schema == t.tables.Schema
-		found = append(found, o)
-		return err
+func (t *Tables) discoverOnPostgreSQL(ctx context.Context) ([]outbox, error) {
+	var boxes []outbox
+	err := t.tables.Read(ctx, t.findOutboxes, []any{t.tables.Schema}, tables.EachRow(func(row *sql.Rows) error {
+		var box outbox
+		err := row.Scan(
+			&box.schemaPrefix,
+			&box.table,
+			&box.isUnreadable,
+			&box.mayInsert,
+			&box.mayMoveLease,
+			&box.hasLocalTime,
+		)
+		if err != nil {
+			return err
+		}
+
+		box.isInStoreSchema = box.schemaPrefix == t.tables.Schema
+		boxes = append(boxes, box)
+		return nil
 	}))
-	return found, err
+	return boxes, err
 }
 
-// findOnMySQL sees only tables on which the user has some privilege.
-func (t *Tables) findOnMySQL(ctx context.Context) (found []outbox, err error) {
-	database := strings.TrimSuffix(t.tables.Schema, ".")
+// discoverOnMySQL only finds tables on which the user has at least one privilege, since MySQL hides
+// the rest.
+func (t *Tables) discoverOnMySQL(ctx context.Context) ([]outbox, error) {
 	_, isVitess := t.tables.Dialect.(tables.Vitess)
-	// SHOW takes a keyspace only without its type of tablet, as in shop@primary.
-	if keyspace, _, hasType := strings.Cut(database, "@"); isVitess && hasType {
-		database = keyspace + "`"
+
+	database := strings.TrimSuffix(t.tables.Schema, ".")
+	if isVitess {
+		database = withoutTabletType(database)
 	}
-	own, err := t.tables.ReadTexts(ctx, "show tables from "+database+" like 'idempotency%outbox'")
-	for _, table := range own {
-		found = append(found, outbox{schema: t.tables.Schema, table: table, isInOwnSchema: true})
+	own, err := t.discoverInStoreSchema(ctx, "show tables from "+database+" like 'idempotency%outbox'")
+	if err != nil {
+		return nil, err
 	}
-	// Behind vtgate, the transaction of an event cannot write to another keyspace.
-	if isVitess || err != nil {
-		return found, err
+
+	// On Vitess, an event's transaction can't write to another keyspace, so there's nowhere else to
+	// look.
+	if isVitess {
+		return own, nil
 	}
-	hasClaims := make(map[string]bool)
-	err = t.tables.Read(ctx, t.findOutboxes, nil, tables.EachRow(func(row *sql.Rows) error {
-		var o outbox
-		err := row.Scan(&o.schema, &o.table)
-		o.schema = tables.Quote("`", o.schema) + "."
-		hasClaims[o.schema] = hasClaims[o.schema] || o.table == "idempotency_claim"
-		found = append(found, o)
-		return err
-	}))
-	return slices.DeleteFunc(found, func(o outbox) bool { return !o.isInOwnSchema && hasClaims[o.schema] }), err
+
+	others, err := t.discoverInOtherDatabases(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return append(own, others...), nil
 }
 
-func (t *Tables) findOnSQLite(ctx context.Context) (found []outbox, err error) {
-	names, err := t.tables.ReadTexts(ctx, t.findOutboxes)
+func (t *Tables) discoverOnSQLite(ctx context.Context) ([]outbox, error) {
+	return t.discoverInStoreSchema(ctx, t.findOutboxes)
+}
+
+// withoutTabletType turns a quoted keyspace such as `shop@primary` into `shop`, the only form that
+// SHOW accepts.
+func withoutTabletType(quotedKeyspace string) string {
+	before, _, hasTabletType := strings.Cut(quotedKeyspace, "@")
+	if !hasTabletType {
+		return quotedKeyspace
+	}
+	return before + "`"
+}
+
+// discoverInStoreSchema runs a query that lists table names in the store's schema, and returns an
+// outbox for each.
+func (t *Tables) discoverInStoreSchema(ctx context.Context, query string) ([]outbox, error) {
+	names, err := t.tables.ReadTexts(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+
+	var boxes []outbox
 	for _, table := range names {
-		found = append(found, outbox{schema: t.tables.Schema, table: table, isInOwnSchema: true})
+		boxes = append(boxes, outbox{schemaPrefix: t.tables.Schema, table: table, isInStoreSchema: true})
 	}
-	return found, err
+	return boxes, nil
 }
 
-// isMissing reports whether a table was dropped after it was found, or lacks the columns of an outbox.
-func isMissing(err error) bool {
-	const undefinedSchema, noColumn = "3F000", 1054
-	// SQLite has only its generic code for both.
-	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
-		return true
-	}
-	number, _ := drivers.MySQLCode(err)
-	state := drivers.PostgreSQLState(err)
-	return state == sqlstate.UndefinedTable || state == undefinedSchema || number == sqlstate.NoTable || number == sqlstate.NoDatabase || number == noColumn
-}
+// discoverInOtherDatabases returns the outboxes in MySQL databases that have no claims table.
+func (t *Tables) discoverInOtherDatabases(ctx context.Context) ([]outbox, error) {
+	var boxes []outbox
+	hasClaims := make(map[string]bool)
+	err := t.tables.Read(ctx, t.findOutboxes, nil, tables.EachRow(func(row *sql.Rows) error {
+		var database, table string
+		if err := row.Scan(&database, &table); err != nil {
+			return err
+		}
 
-func isDenied(err error) bool {
-	const columnDenied = 1143
-	number, _ := drivers.MySQLCode(err)
-	return errors.Is(err, ErrClosed) || drivers.PostgreSQLState(err) == sqlstate.InsufficientPrivilege || number == sqlstate.Denied || number == columnDenied
+		schemaPrefix := tables.Quote("`", database) + "."
+		if table == "idempotency_claim" {
+			hasClaims[schemaPrefix] = true
+		} else {
+			boxes = append(boxes, outbox{schemaPrefix: schemaPrefix, table: table})
+		}
+		return nil
+	}))
+	if err != nil {
+		return nil, err
+	}
+
+	return slices.DeleteFunc(boxes, func(box outbox) bool { return hasClaims[box.schemaPrefix] }), nil
 }

@@ -1,7 +1,6 @@
 package outboxes
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -16,10 +15,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// FreshFor is how long a forwarder may begin to publish messages that it has read. It then reads them again, and so notices a discard.
+// FreshFor is how long after reading messages a forwarder may still start to publish them. After
+// that it has to read them again, which is how it notices that one has been discarded.
 const FreshFor = time.Second
 
-// Envelope is how a message is stored. Watermill's forwarder uses the same format.
+// Envelope is the stored form of a message. Watermill's forwarder uses the same format.
 type Envelope struct {
 	Topic    string           `json:"destination_topic"`
 	UUID     string           `json:"uuid"`
@@ -27,83 +27,166 @@ type Envelope struct {
 	Metadata message.Metadata `json:"metadata"`
 }
 
-// Message waits in an outbox. If its envelope is corrupt, it has no topic, and the stored bytes are its payload.
+// Message is a message that's waiting in an outbox. If its envelope is corrupt, Topic is empty and
+// Payload holds the raw stored bytes.
 type Message struct {
+	// Number is the message's sequence number in the outbox.
 	Number int64
-	// Stamp distinguishes messages with the same number.
+
+	// Stamp tells this message apart from any other that has had the same number. See
+	// [PostgreSQLStamp].
 	Stamp int64 `json:"-"`
-	// EventID is empty unless the metadata has [idempotency.EventIDMetadata].
-	Topic, UUID, EventID string
-	StoredAt             time.Time
-	// Bytes is the size of the whole payload.
-	Bytes    int64
+
+	Topic string
+	UUID  string
+
+	// EventID is empty unless the metadata contains [idempotency.EventIDMetadata].
+	EventID string
+
+	StoredAt time.Time
+
+	// Bytes is the size of the full payload, even if Payload is truncated.
+	Bytes int64
+
 	Metadata message.Metadata
 	Payload  []byte
-	// IsCut reports whether Payload has only the first bytes. It is false if no content was asked for.
+
+	// IsCut is true if Payload is truncated. It's false if no content was requested.
 	IsCut bool
 }
 
-// Message returns the message with the given number, or the first message if number is 0. It returns nil if the message or the outbox
-// does not exist. If maxBytes is 0, the result has neither metadata nor payload.
+// Message returns the message with the given number from the named outbox, or the first message if
+// number is 0. It returns nil if the message or the outbox doesn't exist.
+//
+// The payload is truncated to maxBytes. If maxBytes is 0, both the payload and the metadata are
+// left out.
 func (t *Tables) Message(ctx context.Context, name string, number int64, maxBytes int) (*Message, error) {
-	o, err := t.named(ctx, name)
-	if o == nil {
+	box, found, err := t.findByName(ctx, name)
+	if err != nil {
 		return nil, err
 	}
-	var m *Message
+	if !found {
+		return nil, nil
+	}
+
+	maxNumber := number
+	if number == 0 {
+		maxNumber = math.MaxInt64
+	}
+
+	var msg *Message
 	var stored []byte
-	err = t.read(ctx, *o, t.readMessage, []any{number, cmp.Or(number, math.MaxInt64)}, func(row *sql.Rows) error {
-		m = new(Message)
-		return row.Scan(&m.Number, tables.Timestamp{To: &m.StoredAt}, &stored, &m.Stamp)
+	err = t.read(ctx, box, t.readMessage, []any{number, maxNumber}, func(row *sql.Rows) error {
+		msg = new(Message)
+		return row.Scan(&msg.Number, tables.Timestamp{To: &msg.StoredAt}, &stored, &msg.Stamp)
 	})
-	if err != nil || m == nil {
-		return nil, o.explainRead(err)
+	if err != nil {
+		return nil, box.readError(err)
 	}
-	var e Envelope
-	if json.Unmarshal(stored, &e) != nil || e.Topic == "" {
-		e = Envelope{Payload: stored}
+	if msg == nil {
+		return nil, nil
 	}
-	m.Topic, m.UUID, m.EventID, m.Bytes = e.Topic, e.UUID, e.Metadata.Get(idempotency.EventIDMetadata), int64(len(e.Payload))
-	if maxBytes > 0 {
-		m.Metadata, m.Payload, m.IsCut = e.Metadata, e.Payload[:min(maxBytes, len(e.Payload))], len(e.Payload) > maxBytes
-	}
-	return m, nil
+
+	msg.fillFrom(decodeEnvelope(stored), maxBytes)
+	return msg, nil
 }
 
-// Discard deletes a message, and reports whether it existed. A call of the publisher that is under way may still deliver it.
+// Discard deletes a message from the named outbox, and reports whether the message existed. A
+// publish that's already in flight may still deliver it.
 //
-// A forwarder may have the message in memory behind others. So unless it is the first one, Discard returns only after [FreshFor].
-func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) (existed bool, err error) {
-	o, err := t.named(ctx, name)
-	if o == nil {
+// A forwarder may also have the message in memory, queued behind others. Unless the message is the
+// first in the outbox, Discard therefore waits for [FreshFor] before it returns.
+func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) (bool, error) {
+	box, found, err := t.findByName(ctx, name)
+	if err != nil {
 		return false, err
 	}
-	var first, deleted int64
-	err = t.read(ctx, *o, t.firstMessages, []any{1}, func(row *sql.Rows) error { return row.Scan(&first, new([]byte)) })
-	if err != nil {
-		return false, o.explainRead(err)
+	if !found {
+		return false, nil
 	}
+
+	firstNumber, err := t.firstNumber(ctx, box)
+	if err != nil {
+		return false, box.readError(err)
+	}
+
+	existed, err := t.deleteMessage(ctx, box, number, stamp)
+	if err != nil {
+		return false, tables.Describe("discard a message of outbox "+box.name(), err)
+	}
+
+	if existed && number != firstNumber {
+		wait.Sleep(ctx, FreshFor)
+	}
+	return existed, nil
+}
+
+// decodeEnvelope parses a stored envelope. If it's corrupt, the result has the raw bytes as its
+// payload.
+func decodeEnvelope(stored []byte) Envelope {
+	var envelope Envelope
+	err := json.Unmarshal(stored, &envelope)
+	if err != nil || envelope.Topic == "" {
+		return Envelope{Payload: stored}
+	}
+	return envelope
+}
+
+// fillFrom sets the fields that come from the envelope. See [Tables.Message] for maxBytes.
+func (m *Message) fillFrom(envelope Envelope, maxBytes int) {
+	m.Topic = envelope.Topic
+	m.UUID = envelope.UUID
+	m.EventID = envelope.Metadata.Get(idempotency.EventIDMetadata)
+	m.Bytes = int64(len(envelope.Payload))
+	if maxBytes <= 0 {
+		return
+	}
+
+	m.Metadata = envelope.Metadata
+	m.Payload = envelope.Payload
+	if len(m.Payload) > maxBytes {
+		m.Payload = m.Payload[:maxBytes]
+		m.IsCut = true
+	}
+}
+
+// firstNumber returns the number of the outbox's first message, or 0 if the outbox is empty.
+func (t *Tables) firstNumber(ctx context.Context, box outbox) (int64, error) {
+	const limit = 1
+
+	var number int64
+	err := t.read(ctx, box, t.firstMessages, []any{limit}, func(row *sql.Rows) error {
+		var ignoredTime []byte
+		return row.Scan(&number, &ignoredTime)
+	})
+	return number, err
+}
+
+// deleteMessage deletes the message with the given number and stamp, and reports whether there was
+// one.
+func (t *Tables) deleteMessage(ctx context.Context, box outbox, number, stamp int64) (bool, error) {
 	statement := t.discardMessage
-	if o.mayLease {
+	if box.mayMoveLease {
 		statement = t.discardAndKeepLease
 	}
-	err = t.tables.Write(ctx, func(conn tables.Conn) (err error) {
+
+	var deleted int64
+	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		if t.lockOutbox != "" {
-			_, err = conn.ExecContext(ctx, t.lockOutbox, o.schema+o.table)
+			if _, err := conn.ExecContext(ctx, t.lockOutbox, box.qualifiedTable()); err != nil {
+				return err
+			}
 		}
-		if err == nil {
-			deleted, err = tables.Affected(conn.ExecContext(ctx, o.text(statement), number, stamp))
-		}
+
+		var err error
+		deleted, err = tables.Affected(conn.ExecContext(ctx, box.render(statement), number, stamp))
 		return err
 	})
 	if isDenied(err) {
-		err = fmt.Errorf("%w; grant DELETE on the table", ErrClosed)
+		return false, fmt.Errorf("%w; grant DELETE on the table", ErrClosed)
 	}
-	if err != nil || deleted == 0 {
-		return false, tables.Describe("discard a message of outbox "+o.name(), err)
+	if err != nil {
+		return false, err
 	}
-	if number != first {
-		wait.Sleep(ctx, FreshFor)
-	}
-	return true, nil
+	return deleted != 0, nil
 }

@@ -1,25 +1,56 @@
 package outboxes
 
-// A stamp is a bigint that distinguishes messages with the same number. Numbers repeat if a sequence falls behind, as after a move of
-// the database or a failover. So each statement that deletes a message also names its stamp.
+// These SQL expressions compute a message's stamp, a bigint that distinguishes messages with the
+// same number. Numbers can be reused when a sequence falls behind, for example after a failover or
+// after the database is moved. Every statement that deletes a message therefore checks its stamp
+// too.
 const (
 	PostgreSQLStamp = `hashtextextended(concat(transaction_id, '/', "offset", '/', uuid), 0)`
 	MySQLStamp      = `coalesce(timestampdiff(microsecond, '2000-01-01', created_at), 0)`
 	SQLiteStamp     = `coalesce(cast(round(julianday(created_at) * 86400000) as integer), 0)`
 )
 
-// Statements are the texts that differ between dialects. Each call fills in their marks, because outboxes come and go.
+// Statements holds the SQL for one dialect. Outboxes can be created and dropped at any time, so
+// marks such as {table} are filled in on every call.
 type Statements struct {
-	findOutboxes, firstMessages, lastNumber, readMessage, discardMessage string
-	// Only PostgreSQL has these statements.
-	beforeRead, lockOutbox, discardAndKeepLease string
-	// Only MySQL has this statement.
+	// findOutboxes searches the catalog for outbox tables. Its arguments and columns depend on the
+	// dialect.
+	findOutboxes string
+
+	// firstMessages returns the number and creation time of the first $1 messages.
+	firstMessages string
+
+	// lastNumber returns the highest message number, or no row if the outbox is empty.
+	lastNumber string
+
+	// readMessage returns the first message whose number is between $1 and $2, inclusive.
+	readMessage string
+
+	// discardMessage deletes the message with number $1 and stamp $2.
+	discardMessage string
+
+	// beforeRead configures the transaction that a query runs in. It's only set on PostgreSQL.
+	beforeRead string
+
+	// lockOutbox takes the advisory lock that forwarders take before they acquire or renew the
+	// lease on the table $1. It's only set on PostgreSQL.
+	lockOutbox string
+
+	// discardAndKeepLease is like discardMessage, but preserves a forwarder's lease that's stored
+	// on the message. It's only set on PostgreSQL.
+	discardAndKeepLease string
+
+	// insertColumns lists the columns that the role may insert into. It's only set on MySQL.
 	insertColumns string
 }
 
 var postgreSQLStatements = Statements{
-	// The functions return null for a table that is being dropped. A default in UTC has a constant, the name of the zone. This query reads
-	// the raw default, because pg_get_expr would wait for a locked table.
+	// The privilege functions return NULL for a table that's being dropped, hence IS TRUE and IS
+	// NOT TRUE.
+	//
+	// The last column detects whether created_at defaults to local time: a default in UTC would
+	// contain a constant, the name of the time zone. The query inspects the raw expression because
+	// pg_get_expr would block on a locked table.
 	findOutboxes: `select quote_ident(n.nspname) || '.', c.relname::text,
 			(has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select')) is not true,
 			has_any_column_privilege(c.oid, 'insert') is true, has_column_privilege(c.oid, m.attnum, 'update') is true,
@@ -31,45 +62,71 @@ var postgreSQLStatements = Statements{
 		where c.relname like 'idempotency%outbox' and c.relkind in ('r', 'p') and c.relpersistence <> 't' and (
 			quote_ident(n.nspname) || '.' = $1 or not exists (select from pg_class where relnamespace = n.oid and relname = 'idempotency_claim')
 		)`,
-	// A locked outbox must leave time for the others. With the statistics of an empty table, the server would scan the whole backlog.
-	beforeRead:    `set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex'`,
+
+	// The lock timeout keeps one locked outbox from using up the time for the others. Sequential
+	// scans are disabled because statistics collected while the table was empty would make the
+	// planner scan the whole backlog.
+	beforeRead: `set local lock_timeout = '1s'; set local enable_seqscan = off; set local bytea_output = 'hex'`,
+
 	firstMessages: `select "offset", to_json(created_at at time zone {zone}) from {table} order by "offset" limit $1`,
-	lastNumber:    `select "offset" from {table} order by "offset" desc limit 1`,
+
+	lastNumber: `select "offset" from {table} order by "offset" desc limit 1`,
+
 	readMessage: `select "offset", to_json(created_at at time zone {zone}), payload, ` + PostgreSQLStamp + `
 		from {table} where "offset" >= $1 and "offset" <= $2 order by "offset" limit 1`,
 
-	// Forwarders take this lock before they take or renew the lease.
 	lockOutbox: `select set_config('lock_timeout', '5s', true), set_config('enable_seqscan', 'off', true),
 		pg_advisory_xact_lock(hashtextextended($1, 0))`,
+
 	discardMessage: `delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2`,
-	// The lease moves to the next message, because a second instance would otherwise publish what the holder has in memory. The holder
-	// finds it by the field batch. A forwarder that has locked a message is deleting it, and may wait for lockOutbox.
-	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 returning "offset", metadata), moved as (
+
+	// An active lease moves to the next message, since another instance would otherwise publish the
+	// messages that the lease holder has in memory. The holder finds the moved lease by its "batch"
+	// field.
+	//
+	// Locked messages are skipped. A forwarder that has locked a message is about to delete it, and
+	// may itself be waiting for lockOutbox.
+	discardAndKeepLease: `with gone as (delete from {table} where "offset" = $1 and ` + PostgreSQLStamp + ` = $2 ` +
+		`returning "offset", metadata), moved as (
 			update {table} next set metadata = (jsonb_build_object('batch', gone."offset"::text) || gone.metadata::jsonb)::json from gone
 			where (gone.metadata ->> 'leased_until')::float8 > extract(epoch from clock_timestamp())
 				and next."offset" = (select "offset" from {table} where "offset" > $1 order by "offset" limit 1 for update skip locked)
 		) select 1 from gone`,
 }
 
-// selectBriefly waits one second for a locked table. MariaDB heeds the first comment, and MySQL the second.
-const selectBriefly = `/*M! set statement lock_wait_timeout = 1 for */ select /*+ SET_VAR(lock_wait_timeout = 1) */ `
+// selectWithLockTimeout starts a SELECT that waits at most one second for a locked table. MariaDB
+// obeys the first SQL comment, and MySQL the second.
+const selectWithLockTimeout = `/*M! set statement lock_wait_timeout = 1 for */ ` +
+	`select /*+ SET_VAR(lock_wait_timeout = 1) */ `
 
-// Each select has a limit, which overrides sql_select_limit of the session. The condition of lastNumber fails on a table that has only the
-// name of an outbox.
+// Every SELECT for MySQL has an explicit limit, to override the session's sql_select_limit.
 var mySQLStatements = Statements{
 	findOutboxes: `select table_schema, table_name from information_schema.tables
 		where table_name like 'idempotency%outbox' or table_name = 'idempotency_claim' limit 1000000`,
-	insertColumns:  `show full columns from {table} where privileges like '%insert%'`,
-	firstMessages:  selectBriefly + `id, concat(created_at) from {table} order by id limit $1`,
-	lastNumber:     selectBriefly + `id from {table} where envelope is not null order by id desc limit 1`,
-	readMessage:    selectBriefly + `id, concat(created_at), envelope, ` + MySQLStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+
+	insertColumns: `show full columns from {table} where privileges like '%insert%'`,
+
+	firstMessages: selectWithLockTimeout + `id, concat(created_at) from {table} order by id limit $1`,
+
+	// The condition makes the query fail on a table that's named like an outbox but has no envelope
+	// column.
+	lastNumber: selectWithLockTimeout + `id from {table} where envelope is not null order by id desc limit 1`,
+
+	readMessage: selectWithLockTimeout + `id, concat(created_at), envelope, ` + MySQLStamp +
+		` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+
 	discardMessage: `delete from {table} where id = $1 and ` + MySQLStamp + ` = $2`,
 }
 
 var sqliteStatements = Statements{
-	findOutboxes:   `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox'`,
-	firstMessages:  `select id, created_at from {table} order by id limit $1`,
-	lastNumber:     `select id from {table} where envelope is not null order by id desc limit 1`,
-	readMessage:    `select id, created_at, envelope, ` + SQLiteStamp + ` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+	findOutboxes: `select name from main.sqlite_master where type = 'table' and name like 'idempotency%outbox'`,
+
+	firstMessages: `select id, created_at from {table} order by id limit $1`,
+
+	lastNumber: `select id from {table} where envelope is not null order by id desc limit 1`,
+
+	readMessage: `select id, created_at, envelope, ` + SQLiteStamp +
+		` from {table} where id >= $1 and id <= $2 order by id limit 1`,
+
 	discardMessage: `delete from {table} where id = $1 and ` + SQLiteStamp + ` = $2`,
 }

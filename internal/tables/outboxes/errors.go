@@ -1,0 +1,60 @@
+package outboxes
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// These error codes supplement the ones in package sqlstate.
+const (
+	postgreSQLUndefinedSchema = "3F000"
+	mySQLNoColumn             = 1054
+	mySQLColumnDenied         = 1143
+)
+
+// readError returns the error to report for a failed read of the outbox. It returns nil if the
+// failure shows that the table isn't one of the store's outboxes after all.
+func (o outbox) readError(err error) error {
+	if isMissing(err) {
+		return nil
+	}
+
+	if isDenied(err) {
+		if !o.isInStoreSchema {
+			return nil
+		}
+		err = fmt.Errorf("%w; grant SELECT on the table", ErrClosed)
+	}
+	return tables.Describe("read outbox "+o.name(), err)
+}
+
+// isMissing reports whether err means that the table has been dropped since it was discovered, or
+// doesn't have an outbox's columns.
+func isMissing(err error) bool {
+	// SQLite reports both cases with its generic error code.
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+		return true
+	}
+
+	state := drivers.PostgreSQLState(err)
+	if state == sqlstate.UndefinedTable || state == postgreSQLUndefinedSchema {
+		return true
+	}
+
+	code, _ := drivers.MySQLCode(err)
+	return code == sqlstate.NoTable || code == sqlstate.NoDatabase || code == mySQLNoColumn
+}
+
+// isDenied reports whether err means that the role lacks a privilege.
+func isDenied(err error) bool {
+	if errors.Is(err, ErrClosed) || drivers.PostgreSQLState(err) == sqlstate.InsufficientPrivilege {
+		return true
+	}
+
+	code, _ := drivers.MySQLCode(err)
+	return code == sqlstate.Denied || code == mySQLColumnDenied
+}
