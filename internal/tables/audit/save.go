@@ -1,0 +1,77 @@
+package audit
+
+import (
+	"context"
+	"crypto/rand"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// maxTextBytes is the size of the event_id column on MySQL. Real event IDs always fit, but other
+// values, such as a message's UUID, can be longer.
+const maxTextBytes = 1790
+
+// Save records a change that has already committed.
+func (t *Table) Save(ctx context.Context, author *Author, subject Subject) error {
+	return t.tables.Write(ctx, func(conn tables.Conn) error {
+		return t.insert(ctx, conn, author, []Subject{subject})
+	})
+}
+
+// SaveIn records a change inside the transaction that makes it, using a savepoint so that a failure
+// doesn't prevent the change.
+//
+// At most one of the results is set. notSaved means that the change wasn't recorded, but the
+// transaction can still commit. err means that the transaction is no longer usable.
+func (t *Table) SaveIn(
+	ctx context.Context, conn tables.Conn, author *Author, subjects []Subject,
+) (notSaved, err error) {
+	if _, err := conn.ExecContext(ctx, "savepoint idempotency_change"); err != nil {
+		return nil, err
+	}
+
+	insertErr := t.insert(ctx, conn, author, subjects)
+	if insertErr == nil {
+		return nil, nil
+	}
+
+	if _, err := conn.ExecContext(ctx, "rollback to savepoint idempotency_change"); err != nil {
+		// If the savepoint is gone, the failed insert ended the whole transaction, as a deadlock
+		// does on MySQL. That makes the insert's error the one to report.
+		return nil, insertErr
+	}
+	return insertErr, nil
+}
+
+// insert adds a row for each subject, in a single statement.
+func (t *Table) insert(ctx context.Context, conn tables.Conn, author *Author, subjects []Subject) error {
+	var values []string
+	var args []any
+	for _, subject := range subjects {
+		rowID := rand.Text()
+		values = append(values, t.changeValues)
+		args = append(args,
+			sanitize(subject.EventID),
+			rowID,
+			subject.SubscriberID,
+			sanitize(author.User),
+			author.Action,
+			sanitize(subject.Position),
+		)
+	}
+
+	statement := t.insertChanges + tables.Numbered(strings.Join(values, ", "))
+	_, err := conn.ExecContext(ctx, statement, args...)
+	return err
+}
+
+// sanitize makes text acceptable to every database, by truncating it and replacing NUL bytes and
+// invalid UTF-8.
+func sanitize(text string) string {
+	if len(text) > maxTextBytes {
+		text = text[:maxTextBytes]
+	}
+	text = strings.ReplaceAll(text, "\x00", "?")
+	return strings.ToValidUTF8(text, "?")
+}

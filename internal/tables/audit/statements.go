@@ -1,0 +1,80 @@
+package audit
+
+import (
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// Statements holds the audit log's SQL for one dialect. Package costtest must execute each
+// statement.
+type Statements struct {
+	// insertChanges is the start of an INSERT, to be followed by one copy of changeValues per row.
+	insertChanges string
+	changeValues  string
+
+	// findChanges takes an event ID and a limit.
+	findChanges string
+
+	// listChanges takes a subscriber ID and a limit.
+	listChanges string
+
+	// anyOldChange and purgeChanges take a subscriber ID and an age in seconds.
+	anyOldChange string
+	purgeChanges string
+}
+
+// The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
+var (
+	postgreSQLMarks = tables.Marks{
+		"now":     "clock_timestamp()",
+		"time":    "to_json(changed_at)",
+		"cutoff":  "now() - make_interval(secs => $2)",
+		"bounded": "",
+	}
+
+	mySQLMarks = tables.Marks{
+		"now":     "utc_timestamp(6)",
+		"time":    "concat(changed_at)",
+		"cutoff":  "utc_timestamp(6) - interval $2 second",
+		"bounded": " limit 5000",
+	}
+
+	sqliteMarks = tables.Marks{
+		"now":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"time":    "changed_at",
+		"cutoff":  "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",
+		"bounded": "",
+	}
+)
+
+func buildStatements(fill tables.Filler) Statements {
+	const (
+		selectChanges = "select subscriber_id, event_id, position, changed_by, action, {time} " +
+			"from {schema}idempotency_change"
+
+		fromOldChanges = "from {schema}idempotency_change where subscriber_id = $1 and changed_at < {cutoff}"
+
+		// In sharded tables, an event ID ends with "@" and the shard key, which the caller may have
+		// left off. The range covers every such suffix, because "A" is the character after "@".
+		matchesAnyShardKey = "event_id > concat($1, '@') and event_id < concat($1, 'A') and " +
+			tables.PlainID + " = $1"
+	)
+
+	return Statements{
+		insertChanges: fill("insert into {schema}idempotency_change " +
+			"({shardColumn}changed_at, event_id, id, subscriber_id, changed_by, action, position) values "),
+
+		changeValues: fill("({ifSharded '0', }{now}, ?, ?, ?, ?, ?, ?)"),
+
+		findChanges: fill(selectChanges + `
+				where {ifSharded shard_key = '0' and }(event_id = $1{ifSharded  or ` + matchesAnyShardKey + `})
+				order by changed_at desc limit $2`),
+
+		listChanges: fill(selectChanges + `
+				where {ifSharded shard_key = '0' and }subscriber_id = $1 order by changed_at desc limit $2`),
+
+		anyOldChange: fill("select count(*) from " +
+			"(select id " + fromOldChanges + " order by changed_at limit 1) oldest limit 1"),
+
+		purgeChanges: fill("delete " + fromOldChanges + "{bounded}"),
+	}
+}
