@@ -1,7 +1,6 @@
 package kafkamessage
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"runtime"
@@ -11,183 +10,274 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// grace is how long a rebalance and Close wait for running handlers. Events that finish in this time are not redelivered. The whole
-// consumer group waits, so it is short. The idempotency middleware gives its handlers longer, because their claims make an ack needless.
-const grace = time.Second
+const (
+	// gracePeriod is how long a rebalance or Close waits for running handlers. Events that finish
+	// in time aren't redelivered, but the whole consumer group has to wait, so the period is short.
+	// The idempotency middleware gives its handlers longer, since it can skip a processed event
+	// that was never acked.
+	gracePeriod = time.Second
 
-// assignment is a partition that the member has in a session.
+	// maintenanceInterval is the time between the ticks on which [assignment.maintain] runs.
+	maintenanceInterval = time.Second
+
+	// ticksPerDelayLog limits the logging of a delayed partition to once a minute.
+	ticksPerDelayLog = 60
+
+	// minLoggedDelay is how long an event must have held back the committed offset before it's
+	// logged.
+	minLoggedDelay = time.Minute
+)
+
+// assignment consumes one partition for one session. Each event goes through these steps:
+//
+//  1. [assignment.consume] fetches the record from Sarama, as long as the scheduler has room.
+//  2. [assignment.enqueue] adds the event to the scheduler's queue for its ordering key.
+//  3. When it's the event's turn, [assignment.deliver] sends it to a handler and waits for the ack.
+//  4. [scheduler.endDelivery] records the ack in the checkpoint and starts the key's next event.
+//  5. [assignment.markProgress] passes the checkpoint to Sarama, which commits it periodically.
+//
+// Steps 3 and 4 run on a separate goroutine for each delivery.
 type assignment struct {
-	*member
-	sarama.ConsumerGroupClaim
-	session sarama.ConsumerGroupSession
-	// expelled is the member's channel for this session.
-	expelled chan struct{}
-	logger   watermill.LoggerAdapter
-	owned    context.Context //nolint:containedctx // ends when the partition may belong to another consumer
-	events   *partition
-	share    *share
-	// changed has an element if the partition may have more room or a new checkpoint.
+	// ctx is canceled as soon as the partition may belong to another consumer.
+	ctx context.Context //nolint:containedctx // deliveries outlive the call that creates the assignment
+
+	sub       *subscription
+	client    sarama.Client
+	session   sarama.ConsumerGroupSession
+	partition sarama.ConsumerGroupClaim
+	logger    watermill.LoggerAdapter
+	scheduler *scheduler
+	slots     *partitionSlots
+
+	// expelled is closed if the session ended because Kafka removed the member from the group.
+	expelled <-chan struct{}
+
+	// changed signals that the scheduler may have more room or a new checkpoint.
 	changed chan struct{}
-	// keyed is not nil while an event waits for the Unmarshaler to find its key.
-	keyed chan *event
-	// idleAt is the checkpoint's offset of a second ago.
-	idleAt int64
+
+	// pendingKeyless is non-nil while a record without a key is being decoded in the background,
+	// and receives the event once its ordering key is known.
+	pendingKeyless chan *queueEntry
+
+	// lastIdleOffset is the checkpoint's offset on the last tick that found no delivery in
+	// progress.
+	lastIdleOffset int64
 }
 
-// ConsumeClaim implements [sarama.ConsumerGroupHandler]. It returns soon after the session has ended, whatever the handlers do.
-// Then Sarama commits the marked offsets.
-func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sarama.ConsumerGroupClaim) error {
-	defer m.handlers.Go(func() {
-		// The OpenTelemetry tracer waits until somebody takes its last event.
-		for range partition.Messages() {
-		}
-	})
-	owned, release := context.WithCancel(session.Context())
-	defer release()
-	a := &assignment{
-		member: m, ConsumerGroupClaim: partition, session: session, expelled: m.expelled, owned: owned, changed: make(chan struct{}, 1),
-		share:  newShare(&m.slots, m.ticket),
-		logger: m.logger.With(watermill.LogFields{"partition": partition.Partition()}),
+func newAssignment(
+	ctx context.Context,
+	m *member,
+	session sarama.ConsumerGroupSession,
+	partition sarama.ConsumerGroupClaim,
+) *assignment {
+	saved := m.checkpoints[partition.Partition()]
+	if saved == nil {
+		saved = &checkpoint{offset: noOffset}
 	}
-	a.events = newPartition(m.n, cmp.Or(m.checkpoints[partition.Partition()], &checkpoint{offset: -1}), a.start)
-	if err := a.begin(); err != nil {
+
+	a := &assignment{
+		ctx:       ctx,
+		sub:       m.sub,
+		client:    m.client,
+		session:   session,
+		partition: partition,
+		logger:    m.sub.logger.With(watermill.LogFields{"partition": partition.Partition()}),
+		slots:     newPartitionSlots(&m.sub.slots, m.sub.reservedLock),
+		expelled:  m.expelled,
+		changed:   make(chan struct{}, 1),
+	}
+	a.scheduler = newScheduler(m.sub.concurrency, saved, a.startDelivery)
+	return a
+}
+
+// run consumes the partition until the session ends. After an error, it marks no further offsets.
+func (a *assignment) run() error {
+	if err := a.ensureValidOffset(); err != nil {
 		return err
 	}
 	if err := a.consume(); err != nil {
 		return err
 	}
-	a.leave()
+
+	a.waitForDeliveries()
+	a.markProgress()
 	return nil
 }
 
-// consume starts events and marks finished ones until the session ends.
+// consume queues incoming records and marks the offsets of finished ones until the session ends.
 func (a *assignment) consume() error {
-	second, seconds := time.NewTicker(time.Second), 0
-	defer second.Stop()
+	ticker := time.NewTicker(maintenanceInterval)
+	defer ticker.Stop()
+
+	ticks := 0
 	for {
-		incoming := a.Messages()
-		if !a.events.hasRoom() || a.keyed != nil {
-			incoming = nil
-		}
 		select {
-		case <-a.owned.Done():
-			return nil
-		case message, isOpen := <-incoming:
-			switch {
-			case isOpen:
-				a.accept(restore(message))
-			case a.session.Context().Err() == nil:
-				// No further offset may be marked, because the topic may be a new one with the same name.
-				return fmt.Errorf("cannot read on after offset %d; joining again", a.events.last)
-			default:
-				return nil
+		case record, isOpen := <-a.incomingRecords():
+			if !isOpen {
+				return a.checkClosedPartition()
 			}
+			a.enqueue(restoreDeadLetter(record))
+
+		case entry := <-a.pendingKeyless:
+			a.pendingKeyless = nil
+			a.scheduler.add(entry)
+
 		case <-a.changed:
-			// The events of a batch end together, and one checkpoint serves them all.
+			// The events in a batch finish together. Yield to them so that one checkpoint covers
+			// them all.
 			runtime.Gosched()
-			a.saveProgress()
-		case e := <-a.keyed:
-			a.keyed = nil
-			a.events.add(e)
-		case <-second.C:
-			a.share.review()
-			a.passMarkers()
-			// Sarama would repeat the refused commit until the next event finishes.
-			if a.metadataRefused.Load() {
-				a.save()
-			}
-			if seconds++; seconds%60 == 0 {
-				a.reportDelay()
-			}
+			a.markProgress()
+
+		case <-ticker.C:
+			ticks++
+			a.maintain(ticks)
+
+		case <-a.ctx.Done():
+			return nil
 		}
 	}
 }
 
-// accept adds an event under the key that keeps it in order.
-func (a *assignment) accept(message *sarama.ConsumerMessage) {
-	switch {
-	case a.events.skip(message.Offset):
-		a.save()
-	case a.n == 1:
-		a.events.add(&event{ConsumerMessage: message})
-	case len(message.Key) > 0:
-		a.events.add(&event{ConsumerMessage: message, key: string(message.Key)})
-	default:
-		a.acceptKeyless(message)
+// incomingRecords returns the channel of fetched records. While the assignment can't accept another
+// record, it returns nil, which disables that case of a select.
+func (a *assignment) incomingRecords() <-chan *sarama.ConsumerMessage {
+	records := a.partition.Messages()
+	if !a.scheduler.hasRoom() || a.pendingKeyless != nil {
+		return nil
 	}
+	return records
 }
 
-// acceptKeyless lets the Unmarshaler set the key. While that fails, later events wait, because they may have the same key.
-func (a *assignment) acceptKeyless(message *sarama.ConsumerMessage) {
-	attempt, err := a.decoder.decode(message)
-	if err != nil {
-		keyed := make(chan *event, 1)
-		a.keyed = keyed
-		a.handlers.Go(func() {
-			if first := a.decoder.read(a.owned, message, a.logger); first != nil {
-				keyed <- &event{ConsumerMessage: message, key: string(first.key), first: first}
-			}
-		})
+// checkClosedPartition returns an error if Sarama closed the record channel in the middle of a
+// session, as it does when it can't read the partition. The topic may have been recreated under the
+// same name, so it's no longer safe to mark offsets.
+func (a *assignment) checkClosedPartition() error {
+	isSessionActive := a.session.Context().Err() == nil
+	if isSessionActive {
+		return fmt.Errorf("cannot read on after offset %d; joining again", a.scheduler.lastOffset)
+	}
+	return nil
+}
+
+// enqueue adds a record to the queue for its ordering key, unless an earlier session already
+// finished it.
+func (a *assignment) enqueue(record *sarama.ConsumerMessage) {
+	wasSkipped := a.scheduler.skipIfFinished(record.Offset)
+	if wasSkipped {
+		a.markCheckpoint()
 		return
 	}
-	if len(attempt.key) == 0 {
-		a.warnKeyless.Do(func() {
-			a.logger.Info("kafkamessage: events without an ordering key are processed one by one, except by AddOrderedBatchHandler; "+
+
+	switch {
+	case a.sub.concurrency == 1:
+		// Using the same key for every event keeps the whole partition in offset order.
+		a.scheduler.add(newQueueEntry(record, ""))
+	case len(record.Key) > 0:
+		a.scheduler.add(newQueueEntry(record, string(record.Key)))
+	default:
+		a.enqueueKeyless(record)
+	}
+}
+
+// enqueueKeyless decodes a record that has no key before queueing it, because the Unmarshaler may
+// set one.
+func (a *assignment) enqueueKeyless(record *sarama.ConsumerMessage) {
+	decoded, err := a.sub.decoder.decode(record)
+	if err != nil {
+		a.pendingKeyless = a.decodeInBackground(record)
+		return
+	}
+
+	if len(decoded.key) == 0 {
+		a.sub.warnKeyless.Do(func() {
+			a.logger.Info("kafkamessage: events without an ordering key are processed one by one, "+
+				"except by AddOrderedBatchHandler; "+
 				"for other handlers, set record keys in the producer with kafka.NewWithPartitioningMarshaler", nil)
 		})
 	}
-	a.events.add(&event{ConsumerMessage: message, key: string(attempt.key)})
+	a.scheduler.add(newQueueEntry(record, string(decoded.key)))
 }
 
-// start runs a handover in the background, unless the partition is lost.
-func (a *assignment) start(h *handover) bool {
-	if a.owned.Err() != nil {
-		return false
-	}
-	a.handlers.Go(func() {
-		a.events.end(h, a.process(h))
-		a.wake()
+// decodeInBackground keeps trying to decode a keyless record, and sends the result on the returned
+// channel. Later records must wait for that result, since they may turn out to have the same key.
+func (a *assignment) decodeInBackground(record *sarama.ConsumerMessage) chan *queueEntry {
+	result := make(chan *queueEntry, 1)
+	a.sub.goroutines.Go(func() {
+		decoded := a.sub.decoder.decodeWithRetries(a.ctx, record, a.logger)
+		if decoded == nil {
+			return
+		}
+
+		entry := newQueueEntry(record, string(decoded.key))
+		entry.decoded = decoded
+		result <- entry
 	})
-	return true
+	return result
 }
 
-// isLost reports true as soon as the session ends, so that the last checkpoint has the acks of all events before one that has started.
-func (a *assignment) isLost() bool { return a.owned.Err() != nil }
+// maintain does the partition's periodic work. ticks is the number of calls so far, including this
+// one.
+func (a *assignment) maintain(ticks int) {
+	a.slots.updateOverflow()
+	a.skipTransactionMarkers()
 
-func (a *assignment) wake() {
-	select {
-	case a.changed <- struct{}{}:
-	default:
+	// Replace a checkpoint whose metadata was refused, or Sarama would keep retrying that commit
+	// until the next event finishes.
+	if a.sub.metadataRefused.Load() {
+		a.markCheckpoint()
+	}
+
+	if ticks%ticksPerDelayLog == 0 {
+		a.logDelay()
 	}
 }
 
 const (
-	waits  = "kafkamessage: an event still fails or runs; events with other ordering keys go on"
-	stands = "kafkamessage: the partition stands still behind an event that fails or runs; let a PoisonQueue take events that fail"
+	keyBlockedLog       = "kafkamessage: an event still fails or runs; events with other ordering keys go on"
+	partitionBlockedLog = "kafkamessage: the partition stands still behind an event that fails or runs; " +
+		"let a PoisonQueue take events that fail"
 )
 
-func (a *assignment) reportDelay() {
-	first, since := a.events.first()
-	if since < time.Minute {
+// logDelay logs the oldest unfinished event if it has been holding back the committed offset for a
+// while.
+func (a *assignment) logDelay() {
+	offset, delay := a.scheduler.oldestUnfinished()
+	if delay < minLoggedDelay {
 		return
 	}
-	text := waits
-	if !a.events.hasRoom() {
-		text = stands
+
+	text := keyBlockedLog
+	if !a.scheduler.hasRoom() {
+		text = partitionBlockedLog
 	}
-	a.logger.Error(text, nil, watermill.LogFields{"offset": first, "since": since.Round(time.Second).String()})
+	a.logger.Error(text, nil, watermill.LogFields{"offset": offset, "since": delay.Round(time.Second).String()})
 }
 
-// leave waits for handlers that finish soon.
-func (a *assignment) leave() {
-	defer a.saveProgress()
-	timeout := time.After(grace)
-	for a.events.isBusy() {
+// waitForDeliveries gives running handlers the grace period to finish, and marks their offsets as
+// they do.
+func (a *assignment) waitForDeliveries() {
+	timeout := time.After(gracePeriod)
+	for a.scheduler.isBusy() {
 		select {
 		case <-a.changed:
-			a.saveProgress()
+			a.markProgress()
 		case <-timeout:
 			return
 		}
+	}
+}
+
+// isLost reports whether the partition may belong to another consumer, in which case no handler may
+// start. It's true as soon as the session ends, not only after the grace period, so that the final
+// checkpoint includes every ack that preceded the start of an event.
+func (a *assignment) isLost() bool {
+	return a.ctx.Err() != nil
+}
+
+// notifyChanged wakes the goroutine that runs the assignment. It never blocks.
+func (a *assignment) notifyChanged() {
+	select {
+	case a.changed <- struct{}{}:
+	default:
 	}
 }

@@ -59,15 +59,15 @@ func subscribe(t *testing.T, subscriber *Subscriber, saved *checkpoint) (f *fake
 		ctx: ctx, incoming: make(chan *sarama.ConsumerMessage, 20_000), logger: subscriber.logger.(*watermill.CaptureLoggerAdapter),
 		messages: make(chan *message.Message), returned: make(chan error, 1), marked: saved.offset, metadata: saved.metadata(),
 	}
-	sub := &subscription{Subscriber: subscriber, ctx: subscriber.closing, logger: f.logger, messages: f.messages, ticket: make(chan struct{}, 1)}
+	sub := &subscription{Subscriber: subscriber, ctx: subscriber.closing, logger: f.logger, messages: f.messages, reservedLock: make(chan struct{}, 1)}
 	sub.decoder.unmarshaler = subscriber.config.Unmarshaler
-	f.member = &member{subscription: sub, checkpoints: map[int32]*checkpoint{0: saved}}
+	f.member = &member{sub: sub, checkpoints: map[int32]*checkpoint{0: saved}}
 	t.Cleanup(func() {
 		subscriber.close()
-		sub.handlers.Wait()
+		sub.goroutines.Wait()
 	})
-	sub.handlers.Go(func() { subscriber.slots.reserve(sub.ctx) })
-	sub.handlers.Go(func() { f.returned <- f.member.ConsumeClaim(f, f) })
+	sub.goroutines.Go(func() { subscriber.slots.reserve(sub.ctx) })
+	sub.goroutines.Go(func() { f.returned <- f.member.ConsumeClaim(f, f) })
 	return f, func() {
 		cancel()
 		close(f.incoming)
@@ -233,7 +233,7 @@ func TestOthersWaitAfterAnHourBehindAnEvent(t *testing.T) {
 		require.Equal(t, 11, others)
 		require.Zero(t, f.marked)
 		require.True(t, f.logger.Has(watermill.CapturedMessage{
-			Level: watermill.ErrorLogLevel, Msg: stands, Fields: watermill.LogFields{"partition": int32(0), "offset": int64(0), "since": "1h5m0s"},
+			Level: watermill.ErrorLogLevel, Msg: partitionBlockedLog, Fields: watermill.LogFields{"partition": int32(0), "offset": int64(0), "since": "1h5m0s"},
 		}), "%v", f.logger.Captured()[watermill.ErrorLogLevel])
 	})
 }
@@ -241,7 +241,7 @@ func TestOthersWaitAfterAnHourBehindAnEvent(t *testing.T) {
 // Events behind a failing one with their key are kept in memory, and the others go on.
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
-	for keys, others := range map[int]int{2: maxWaiting / 1000, 20: maxUnfinished * 19 / 20} {
+	for keys, others := range map[int]int{2: maxWaitingBytes / 1000, 20: maxReadAhead * 19 / 20} {
 		synctest.Test(t, func(t *testing.T) {
 			f, end := consume(t, 4, kafka.DefaultMarshaler{})
 			for offset := range cap(f.incoming) {
@@ -277,7 +277,7 @@ func TestUnreadableEventsBecomeDeadLetters(t *testing.T) {
 
 		msg := <-f.messages
 
-		require.Equal(t, maxUnreadable, time.Since(began), "a schema registry may be away")
+		require.Equal(t, unknownErrorTimeout, time.Since(began), "a schema registry may be away")
 		require.Empty(t, msg.UUID)
 		require.Equal(t, "value", string(msg.Payload))
 		require.Equal(t, message.Metadata{
@@ -321,7 +321,7 @@ func TestFewLargeEventsAreReadAhead(t *testing.T) {
 		const n, events = 4, 20
 		f, end := consume(t, n, nil)
 		defer end()
-		value := make([]byte, maxStarted)
+		value := make([]byte, maxInProgressBytes)
 
 		for offset := range int64(events) {
 			f.incoming <- &sarama.ConsumerMessage{Offset: offset, Key: fmt.Append(nil, offset), Value: value}
@@ -356,8 +356,8 @@ func TestCloseCommitsWhatFinishesSoon(t *testing.T) {
 		f.publish(1, "b")
 		first, second := <-f.messages, <-f.messages
 
-		require.NoError(t, f.member.Close())
-		<-time.After(grace - time.Millisecond)
+		require.NoError(t, f.member.sub.Close())
+		<-time.After(gracePeriod - time.Millisecond)
 		first.Ack()
 		second.Ack()
 

@@ -57,7 +57,7 @@ func TestTheFormatOfCheckpoints(t *testing.T) {
 	require.Equal(t, stored, parseCheckpoint(7, stored).metadata())
 	require.False(t, parseCheckpoint(3, stored).isFinished(4), "a tool has moved the offset")
 
-	largest := checkpoint{origin: origin{sarama.Uuid{}.String(), sarama.Uuid{}.String()}, offset: math.MaxInt64 - maxSpan}
+	largest := checkpoint{topic: topicIdentity{sarama.Uuid{}.String(), sarama.Uuid{}.String()}, offset: math.MaxInt64 - maxSpan}
 	largest.finish(math.MaxInt64 - 1)
 	require.Less(t, len(largest.metadata()), 4096)
 }
@@ -70,7 +70,7 @@ func TestOffsetsAreCommittedIfKafkaRefusesMetadata(t *testing.T) {
 		(<-f.messages).Ack()
 		synctest.Wait()
 
-		f.member.report(&sarama.ConsumerError{Err: sarama.ErrOffsetMetadataTooLarge})
+		f.member.handleClientError(&sarama.ConsumerError{Err: sarama.ErrOffsetMetadataTooLarge})
 		time.AfterFunc(time.Minute, end)
 
 		require.NoError(t, <-f.returned)

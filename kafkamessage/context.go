@@ -7,67 +7,94 @@ import (
 	"github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka"
 )
 
-// eventContext lets kafka.MessageKeyFromCtx and the like find the event.
-type eventContext struct {
+// messageContext is the context of a delivered message. It provides the values that functions such
+// as kafka.MessageKeyFromCtx look up, and those that the middleware uses (see contract.go).
+type messageContext struct {
 	context.Context //nolint:containedctx // this is a context
-	event           *sarama.ConsumerMessage
-	// key is the event's key as the Unmarshaler left it.
-	key      []byte
-	handover *handover
+
+	record   *sarama.ConsumerMessage
+	delivery *delivery
 	slot     *slot
+
+	// key is the record key, including any change that the Unmarshaler made to it.
+	key []byte
 }
 
-// eventKey finds the event as Kafka delivered it.
-type eventKey struct{}
+// newMessageContext returns the context for a delivery's message. It has the parent's values but
+// isn't canceled with it, so that a handler can finish during the grace period.
+func newMessageContext(
+	parent context.Context,
+	d *delivery,
+	key []byte,
+	slot *slot,
+) (context.Context, context.CancelCauseFunc) {
+	return context.WithCancelCause(&messageContext{
+		Context:  context.WithoutCancel(parent),
+		record:   d.entry.record,
+		delivery: d,
+		slot:     slot,
+		key:      key,
+	})
+}
 
 // Value implements [context.Context].
-func (c *eventContext) Value(key any) any {
+func (c *messageContext) Value(key any) any {
 	switch key {
-	case partitionKey:
-		return c.event.Partition
-	case offsetKey:
-		return c.event.Offset
-	case timestampKey:
-		return c.event.Timestamp
-	case keyKey:
+	case watermillPartitionKey:
+		return c.record.Partition
+	case watermillOffsetKey:
+		return c.record.Offset
+	case watermillTimestampKey:
+		return c.record.Timestamp
+	case watermillMessageKey:
 		return c.key
-	case eventKey{}:
-		return c.event
+	case originalRecordKey{}:
+		return c.record
 	case positionKey:
-		return position(c.event)
+		return positionMetadata(c.record)
 	case lineKey{}:
-		return c.handover
+		return c.delivery
 	case slotKey{}:
-		return c.slot.need
+		return c.slot.setNeeded
 	case lostKey{}:
-		return c.slot.isLost
+		return c.slot.assignment.isLost
 	case kafkaKey{}:
-		return keyKey
+		return watermillMessageKey
+	default:
+		return c.Context.Value(key)
 	}
-	return c.Context.Value(key)
 }
 
-// The context keys of watermill-kafka are not exported, but its functions show them to any context.
+// originalRecordKey is the context key for the *sarama.ConsumerMessage that a message was decoded
+// from. [messageContext] sets it, and [DeadLetterMarshaler] reads it, since Watermill gives a
+// marshaler nothing but the topic and the message.
+type originalRecordKey struct{}
+
+// These are watermill-kafka's context keys, which handlers read through its accessor functions. The
+// keys aren't exported, so they're captured from the accessors once at startup.
 var (
-	partitionKey = askedFor(kafka.MessagePartitionFromCtx)
-	offsetKey    = askedFor(kafka.MessagePartitionOffsetFromCtx)
-	timestampKey = askedFor(kafka.MessageTimestampFromCtx)
-	keyKey       = askedFor(kafka.MessageKeyFromCtx)
+	watermillPartitionKey = captureKey(kafka.MessagePartitionFromCtx)
+	watermillOffsetKey    = captureKey(kafka.MessagePartitionOffsetFromCtx)
+	watermillTimestampKey = captureKey(kafka.MessageTimestampFromCtx)
+	watermillMessageKey   = captureKey(kafka.MessageKeyFromCtx)
 )
 
-// askedFor returns the key with which a function looks for its value.
-func askedFor[T any](fromCtx func(context.Context) (T, bool)) (key any) {
-	fromCtx(listener{context.Background(), &key})
-	return key
+// captureKey returns the context key that an accessor function looks up.
+func captureKey[T any](accessor func(context.Context) (T, bool)) any {
+	recorder := &keyRecorder{Context: context.Background()}
+	accessor(recorder)
+	return recorder.key
 }
 
-type listener struct {
+// keyRecorder is an empty context that remembers the last key that was looked up in it.
+type keyRecorder struct {
 	context.Context //nolint:containedctx // this is a context
-	key             *any
+
+	key any
 }
 
 // Value implements [context.Context].
-func (l listener) Value(key any) any {
-	*l.key = key
+func (r *keyRecorder) Value(key any) any {
+	r.key = key
 	return nil
 }

@@ -1,10 +1,8 @@
 package kafkamessage
 
 import (
-	"fmt"
 	"maps"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -13,128 +11,114 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// Dead letters have this metadata.
+// These headers tell where a dead letter came from.
 const (
-	// unreadable holds the Unmarshaler's error.
-	unreadable = "kafka_unreadable"
-	// refused holds that error under the name that all brokers share.
-	refused = "idempotency_unreadable"
-	// hidden precedes the names of an unreadable event's headers.
-	hidden = unreadable + "."
-	// keyHeader has a percent-encoded value, because other brokers take only text.
-	keyHeader   = "kafka_key"
-	topicHeader = "kafka_topic"
+	topicHeader     = "kafka_topic"
+	partitionHeader = "kafka_partition"
+	offsetHeader    = "kafka_offset"
+
+	// keyHeader holds the record key. It's percent-encoded because other brokers only accept text.
+	keyHeader = "kafka_key"
 )
 
-// DeadLetterMarshaler republishes the original record that [Parallel] consumed, with the same record key, raw value and
-// headers. Use it in the publisher you give to a PoisonQueue or Requeuer. With another marshaler, a replayed event may
-// be unreadable or land on a different partition. Don't use it for anything else, because it ignores the message's
-// payload.
+// DeadLetterMarshaler republishes the original record that [Parallel] consumed, with the same
+// record key, raw value and headers. Use it in the publisher you give to a PoisonQueue or Requeuer.
+// With another marshaler, a replayed event may be unreadable or land on a different partition.
+// Don't use it for anything else, because it ignores the message's payload.
 //
-// A dead letter is larger than the original event because it has extra [headers] for the message's metadata and origin,
-// so give the dead-letter topic a higher max.message.bytes. If your events are compressed, also set
-// Producer.Compression and a high Producer.MaxMessageBytes on the publisher.
+// A dead letter is larger than the original event because it has extra [headers] for the message's
+// metadata and origin, so give the dead-letter topic a higher max.message.bytes. If your events are
+// compressed, also set Producer.Compression and a high Producer.MaxMessageBytes on the publisher.
 //
 // [headers]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#dead-letter-headers
 type DeadLetterMarshaler struct{}
 
-// Marshal implements kafka.Marshaler. If the message's context didn't come from [Parallel], it behaves like
-// kafka.DefaultMarshaler.
+// Marshal implements kafka.Marshaler. If the message's context didn't come from [Parallel], it
+// behaves like kafka.DefaultMarshaler.
 func (DeadLetterMarshaler) Marshal(topic string, msg *message.Message) (*sarama.ProducerMessage, error) {
-	event, ok := msg.Context().Value(eventKey{}).(*sarama.ConsumerMessage)
+	record, ok := msg.Context().Value(originalRecordKey{}).(*sarama.ConsumerMessage)
 	if !ok {
 		return kafka.DefaultMarshaler{}.Marshal(topic, msg)
 	}
-	letter := &sarama.ProducerMessage{Topic: topic}
-	if event.Key != nil {
-		letter.Key = sarama.ByteEncoder(event.Key)
+
+	letter := &sarama.ProducerMessage{Topic: topic, Headers: deadLetterHeaders(record, msg.Metadata)}
+	if record.Key != nil {
+		letter.Key = sarama.ByteEncoder(record.Key)
 	}
-	if event.Value != nil {
-		letter.Value = sarama.ByteEncoder(event.Value)
-	}
-	added := make(map[string]string)
-	maps.Copy(added, msg.Metadata)
-	maps.Copy(added, position(event))
-	maps.DeleteFunc(added, func(name, value string) bool {
-		return strings.HasPrefix(name, hidden) || value == string(header(event, name))
-	})
-	for _, h := range event.Headers {
-		if _, isReplaced := added[string(h.Key)]; !isReplaced {
-			letter.Headers = append(letter.Headers, *h)
-		}
-	}
-	for name, value := range added {
-		letter.Headers = append(letter.Headers, sarama.RecordHeader{Key: []byte(name), Value: []byte(value)})
+	if record.Value != nil {
+		letter.Value = sarama.ByteEncoder(record.Value)
 	}
 	return letter, nil
 }
 
-// position returns the metadata with which a person finds the event of a dead letter.
-func position(event *sarama.ConsumerMessage) map[string]string {
-	metadata := map[string]string{
-		topicHeader: event.Topic, "kafka_partition": strconv.Itoa(int(event.Partition)), "kafka_offset": strconv.FormatInt(event.Offset, 10),
+// deadLetterHeaders returns the record's headers, updated with the message's metadata and the
+// record's position.
+func deadLetterHeaders(record *sarama.ConsumerMessage, metadata message.Metadata) []sarama.RecordHeader {
+	updates := make(map[string]string)
+	maps.Copy(updates, metadata)
+	maps.Copy(updates, positionMetadata(record))
+
+	// Leave out anything that only repeats one of the record's headers.
+	maps.DeleteFunc(updates, func(name, value string) bool {
+		return strings.HasPrefix(name, originalHeaderPrefix) || value == string(headerValue(record, name))
+	})
+
+	var headers []sarama.RecordHeader
+	for _, header := range record.Headers {
+		if _, isReplaced := updates[string(header.Key)]; !isReplaced {
+			headers = append(headers, *header)
+		}
 	}
-	if len(event.Key) > 0 {
-		metadata[keyHeader] = url.PathEscape(string(event.Key))
+	for name, value := range updates {
+		headers = append(headers, sarama.RecordHeader{Key: []byte(name), Value: []byte(value)})
+	}
+	return headers
+}
+
+// positionMetadata returns the metadata that lets an operator trace a dead letter back to its
+// record.
+func positionMetadata(record *sarama.ConsumerMessage) map[string]string {
+	metadata := map[string]string{
+		topicHeader:     record.Topic,
+		partitionHeader: strconv.Itoa(int(record.Partition)),
+		offsetHeader:    strconv.FormatInt(record.Offset, 10),
+	}
+	if len(record.Key) > 0 {
+		metadata[keyHeader] = url.PathEscape(string(record.Key))
 	}
 	return metadata
 }
 
-// refusable returns an unreadable event as a message that the middleware refuses. Its headers are renamed, because older versions of
-// the middleware refuse only a message without an ID.
-func refusable(event *sarama.ConsumerMessage, err error) *message.Message {
-	msg := message.NewMessage("", event.Value)
-	msg.Metadata = position(event)
-	reason := fmt.Sprintf("%.500s", err)
-	msg.Metadata[unreadable], msg.Metadata[refused] = reason, reason
-	for _, h := range event.Headers {
-		msg.Metadata.Set(hidden+string(h.Key), string(h.Value))
+// restoreDeadLetter gives a replayed dead letter its original key and headers back. It returns any
+// other record unchanged.
+func restoreDeadLetter(record *sarama.ConsumerMessage) *sarama.ConsumerMessage {
+	needsKey := hasLostKey(record)
+	if !needsKey && !isMarkedUnreadable(record.Headers) {
+		return record
 	}
-	return msg
-}
 
-// restore gives a replayed dead letter the key and the headers of its event. It returns other events as they are.
-func restore(event *sarama.ConsumerMessage) *sarama.ConsumerMessage {
-	lostKey := len(event.Key) == 0 && header(event, keyHeader) != nil && string(header(event, topicHeader)) == event.Topic
-	if !lostKey && !slices.ContainsFunc(event.Headers, isMark) {
-		return event
-	}
-	// A tracer may still read the original.
-	own := *event
-	if key, err := url.PathUnescape(string(header(event, keyHeader))); lostKey && err == nil {
-		own.Key = []byte(key)
-	}
-	// Older versions renamed the headers again each time that a replay failed.
-	for slices.ContainsFunc(own.Headers, isMark) {
-		own.Headers = reveal(own.Headers)
-	}
-	return &own
-}
+	// Work on a copy, because a tracer may still be reading the record.
+	restored := *record
 
-// reveal undoes [refusable]. The event's headers replace those of the dead letter, except for the latest report of PoisonQueue.
-func reveal(headers []*sarama.RecordHeader) []*sarama.RecordHeader {
-	revealed := slices.DeleteFunc(slices.Clone(headers), func(h *sarama.RecordHeader) bool {
-		return isMark(h) || strings.HasPrefix(string(h.Key), hidden)
-	})
-	for _, h := range headers {
-		if name, isHidden := strings.CutPrefix(string(h.Key), hidden); isHidden && !strings.HasSuffix(name, "_poisoned") {
-			revealed = slices.DeleteFunc(revealed, func(other *sarama.RecordHeader) bool { return string(other.Key) == name })
-			revealed = append(revealed, &sarama.RecordHeader{Key: []byte(name), Value: h.Value})
+	if needsKey {
+		// If the header isn't validly encoded, the record stays keyless.
+		key, err := url.PathUnescape(string(headerValue(record, keyHeader)))
+		if err == nil {
+			restored.Key = []byte(key)
 		}
 	}
-	return revealed
-}
 
-func isMark(h *sarama.RecordHeader) bool {
-	return string(h.Key) == unreadable || string(h.Key) == refused
-}
-
-// header returns the last value with that name, or nil.
-func header(event *sarama.ConsumerMessage, name string) []byte {
-	for _, h := range slices.Backward(event.Headers) {
-		if string(h.Key) == name {
-			return h.Value
-		}
+	// Dead letters written by older versions have another layer of prefixes for each failed replay.
+	for isMarkedUnreadable(restored.Headers) {
+		restored.Headers = restoreHeaders(restored.Headers)
 	}
-	return nil
+	return &restored
+}
+
+// hasLostKey reports whether a record is a dead letter that was replayed to its original topic
+// without its key.
+func hasLostKey(record *sarama.ConsumerMessage) bool {
+	return len(record.Key) == 0 &&
+		headerValue(record, keyHeader) != nil &&
+		string(headerValue(record, topicHeader)) == record.Topic
 }

@@ -14,97 +14,156 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// ErrMalformed marks an event that can never be decoded. Return an error wrapping it from your Unmarshaler to stop
-// [Parallel] from retrying. The event can then be parked or dead-lettered right away instead of delaying later events.
+// ErrMalformed marks an event that can never be decoded. Return an error wrapping it from your
+// Unmarshaler to stop [Parallel] from retrying. The event can then be parked or dead-lettered right
+// away instead of delaying later events.
 var ErrMalformed = errors.New("malformed event")
 
 var errPanic = errors.New("the Unmarshaler panicked")
 
 const (
-	// maxUnreadable is how long an event may be unreadable for an unknown reason. A broken event stays broken.
-	maxUnreadable = time.Minute
+	// decodeRetryInterval is the pause between attempts to decode a record.
+	decodeRetryInterval = time.Second
 
-	// maxOutage is how long an event waits for an Unmarshaler that is down. The middleware waits as long for a database.
-	maxOutage = 15 * time.Minute
+	// unknownErrorTimeout is how long decoding is retried if nothing suggests an outage. It's short
+	// because no retry can fix a malformed record.
+	unknownErrorTimeout = time.Minute
+
+	// outageTimeout is how long decoding is retried during an outage. It matches how long the
+	// middleware waits for a database.
+	outageTimeout = 15 * time.Minute
 )
 
-// decoder runs the Unmarshaler for a topic, and distinguishes its outages from broken events.
+// decoder runs the user's Unmarshaler for one topic.
+//
+// An Unmarshaler can fail because the record is malformed, or because a service such as a schema
+// registry is down. Only malformed records should become dead letters, so the decoder tells the two
+// cases apart by checking whether a record that it decoded earlier still decodes.
 type decoder struct {
 	unmarshaler kafka.Unmarshaler
-	// sample is the first decoded event that has a value.
+
+	// sample is the first record with a value that was decoded successfully.
 	sample atomic.Pointer[sarama.ConsumerMessage]
-	// failed counts the events that could not be decoded.
-	failed atomic.Int64
+
+	// failures counts the calls to decodeWithRetries whose first attempt failed.
+	failures atomic.Int64
 }
 
-// decoded is a message for a handler.
-type decoded struct {
+// decodedRecord is a record that's ready to be sent to a handler.
+type decodedRecord struct {
 	msg *message.Message
-	// key is the event's key as the Unmarshaler left it.
+
+	// key is the record key, including any change that the Unmarshaler made to it.
 	key []byte
 }
 
-// read decodes the event, or returns it as a message that the middleware refuses. It returns nil if ctx ends before.
-func (d *decoder) read(ctx context.Context, event *sarama.ConsumerMessage, logger watermill.LoggerAdapter) *decoded {
-	result, err := d.decode(event)
+// decodeWithRetries decodes a record, retrying for as long as the failure may be temporary. If it
+// gives up, it returns a message that the middleware refuses, so that the event can be parked or
+// dead-lettered. It returns nil if ctx is canceled first.
+func (d *decoder) decodeWithRetries(
+	ctx context.Context,
+	record *sarama.ConsumerMessage,
+	logger watermill.LoggerAdapter,
+) *decodedRecord {
+	decoded, err := d.decode(record)
 	if err == nil {
-		return result
+		return decoded
 	}
-	d.failed.Add(1)
-	began, fields := time.Now(), watermill.LogFields{"offset": event.Offset}
-	looksBroken := len(event.Value) == 0 || errors.Is(err, errPanic)
-	isFinal := errors.Is(err, ErrMalformed) || looksBroken && !d.isDown(err)
-	if !isFinal {
-		logger.Error("kafkamessage: cannot read an event; trying again", err, fields)
+
+	d.failures.Add(1)
+	began := time.Now()
+	if d.isMalformed(record, err) {
+		return giveUpDecoding(record, err, logger)
 	}
-	for !isFinal && !errors.Is(err, ErrMalformed) {
-		if !sleep(ctx, time.Second) {
-			return nil
+	logger.Error("kafkamessage: cannot read an event; trying again", err, watermill.LogFields{"offset": record.Offset})
+
+	for sleep(ctx, decodeRetryInterval) {
+		// Decide this before the attempt. If an outage ended between a failed attempt and the
+		// decision, a valid record would look malformed.
+		isLastAttempt := d.hasWaitedEnough(time.Since(began), err)
+
+		decoded, err = d.decode(record)
+		if err == nil {
+			return decoded
 		}
-		// The verdict comes before the last attempt, because an outage may end between the two.
-		waited := time.Since(began)
-		isFinal = waited >= maxOutage || waited >= maxUnreadable && !d.neverWorked() && !d.isDown(err)
-		if result, err = d.decode(event); err == nil {
-			return result
+		if isLastAttempt || errors.Is(err, ErrMalformed) {
+			return giveUpDecoding(record, err, logger)
 		}
 	}
-	logger.Error("kafkamessage: an event stays unreadable; a dead-letter queue should take it", err, fields)
-	return &decoded{refusable(event, err), event.Key}
+	return nil
 }
 
-// decode makes one attempt. The Unmarshaler gets a copy, because it may set fields that the next attempt needs.
-func (d *decoder) decode(event *sarama.ConsumerMessage) (_ *decoded, err error) {
+// decode calls the Unmarshaler once, and turns a panic into an error.
+func (d *decoder) decode(record *sarama.ConsumerMessage) (_ *decodedRecord, err error) {
 	defer func() {
 		if value := recover(); value != nil {
 			err = fmt.Errorf("%w: %v", errPanic, value)
 		}
 	}()
-	own := *event
-	msg, err := d.unmarshaler.Unmarshal(&own)
+
+	// Pass a copy, because the Unmarshaler may overwrite fields that the next attempt needs.
+	recordCopy := *record
+	msg, err := d.unmarshaler.Unmarshal(&recordCopy)
 	if err != nil {
 		return nil, err
 	}
 	if msg == nil {
 		return nil, fmt.Errorf("%w: the Unmarshaler returned no message", ErrMalformed)
 	}
-	if d.sample.Load() == nil && len(event.Value) > 0 {
-		d.sample.Store(detach(event))
+
+	if d.sample.Load() == nil && len(record.Value) > 0 {
+		d.sample.Store(cloneRecord(record))
 	}
-	return &decoded{msg, own.Key}, nil
+	return &decodedRecord{msg: msg, key: recordCopy.Key}, nil
 }
 
-// isDown reports whether the network caused err, or the Unmarshaler now fails on an event that it has decoded before.
-func (d *decoder) isDown(err error) bool {
-	if errors.As(err, new(net.Error)) {
+// isMalformed reports whether a record's first error already shows that retrying is pointless. A
+// tombstone or a panic is blamed on the record unless there's an outage.
+func (d *decoder) isMalformed(record *sarama.ConsumerMessage, err error) bool {
+	if errors.Is(err, ErrMalformed) {
 		return true
 	}
+	if len(record.Value) == 0 || errors.Is(err, errPanic) {
+		return !d.probeOutage(err)
+	}
+	return false
+}
+
+// hasWaitedEnough reports whether to stop retrying a record whose latest error is err.
+func (d *decoder) hasWaitedEnough(waited time.Duration, err error) bool {
+	if waited >= outageTimeout {
+		return true
+	}
+	if waited < unknownErrorTimeout || d.hasOnlyFailed() {
+		return false
+	}
+	return !d.probeOutage(err)
+}
+
+// probeOutage reports whether err looks like an outage: either it's a network error, or the
+// Unmarshaler now fails on the sample too.
+func (d *decoder) probeOutage(err error) bool {
+	var netErr net.Error
+	if errors.As(err, &netErr) {
+		return true
+	}
+
 	sample := d.sample.Load()
 	if sample == nil {
 		return false
 	}
-	_, err = d.decode(detach(sample))
-	return err != nil
+	_, sampleErr := d.decode(cloneRecord(sample))
+	return sampleErr != nil
 }
 
-// neverWorked reports whether several events have failed and none was decoded, as after a start during an outage.
-func (d *decoder) neverWorked() bool { return d.sample.Load() == nil && d.failed.Load() > 1 }
+// hasOnlyFailed reports whether several records have failed and none has been decoded, as happens
+// when the service starts during an outage.
+func (d *decoder) hasOnlyFailed() bool {
+	return d.sample.Load() == nil && d.failures.Load() > 1
+}
+
+func giveUpDecoding(record *sarama.ConsumerMessage, err error, logger watermill.LoggerAdapter) *decodedRecord {
+	logger.Error("kafkamessage: an event stays unreadable; a dead-letter queue should take it",
+		err, watermill.LogFields{"offset": record.Offset})
+	return &decodedRecord{msg: newUnreadableMessage(record, err), key: record.Key}
+}

@@ -32,8 +32,8 @@ func TestTheWaitForAnUnreadableEventDependsOnTheCause(t *testing.T) {
 		"Tombstone": {"", func() error { return errRegistry }, 0},
 		"Panic":     {"v", func() error { panic("too short") }, 0},
 		"Malformed": {"v", func() error { return fmt.Errorf("%w: too short", ErrMalformed) }, 0},
-		"Unknown":   {"v", func() error { return errRegistry }, maxUnreadable},
-		"Network":   {"v", func() error { return &net.DNSError{} }, maxOutage},
+		"Unknown":   {"v", func() error { return errRegistry }, unknownErrorTimeout},
+		"Network":   {"v", func() error { return &net.DNSError{} }, outageTimeout},
 	} {
 		for _, key := range []string{"", "WithKey"} {
 			t.Run(name+key, func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestTheWaitForAnUnreadableEventDependsOnTheCause(t *testing.T) {
 
 					f.incoming <- &sarama.ConsumerMessage{Key: []byte(key), Value: []byte(test.value)}
 
-					require.Contains(t, (<-f.messages).Metadata, refused)
+					require.Contains(t, (<-f.messages).Metadata, unreadableHeader)
 					require.Equal(t, test.wait, time.Since(began))
 				})
 			})
@@ -75,7 +75,7 @@ func TestAnOutageOfTheUnmarshalerMakesNoDeadLetters(t *testing.T) {
 			}
 
 			for range 3 {
-				require.NotContains(t, (<-f.messages).Metadata, refused)
+				require.NotContains(t, (<-f.messages).Metadata, unreadableHeader)
 			}
 		})
 	}

@@ -5,45 +5,84 @@ import (
 	"sync"
 )
 
-// lendersPerSlot bounds the messages that have lent their slot, for each one that handlers get at once.
-const lendersPerSlot = 100
+// maxLoansPerSlot limits how many extra queues a partition gets for events that have lent out their
+// slot, as a multiple of the subscriber's concurrency.
+const maxLoansPerSlot = 100
 
-// slot is the place of a message among those that handlers have. A message lends it to others while it waits for its
-// shard, or while its batch runs.
+// slot is one message's share of the subscriber's concurrency limit. The middleware can lend it to
+// other messages while this one waits for an unavailable shard or for its batch to run.
 type slot struct {
-	*assignment
-	ctx context.Context //nolint:containedctx // ends with the message
+	assignment *assignment
 
+	// msgCtx is the message's context, which limits the wait to get a lent slot back.
+	msgCtx context.Context //nolint:containedctx // a slotFunc takes no context
+
+	// mu guards release and isLent once the message has been sent to a handler.
 	mu sync.Mutex
-	// release is nil while the slot is lent, and after the end.
+
+	// release returns the slot to the pool. It's nil whenever the message doesn't occupy a slot.
 	release func()
-	isLent  bool
+
+	isLent bool
 }
 
-// need lends the slot, or waits to get it back.
-func (s *slot) need(isNeeded bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case isNeeded && s.isLent:
-		s.events.lenders.Add(-1)
-		s.release, s.isLent = s.share.take(s.ctx), false
-	case !isNeeded && s.release != nil:
-		s.release()
-		s.release, s.isLent = nil, true
-		s.events.lenders.Add(1)
-		s.wake()
+// acquire waits until the message has a slot or the partition is lost. It must be called before the
+// message is sent.
+func (s *slot) acquire() {
+	// With a concurrency of 1, each partition runs one event at a time without using the pool.
+	a := s.assignment
+	if a.sub.concurrency > 1 {
+		s.release = a.slots.acquire(a.ctx)
 	}
 }
 
-// end gives up the slot for good. The message's context must have ended, because need may be waiting.
-func (s *slot) end() {
+// setNeeded is the message's [slotFunc].
+func (s *slot) setNeeded(isNeeded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	if isNeeded {
+		s.reacquireLocked()
+	} else {
+		s.lendLocked()
+	}
+}
+
+// close gives up the slot for good. Cancel the message's context first, because setNeeded may be
+// holding the mutex while it waits for a slot.
+func (s *slot) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
 	if s.isLent {
-		s.events.lenders.Add(-1)
+		s.assignment.scheduler.lentSlots.Add(-1)
 	} else if s.release != nil {
 		s.release()
 	}
-	s.release, s.isLent = nil, false
+
+	s.release = nil
+	s.isLent = false
+}
+
+func (s *slot) reacquireLocked() {
+	if !s.isLent {
+		return
+	}
+
+	s.assignment.scheduler.lentSlots.Add(-1)
+	s.release = s.assignment.slots.acquire(s.msgCtx)
+	s.isLent = false
+}
+
+func (s *slot) lendLocked() {
+	if s.release == nil {
+		return
+	}
+
+	s.release()
+	s.release = nil
+	s.isLent = true
+
+	s.assignment.scheduler.lentSlots.Add(1)
+	s.assignment.notifyChanged()
 }

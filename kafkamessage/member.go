@@ -11,115 +11,187 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// member is a member of the consumer group, with its connections. It keeps its partitions for a session, which ends with the next
-// rebalance.
+// member is a subscription's membership in the consumer group, along with its connections. It
+// consumes in a series of sessions, each of which has a fixed set of partitions and ends at the
+// next rebalance.
+//
+// In each session, Sarama calls Setup, then ConsumeClaim concurrently for every partition, and
+// finally Cleanup.
 type member struct {
-	*subscription
+	sub    *subscription
 	group  sarama.ConsumerGroup
 	client sarama.Client
 
-	// These belong to the current session.
+	// The remaining fields describe the current session. They're kept here because Sarama's
+	// callbacks can't pass arguments to each other. A goroutine that can outlive the session must
+	// copy what it needs.
+
+	// endSession ends the session, which makes the member rejoin the group.
 	endSession context.CancelFunc
-	// checkpoints has an entry for each partition.
+
+	// checkpoints holds the checkpoint of each assigned partition.
 	checkpoints map[int32]*checkpoint
-	// expelled is closed if Kafka gave the partitions away before the session ended.
+
+	// expelled is closed if Kafka removed the member from the group, and so gave its partitions
+	// away before the session ended.
 	expelled chan struct{}
 }
 
-func (s *subscription) connect() (*member, error) {
-	config := *s.config.OverwriteSaramaConfig
-	config.Consumer.Group.InstanceId = s.seat.instanceID(config.Consumer.Group.InstanceId)
-	client, err := sarama.NewClient(s.config.Brokers, &config)
-	if err != nil {
-		return nil, err
-	}
-	group, err := sarama.NewConsumerGroupFromClient(s.config.ConsumerGroup, client)
-	if err != nil {
-		return nil, errors.Join(err, client.Close())
-	}
-	return &member{subscription: s, group: group, client: client}, nil
-}
-
-// consume runs one session after the other, until the subscription ends or a session cannot begin. Then the member leaves the
-// group.
+// consume runs one session after another, until the subscription ends or a session fails to start.
+// It then leaves the group, so a member can only be used once.
 func (m *member) consume() error {
 	var logging sync.WaitGroup
 	logging.Go(func() {
 		for err := range m.group.Errors() {
-			m.report(err)
+			m.handleClientError(err)
 		}
 	})
 	defer func() {
-		if err := errors.Join(m.group.Close(), m.client.Close()); err != nil && m.leaveErrors.admit(err) {
-			m.logger.Info("kafkamessage: cannot leave the group; Kafka expels the consumer later", watermill.LogFields{"err": err.Error()})
-		}
+		m.leaveGroup()
 		logging.Wait()
 	}()
 
 	var handler sarama.ConsumerGroupHandler = m
-	if m.config.Tracer != nil {
-		handler = m.config.Tracer.WrapConsumerGroupHandler(m)
+	if tracer := m.sub.config.Tracer; tracer != nil {
+		handler = tracer.WrapConsumerGroupHandler(m)
 	}
-	for m.ctx.Err() == nil {
+
+	for m.sub.ctx.Err() == nil {
 		began := time.Now()
-		session, end := context.WithCancel(m.ctx)
-		m.endSession = end
-		err := m.group.Consume(session, []string{m.topic}, handler)
-		end()
-		if err != nil {
+		if err := m.runSession(handler); err != nil {
 			return err
 		}
-		// A partition that cannot be read ends each session at once.
-		sleep(m.ctx, m.config.ReconnectRetrySleep-time.Since(began))
+
+		// An unreadable partition ends every session immediately, so avoid rejoining in a tight
+		// loop.
+		sleep(m.sub.ctx, m.sub.config.ReconnectRetrySleep-time.Since(began))
 	}
 	return nil
 }
 
-func (m *member) report(err error) {
-	text := "kafkamessage: the Kafka client reports an error"
-	if errors.Is(err, sarama.ErrOffsetMetadataTooLarge) {
-		m.metadataRefused.Store(true)
-		text = "kafkamessage: committing offsets without metadata, so dead letters may be redelivered; set offset.metadata.max.bytes to 4096"
-	}
-	if m.clientErrors.admit(err) {
-		m.logger.Error(text, err, nil)
-	}
+func (m *member) runSession(handler sarama.ConsumerGroupHandler) error {
+	ctx, cancel := context.WithCancel(m.sub.ctx)
+	defer cancel()
+
+	m.endSession = cancel
+	return m.group.Consume(ctx, []string{m.sub.topic}, handler)
 }
 
-// Setup implements [sarama.ConsumerGroupHandler]. It begins a session.
+// Setup implements [sarama.ConsumerGroupHandler]. It prepares a new session.
 func (m *member) Setup(session sarama.ConsumerGroupSession) error {
-	for topic, partitions := range session.Claims() {
-		if topic != m.topic && len(partitions) > 0 {
-			return fmt.Errorf("the group assigned partitions of topic %q; check its strategy and give each instance its own InstanceId", topic)
-		}
+	if err := m.checkAssignedTopics(session); err != nil {
+		return err
 	}
 	if err := m.loadCheckpoints(session); err != nil {
 		return fmt.Errorf("read the group's offsets: %w", err)
 	}
-	m.logRecovery()
-	expelled := make(chan struct{})
-	m.expelled = expelled
-	m.handlers.Go(func() {
-		<-session.Context().Done()
-		if m.ctx.Err() == nil && m.isExpelled(session) {
-			m.logger.Error("kafkamessage: Kafka expelled this consumer, which sent no heartbeat for too long; its handlers are cancelled", nil, nil)
-			close(expelled)
-		}
-	})
+
+	m.sub.endOutage()
+	m.expelled = m.watchForExpulsion(session)
 	return nil
 }
 
-// isExpelled asks Kafka, because Sarama does not say why a session has ended.
-func (m *member) isExpelled(session sarama.ConsumerGroupSession) bool {
-	coordinator, err := m.client.Coordinator(m.config.ConsumerGroup)
-	if err != nil {
-		return false
-	}
-	response, err := coordinator.Heartbeat(&sarama.HeartbeatRequest{
-		GroupId: m.config.ConsumerGroup, MemberId: session.MemberID(), GenerationId: session.GenerationID(),
-	})
-	return err == nil && (errors.Is(response.Err, sarama.ErrUnknownMemberId) || errors.Is(response.Err, sarama.ErrFencedInstancedId))
+// ConsumeClaim implements [sarama.ConsumerGroupHandler]. It consumes one partition, and returns
+// soon after the session ends even if handlers are still running. Sarama then commits the marked
+// offsets.
+func (m *member) ConsumeClaim(session sarama.ConsumerGroupSession, partition sarama.ConsumerGroupClaim) error {
+	defer m.discardRemainingRecords(partition)
+
+	ctx, cancel := context.WithCancel(session.Context())
+	defer cancel()
+
+	return newAssignment(ctx, m, session, partition).run()
 }
 
 // Cleanup implements [sarama.ConsumerGroupHandler].
-func (*member) Cleanup(sarama.ConsumerGroupSession) error { return nil }
+func (*member) Cleanup(sarama.ConsumerGroupSession) error {
+	return nil
+}
+
+// handleClientError handles an error that Sarama reports in the background.
+func (m *member) handleClientError(err error) {
+	text := "kafkamessage: the Kafka client reports an error"
+	if errors.Is(err, sarama.ErrOffsetMetadataTooLarge) {
+		m.sub.metadataRefused.Store(true)
+		text = "kafkamessage: committing offsets without metadata, so dead letters may be redelivered; " +
+			"set offset.metadata.max.bytes to 4096"
+	}
+
+	if m.sub.clientErrors.allow(err) {
+		m.sub.logger.Error(text, err, nil)
+	}
+}
+
+// leaveGroup leaves the consumer group and closes the member's connections.
+func (m *member) leaveGroup() {
+	groupErr := m.group.Close()
+	clientErr := m.client.Close()
+	err := errors.Join(groupErr, clientErr)
+	if err == nil {
+		return
+	}
+
+	if m.sub.leaveErrors.allow(err) {
+		m.sub.logger.Info("kafkamessage: cannot leave the group; Kafka expels the consumer later",
+			watermill.LogFields{"err": err.Error()})
+	}
+}
+
+// checkAssignedTopics rejects a session that has another topic's partitions, whose events would go
+// to the wrong handler.
+func (m *member) checkAssignedTopics(session sarama.ConsumerGroupSession) error {
+	for topic, partitions := range session.Claims() {
+		if topic != m.sub.topic && len(partitions) > 0 {
+			return fmt.Errorf("the group assigned partitions of topic %q; "+
+				"check its strategy and give each instance its own InstanceId", topic)
+		}
+	}
+	return nil
+}
+
+// watchForExpulsion returns a channel that's closed if the session ends because Kafka removed the
+// member from the group.
+func (m *member) watchForExpulsion(session sarama.ConsumerGroupSession) chan struct{} {
+	expelled := make(chan struct{})
+	m.sub.goroutines.Go(func() {
+		<-session.Context().Done()
+		if m.sub.ctx.Err() != nil {
+			return
+		}
+
+		if m.isExpelled(session) {
+			m.sub.logger.Error("kafkamessage: Kafka expelled this consumer, which sent no heartbeat for too long; "+
+				"its handlers are cancelled", nil, nil)
+			close(expelled)
+		}
+	})
+	return expelled
+}
+
+// isExpelled sends a heartbeat to find out whether the group still knows the member, since Sarama
+// doesn't say why a session ended. It returns false if Kafka is unreachable.
+func (m *member) isExpelled(session sarama.ConsumerGroupSession) bool {
+	coordinator, err := m.client.Coordinator(m.sub.config.ConsumerGroup)
+	if err != nil {
+		return false
+	}
+
+	response, err := coordinator.Heartbeat(&sarama.HeartbeatRequest{
+		GroupId:      m.sub.config.ConsumerGroup,
+		MemberId:     session.MemberID(),
+		GenerationId: session.GenerationID(),
+	})
+	if err != nil {
+		return false
+	}
+	return errors.Is(response.Err, sarama.ErrUnknownMemberId) || errors.Is(response.Err, sarama.ErrFencedInstancedId)
+}
+
+// discardRemainingRecords drains the partition's channel in the background. The OpenTelemetry
+// tracer would otherwise block forever while sending its last record.
+func (m *member) discardRemainingRecords(partition sarama.ConsumerGroupClaim) {
+	m.sub.goroutines.Go(func() {
+		for range partition.Messages() {
+		}
+	})
+}

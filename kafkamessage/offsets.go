@@ -8,98 +8,145 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// loadCheckpoints asks Kafka for the commits of the session's partitions, because Sarama does not show their metadata.
+// markProgress marks the checkpoint if an event has finished since the last call. Marking it
+// unconditionally would make Sarama commit checkpoints that haven't changed.
+func (a *assignment) markProgress() {
+	hasProgress := a.scheduler.hasProgress.Swap(false)
+	if hasProgress {
+		a.markCheckpoint()
+	}
+}
+
+// markCheckpoint marks the partition's current checkpoint for Sarama's next commit.
+func (a *assignment) markCheckpoint() {
+	a.scheduler.mu.Lock()
+	defer a.scheduler.mu.Unlock()
+
+	a.sub.markOffset(a.session, a.partition.Partition(), a.scheduler.checkpoint)
+}
+
+// markOffset sets the offset and metadata that Sarama commits next for a partition.
+func (s *subscription) markOffset(session sarama.ConsumerGroupSession, partition int32, c *checkpoint) {
+	var metadata string
+	if !s.metadataRefused.Load() {
+		metadata = c.metadata()
+	}
+
+	// Both calls are needed: MarkOffset only accepts a higher offset, and ResetOffset only an equal
+	// or lower one.
+	session.MarkOffset(s.topic, partition, c.offset, metadata)
+	session.ResetOffset(s.topic, partition, c.offset, metadata)
+}
+
+// loadCheckpoints fetches the checkpoints of a new session's partitions, and starts watching the
+// topic that they refer to. Sarama fetches the same offsets, but doesn't expose their metadata.
 func (m *member) loadCheckpoints(session sarama.ConsumerGroupSession) error {
-	partitions := session.Claims()[m.topic]
+	partitions := session.Claims()[m.sub.topic]
 	if len(partitions) == 0 {
 		return nil
 	}
-	coordinator, err := m.client.Coordinator(m.config.ConsumerGroup)
+
+	coordinator, err := m.client.Coordinator(m.sub.config.ConsumerGroup)
 	if err != nil {
 		return err
 	}
-	response, err := coordinator.FetchOffset(sarama.NewOffsetFetchRequest(m.client.Config().Version, m.config.ConsumerGroup, session.Claims()))
+
+	request := sarama.NewOffsetFetchRequest(m.client.Config().Version, m.sub.config.ConsumerGroup, session.Claims())
+	response, err := coordinator.FetchOffset(request)
 	if err != nil {
 		return err
 	}
-	now := m.watchOrigin(session.Context(), coordinator.Addr())
+
+	current := m.watchTopic(session.Context(), coordinator.Addr())
+
 	m.checkpoints = make(map[int32]*checkpoint)
 	for _, partition := range partitions {
-		block := response.GetBlock(m.topic, partition)
+		block := response.GetBlock(m.sub.topic, partition)
 		if block == nil {
 			return sarama.ErrIncompleteResponse
 		}
 		if !errors.Is(block.Err, sarama.ErrNoError) {
 			return block.Err
 		}
+
 		saved := parseCheckpoint(block.Offset, block.Metadata)
-		switch {
-		case now == origin{} || now == saved.origin:
-		case now.cluster == saved.origin.cluster:
-			m.logger.Info("kafkamessage: the group's offset is of a deleted topic; reading the new one from its beginning", watermill.LogFields{"partition": partition})
-			saved = &checkpoint{origin: now}
-			m.mark(session, partition, saved)
-		default:
-			// Another program has committed the offset, or has mirrored it from another cluster.
-			saved = &checkpoint{origin: now, offset: saved.offset}
-		}
-		m.checkpoints[partition] = saved
+		m.checkpoints[partition] = m.reconcileCheckpoint(session, partition, saved, current)
 	}
 	return nil
 }
 
-// mark lets Sarama commit the checkpoint. MarkOffset takes only a higher offset, and ResetOffset only the others.
-func (m *member) mark(session sarama.ConsumerGroupSession, partition int32, c *checkpoint) {
-	var metadata string
-	if !m.metadataRefused.Load() {
-		metadata = c.metadata()
+// reconcileCheckpoint returns the checkpoint to start from, given that the saved one may refer to a
+// different topic with the same name. If the topic was recreated, it also rewinds the session to
+// offset 0.
+func (m *member) reconcileCheckpoint(
+	session sarama.ConsumerGroupSession,
+	partition int32,
+	saved *checkpoint,
+	current topicIdentity,
+) *checkpoint {
+	if current.isUnknown() || current == saved.topic {
+		return saved
 	}
-	session.MarkOffset(m.topic, partition, c.offset, metadata)
-	session.ResetOffset(m.topic, partition, c.offset, metadata)
+
+	if current.clusterID != saved.topic.clusterID {
+		// Another program committed the offset, or mirrored it from another cluster. Keep only the
+		// offset.
+		return &checkpoint{topic: current, offset: saved.offset}
+	}
+
+	m.sub.logger.Info("kafkamessage: the group's offset is of a deleted topic; reading the new one from its beginning",
+		watermill.LogFields{"partition": partition})
+	rewound := &checkpoint{topic: current}
+	m.sub.markOffset(session, partition, rewound)
+	return rewound
 }
 
-// begin commits where the partition begins, if the group has no valid offset. Otherwise, an offset beyond the end would become valid
-// as the partition grows, and a restart would skip the events before it.
-func (a *assignment) begin() error {
-	saved := a.events.checkpoint
-	if offset := a.InitialOffset(); offset >= 0 {
-		if offset != saved.offset {
-			return fmt.Errorf("another consumer has committed offset %d; joining again", saved.offset)
-		}
-		return nil
+// ensureValidOffset makes sure that the checkpoint matches the offset at which Sarama starts
+// reading. It runs before any delivery, so it can use the checkpoint without locking.
+func (a *assignment) ensureValidOffset() error {
+	saved := a.scheduler.checkpoint
+
+	// Sarama falls back to OffsetOldest, which is negative, if the group's offset is missing or out
+	// of range.
+	initial := a.partition.InitialOffset()
+	if initial < 0 {
+		return a.resetToOldest(saved)
 	}
-	first, err := a.client.GetOffset(a.Topic(), a.Partition(), sarama.OffsetOldest)
+
+	if initial != saved.offset {
+		return fmt.Errorf("another consumer has committed offset %d; joining again", saved.offset)
+	}
+	return nil
+}
+
+// resetToOldest moves the checkpoint to the partition's oldest record and commits it right away.
+// Otherwise, an offset beyond the end of the partition would become valid as the partition grows,
+// and a restart would skip the events before it.
+func (a *assignment) resetToOldest(saved *checkpoint) error {
+	oldest, err := a.client.GetOffset(a.partition.Topic(), a.partition.Partition(), sarama.OffsetOldest)
 	if err != nil {
 		return fmt.Errorf("find the first event: %w", err)
 	}
-	fields := watermill.LogFields{"offset": first}
+
+	fields := watermill.LogFields{"offset": oldest}
 	switch {
 	case saved.offset < 0:
 		a.logger.Info("kafkamessage: the group has no valid offset; beginning with the oldest event", fields)
-	case saved.offset < first:
-		fields["events"] = saved.unfinishedBefore(first)
-		a.logger.Error("kafkamessage: Kafka deleted events before they were processed; publish them again and raise the topic's retention", nil, fields)
+
+	case saved.offset < oldest:
+		fields["events"] = saved.unfinishedBefore(oldest)
+		a.logger.Error("kafkamessage: Kafka deleted events before they were processed; "+
+			"publish them again and raise the topic's retention", nil, fields)
+
 	default:
 		fields["committed"] = saved.offset
-		a.logger.Error("kafkamessage: the partition ends before the group's offset; beginning with the oldest event", nil, fields)
-		*saved = checkpoint{origin: saved.origin}
+		a.logger.Error("kafkamessage: the partition ends before the group's offset; beginning with the oldest event",
+			nil, fields)
+		*saved = checkpoint{topic: saved.topic} // start over, since advance can't move backward
 	}
-	saved.advance(first)
-	a.save()
+
+	saved.advance(oldest)
+	a.markCheckpoint()
 	a.session.Commit()
 	return nil
-}
-
-// saveProgress marks the checkpoint if an event has finished. Sarama would also commit one that has not changed.
-func (a *assignment) saveProgress() {
-	if a.events.hasProgress.Swap(false) {
-		a.save()
-	}
-}
-
-// save marks the partition's checkpoint.
-func (a *assignment) save() {
-	a.events.mu.Lock()
-	defer a.events.mu.Unlock()
-	a.mark(a.session, a.Partition(), a.events.checkpoint)
 }

@@ -14,35 +14,47 @@ import (
 // Subscriber is the [message.Subscriber] that [Parallel] returns. It is safe for concurrent use.
 type Subscriber struct {
 	config kafka.SubscriberConfig
-	n      int
-	// slots is unused if n is 1.
-	slots  slots
-	logger watermill.LoggerAdapter
-	// original manages topics and consumes nothing.
-	original *kafka.Subscriber
 
-	closing context.Context //nolint:containedctx // ends with Close
+	// concurrency is the number of events that handlers get at once, which is the n passed to
+	// [Parallel].
+	concurrency int
+
+	// slots enforces that limit across all topics and partitions. It's unused if concurrency is 1.
+	slots slotPool
+
+	logger watermill.LoggerAdapter
+
+	// admin is watermill-kafka's subscriber. It creates topics and looks up offsets, but never
+	// consumes.
+	admin *kafka.Subscriber
+
+	closing context.Context //nolint:containedctx // canceled by Close
 	close   context.CancelFunc
-	// mu guards the start of a subscription against Close.
+
+	// mu serializes Subscribe with the cancellation of closing, so that no subscription starts once
+	// Close is waiting.
 	mu            sync.Mutex
 	subscriptions sync.WaitGroup
 }
 
-// Parallel returns a subscriber that delivers up to n events at once, across all its topics and partitions. Start with
-// n = 16, and give your database pool at least n + 1 connections. For a batch handler, n is the batch size.
+// Parallel returns a subscriber that delivers up to n events at once, across all its topics and
+// partitions. Start with n = 16, and give your database pool at least n + 1 connections. For a
+// batch handler, n is the batch size.
 //
-// Within a partition, events with the same record key are processed in order, and records without a key run one at a
-// time. A failed event is retried after NackResendSleep. At first it blocks only its own key, but eventually the whole
-// partition stops, so use package parking or a PoisonQueue.
+// Within a partition, events with the same record key are processed in order, and records without a
+// key run one at a time. A failed event is retried after NackResendSleep. At first it blocks only
+// its own key, but eventually the whole partition stops, so use package parking or a PoisonQueue.
 //
 // Parallel takes the same config as kafka.NewSubscriber, but requires a ConsumerGroup. If you set
-// OverwriteSaramaConfig, its Consumer.Offsets.Initial must be sarama.OffsetOldest. Before you switch an existing group
-// from OffsetNewest, [commit its offsets], or it will process old events from any partition that has no committed
-// offset.
+// OverwriteSaramaConfig, its Consumer.Offsets.Initial must be sarama.OffsetOldest. Before you
+// switch an existing group from OffsetNewest, [commit its offsets], or it will process old events
+// from any partition that has no committed offset.
 //
-// Parallel doesn't connect to Kafka. If any arguments are invalid, it returns an error that lists all the problems.
+// Parallel doesn't connect to Kafka. If any arguments are invalid, it returns an error that lists
+// all the problems.
 //
-// See the [subscriber reference] for the Sarama settings it overrides, memory use, rebalances and decoding errors.
+// See the [subscriber reference] for the Sarama settings it overrides, memory use, rebalances and
+// decoding errors.
 //
 // [commit its offsets]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/kafka.md#commit-the-offsets-first
 // [subscriber reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/subscribers.md#kafka
@@ -51,77 +63,111 @@ func Parallel(config kafka.SubscriberConfig, n int, logger watermill.LoggerAdapt
 		logger = watermill.NopLogger{}
 	}
 	config = withDefaults(config, logger)
-	original, err := kafka.NewSubscriber(config, logger)
-	if err := errors.Join(validate(config, n), err); err != nil {
+
+	admin, adminErr := kafka.NewSubscriber(config, logger)
+	configErr := validate(config, n)
+	if err := errors.Join(configErr, adminErr); err != nil {
 		return nil, fmt.Errorf("kafkamessage: Parallel: %w", err)
 	}
-	s := &Subscriber{config: config, n: n, logger: logger, original: original}
-	s.slots.taken, s.slots.reserved = make(chan struct{}, n), make(chan struct{}, n)
+
+	s := &Subscriber{
+		config:      config,
+		concurrency: n,
+		slots:       newSlotPool(n),
+		logger:      logger,
+		admin:       admin,
+	}
 	s.closing, s.close = context.WithCancel(context.Background())
 	return s, nil
 }
 
-// Subscribe implements [message.Subscriber]. It returns an error if Kafka is unreachable. Once subscribed, it
-// reconnects automatically until ctx is canceled or the subscriber is closed.
+// Subscribe implements [message.Subscriber]. It returns an error if Kafka is unreachable. Once
+// subscribed, it reconnects automatically until ctx is canceled or the subscriber is closed.
 //
-// Handlers for different topics can share a subscriber. Two handlers for the same topic each need their own subscriber
-// and ConsumerGroup, or they'll split the events between them. Subscribe logs an error if it detects this within the
-// process.
+// Handlers for different topics can share a subscriber. Two handlers for the same topic each need
+// their own subscriber and ConsumerGroup, or they'll split the events between them. Subscribe logs
+// an error if it detects this within the process.
 func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.closing.Err() != nil {
 		return nil, errors.New("kafkamessage: the subscriber is closed; make a new one")
 	}
-	if announce, ok := ctx.Value(capacityKey{}).(capacityFunc); ok && s.n > 1 {
-		announce(s, s.n)
-	}
+	s.announceCapacity(ctx)
+
 	ctx, cancel := context.WithCancel(ctx)
-	sub := &subscription{
-		Subscriber: s, topic: topic, ctx: ctx, messages: make(chan *message.Message),
-		seat: s.takeSeat(topic), decoder: decoder{unmarshaler: s.config.Unmarshaler}, ticket: make(chan struct{}, 1),
-		logger: s.logger.With(watermill.LogFields{"provider": "kafka", "topic": topic, "consumer_group": s.config.ConsumerGroup}),
-	}
-	m, err := sub.connect()
+	number := acquireMemberNumber(s.config.Brokers, s.config.ConsumerGroup, topic)
+	sub := newSubscription(ctx, s, topic, number)
+
+	member, err := sub.connect()
 	if err != nil {
 		cancel()
-		sub.seat.leave()
+		number.release()
 		return nil, fmt.Errorf("kafkamessage: subscribe to %q: %w", topic, err)
 	}
-	if sub.seat.number > 0 {
-		noteMistake(ctx, sharedGroup)
-		if ctx.Value(competesKey{}) == nil {
-			sub.logger.Error("kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events; "+
-				"give each handler a subscriber with its own ConsumerGroup", nil, nil)
-		}
+	if number.value > 0 {
+		reportSharedGroup(ctx, sub.logger)
 	}
-	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close ends it as well
+
+	stop := context.AfterFunc(s.closing, cancel) //nolint:contextcheck // Close cancels the subscription too
 	s.subscriptions.Go(func() { s.slots.reserve(ctx) })
 	s.subscriptions.Go(func() { //nolint:contextcheck // the subscription holds ctx
 		defer stop()
 		defer cancel()
-		sub.run(m)
+		sub.run(member)
 	})
 	return sub.messages, nil
 }
 
-// Close implements [message.Subscriber]. It gives running handlers one second to finish, then cancels their contexts.
-// The idempotency middleware extends that to three seconds for protected handlers. An event that commits during the
-// extra time is redelivered and skipped as a duplicate.
+// Close implements [message.Subscriber]. It gives running handlers one second to finish, then
+// cancels their contexts. The idempotency middleware extends that to three seconds for protected
+// handlers. An event that commits during the extra time is redelivered and skipped as a duplicate.
 func (s *Subscriber) Close() error {
 	s.mu.Lock()
 	s.close()
 	s.mu.Unlock()
+
 	s.subscriptions.Wait()
-	return s.original.Close()
+	return s.admin.Close()
 }
 
-// SubscribeInitialize implements [message.SubscribeInitializer]. It creates the topic with InitializeTopicDetails.
+// SubscribeInitialize implements [message.SubscribeInitializer]. It creates the topic with
+// InitializeTopicDetails.
 func (s *Subscriber) SubscribeInitialize(topic string) error {
-	return s.original.SubscribeInitialize(topic)
+	return s.admin.SubscribeInitialize(topic)
 }
 
 // PartitionOffset returns each partition's end offset, which is the offset its next event will get.
 func (s *Subscriber) PartitionOffset(topic string) (kafka.PartitionOffset, error) {
-	return s.original.PartitionOffset(topic)
+	return s.admin.PartitionOffset(topic)
+}
+
+// announceCapacity tells package parking the concurrency limit, so that retries of parked events
+// can share it.
+func (s *Subscriber) announceCapacity(ctx context.Context) {
+	announce, ok := ctx.Value(capacityKey{}).(capacityFunc)
+	if ok && s.concurrency > 1 {
+		announce(s, s.concurrency)
+	}
+}
+
+// sharedGroupLabel is a label value of the idempotency_wiring_mistake metric. Users match it in
+// their alerts, so it must not change even if the log line is reworded.
+const sharedGroupLabel = "kafkamessage: two handlers read this topic in one consumer group, " +
+	"so each gets only a part of the events"
+
+// reportSharedGroup reports that another subscription in this process already reads the topic in
+// the same consumer group.
+func reportSharedGroup(ctx context.Context, logger watermill.LoggerAdapter) {
+	if recordMistake, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
+		recordMistake(sharedGroupLabel)
+	}
+
+	isAlreadyLogged := ctx.Value(competesKey{}) != nil
+	if !isAlreadyLogged {
+		logger.Error("kafkamessage: two handlers read this topic in one consumer group, "+
+			"so each gets only a part of the events; give each handler a subscriber with its own ConsumerGroup",
+			nil, nil)
+	}
 }

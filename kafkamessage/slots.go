@@ -6,131 +6,211 @@ import (
 	"time"
 )
 
-// maxStall is how long handlers may hold all slots before other partitions go on without one.
-const maxStall = 3 * time.Second
+const (
+	// stallTimeout is how long all slots can stay occupied by the same events before other
+	// partitions get an overflow slot.
+	stallTimeout = 3 * time.Second
 
-// slots limits the events that the handlers of a subscriber have at once.
-type slots struct {
-	// taken has an element for each event in a shared slot, and for each reserved slot.
+	// slotsPerReservation limits reservations so that a single topic can still use three quarters
+	// of the slots.
+	slotsPerReservation = 4
+)
+
+// slotPool limits how many events a subscriber's handlers have at once, across all topics and
+// partitions. With a plain semaphore, one slow topic or partition could starve the others, so there
+// are three kinds of slot:
+//
+//   - Shared slots are available to any event.
+//   - Reserved slots are set aside once there are several subscriptions. A topic can use only one
+//     at a time, so a slow topic leaves the rest to the others.
+//   - An overflow slot exceeds the limit. A partition gets one while other partitions have stalled
+//     the pool, so it can still process one event at a time, as it would with watermill-kafka.
+type slotPool struct {
+	// taken is a semaphore with an element for each shared slot in use, and for each reserved slot
+	// whether it's in use or not.
 	taken chan struct{}
-	// reserved has an element for each reserved slot that is free. A topic uses one at most, so a slow topic leaves some to others.
-	reserved      chan struct{}
-	lastTaken     atomic.Pointer[time.Time]
+
+	// freeReserved has an element for each reserved slot that isn't in use.
+	freeReserved chan struct{}
+
+	// lastTaken is when an event last took a shared slot.
+	lastTaken atomic.Pointer[time.Time]
+
 	subscriptions atomic.Int64
 }
 
-// reserve reserves a slot for a subscription until ctx ends. A single topic can still use three quarters of all.
-func (s *slots) reserve(ctx context.Context) {
-	others := s.subscriptions.Add(1) - 1
-	defer s.subscriptions.Add(-1)
-	var needed, granted int
-	if others > 0 && others <= int64(cap(s.taken)/4) {
-		needed = 1
-		// The first subscription needed no slot while it was alone.
-		if others == 1 {
-			needed = 2
-		}
+func newSlotPool(size int) slotPool {
+	return slotPool{
+		taken:        make(chan struct{}, size),
+		freeReserved: make(chan struct{}, size),
 	}
+}
+
+// reserve turns shared slots into reserved ones on behalf of a new subscription. It blocks until
+// ctx is canceled, and then turns them back.
+func (p *slotPool) reserve(ctx context.Context) {
+	others := p.subscriptions.Add(1) - 1
+	defer p.subscriptions.Add(-1)
+
+	needed := p.reservationsNeeded(others)
+	granted := 0
 	for granted < needed && ctx.Err() == nil {
 		select {
-		case s.taken <- struct{}{}:
-			s.reserved <- struct{}{}
+		case p.taken <- struct{}{}:
+			p.freeReserved <- struct{}{}
 			granted++
 		case <-ctx.Done():
 		}
 	}
+
 	<-ctx.Done()
+
 	for range granted {
-		<-s.reserved
-		<-s.taken
+		<-p.freeReserved
+		<-p.taken
 	}
 }
 
-func (s *slots) areStalled() bool {
-	last := s.lastTaken.Load()
-	return len(s.taken) == cap(s.taken) && last != nil && time.Since(*last) >= maxStall
+// reservationsNeeded returns how many slots a new subscription should reserve, given the number of
+// other subscriptions.
+func (p *slotPool) reservationsNeeded(others int64) int {
+	limit := int64(cap(p.taken) / slotsPerReservation)
+	if others == 0 || others > limit {
+		return 0
+	}
+	if others == 1 {
+		// Reserve a slot for the first subscription too, which didn't need one while it was alone.
+		return 2
+	}
+	return 1
 }
 
-// share is a partition's access to the slots. While other partitions stall them, it has a spare slot. So it goes on with one event
-// at a time, as it would with watermill-kafka.
-type share struct {
-	slots *slots
-	// ticket is that of the partition's subscription.
-	ticket chan struct{}
-	// held counts the partition's slots, without the spare.
-	held atomic.Int32
-	// hasSpare says that the spare is granted, whether it is in use or free.
-	hasSpare atomic.Bool
-	// spare has an element while the spare slot is free.
-	spare chan struct{}
+// isStalled reports whether every shared slot has been occupied by the same event for
+// [stallTimeout].
+func (p *slotPool) isStalled() bool {
+	lastTaken := p.lastTaken.Load()
+	isFull := len(p.taken) == cap(p.taken)
+	return isFull && lastTaken != nil && time.Since(*lastTaken) >= stallTimeout
 }
 
-func newShare(s *slots, ticket chan struct{}) *share {
-	return &share{slots: s, ticket: ticket, spare: make(chan struct{}, 1)}
+// partitionSlots acquires slots from a [slotPool] for one partition's events, and manages the
+// partition's overflow slot.
+type partitionSlots struct {
+	pool *slotPool
+
+	// reservedLock is shared by all the topic's partitions, and is held by the one event that's
+	// using or waiting for a reserved slot. It's a channel of capacity 1 so that it can be locked
+	// in a select.
+	reservedLock chan struct{}
+
+	// inUse counts the shared and reserved slots that the partition's events occupy.
+	inUse atomic.Int32
+
+	// hasOverflow is true while the partition has an overflow slot, whether it's in use or not.
+	hasOverflow atomic.Bool
+
+	// freeOverflow has an element while the partition has an overflow slot that isn't in use.
+	freeOverflow chan struct{}
 }
 
-// take waits for a slot. It returns nil if ctx ends before.
-func (s *share) take(ctx context.Context) (release func()) {
-	// A shared slot comes first, so that the reserved one is still free when other topics hold all shared slots.
+func newPartitionSlots(pool *slotPool, reservedLock chan struct{}) *partitionSlots {
+	return &partitionSlots{
+		pool:         pool,
+		reservedLock: reservedLock,
+		freeOverflow: make(chan struct{}, 1),
+	}
+}
+
+// acquire waits for a slot and returns the function that releases it. It returns nil if ctx is
+// canceled first.
+func (s *partitionSlots) acquire(ctx context.Context) (release func()) {
+	// Prefer a shared slot, so that the reserved one is still free if other topics later take all
+	// the shared slots.
 	select {
-	case s.slots.taken <- struct{}{}:
-		return s.holdShared()
+	case s.pool.taken <- struct{}{}:
+		return s.useShared()
 	default:
+		return s.waitForAny(ctx)
 	}
-	// The event may take a reserved slot only once it has the topic's ticket.
-	ticket, reserved := s.ticket, chan struct{}(nil)
+}
+
+// waitForAny takes the first slot of any kind that becomes available.
+func (s *partitionSlots) waitForAny(ctx context.Context) (release func()) {
+	mustUnlock := false
 	defer func() {
-		if reserved != nil {
-			<-s.ticket
+		if mustUnlock {
+			<-s.reservedLock
 		}
 	}()
+
+	// Getting a reserved slot takes two steps: first the lock, then the slot. The channel for the
+	// other step is nil, which disables its case.
+	lock := s.reservedLock
+	var freeReserved chan struct{}
+
 	for {
 		select {
-		case ticket <- struct{}{}:
-			ticket, reserved = nil, s.slots.reserved
-		case <-reserved:
-			// The event keeps the ticket for as long as it has the slot.
-			reserved = nil
-			s.held.Add(1)
-			return func() {
-				s.slots.reserved <- struct{}{}
-				<-s.ticket
-				s.held.Add(-1)
-			}
-		case s.slots.taken <- struct{}{}:
-			return s.holdShared()
-		case <-s.spare:
-			return func() {
-				s.hasSpare.Store(false)
-				s.review()
-			}
+		case lock <- struct{}{}:
+			lock = nil
+			freeReserved = s.pool.freeReserved
+			mustUnlock = true
+
+		case <-freeReserved:
+			mustUnlock = false // releaseReserved unlocks instead
+			s.inUse.Add(1)
+			return s.releaseReserved
+
+		case s.pool.taken <- struct{}{}:
+			return s.useShared()
+
+		case <-s.freeOverflow:
+			return s.releaseOverflow
+
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-func (s *share) holdShared() (release func()) {
+// useShared records that the caller has just taken a shared slot.
+func (s *partitionSlots) useShared() (release func()) {
 	now := time.Now()
-	s.slots.lastTaken.Store(&now)
-	s.held.Add(1)
-	return func() {
-		<-s.slots.taken
-		s.held.Add(-1)
-	}
+	s.pool.lastTaken.Store(&now)
+	s.inUse.Add(1)
+	return s.releaseShared
 }
 
-// review grants or withdraws the spare slot.
-func (s *share) review() {
-	if s.held.Load() == 0 && s.slots.areStalled() {
-		if !s.hasSpare.Swap(true) {
-			s.spare <- struct{}{}
+func (s *partitionSlots) releaseShared() {
+	<-s.pool.taken
+	s.inUse.Add(-1)
+}
+
+func (s *partitionSlots) releaseReserved() {
+	s.pool.freeReserved <- struct{}{}
+	<-s.reservedLock
+	s.inUse.Add(-1)
+}
+
+func (s *partitionSlots) releaseOverflow() {
+	s.hasOverflow.Store(false)
+	s.updateOverflow()
+}
+
+// updateOverflow grants the partition an overflow slot if other partitions have stalled the pool.
+// Otherwise, it withdraws the overflow slot unless an event is using it.
+func (s *partitionSlots) updateOverflow() {
+	isStarved := s.inUse.Load() == 0 && s.pool.isStalled()
+	if isStarved {
+		hadOverflow := s.hasOverflow.Swap(true)
+		if !hadOverflow {
+			s.freeOverflow <- struct{}{}
 		}
 		return
 	}
+
 	select {
-	case <-s.spare:
-		s.hasSpare.Store(false)
+	case <-s.freeOverflow:
+		s.hasOverflow.Store(false)
 	default:
 	}
 }

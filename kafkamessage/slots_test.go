@@ -76,15 +76,15 @@ func TestASlowTopicLeavesASlotToTheOthers(t *testing.T) {
 // An event that hangs in the reserved slot would leave its topic none, once other topics hold all shared slots.
 func TestAFreeSharedSlotSparesTheReservedOne(t *testing.T) {
 	t.Parallel()
-	all := &slots{taken: make(chan struct{}, 2), reserved: make(chan struct{}, 1)}
+	all := &slotPool{taken: make(chan struct{}, 2), freeReserved: make(chan struct{}, 1)}
 	all.taken <- struct{}{}
-	all.reserved <- struct{}{}
-	partition := newShare(all, make(chan struct{}, 1))
+	all.freeReserved <- struct{}{}
+	partition := newPartitionSlots(all, make(chan struct{}, 1))
 
 	for range 100 {
-		release := partition.take(t.Context())
+		release := partition.acquire(t.Context())
 
-		require.Len(t, all.reserved, 1)
+		require.Len(t, all.freeReserved, 1)
 		release()
 	}
 }

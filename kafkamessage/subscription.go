@@ -2,99 +2,153 @@ package kafkamessage
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// subscription consumes a topic.
+// subscription consumes one topic. It's the outermost of four nested lifetimes:
+//
+//   - A subscription lasts from Subscribe until its context is canceled.
+//   - A [member] is the subscription's connection to the consumer group, and is replaced after an
+//     error.
+//   - An [assignment] consumes one of the member's partitions until the next rebalance.
+//   - A [delivery] hands one of that partition's events to a handler and waits for the ack.
 type subscription struct {
 	*Subscriber
-	topic    string
-	logger   watermill.LoggerAdapter
-	ctx      context.Context //nolint:containedctx // ends with the subscription
+
+	ctx     context.Context //nolint:containedctx // canceled when the subscription ends
+	topic   string
+	number  memberNumber
+	logger  watermill.LoggerAdapter
+	decoder decoder
+
+	// messages is the channel that Subscribe returns.
 	messages chan *message.Message
-	// handlers counts the goroutines that have an event, including those of earlier sessions.
-	handlers sync.WaitGroup
-	seat     seat
-	decoder  decoder
-	// ticket has an element while an event of the topic has a reserved slot or waits for one.
-	ticket chan struct{}
 
-	// metadataRefused says that the server has refused a checkpoint, because its offset.metadata.max.bytes is low.
+	// goroutines tracks deliveries and other background work, including any left over from earlier
+	// sessions. All of it must finish before messages is closed.
+	goroutines sync.WaitGroup
+
+	// reservedLock limits the topic to one reserved slot. See [partitionSlots].
+	reservedLock chan struct{}
+
+	// metadataRefused is set once the broker has rejected a checkpoint because its
+	// offset.metadata.max.bytes is too low. From then on, only offsets are committed.
 	metadataRefused atomic.Bool
-	warnKeyless     sync.Once
-	warnNoOrigin    sync.Once
 
-	// outage is nil while the subscription works. Only the goroutine of run uses it.
+	warnKeyless   sync.Once
+	warnNoTopicID sync.Once
+
+	// outage is nil while the subscription is healthy. Only the goroutine that calls run uses it.
 	outage *outage
-	// These outlast an outage, because a partition that cannot be read fails in each new session.
-	clientErrors, leaveErrors repeats
+
+	// These throttles aren't reset when an outage ends, because an unreadable partition fails again
+	// in every new session.
+	clientErrors errorThrottle
+	leaveErrors  errorThrottle
 }
 
-// outage lasts from an error until the next session begins.
-type outage struct {
-	repeats
-	began time.Time
-}
+func newSubscription(ctx context.Context, subscriber *Subscriber, topic string, number memberNumber) *subscription {
+	logger := subscriber.logger.With(watermill.LogFields{
+		"provider":       "kafka",
+		"topic":          topic,
+		"consumer_group": subscriber.config.ConsumerGroup,
+	})
 
-func (o *outage) fields() watermill.LogFields {
-	return watermill.LogFields{"after": time.Since(o.began).Round(time.Second).String()}
-}
-
-// run consumes until ctx ends, and connects again after errors.
-func (s *subscription) run(m *member) {
-	defer close(s.messages)
-	defer s.seat.leave()
-	defer s.handlers.Wait()
-	for err := error(nil); ; m, err = s.connect() {
-		if err == nil {
-			err = m.consume()
-		}
-		if s.ctx.Err() != nil {
-			return
-		}
-		s.logOutage(err)
-		sleep(s.ctx, s.config.ReconnectRetrySleep)
+	return &subscription{
+		Subscriber:   subscriber,
+		ctx:          ctx,
+		topic:        topic,
+		number:       number,
+		logger:       logger,
+		decoder:      decoder{unmarshaler: subscriber.config.Unmarshaler},
+		messages:     make(chan *message.Message),
+		reservedLock: make(chan struct{}, 1),
 	}
 }
 
+// run consumes the topic until the subscription's context is canceled. It starts with the given
+// member, and connects a new one after each error.
+func (s *subscription) run(first *member) {
+	defer close(s.messages)
+	defer s.number.release()
+	defer s.goroutines.Wait()
+
+	err := first.consume()
+	for s.ctx.Err() == nil {
+		s.logOutage(err)
+		sleep(s.ctx, s.config.ReconnectRetrySleep)
+		err = s.connectAndConsume()
+	}
+}
+
+func (s *subscription) connectAndConsume() error {
+	m, err := s.connect()
+	if err != nil {
+		return err
+	}
+	return m.consume()
+}
+
+// connect connects to Kafka. The new member doesn't join the group until it starts consuming.
+func (s *subscription) connect() (*member, error) {
+	config := *s.config.OverwriteSaramaConfig
+	config.Consumer.Group.InstanceId = s.number.instanceID(config.Consumer.Group.InstanceId)
+
+	client, err := sarama.NewClient(s.config.Brokers, &config)
+	if err != nil {
+		return nil, err
+	}
+
+	group, err := sarama.NewConsumerGroupFromClient(s.config.ConsumerGroup, client)
+	if err != nil {
+		return nil, errors.Join(err, client.Close())
+	}
+	return &member{sub: s, group: group, client: client}, nil
+}
+
+// logOutage logs why consuming stopped, and starts an outage if there isn't one yet.
 func (s *subscription) logOutage(err error) {
 	if s.outage == nil {
 		s.outage = &outage{began: time.Now()}
 	}
-	if s.outage.admit(err) {
-		s.logger.Error("kafkamessage: cannot consume; connecting again", err, s.outage.fields())
+	if s.outage.throttle.allow(err) {
+		s.logger.Error("kafkamessage: cannot consume; connecting again", err, s.outage.logFields())
 	}
 }
 
-func (s *subscription) logRecovery() {
+// endOutage ends the current outage, if there is one, and logs the recovery.
+func (s *subscription) endOutage() {
 	if s.outage != nil {
-		s.logger.Info("kafkamessage: consuming again", s.outage.fields())
+		s.logger.Info("kafkamessage: consuming again", s.outage.logFields())
 		s.outage = nil
 	}
 }
 
-// sleep waits for d, and reports whether ctx is still alive.
+// outage is the period from an error that stops a member until the next session begins.
+type outage struct {
+	began    time.Time
+	throttle errorThrottle
+}
+
+func (o *outage) logFields() watermill.LogFields {
+	return watermill.LogFields{"after": time.Since(o.began).Round(time.Second).String()}
+}
+
+// sleep waits until d has passed or ctx is canceled. It returns false if ctx is canceled.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
-		// kafka.NoSleep is negative, so its timer fires at once.
+		// A negative duration such as kafka.NoSleep fires immediately, so the select can pick this
+		// case even though ctx is already canceled.
 		return ctx.Err() == nil
 	case <-ctx.Done():
 		return false
-	}
-}
-
-// sharedGroup is a label of the metric idempotency_wiring_mistake. Users match it in their alerts, so it never changes.
-const sharedGroup = "kafkamessage: two handlers read this topic in one consumer group, so each gets only a part of the events"
-
-// noteMistake passes the label of a mistake in the wiring to the middleware's metrics. ctx is the context of Subscribe.
-func noteMistake(ctx context.Context, label string) {
-	if note, ok := ctx.Value(mistakeKey{}).(mistakeFunc); ok {
-		note(label)
 	}
 }

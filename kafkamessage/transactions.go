@@ -8,44 +8,63 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// passMarkers moves the offset of an idle partition over transaction markers and aborted events, so that the group's lag reaches 0.
-// Sarama hides them and its own position. Only a look at the records proves that no event is on its way.
-func (a *assignment) passMarkers() {
-	if a.events.isBusy() || a.owned.Err() != nil {
+const (
+	// These are the first versions of Kafka's fetch request that support each feature.
+	fetchVersionTransactions = 4
+	fetchVersionZstandard    = 10
+
+	// noFetchSession is the session epoch of a fetch request that doesn't use a fetch session.
+	noFetchSession = -1
+)
+
+// skipTransactionMarkers moves an idle partition's checkpoint past transaction markers and aborted
+// events, so that the group's lag reaches 0.
+//
+// Sarama hides those records, and doesn't expose its own position either. Fetching the records
+// separately is the only way to be sure that none of them is an event that's still on its way.
+func (a *assignment) skipTransactionMarkers() {
+	if a.scheduler.isBusy() || a.isLost() {
 		return
 	}
-	// All events are finished, so no other goroutine uses the checkpoint.
-	saved := a.events.checkpoint
-	isIdle := a.keyed == nil && saved.offset == a.idleAt
-	if isIdle && saved.offset < a.HighWaterMarkOffset() {
-		block, err := a.fetch(saved.offset)
+
+	// Every event is finished, so no other goroutine is using the checkpoint.
+	current := a.scheduler.checkpoint
+
+	isIdle := a.pendingKeyless == nil && current.offset == a.lastIdleOffset
+	if isIdle && current.offset < a.partition.HighWaterMarkOffset() {
+		block, err := a.fetchRawRecords(current.offset)
 		if err != nil {
-			a.logger.Debug("kafkamessage: cannot look for transaction markers; trying again", watermill.LogFields{"err": err.Error()})
+			a.logger.Debug("kafkamessage: cannot look for transaction markers; trying again",
+				watermill.LogFields{"err": err.Error()})
 			return
 		}
-		saved.advance(endOfHidden(block))
-		a.save()
+
+		current.advance(endOfHiddenRecords(block))
+		a.markCheckpoint()
 	}
-	a.idleAt = saved.offset
+
+	a.lastIdleOffset = current.offset
 }
 
-func (a *assignment) fetch(offset int64) (*sarama.FetchResponseBlock, error) {
-	leader, epoch, err := a.client.LeaderAndEpoch(a.Topic(), a.Partition())
+// fetchRawRecords fetches records directly from the partition's leader, including the ones that
+// Sarama hides.
+func (a *assignment) fetchRawRecords(offset int64) (*sarama.FetchResponseBlock, error) {
+	topic := a.partition.Topic()
+	partition := a.partition.Partition()
+
+	leader, epoch, err := a.client.LeaderAndEpoch(topic, partition)
 	if err != nil {
 		return nil, err
 	}
-	// Version 4 is the first with transactions, and version 10 the first with Zstandard.
-	config := a.client.Config()
-	request := &sarama.FetchRequest{Version: 4, MaxBytes: config.Consumer.Fetch.Default, Isolation: sarama.ReadCommitted, SessionEpoch: -1}
-	if config.Version.IsAtLeast(sarama.V2_1_0_0) {
-		request.Version = 10
-	}
-	request.AddBlock(a.Topic(), a.Partition(), offset, request.MaxBytes, epoch)
+
+	request := newFetchRequest(a.client.Config())
+	request.AddBlock(topic, partition, offset, request.MaxBytes, epoch)
 	response, err := leader.Fetch(request)
 	if err != nil {
 		return nil, err
 	}
-	block := response.GetBlock(a.Topic(), a.Partition())
+
+	block := response.GetBlock(topic, partition)
 	if block == nil {
 		return nil, sarama.ErrIncompleteResponse
 	}
@@ -55,21 +74,43 @@ func (a *assignment) fetch(offset int64) (*sarama.FetchResponseBlock, error) {
 	return block, nil
 }
 
-// endOfHidden returns the offset behind the markers and aborted events with which the block begins, or 0.
-func endOfHidden(block *sarama.FetchResponseBlock) (end int64) {
+func newFetchRequest(config *sarama.Config) *sarama.FetchRequest {
+	request := &sarama.FetchRequest{
+		Version:      fetchVersionTransactions,
+		MaxBytes:     config.Consumer.Fetch.Default,
+		Isolation:    sarama.ReadCommitted,
+		SessionEpoch: noFetchSession,
+	}
+	if config.Version.IsAtLeast(sarama.V2_1_0_0) {
+		request.Version = fetchVersionZstandard
+	}
+	return request
+}
+
+// endOfHiddenRecords returns the offset that follows the transaction markers and aborted events at
+// the start of a block. It returns 0 if the block doesn't start with any.
+func endOfHiddenRecords(block *sarama.FetchResponseBlock) int64 {
+	var end int64
 	aborted := slices.Clone(block.AbortedTransactions)
+
 	for _, records := range block.RecordsSet {
 		batch := records.RecordBatch
 		if batch == nil || batch.PartialTrailingRecord {
 			break
 		}
-		hasBatch := func(t *sarama.AbortedTransaction) bool {
-			return t.ProducerID == batch.ProducerID && t.FirstOffset <= batch.LastOffset()
+
+		includesBatch := func(tx *sarama.AbortedTransaction) bool {
+			return tx.ProducerID == batch.ProducerID && tx.FirstOffset <= batch.LastOffset()
 		}
-		if batch.Control {
-			aborted = slices.DeleteFunc(aborted, hasBatch)
-		} else if !batch.IsTransactional || !slices.ContainsFunc(aborted, hasBatch) {
+		isAborted := batch.IsTransactional && slices.ContainsFunc(aborted, includesBatch)
+		if !batch.Control && !isAborted {
 			break
+		}
+
+		if batch.Control {
+			// A marker ends its transaction, so the producer's later batches belong to a different
+			// one.
+			aborted = slices.DeleteFunc(aborted, includesBatch)
 		}
 		end = batch.LastOffset() + 1
 	}

@@ -15,11 +15,11 @@ func TestInvitedEventsComeEarlyAndReturnInOrder(t *testing.T) {
 	first := invite(receive(t, messages))
 	second := invite(receive(t, messages))
 	third := receive(t, messages)
-	require.Same(t, second, lineOf(third).Token())
+	require.Same(t, second, queueOf(third).Token())
 
-	lineOf(third).Invite(third.Copy(), "a copy invites nothing")
+	queueOf(third).Invite(third.Copy(), "a copy invites nothing")
 	third.Ack()
-	lineOf(second).Postpone()
+	queueOf(second).Postpone()
 	second.Nack()
 	first.Nack()
 
@@ -27,7 +27,7 @@ func TestInvitedEventsComeEarlyAndReturnInOrder(t *testing.T) {
 	require.Equal(t, "a1", again.UUID)
 	topic.publish("z1")
 	require.Equal(t, []string{"z1"}, take(t, 1, messages), "an event that has failed invites no other")
-	require.Equal(t, 3, lineOf(again).Length())
+	require.Equal(t, 3, queueOf(again).Length())
 	again.Ack()
 	require.Equal(t, []string{"a2", "a4"}, take(t, 2, messages))
 	topic.awaitCommitted(5)
@@ -50,20 +50,20 @@ func TestInvitedEventsAreBounded(t *testing.T) {
 	require.Equal(t, []string{"a10"}, take(t, 1, messages))
 }
 
-// line is what the middleware knows of a subscriber's order.
-type line interface {
+// keyQueue is what the middleware knows of a subscriber's order.
+type keyQueue interface {
 	Invite(msg *message.Message, token any)
 	Token() any
 	Postpone()
 	Length() int
 }
 
-func lineOf(msg *message.Message) line {
-	return msg.Context().Value(struct{ IdempotencyLine bool }{}).(line)
+func queueOf(msg *message.Message) keyQueue {
+	return msg.Context().Value(struct{ IdempotencyLine bool }{}).(keyQueue)
 }
 
 // invite uses the message as its token.
 func invite(msg *message.Message) *message.Message {
-	lineOf(msg).Invite(msg, msg)
+	queueOf(msg).Invite(msg, msg)
 	return msg
 }
