@@ -6,11 +6,18 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// This file has what the package and the outbox agree on. It repeats the declarations of the middleware's package internal/contract,
-// which explains them. Never change one.
+// This file declares how this package passes traces to the outbox. The declarations are copies of
+// those in the middleware's internal/contract package, so that any versions of the two modules work
+// together. Never change one, or the outbox's lookup will silently find nothing.
 
 type (
-	traceKey  = struct{ IdempotencyTrace bool }
+	// traceKey is the context key for a [traceFunc]. [Middleware] sets it in the message's context,
+	// and package outbox reads it when it stores a message. The outbox can't call the function
+	// directly, because it doesn't depend on OpenTelemetry.
+	traceKey = struct{ IdempotencyTrace bool }
+
+	// traceFunc returns metadata with the trace in ctx added. It doesn't modify the map that it's
+	// given.
 	traceFunc = func(ctx context.Context, metadata message.Metadata) message.Metadata
 )
 

@@ -1,0 +1,120 @@
+package otel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/propagation"
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+// Middleware starts a span for each delivery, using the global tracer provider and propagator. Add
+// it before any other middleware so that the span covers every retry.
+//
+// The span continues the trace in the incoming message's metadata, and the trace is passed on in
+// outgoing messages:
+//
+//   - Messages that the handler returns normally carry the trace. It isn't stored with them,
+//     though, so it's missing if they have to be published from the database after a crash.
+//   - Outbox messages are stored with the span in their context, as long as that context derives
+//     from the handler's. A trace that you've already put in the metadata is left alone.
+//
+// The span is named after the topic, as in "process orders". Most of its attributes follow
+// OpenTelemetry's messaging conventions:
+//
+//	messaging.system               "watermill"
+//	messaging.operation.name       "process"
+//	messaging.operation.type       "process"
+//	messaging.destination.name     the topic
+//	messaging.message.id           the UUID of the message
+//	messaging.consumer.group.name  the name of the handler
+//	watermill.handler.name         the name of the handler
+//	error.type                     the Go type of the error, if there is one
+func Middleware(next message.HandlerFunc) message.HandlerFunc {
+	tracer := otel.Tracer("github.com/watermill-idempotency/idempotency/otel")
+
+	return func(msg *message.Message) ([]*message.Message, error) {
+		originalCtx := msg.Context()
+		ctx, span := startSpan(originalCtx, tracer, msg)
+		defer span.End()
+
+		var lastResult atomic.Pointer[idempotency.Result]
+		ctx = context.WithValue(ctx, traceKey{}, withTrace)
+		msg.SetContext(context.WithValue(ctx, lastResultKey{}, &lastResult))
+		defer restoreContext(originalCtx, msg)
+
+		produced, err := next(msg)
+		setStatus(span, err, lastResult.Load())
+
+		for _, outgoing := range produced {
+			injectTrace(ctx, outgoing)
+		}
+		return produced, err
+	}
+}
+
+// startSpan starts a consumer span that continues the trace in the message's metadata. The caller
+// must end the span.
+func startSpan(ctx context.Context, tracer trace.Tracer, msg *message.Message) (context.Context, trace.Span) {
+	topic := message.SubscribeTopicFromCtx(ctx)
+	handlerName := message.HandlerNameFromCtx(ctx)
+	attributes := trace.WithAttributes(
+		attribute.String("messaging.system", "watermill"),
+		attribute.String("messaging.operation.name", "process"),
+		attribute.String("messaging.operation.type", "process"),
+		attribute.String("messaging.destination.name", topic),
+		attribute.String("watermill.handler.name", handlerName),
+		// The handler's name is repeated here for backward compatibility.
+		attribute.String("messaging.consumer.group.name", handlerName),
+		attribute.String("messaging.message.id", msg.UUID),
+	)
+
+	ctx = otel.GetTextMapPropagator().Extract(ctx, propagation.MapCarrier(msg.Metadata))
+	return tracer.Start(ctx, "process "+topic, trace.WithSpanKind(trace.SpanKindConsumer), attributes)
+}
+
+// restoreContext gives the message its original context back. The idempotency middleware detaches a
+// failed message from its timeout so that the dead letter can still be published, and such a
+// message stays detached.
+func restoreContext(original context.Context, msg *message.Message) {
+	wasDetached := msg.Context().Done() == nil && original.Done() != nil
+	if wasDetached {
+		msg.SetContext(context.WithoutCancel(original))
+		return
+	}
+	msg.SetContext(original)
+}
+
+// setStatus marks the span as failed if the handler chain returned an error, or if the last result
+// shows a failure that parking or a PoisonQueue swallowed. lastResult may be nil.
+func setStatus(span trace.Span, err error, lastResult *idempotency.Result) {
+	if err != nil {
+		setError(span, err)
+		return
+	}
+	if lastResult != nil && hasFailed(lastResult) {
+		setError(span, lastResult.Err)
+	}
+}
+
+// hasFailed reports whether a result counts as an error. An event hasn't failed if it's only
+// waiting behind a parked event, or going back to the broker at shutdown.
+func hasFailed(result *idempotency.Result) bool {
+	if result.Outcome == idempotency.Returned {
+		return errors.Is(result.Err, idempotency.ErrUnavailable)
+	}
+	return result.Err != nil
+}
+
+func setError(span trace.Span, err error) {
+	span.SetStatus(codes.Error, err.Error())
+	span.SetAttributes(attribute.String("error.type", fmt.Sprintf("%T", err)))
+}
