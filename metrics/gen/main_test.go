@@ -49,10 +49,10 @@ func TestFilesAreGenerated(t *testing.T) {
 
 func TestEveryAlertHasARunbook(t *testing.T) {
 	t.Parallel()
-	text := runbook()
+	text := renderRunbook()
 	for _, p := range panels {
-		if p.alert != "" {
-			require.Contains(t, text, "\n## "+p.alert+"\n", "add a section to alerts.md.tmpl")
+		if p.alert != nil {
+			require.Contains(t, text, "\n## "+p.alert.name+"\n", "add a section to alerts.md.tmpl")
 		}
 	}
 	require.NotContains(t, text, "{Idempotency", "alerts.md.tmpl has a section for an unknown alert, or two for the same one")

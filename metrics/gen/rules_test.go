@@ -370,25 +370,25 @@ func TestRules(t *testing.T) {
 	servers.SkipIfShort(t)
 	for _, p := range panels {
 		// TestParkedMany has the scenarios of that alert.
-		if p.alert == "" || p.alert == "IdempotencyParkedMany" {
+		if p.alert == nil || p.alert.name == "IdempotencyParkedMany" {
 			continue
 		}
-		rule := rules[p.alert]
-		require.NotEmpty(t, rule.fires, "add a scenario in which %s fires", p.alert)
-		require.NotEmpty(t, rule.isQuiet, "add a scenario in which %s is quiet", p.alert)
+		rule := rules[p.alert.name]
+		require.NotEmpty(t, rule.fires, "add a scenario in which %s fires", p.alert.name)
+		require.NotEmpty(t, rule.isQuiet, "add a scenario in which %s is quiet", p.alert.name)
 
-		labels := map[string]string{"job": "shop", "severity": p.severity}
+		labels := map[string]string{"job": "shop", "severity": p.alert.severity}
 		for name, value := range rule.labels {
 			labels[name] = value
 		}
 		alert := map[string]any{"exp_labels": labels, "exp_annotations": map[string]string{
-			"summary": rule.summary, "description": p.description(), "runbook_url": p.url(),
+			"summary": rule.summary, "description": p.alert.description(), "runbook_url": p.alert.runbookURL(),
 		}}
 		for _, s := range rule.fires {
-			t.Run(p.alert+"/Fires/"+s.name, func(t *testing.T) { t.Parallel(); s.check(t, p.alert, alert) })
+			t.Run(p.alert.name+"/Fires/"+s.name, func(t *testing.T) { t.Parallel(); s.check(t, p.alert.name, alert) })
 		}
 		for _, s := range rule.isQuiet {
-			t.Run(p.alert+"/IsQuiet/"+s.name, func(t *testing.T) { t.Parallel(); s.check(t, p.alert) })
+			t.Run(p.alert.name+"/IsQuiet/"+s.name, func(t *testing.T) { t.Parallel(); s.check(t, p.alert.name) })
 		}
 	}
 }
@@ -397,7 +397,7 @@ func TestDeadDatabaseRaisesOneAlert(t *testing.T) {
 	t.Parallel()
 	servers.SkipIfShort(t)
 	const name = "IdempotencyDatabaseDown"
-	p := panels[slices.IndexFunc(panels, func(p panel) bool { return p.alert == name })]
+	p := panels[slices.IndexFunc(panels, func(p panel) bool { return p.alert != nil && p.alert.name == name })]
 	s := scenario{at: "3m", series: map[string]string{
 		`idempotency_store_up{cluster="eu", namespace="test", job="shop", instance="0"}`: "1x10",
 		`idempotency_store_up{cluster="us", namespace="live", job="shop", instance="0"}`: "1x10",
@@ -410,7 +410,7 @@ func TestDeadDatabaseRaisesOneAlert(t *testing.T) {
 		"exp_labels": map[string]string{"cluster": "eu", "namespace": "live", "job": "shop", "severity": "critical"},
 		"exp_annotations": map[string]string{
 			"summary":     "shop: the database is unreachable from 50 of 50 instances: 10 11 12 13 14 and more",
-			"description": p.description(), "runbook_url": p.url(),
+			"description": p.alert.description(), "runbook_url": p.alert.runbookURL(),
 		},
 	})
 }

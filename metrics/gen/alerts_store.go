@@ -1,0 +1,139 @@
+package main
+
+// This file defines the alerts about the database and the messages, calls and claims stored in it.
+
+// unpublishedAlert allows extra time after a pause, because an instance that started during the
+// pause only publishes old messages once it has received its first event.
+var unpublishedAlert = &alert{
+	name:       "IdempotencyUnpublished",
+	condition:  "> 1800\nunless " + wasPaused("10m"),
+	pendingFor: "0m",
+	severity:   "critical",
+
+	summary: "{{ $labels.job }}: messages that {{ $labels.subscriber }} returned have been unpublished " +
+		"for {{ $value | humanizeDuration }}",
+	problem: "The messages that a handler returned more than 30 minutes ago are still not published.",
+	impact:  "The messages are late, but not lost.",
+	steps: []string{
+		"If the log has `messages wait for a publisher`, repair the broker. " +
+			"If a message is too large, raise the broker's limit and restart the service.",
+		"Check that the handler runs, and has received an event since its start. " +
+			"Only then does it publish its old messages.",
+		"If nobody needs the messages, discard them on the operator page.",
+	},
+}
+
+var outboxStuckAlert = &alert{
+	name:       "IdempotencyOutboxStuck",
+	condition:  "> 300",
+	pendingFor: "0m",
+	severity:   "critical",
+
+	summary: "{{ $labels.job }}: a message has waited in outbox {{ $labels.outbox }} " +
+		"for {{ $value | humanizeDuration }}",
+	problem: "A message has been in the outbox for more than 5 minutes.",
+	impact:  "The message is late, and later messages wait behind it.",
+	steps: []string{
+		"If the log has `outbox cannot`, repair the broker, " +
+			"or see [When messages wait](guides/outbox.md#when-messages-wait). " +
+			"Do not publish the messages by hand, because they would arrive twice.",
+		"Otherwise, check that an instance forwards this outbox. If that is too slow, set `outbox.WithKey`.",
+	},
+}
+
+var outboxUnreadableAlert = &alert{
+	name:       "IdempotencyOutboxUnreadable",
+	condition:  "< 1",
+	pendingFor: "5m",
+	severity:   "critical",
+
+	summary: "{{ $labels.job }}: the service may not read its outbox {{ $labels.outbox }}",
+	problem: "The database role of the service may insert into an outbox, but not read it.",
+	impact:  "This role cannot forward the messages, so they wait.",
+	steps: []string{
+		"Grant `select` on the table to the role. See [Privileges](tables.md#privileges).",
+	},
+}
+
+var uncertainCallAlert = &alert{
+	name:       "IdempotencyUncertainCall",
+	condition:  "> 0",
+	pendingFor: "5m",
+	severity:   "warning",
+
+	summary: "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}",
+	problem: "A call to another service got no answer, so it may have been executed.",
+	impact:  "The events that need the answer are parked or in the dead-letter queue.",
+	steps: []string{
+		"Follow [Settle uncertain calls](guides/operate.md#settle-uncertain-calls).",
+	},
+}
+
+var notPurgedAlert = &alert{
+	name: "IdempotencyNotPurged",
+	condition: "> 3 * 3600" +
+		"\nand " + isNotCatchingUp +
+		"\nunless " + hadNoTraffic +
+		"\nunless " + wasPaused("3h"),
+	pendingFor: "0m",
+	severity:   "warning",
+
+	summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} " +
+		"should have been deleted {{ $value | humanizeDuration }} ago",
+	problem: "Some claims are older than the retention, and that backlog has not shrunk in 3 hours.",
+	impact:  "No event is affected, but the table of claims keeps growing.",
+	steps: []string{
+		"Search the log for `purge failed`. If it has `purge is still deleting` instead, the database is too slow.",
+		"Check that `WithRetention` and `metrics.New` get the same retention.",
+		"If `IdempotencyUnpublished` fires, resolve that first, " +
+			"because a claim stays until its returned messages are published.",
+		"If the handler was removed, delete its claims with `store.Purge`.",
+	},
+}
+
+var retentionTooShortAlert = &alert{
+	name:       "IdempotencyRetentionTooShort",
+	condition:  "> 0.5\nunless " + hadLongPause,
+	pendingFor: "0m",
+	severity:   "warning",
+
+	summary: "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate " +
+		"shortly before its claim would have been deleted",
+	problem: "A duplicate arrived after more than half of the retention. " +
+		"One that arrives after the retention is processed again.",
+	impact: "This duplicate was skipped, so it has done no harm.",
+	steps: []string{
+		"Stop any replay of old events, and raise the retention in `WithRetention` and `metrics.New`.",
+		"When you continue, leave out events that are older than the old retention, because their claims are gone.",
+	},
+}
+
+var databaseDownAlert = &alert{
+	name:       "IdempotencyDatabaseDown",
+	condition:  "< 1",
+	pendingFor: "2m",
+	severity:   "critical",
+
+	summary: "{{ $labels.job }}: the database is unreachable from " + disconnectedInstances,
+	problem: "For 2 minutes, at least one instance has been unable to read its metrics from the database.",
+	impact:  "The events of these instances may wait. Their consumers continue when they reach the database again.",
+	steps: []string{
+		"If only some instances are affected, the database is up, and `idempotency status` may show nothing. " +
+			"Search their log for `messages wait for`. " +
+			"Repair their network or credentials, or stop them so that the others take over.",
+		"If all are affected, run `idempotency status` with the `DATABASE_URL` of the service to see the error, " +
+			"and repair the database.",
+		"If their consumers work, check the pool and the privileges of the store that you pass to `metrics.New`.",
+	},
+}
+
+// disconnectedInstances is a Prometheus template that names up to five instances that can't reach
+// the database. Putting the instance in a label instead would page someone once per instance when
+// the database is down.
+const disconnectedInstances = `{{ $all := printf "idempotency_store_up{cluster=%q, namespace=%q, job=%q}" ` +
+	`$labels.cluster $labels.namespace $labels.job }}` +
+	`{{ $down := print $all " == 0" | query | sortByLabel "instance" }}` +
+	`{{ len $down }} of {{ query $all | len }} instances:` +
+	`{{ range $i, $one := $down }}` +
+	`{{ if lt $i 5 }} {{ $one.Labels.instance }}{{ else if eq $i 5 }} and more{{ end }}` +
+	`{{ end }}`

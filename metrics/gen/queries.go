@@ -1,0 +1,107 @@
+package main
+
+import "strings"
+
+// serviceLabels are the labels that distinguish one service from another. Any that a Prometheus
+// setup doesn't use have no effect.
+const serviceLabels = "cluster, namespace, job"
+
+// promQL expands the placeholder $service in a query to [serviceLabels].
+func promQL(query string) string {
+	return strings.ReplaceAll(query, "$service", serviceLabels)
+}
+
+// counterQuery is like [promQL], but also expands $counter to the given selector.
+func counterQuery(counter, query string) string {
+	return promQL(strings.ReplaceAll(query, "$counter", counter))
+}
+
+// recentIncrease returns a query for how much a counter grew during the period, grouped by service
+// and the given labels. A new series counts in full: it starts at 1, so increase() alone would miss
+// an instance's first event.
+func recentIncrease(counter, period, labels string) string {
+	query := counterQuery(counter, `sum by ($service, $labels) (
+  $counter unless last_over_time($counter[$period] offset $period)
+  or increase($counter[$period])
+)`)
+	return strings.NewReplacer("$period", period, "$labels", labels).Replace(query)
+}
+
+// wasPaused returns a query for the handlers that are paused or were resumed within the period.
+// Alerts exclude these handlers to give them time to catch up.
+func wasPaused(period string) string {
+	return `last_over_time(` + pausedFor + `[` + period + `])`
+}
+
+// withNameLabel copies a query's "subscriber" label to "name", so that it can be matched with the
+// parking gauges.
+func withNameLabel(query string) string {
+	return `label_replace(` + query + `, "name", "$1", "subscriber", "(.*)")`
+}
+
+// deadLetters counts failed events the way [recentIncrease] does, but excludes instances whose
+// failed events have all been processed since. An instance's failures still count after it has
+// stopped.
+var deadLetters = counterQuery(`idempotency_attempts_total{outcome=~"failed|refused"}`,
+	`sum by ($service, subscriber, topic) (
+  (
+    last_over_time($counter[15m]) unless last_over_time($counter[15m] offset 15m)
+    or increase($counter[15m])
+  ) unless ignoring (outcome) last_over_time(idempotency_failures_healed[15m]) == 1
+)`)
+
+// claimsOverdueBy is how far the age of a handler's oldest claim exceeds the retention. It uses the
+// longest retention of the last 3 hours, so a retention that was just lowered doesn't count yet.
+//
+// Other services in the same database may keep their claims for longer, so the query covers only
+// the service's own subscriber IDs: those that have received an event since it started, and those
+// that no other service reports.
+var claimsOverdueBy = promQL(`time() - min by ($service, subscriber) (
+  idempotency_oldest_claim_timestamp_seconds and on ($service, subscriber) idempotency_attempts_total
+  or idempotency_oldest_claim_timestamp_seconds and on (cluster, namespace, subscriber)
+    ` + isReportedByOneService + `
+) - on ($service) group_left () max by ($service) (max_over_time(idempotency_retention_seconds[3h]))`)
+
+// isReportedByOneService matches the subscriber IDs whose claims are visible to only one job.
+var isReportedByOneService = promQL(`count by (cluster, namespace, subscriber) ` +
+	`(count by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds)) == 1`)
+
+// isNotCatchingUp matches handlers whose oldest claim is no younger than it was 3 hours ago. That
+// leaves enough time for the first purge after downtime, and for a purge that deletes millions of
+// claims.
+var isNotCatchingUp = promQL(`min by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds)
+  - min by ($service, subscriber) (idempotency_oldest_claim_timestamp_seconds offset 3h) <= 3 * 3600`)
+
+// hadNoTraffic matches handlers that finished no events for hours. The library keeps their last
+// claims on purpose, because their broker may be down.
+var hadNoTraffic = promQL(`sum by ($service, subscriber) ` +
+	`(increase(idempotency_attempts_total{outcome=~"processed|duplicate"}[3h] offset 2h)) == 0`)
+
+// dividedByRetention is appended to a query for a duration to turn it into a fraction of the
+// service's retention.
+var dividedByRetention = promQL(`/ on ($service) group_left () max by ($service) (idempotency_retention_seconds)`)
+
+// hadLongPause matches handlers that were recently paused for more than half the retention. Old
+// duplicates are harmless then: the broker redelivers the last events after a pause, and the
+// library keeps their claims for that reason.
+var hadLongPause = wasPaused("2h") + "\n  " + dividedByRetention + " > 0.5"
+
+// isQuiet matches handlers that were busy and have stopped finishing events. It relies only on
+// recorded series, which outlast both the handler's own series and a Prometheus restart.
+var isQuiet = `last_over_time(` + wasBusy + `[1d]) == 1
+unless max_over_time(` + finishedEvents + `[5m]) > 0
+unless on (job, subscriber) subscriber:idempotency_quiet:expected
+unless ` + wasPaused("10m")
+
+// hasParkedMany matches handlers that are parking a large share of their events.
+var hasParkedMany = `# Five events have failed within 15 minutes, ` +
+	`and more than a tenth of the events of the last 4 minutes are parked.
+` + newlyFailedEvents + ` >= 5
+and ` + newlyParkedEvents + ` > ignoring (outcome) ` + recentAttempts + `{outcome="processed"} / 9
+# The alert lasts until these events are gone.
+or ` + failedEvents + ` > ` + oldFailedEvents + `
+and ` + whileParkedManyFires
+
+// whileParkedManyFires follows an "and" to keep only the handlers for which IdempotencyParkedMany
+// is firing.
+var whileParkedManyFires = promQL(`on ($service, name) ALERTS{alertname="IdempotencyParkedMany", alertstate="firing"}`)
