@@ -8,88 +8,101 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/watermill-idempotency/idempotency"
 )
 
 const (
-	// failureWindow is that of the alert IdempotencyDeadLetter.
+	// failureWindow is how long a failure is remembered. It matches the window of the
+	// IdempotencyDeadLetter alert.
 	failureWindow = 15 * time.Minute
-	// maxFailures bounds memory and lookups for each origin.
+
+	// maxFailures limits the memory and the database lookups that one handler's failures need.
 	maxFailures = 1000
-	// beyondHealing stands for all events whose failure no claim can end. No event has this ID.
-	beyondHealing = ""
-	// maxWrappers ends the search in a store whose Unwrap method returns its own receiver.
-	maxWrappers = 100
+
+	// unhealableID replaces the event ID of a failure that must stay for the whole window. No event
+	// has this ID, so a lookup never finds a claim for it.
+	unhealableID = ""
 )
 
-// failuresHealed ends the alert of dead letters. A parked event must not keep that alert firing, so it does not count.
-var failuresHealed = gauge("failures_healed", "1 if all possible dead letters of this process from the last 15 minutes have been processed since, else 0. "+
-	"Parked events do not count; see idempotency_parked_events.", "subscriber", "topic")
-
-// failures has the events of one origin that were given up lately. An outer Retry or a redelivery may still process them.
-type failures struct {
-	mu       sync.Mutex
-	failedAt map[string]time.Time
+// recentFailures tracks the events that a handler recently gave up on, which may have become dead
+// letters.
+//
+// An outer Retry middleware or a redelivery can still process such an event, and the failure has
+// then "healed". Once all of a handler's failures have healed, the idempotency_failures_healed
+// gauge resolves the dead-letter alert. Parked events aren't tracked, because they mustn't keep
+// that alert firing.
+type recentFailures struct {
+	mu       sync.Mutex           // guards failedAt
+	failedAt map[string]time.Time // keyed by event ID
 }
 
-func (f *failures) add(r idempotency.Result) {
+func (f *recentFailures) add(r idempotency.Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	id := r.Key.EventID
-	// Refused and half-committed events may have a claim and still need a person.
-	if r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded) || len(f.failedAt) >= maxFailures {
-		id = beyondHealing
+
+	// A refused or partly committed event needs attention even if it has a claim.
+	needsAttention := r.Outcome == idempotency.Refused || errors.Is(r.Err, idempotency.ErrTxEnded)
+
+	eventID := r.Key.EventID
+	if needsAttention || len(f.failedAt) >= maxFailures {
+		eventID = unhealableID
 	}
-	f.failedAt[id] = time.Now()
+	f.failedAt[eventID] = time.Now()
 }
 
-func (f *failures) remove(eventID string) {
+func (f *recentFailures) remove(eventID string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	delete(f.failedAt, eventID)
 }
 
-// recent returns the IDs of the events, and forgets those that failed before the window.
-func (f *failures) recent() []string {
+// eventIDs returns the IDs of the events that failed within [failureWindow], and forgets older
+// failures.
+func (f *recentFailures) eventIDs() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.failedAt, func(_ string, at time.Time) bool { return time.Since(at) > failureWindow })
+
+	maps.DeleteFunc(f.failedAt, func(_ string, failedAt time.Time) bool {
+		return time.Since(failedAt) > failureWindow
+	})
 	return slices.Collect(maps.Keys(f.failedAt))
 }
 
-// removeHealed asks the store for claims, because any instance may get a redelivery. A failure stays if the store cannot answer.
-func (m *Metrics) removeHealed(ctx context.Context) {
-	store := find[idempotency.Operator](m.store)
-	if store == nil {
-		return
-	}
-	// Many lookups must not make the database look down. The next scrape continues them.
-	deadline, _ := ctx.Deadline()
-	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
-	defer cancel()
-	for o, s := range m.allSeries {
-		for _, id := range s.failures.recent() {
-			record, err := store.Lookup(ctx, idempotency.Key{SubscriberID: o.subscriber, EventID: id})
-			// One open failure decides the metric.
-			if err != nil || record == nil {
-				break
-			}
-			s.failures.remove(id)
-		}
+// collectFailures reports for each handler whether all its recent failures have healed.
+func (m *Metrics) collectFailures(ch chan<- prometheus.Metric) {
+	for handler, series := range m.allSeries {
+		unhealed := series.failures.eventIDs()
+		ch <- boolGauge(failuresHealedDesc, len(unhealed) == 0, handler.subscriberID, handler.topic)
 	}
 }
 
-// find returns nil unless the store or one that it wraps implements the interface T.
-func find[T any](store any) (none T) {
-	for range maxWrappers {
-		switch s := store.(type) {
-		case T:
-			return s
-		case interface{ Unwrap() idempotency.Store }:
-			store = s.Unwrap()
-		case interface{ Unwrap() idempotency.Operator }:
-			store = s.Unwrap()
+// removeHealedFailures forgets the failed events that now have a claim. It has to ask the store,
+// because the redelivery may have gone to another instance. A failure stays if its lookup fails.
+// ctx must have a deadline.
+func (m *Metrics) removeHealedFailures(ctx context.Context) {
+	store, ok := unwrapStore[idempotency.Operator](m.store)
+	if !ok {
+		return
+	}
+
+	// Use only half the remaining time, or a large number of lookups would make the database appear
+	// to be down. The next scrape continues with the rest.
+	deadline, _ := ctx.Deadline()
+	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+	defer cancel()
+
+	for handler, series := range m.allSeries {
+		for _, eventID := range series.failures.eventIDs() {
+			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
+			if err != nil || claim == nil {
+				// One unhealed failure makes the handler's gauge 0, so there's no need to check the
+				// others.
+				break
+			}
+			series.failures.remove(eventID)
 		}
 	}
-	return none
 }

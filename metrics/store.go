@@ -1,0 +1,156 @@
+package metrics
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+const (
+	// cacheTTL is how long scrapes reuse what was read from the database.
+	cacheTTL = 5 * time.Second
+
+	// readTimeout is how long a scrape waits for the database before reporting it as down.
+	readTimeout = 5 * time.Second
+
+	// uncertainAfter is the age at which a call without a response counts as uncertain. A more
+	// recent call is still likely to be retried or looked up.
+	uncertainAfter = 5 * time.Minute
+
+	// maxCalls limits how many open calls a scrape reads.
+	maxCalls = 1000
+
+	// maxWrappers keeps [unwrapStore] from looping forever on a store whose Unwrap method returns
+	// its own receiver.
+	maxWrappers = 100
+)
+
+// The library stores a handler's pause as claims whose subscriber IDs have these prefixes. They're
+// copied here rather than imported, because this module has to work with other versions of the
+// library.
+const (
+	pausedPrefix  = "(paused) "
+	pausingPrefix = "(pausing) "
+)
+
+// storeMetrics returns the gauges that come from the database, reading them again if the cache has
+// expired.
+func (m *Metrics) storeMetrics() []prometheus.Metric {
+	m.cacheMu.Lock()
+	defer m.cacheMu.Unlock()
+
+	if time.Since(m.cachedAt) >= cacheTTL {
+		m.cached = m.readStoreWithTimeout()
+		m.cachedAt = time.Now()
+	}
+	return m.cached
+}
+
+// readStoreWithTimeout returns the gauges that could be read, plus idempotency_store_up. After a
+// timeout, it returns only the latter.
+func (m *Metrics) readStoreWithTimeout() []prometheus.Metric {
+	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
+	defer cancel()
+
+	// Read on a separate goroutine, because some drivers ignore the context while they connect.
+	result := make(chan []prometheus.Metric, 1)
+	go func() {
+		metrics, err := m.readStore(ctx)
+		result <- append(metrics, boolGauge(storeUpDesc, err == nil))
+	}()
+
+	select {
+	case metrics := <-result:
+		return metrics
+	case <-ctx.Done():
+		return []prometheus.Metric{gauge(storeUpDesc, 0)}
+	}
+}
+
+// readStore reads the gauges from the database, and checks which recent failures have healed. It
+// can return gauges along with an error, because a store with one shard down still reports on the
+// other shards.
+func (m *Metrics) readStore(ctx context.Context) ([]prometheus.Metric, error) {
+	stats, statsErr := m.store.Stats(ctx)
+	if statsErr != nil && len(stats) == 0 {
+		return nil, statsErr
+	}
+
+	parked, err := m.readParked(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	outboxes, outboxErr := m.readOutboxes(ctx)
+	m.removeHealedFailures(ctx)
+	metrics := slices.Concat(parked, outboxes, subscriberGauges(stats))
+
+	calls, callsErr := m.store.OpenCalls(ctx, "", uncertainAfter, maxCalls)
+	if callsErr != nil && len(calls) == 0 {
+		return metrics, callsErr
+	}
+	metrics = append(metrics, uncertainCallsGauge(calls))
+
+	return metrics, errors.Join(statsErr, outboxErr, callsErr)
+}
+
+// subscriberGauges returns the gauges for each handler's claims, pause and unpublished messages.
+func subscriberGauges(stats []idempotency.SubscriberStats) []prometheus.Metric {
+	var metrics []prometheus.Metric
+	for _, subscriber := range stats {
+		id := subscriber.SubscriberID
+
+		switch {
+		case strings.HasPrefix(id, pausedPrefix):
+			pausedID := strings.TrimPrefix(id, pausedPrefix)
+			metrics = append(metrics, timestampGauge(pausedAtDesc, subscriber.Oldest, pausedID))
+		case strings.HasPrefix(id, pausingPrefix):
+			// These rows are bookkeeping for a pause, so don't report them as claims.
+		default:
+			metrics = append(metrics,
+				gauge(claimsDesc, float64(subscriber.Claims), id),
+				timestampGauge(oldestClaimDesc, subscriber.Oldest, id),
+			)
+		}
+
+		if subscriber.Unpublished > 0 {
+			metrics = append(metrics, timestampGauge(oldestUnpublishedDesc, subscriber.OldestUnpublished, id))
+		}
+	}
+	return metrics
+}
+
+func uncertainCallsGauge(openCalls []idempotency.CallRecord) prometheus.Metric {
+	uncertain := 0
+	for _, call := range openCalls {
+		if !call.IsUnderWay {
+			uncertain++
+		}
+	}
+	return gauge(uncertainCallsDesc, float64(uncertain))
+}
+
+// unwrapStore returns the first store in a chain of wrappers that implements the interface T, and
+// reports whether there is one.
+func unwrapStore[T any](store any) (T, bool) {
+	var zero T
+	for range maxWrappers {
+		switch s := store.(type) {
+		case T:
+			return s, true
+		case interface{ Unwrap() idempotency.Store }:
+			store = s.Unwrap()
+		case interface{ Unwrap() idempotency.Operator }:
+			store = s.Unwrap()
+		default:
+			return zero, false
+		}
+	}
+	return zero, false
+}
