@@ -14,81 +14,71 @@ import (
 
 var _ idempotency.CallLedger = (*MemStore)(nil)
 
-// memCall is a record with its holder and the end of the hold.
-type memCall struct {
-	record    idempotency.CallRecord
-	holder    string
-	heldUntil time.Time
-}
-
-// copy returns the record for a caller to own.
-func (c *memCall) copy() *idempotency.CallRecord {
-	r := c.record
-	r.Request, r.Answer = bytes.Clone(r.Request), bytes.Clone(r.Answer)
-	r.IsUnderWay = r.Answer == nil && time.Now().Before(c.heldUntil)
-	return &r
-}
-
 // BeginCall implements [idempotency.CallLedger].
 func (s *MemStore) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("idempotencytest: begin a call: %w", err)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := time.Now()
-	call, ok := s.calls[c.CallID]
-	if !ok {
-		call = s.newCall(c)
-	} else if r := call.record; r.Answer != nil || !bytes.Equal(r.Request, c.Request) ||
-		now.Sub(r.BegunAt) >= c.Repeat || now.Before(call.heldUntil) && call.holder != c.Holder {
-		return call.copy(), nil
-	}
-	call.record.Attempts++
-	call.holder, call.heldUntil = c.Holder, now.Add(c.Timeout)
-	return nil, nil
-}
 
-// newCall is called with s.mu held.
-func (s *MemStore) newCall(c idempotency.CallIntent) *memCall {
-	if s.calls == nil {
-		s.calls = make(map[idempotency.CallID]*memCall)
+	now := time.Now()
+	call, exists := s.calls[c.CallID]
+	if exists && !call.allowsRetry(c, now) {
+		return call.copyRecord(), nil
 	}
-	call := &memCall{record: idempotency.CallRecord{CallID: c.CallID, Request: bytes.Clone(c.Request), BegunAt: time.Now()}}
-	s.calls[c.CallID] = call
-	return call
+	if !exists {
+		call = s.addCallLocked(c)
+	}
+
+	call.record.Attempts++
+	call.holder = c.Holder
+	call.heldUntil = now.Add(c.Timeout)
+	return nil, nil
 }
 
 // EndCall implements [idempotency.CallLedger].
 func (s *MemStore) EndCall(_ context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	call, ok := s.calls[c.CallID]
+
+	call, exists := s.calls[c.CallID]
+
+	// A nil answer means that this attempt wasn't executed. The record has to stay if any other
+	// attempt may have been.
 	if answer == nil {
-		if ok && call.holder == c.Holder && call.record.Attempts == 1 && call.record.Answer == nil {
+		isOnlyAttempt := exists && call.holder == c.Holder && call.record.Attempts == 1
+		if isOnlyAttempt && !call.hasResponse() {
 			delete(s.calls, c.CallID)
 		}
 		return nil, nil
 	}
-	if !ok {
-		call = s.newCall(c)
+
+	if !exists {
+		call = s.addCallLocked(c)
 	}
-	if call.record.Answer == nil {
+	if !call.hasResponse() {
 		call.record.Answer = bytes.Clone(answer)
 	}
 	return bytes.Clone(call.record.Answer), nil
 }
 
 // OpenCalls implements [idempotency.Operator].
-func (s *MemStore) OpenCalls(_ context.Context, name string, olderThan time.Duration, limit int) ([]idempotency.CallRecord, error) {
+func (s *MemStore) OpenCalls(
+	_ context.Context, name string, olderThan time.Duration, limit int,
+) ([]idempotency.CallRecord, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var open []idempotency.CallRecord
 	for id, call := range s.calls {
-		if call.record.Answer == nil && (name == "" || id.Name == name) && time.Since(call.record.BegunAt) >= olderThan {
-			open = append(open, *call.copy())
+		isSelected := name == "" || id.Name == name
+		if isSelected && !call.hasResponse() && time.Since(call.record.BegunAt) >= olderThan {
+			open = append(open, *call.copyRecord())
 		}
 	}
+
 	slices.SortFunc(open, func(a, b idempotency.CallRecord) int { return a.BegunAt.Compare(b.BegunAt) })
 	return open[:min(limit, len(open))], nil
 }
@@ -97,17 +87,14 @@ func (s *MemStore) OpenCalls(_ context.Context, name string, olderThan time.Dura
 func (s *MemStore) LookupCall(_ context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	call, ok := s.calls[id]
-	if !ok {
+
+	call, exists := s.calls[id]
+	if !exists {
 		return nil, nil
 	}
-	record := call.copy()
-	var newest time.Time
-	for other, call := range s.calls {
-		if other.Name == id.Name && other != id && call.record.Answer != nil && !call.record.BegunAt.Before(newest) {
-			newest, record.Example = call.record.BegunAt, bytes.Clone(call.record.Answer)
-		}
-	}
+
+	record := call.copyRecord()
+	record.Example = s.exampleResponseLocked(id)
 	return record, nil
 }
 
@@ -116,23 +103,94 @@ func (s *MemStore) AnswerCall(_ context.Context, id idempotency.CallID, answer [
 	if !json.Valid(answer) {
 		return false, errors.New("idempotencytest: answer a call: the answer is not JSON")
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	call, ok := s.calls[id]
-	if ok {
-		call.record.Answer = bytes.Clone(answer)
+
+	call, exists := s.calls[id]
+	if !exists {
+		return false, nil
 	}
-	return ok, nil
+
+	call.record.Answer = bytes.Clone(answer)
+	return true, nil
 }
 
 // ForgetCall implements [idempotency.Operator].
 func (s *MemStore) ForgetCall(_ context.Context, id idempotency.CallID) (deleted bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	call, ok := s.calls[id]
-	if !ok || call.record.Answer != nil || time.Now().Before(call.heldUntil) {
+
+	call, exists := s.calls[id]
+	if !exists || call.hasResponse() || time.Now().Before(call.heldUntil) {
 		return false, nil
 	}
+
 	delete(s.calls, id)
 	return true, nil
+}
+
+func (s *MemStore) addCallLocked(intent idempotency.CallIntent) *memCall {
+	if s.calls == nil {
+		s.calls = make(map[idempotency.CallID]*memCall)
+	}
+
+	call := &memCall{
+		record: idempotency.CallRecord{
+			CallID:  intent.CallID,
+			Request: bytes.Clone(intent.Request),
+			BegunAt: time.Now(),
+		},
+	}
+	s.calls[intent.CallID] = call
+	return call
+}
+
+// exampleResponseLocked returns the response to the newest other call with the same name, or nil if
+// there's none.
+func (s *MemStore) exampleResponseLocked(id idempotency.CallID) []byte {
+	var newest idempotency.CallRecord
+	for otherID, other := range s.calls {
+		isCandidate := otherID.Name == id.Name && otherID != id && other.hasResponse()
+		if isCandidate && !other.record.BegunAt.Before(newest.BegunAt) {
+			newest = other.record
+		}
+	}
+	return bytes.Clone(newest.Answer)
+}
+
+// memCall is the stored state of one external call.
+type memCall struct {
+	record idempotency.CallRecord
+
+	// holder identifies who began the latest attempt. Nobody else may retry the call before
+	// heldUntil.
+	holder    string
+	heldUntil time.Time
+}
+
+func (c *memCall) hasResponse() bool {
+	return c.record.Answer != nil
+}
+
+// allowsRetry applies the rules that [idempotency.CallLedger] sets for a call that already has a
+// record.
+func (c *memCall) allowsRetry(intent idempotency.CallIntent, now time.Time) bool {
+	if c.hasResponse() {
+		return false
+	}
+
+	isSameRequest := bytes.Equal(c.record.Request, intent.Request)
+	isWithinRetryWindow := now.Sub(c.record.BegunAt) < intent.Repeat
+	hasOtherHolder := now.Before(c.heldUntil) && c.holder != intent.Holder
+	return isSameRequest && isWithinRetryWindow && !hasOtherHolder
+}
+
+// copyRecord returns an up-to-date deep copy that the caller is free to modify.
+func (c *memCall) copyRecord() *idempotency.CallRecord {
+	record := c.record
+	record.Request = bytes.Clone(record.Request)
+	record.Answer = bytes.Clone(record.Answer)
+	record.IsUnderWay = !c.hasResponse() && time.Now().Before(c.heldUntil)
+	return &record
 }

@@ -15,34 +15,26 @@ var _ idempotency.FailureLog = (*MemStore)(nil)
 func (s *MemStore) SaveFailure(_ context.Context, e idempotency.FailedEvent) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.deleteFailures(s.isSettled)
-	s.upsertFailure(e)
-	for {
-		count, oldest := 0, 0
-		for i, f := range s.failures {
-			if f.SubscriberID != e.SubscriberID {
-				continue
-			}
-			if count++; f.EventID != failurelog.OverflowID {
-				oldest = i
-			}
-		}
-		if count <= failurelog.Max {
-			return nil
-		}
-		s.failures = slices.Delete(s.failures, oldest, oldest+1)
-		s.upsertFailure(failurelog.Overflow(e.SubscriberID))
-	}
+
+	s.deleteFailuresLocked(s.isResolvedLocked)
+	s.upsertFailureLocked(e)
+	s.trimFailuresLocked(e.SubscriberID)
+	return nil
 }
 
 // Failed implements [idempotency.FailureLog].
 func (s *MemStore) Failed(_ context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.deleteFailures(s.isSettled)
+
+	s.deleteFailuresLocked(s.isResolvedLocked)
+
 	var events []idempotency.FailedEvent
 	for _, e := range s.failures {
-		if (eventID == "" || e.EventID == eventID) && len(events) < limit {
+		if len(events) >= limit {
+			break
+		}
+		if eventID == "" || e.EventID == eventID {
 			events = append(events, e)
 		}
 	}
@@ -53,27 +45,60 @@ func (s *MemStore) Failed(_ context.Context, eventID string, limit int) ([]idemp
 func (s *MemStore) ForgetFailure(_ context.Context, key idempotency.Key) (existed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.deleteFailures(func(e idempotency.FailedEvent) bool { return e.Key == key }), nil
+
+	existed = s.deleteFailuresLocked(func(e idempotency.FailedEvent) bool { return e.Key == key })
+	return existed, nil
 }
 
-func (s *MemStore) deleteFailures(isOver func(e idempotency.FailedEvent) bool) (existed bool) {
+// deleteFailuresLocked deletes the matching failures, and reports whether there were any.
+func (s *MemStore) deleteFailuresLocked(matches func(e idempotency.FailedEvent) bool) bool {
 	before := len(s.failures)
-	s.failures = slices.DeleteFunc(s.failures, isOver)
+	s.failures = slices.DeleteFunc(s.failures, matches)
 	return len(s.failures) < before
 }
 
-// upsertFailure puts the newest failure first.
-func (s *MemStore) upsertFailure(e idempotency.FailedEvent) {
-	e.FailedAt, e.Times = time.Now(), 1
-	if i := slices.IndexFunc(s.failures, func(old idempotency.FailedEvent) bool { return old.Key == e.Key }); i >= 0 {
+// isResolvedLocked reports whether a failed event has since been processed. A claim never resolves
+// a conflict, because it belongs to the other event with the same ID.
+func (s *MemStore) isResolvedLocked(e idempotency.FailedEvent) bool {
+	claim, ok := s.claims[e.Key]
+	return e.Outcome != idempotency.Conflict && ok && claim.isCommitted()
+}
+
+// upsertFailureLocked puts the failure at the front of the list. It replaces any earlier entry for
+// the same event, and carries over that entry's count.
+func (s *MemStore) upsertFailureLocked(e idempotency.FailedEvent) {
+	e.FailedAt = time.Now()
+	e.Times = 1
+
+	i := slices.IndexFunc(s.failures, func(old idempotency.FailedEvent) bool { return old.Key == e.Key })
+	if i >= 0 {
 		e.Times += s.failures[i].Times
 		s.failures = slices.Delete(s.failures, i, i+1)
 	}
+
 	s.failures = slices.Insert(s.failures, 0, e)
 }
 
-// isSettled reports whether the event was processed after all.
-func (s *MemStore) isSettled(e idempotency.FailedEvent) bool {
-	claim := s.claims[e.Key]
-	return e.Outcome != idempotency.Conflict && claim != nil && claim.tx == nil
+// trimFailuresLocked drops a subscriber's oldest failures until at most [failurelog.Max] entries
+// are left. As in the SQL stores, one of those entries counts the dropped failures.
+func (s *MemStore) trimFailuresLocked(subscriberID string) {
+	for {
+		var count, oldest int
+		for i, e := range s.failures {
+			if e.SubscriberID != subscriberID {
+				continue
+			}
+
+			count++
+			if e.EventID != failurelog.OverflowID {
+				oldest = i
+			}
+		}
+		if count <= failurelog.Max {
+			return
+		}
+
+		s.failures = slices.Delete(s.failures, oldest, oldest+1)
+		s.upsertFailureLocked(failurelog.Overflow(subscriberID))
+	}
 }
