@@ -1,268 +1,149 @@
 package idempotencytest
 
 import (
-	"context"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
-	"regexp"
 	"sync"
 	"sync/atomic"
 )
 
-// proxy is the driver that a service opens for SQLite and MySQL. It stands between database/sql and the real one, which must have
-// the methods with a context.
-type proxy struct {
-	driver.Driver
-	split splitDSN
-	// starts maps the ID of a start to its *driverStart.
-	starts sync.Map
-}
+// proxyDriverPrefix, followed by a real driver's name, is the name under which its proxy is
+// registered.
+const proxyDriverPrefix = "idempotencytest-"
 
-// splitDSN returns the ID of the start that a DSN is for, and the DSN for the real driver.
-type splitDSN func(dsn string) (id, lower string)
-
-const driverPrefix = "idempotencytest-"
-
+// proxyDrivers maps the names of real drivers to their proxies. It's global because [sql.Register]
+// accepts each name only once per process.
 var (
-	proxiesMu sync.Mutex
-	proxies   = make(map[string]*proxy)
+	proxyDriversMu sync.Mutex
+	proxyDrivers   = make(map[string]*proxyDriver)
 )
 
-func proxyFor(driver string, split splitDSN) (*proxy, error) {
-	proxiesMu.Lock()
-	defer proxiesMu.Unlock()
-	if p := proxies[driver]; p != nil {
-		return p, nil
+// proxyDriver is the database/sql driver that a service uses for MySQL and SQLite. It wraps the
+// real driver to record statements and inject faults, and requires that driver to implement the
+// context-aware interfaces.
+//
+// All tests in the process share the proxy, so the DSN says which instance of which service is
+// connecting.
+type proxyDriver struct {
+	driver.Driver
+
+	splitDSN splitDSNFunc
+
+	// instances maps each instance's ID to its *instanceConns.
+	instances sync.Map
+}
+
+// splitDSNFunc splits the DSN that a service connects with into the instance's ID and the DSN for
+// the real driver.
+type splitDSNFunc func(dsn string) (instanceID, realDSN string)
+
+// proxyDriverFor returns the proxy for a real driver, and registers the proxy on first use.
+func proxyDriverFor(driverName string, splitDSN splitDSNFunc) (*proxyDriver, error) {
+	proxyDriversMu.Lock()
+	defer proxyDriversMu.Unlock()
+
+	if proxy := proxyDrivers[driverName]; proxy != nil {
+		return proxy, nil
 	}
-	db, err := sql.Open(driver, "")
+
+	// Open is the only way to look up a driver by name. It doesn't connect.
+	db, err := sql.Open(driverName, "")
 	if err != nil {
 		return nil, err
 	}
-	p := &proxy{Driver: db.Driver(), split: split}
-	proxies[driver] = p
-	sql.Register(driverPrefix+driver, p)
-	return p, db.Close()
+
+	proxy := &proxyDriver{Driver: db.Driver(), splitDSN: splitDSN}
+	proxyDrivers[driverName] = proxy
+	sql.Register(proxyDriverPrefix+driverName, proxy)
+
+	return proxy, db.Close()
 }
 
-// start lets a service connect. A statement that should fail returns busy. After a crash, all statements return gone.
-func (p *proxy) start(id string, st *statements, busy, gone error) *driverStart {
-	s := &driverStart{statements: st, busy: busy, gone: gone, conns: make(map[*driverConn]bool)}
-	p.starts.Store(id, s)
-	return s
+// addInstance allows a new instance of a service to connect.
+func (p *proxyDriver) addInstance(id string, rec *recorder, injectedErr, closedErr error) *instanceConns {
+	instance := &instanceConns{
+		recorder:    rec,
+		injectedErr: injectedErr,
+		closedErr:   closedErr,
+		conns:       make(map[*driverConn]bool),
+	}
+	p.instances.Store(id, instance)
+	return instance
 }
 
 // Open implements [driver.Driver].
-func (p *proxy) Open(dsn string) (driver.Conn, error) {
-	id, lower := p.split(dsn)
-	start, ok := p.starts.Load(id)
+func (p *proxyDriver) Open(dsn string) (driver.Conn, error) {
+	instanceID, realDSN := p.splitDSN(dsn)
+
+	instance, ok := p.instances.Load(instanceID)
 	if !ok {
-		return nil, errors.New("idempotencytest: the driver of a Service needs its DSN; open the database with s.Driver and s.DSN")
+		return nil, errors.New("idempotencytest: the driver of a Service needs its DSN; " +
+			"open the database with s.Driver and s.DSN")
 	}
-	return start.(*driverStart).connect(func() (driver.Conn, error) { return p.Driver.Open(lower) })
+
+	return instance.(*instanceConns).connect(func() (driver.Conn, error) {
+		return p.Driver.Open(realDSN)
+	})
 }
 
-// driverStart has the connections of one start of the service.
-type driverStart struct {
-	statements *statements
-	busy, gone error
+// instanceConns tracks the connections of one instance of a service, so that a crash can close them
+// all.
+type instanceConns struct {
+	recorder *recorder
 
-	mu       sync.Mutex
-	n        int
-	conns    map[*driverConn]bool
+	// injectedErr is what a statement returns for [faultSQLError].
+	injectedErr error
+
+	// closedErr is what every statement returns after a crash.
+	closedErr error
+
+	// isClosed is atomic because statements read it while close holds mu and waits for them.
 	isClosed atomic.Bool
+
+	// mu guards lastConnID and conns.
+	mu         sync.Mutex
+	lastConnID int
+	conns      map[*driverConn]bool
 }
 
-func (s *driverStart) connect(open func() (driver.Conn, error)) (driver.Conn, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.isClosed.Load() {
-		return nil, s.gone
+// connect wraps the real connection that open returns, unless the instance has crashed or stopped.
+func (ic *instanceConns) connect(open func() (driver.Conn, error)) (driver.Conn, error) {
+	ic.mu.Lock()
+	defer ic.mu.Unlock()
+
+	if ic.isClosed.Load() {
+		return nil, ic.closedErr
 	}
-	lower, err := open()
+
+	realConn, err := open()
 	if err != nil {
 		return nil, err
 	}
-	s.n++
-	c := &driverConn{Conn: lower, start: s, n: s.n, status: 'I'}
-	s.conns[c] = true
-	s.statements.opened(c.n)
-	s.statements.end(c.n, nil, 'I', "")
-	return c, nil
+
+	ic.lastConnID++
+	conn := &driverConn{Conn: realConn, instance: ic, id: ic.lastConnID, status: txIdle}
+	ic.conns[conn] = true
+
+	ic.recorder.connOpened(conn.id)
+	ic.recorder.connReady(conn.id)
+	return conn, nil
 }
 
-// close cuts all connections. Some may wait for the lock that another one holds.
-func (s *driverStart) close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.isClosed.Store(true)
+// close drops all connections and refuses new ones.
+func (ic *instanceConns) close() {
+	ic.mu.Lock()
+	defer ic.mu.Unlock()
+
+	ic.isClosed.Store(true)
+
+	// Close the connections concurrently, because one may be waiting for a database lock that
+	// another holds.
 	var closing sync.WaitGroup
-	for c := range s.conns {
-		closing.Go(func() { _ = c.Close() })
+	for conn := range ic.conns {
+		closing.Go(func() { _ = conn.Close() })
 	}
 	closing.Wait()
-	clear(s.conns)
-}
 
-type driverConn struct {
-	driver.Conn
-	start *driverStart
-	n     int
-
-	// mu is held during each use of the real connection, because a crash closes it from another goroutine.
-	mu     sync.Mutex
-	isGone bool
-	status byte
-}
-
-// Close implements [driver.Conn].
-func (c *driverConn) Close() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.isGone {
-		return nil
-	}
-	c.isGone = true
-	c.start.statements.closed(c.n)
-	// Unread rows would keep the transaction open.
-	_, _ = c.Conn.(driver.ExecerContext).ExecContext(context.Background(), "rollback", nil)
-	return c.Conn.Close()
-}
-
-// do executes a statement, unless it meets some trouble.
-func (c *driverConn) do(text string, execute func() error) error {
-	st := c.start.statements.begin(c.n, text)
-	c.mu.Lock()
-	var err error
-	switch {
-	case c.isGone || c.start.isClosed.Load():
-		err = c.start.gone
-	case st != nil && st.fault == sqlError:
-		err = c.start.busy
-	default:
-		err = execute()
-	}
-	failure := ""
-	if err != nil {
-		failure = err.Error()
-	} else {
-		c.status = statusAfter(text, c.status)
-	}
-	status := c.status
-	c.mu.Unlock()
-	c.start.statements.end(c.n, st, status, failure)
-	if st != nil && st.fault == crashAfter {
-		c.start.statements.crash()
-		return c.start.gone
-	}
-	return err
-}
-
-var (
-	begins = regexp.MustCompile(`(?i)(^|;)\s*(begin|start transaction)\b`)
-	ends   = regexp.MustCompile(`(?i)(^|;)\s*(commit|end|rollback)( and no chain no release)?\s*(;|$)`)
-)
-
-func statusAfter(text string, before byte) byte {
-	switch {
-	case begins.MatchString(text):
-		return 'T'
-	case ends.MatchString(text):
-		return 'I'
-	}
-	return before
-}
-
-// ExecContext implements [driver.ExecerContext]. A statement with arguments is prepared.
-func (c *driverConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (result driver.Result, err error) {
-	if len(args) > 0 {
-		return nil, driver.ErrSkip
-	}
-	err = c.do(query, func() error {
-		result, err = c.Conn.(driver.ExecerContext).ExecContext(ctx, query, nil)
-		return err
-	})
-	return result, err
-}
-
-// QueryContext implements [driver.QueryerContext]. MySQL prepares no text with several statements.
-func (c *driverConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	lower, ok := c.Conn.(driver.QueryerContext)
-	if !ok || len(args) > 0 {
-		return nil, driver.ErrSkip
-	}
-	return c.query(query, func() (driver.Rows, error) { return lower.QueryContext(ctx, query, nil) })
-}
-
-// PrepareContext implements [driver.ConnPrepareContext].
-func (c *driverConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.isGone {
-		return nil, c.start.gone
-	}
-	lower, err := c.Conn.(driver.ConnPrepareContext).PrepareContext(ctx, query)
-	if err != nil {
-		return nil, err
-	}
-	return &driverStmt{lower, c, query, lower.NumInput()}, nil
-}
-
-// CheckNamedValue implements [driver.NamedValueChecker].
-func (c *driverConn) CheckNamedValue(value *driver.NamedValue) error {
-	if checker, ok := c.Conn.(driver.NamedValueChecker); ok {
-		return checker.CheckNamedValue(value)
-	}
-	return driver.ErrSkip
-}
-
-// BeginTx implements [driver.ConnBeginTx].
-func (c *driverConn) BeginTx(ctx context.Context, options driver.TxOptions) (tx driver.Tx, err error) {
-	err = c.do("begin", func() error {
-		tx, err = c.Conn.(driver.ConnBeginTx).BeginTx(ctx, options)
-		return err
-	})
-	return driverTx{tx, c}, err
-}
-
-type driverTx struct {
-	driver.Tx
-	conn *driverConn
-}
-
-func (t driverTx) Commit() error   { return t.conn.do("commit", t.Tx.Commit) }
-func (t driverTx) Rollback() error { return t.conn.do("rollback", t.Tx.Rollback) }
-
-type driverStmt struct {
-	driver.Stmt
-	conn   *driverConn
-	query  string
-	inputs int
-}
-
-// NumInput implements [driver.Stmt]. The real driver would ask a connection that a crash may have closed.
-func (s *driverStmt) NumInput() int { return s.inputs }
-
-// Close implements [driver.Stmt].
-func (s *driverStmt) Close() error {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	if s.conn.isGone {
-		return nil
-	}
-	return s.Stmt.Close()
-}
-
-// ExecContext implements [driver.StmtExecContext].
-func (s *driverStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (result driver.Result, err error) {
-	err = s.conn.do(s.query, func() error {
-		result, err = s.Stmt.(driver.StmtExecContext).ExecContext(ctx, args)
-		return err
-	})
-	return result, err
-}
-
-// QueryContext implements [driver.StmtQueryContext].
-func (s *driverStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	return s.conn.query(s.query, func() (driver.Rows, error) { return s.Stmt.(driver.StmtQueryContext).QueryContext(ctx, args) })
+	clear(ic.conns)
 }

@@ -11,8 +11,8 @@ import (
 // Real drivers overwrite their memory too rarely for a test, so this one does it at each Close.
 func TestNothingReadsTheMemoryOfACutConnection(t *testing.T) {
 	t.Parallel()
-	start := new(proxy).start("", newStatements(nil), errBusy, errGone)
-	conn, err := start.connect(func() (driver.Conn, error) { return wipingConn{memory: []byte{7}}, nil })
+	instance := new(proxyDriver).addInstance("", newRecorder(nil), errSQLiteBusy, errSQLiteIO)
+	conn, err := instance.connect(func() (driver.Conn, error) { return wipingConn{memory: []byte{7}}, nil })
 	require.NoError(t, err)
 	prepared, err := conn.(*driverConn).PrepareContext(t.Context(), "select ?")
 	require.NoError(t, err)
@@ -21,7 +21,7 @@ func TestNothingReadsTheMemoryOfACutConnection(t *testing.T) {
 	row := make([]driver.Value, 1)
 	require.NoError(t, rows.Next(row))
 
-	start.close()
+	instance.close()
 
 	require.Equal(t, []byte{7}, row[0])
 	require.Equal(t, 7, prepared.NumInput())

@@ -9,99 +9,81 @@ import (
 	"strings"
 )
 
-// payloads has the sorted values of the published messages, under names such as "topic:orders.items.price" for a nested field.
-// JSON is split into its fields, so that a time does not hide the field beside it.
-type payloads map[string][]string
+// payloadFields maps a path, such as "topic:orders.items.price", to the sorted values that a run's
+// published messages have there. JSON payloads are split into fields so that ignoring a timestamp
+// doesn't hide the field next to it. Any other payload is a single value.
+type payloadFields map[string][]string
 
-func payloadsOf(r *run) payloads {
-	all := make(payloads)
-	for _, msg := range distinct(r.published) {
-		var value any = msg.payload
-		if json.Valid([]byte(msg.payload)) {
-			decoder := json.NewDecoder(strings.NewReader(msg.payload))
-			decoder.UseNumber()
-			_ = decoder.Decode(&value)
-		}
-		all.add("topic:"+msg.topic, value)
+func payloadFieldsOf(r *run) payloadFields {
+	fields := make(payloadFields)
+	for _, msg := range withoutDuplicates(r.published) {
+		fields.add("topic:"+msg.topic, decodePayload(msg.payload))
 	}
-	for _, values := range all {
+
+	for _, values := range fields {
 		slices.Sort(values)
 	}
-	return all
+	return fields
 }
 
-// unforwarded returns the messages in outboxes. They count as published, because their forwarder may be late or absent.
-func (c content) unforwarded() (messages []published) {
-	for name, t := range c {
-		if !libraryTable.MatchString(name) || !strings.HasSuffix(name, "outbox") {
-			continue
-		}
-		for _, value := range t.values(max(slices.Index(t.columns, "payload"), slices.Index(t.columns, "envelope"))) {
-			var envelope struct {
-				Topic   string `json:"destination_topic"`
-				UUID    string `json:"uuid"`
-				Payload []byte `json:"payload"`
-			}
-			if json.Unmarshal([]byte(unescape(value)), &envelope) == nil {
-				messages = append(messages, published{topic: envelope.Topic, uuid: envelope.UUID, payload: string(envelope.Payload)})
-			}
-		}
+// decodePayload returns the decoded value of a JSON payload, and any other payload unchanged.
+func decodePayload(payload string) any {
+	if !json.Valid([]byte(payload)) {
+		return payload
 	}
-	return messages
+
+	decoder := json.NewDecoder(strings.NewReader(payload))
+	decoder.UseNumber()
+
+	var value any
+	_ = decoder.Decode(&value) // Valid JSON always decodes.
+	return value
 }
 
-func (all payloads) add(name string, value any) {
-	text := fmt.Sprint(value)
+// add records value and everything nested in it. The shape of an object or array goes under
+// "path.*", so that an extra field or element counts as a difference.
+func (f payloadFields) add(path string, value any) {
+	shapePath := path + ".*"
+
 	switch v := value.(type) {
 	case map[string]any:
-		for field, value := range v {
-			all.add(name+"."+field, value)
+		for name, field := range v {
+			f.add(path+"."+name, field)
 		}
-		name, text = name+".*", fmt.Sprintf("fields %q", slices.Sorted(maps.Keys(v)))
+		f[shapePath] = append(f[shapePath], fmt.Sprintf("fields %q", slices.Sorted(maps.Keys(v))))
+
 	case []any:
 		for _, element := range v {
-			all.add(name, element)
+			f.add(path, element)
 		}
-		name, text = name+".*", fmt.Sprintf("%d elements", len(v))
+		f[shapePath] = append(f[shapePath], fmt.Sprintf("%d elements", len(v)))
+
 	case string:
-		text = strconv.Quote(v)
-	}
-	all[name] = append(all[name], text)
-}
+		f[path] = append(f[path], strconv.Quote(v))
 
-// differInPayloads compares the fields of want that are not ignored. Other fields may have random names.
-func (ignored names) differInPayloads(want, got *run) (all []difference) {
-	a, b := payloadsOf(want), payloadsOf(got)
-	for _, name := range slices.Sorted(maps.Keys(a)) {
-		if !ignored[name] && !slices.Equal(a[name], b[name]) {
-			all = append(all, difference{table: name, lacks: a[name], adds: b[name]})
-		}
-	}
-	return all
-}
-
-// learnPayloads ignores fields that differ between two runs with the same disturbance.
-func (ignored names) learnPayloads(a, b *run) {
-	for _, d := range ignored.differInPayloads(a, b) {
-		ignored[d.table] = true
+	default:
+		f[path] = append(f[path], fmt.Sprint(v))
 	}
 }
 
-// confirmations is how often both runs must repeat a difference. A time in seconds or the order of a protobuf map is often
-// the same twice.
-const confirmations = 5
+// diffPayloads compares the payload fields that aren't ignored. It looks only at the paths in want,
+// because the others may have random names.
+func (ignored ignoreList) diffPayloads(want, got *run) []difference {
+	wantFields := payloadFieldsOf(want)
+	gotFields := payloadFieldsOf(got)
 
-// judgePayloads compares the messages of a disturbed run with those of the undisturbed one.
-func (p *proof) judgePayloads(r *run) *finding {
-	for i := 0; ; i++ {
-		rows := p.ignored.differInPayloads(p.baseline, r)
-		if len(rows) == 0 {
-			return nil
+	var diffs []difference
+	for _, path := range slices.Sorted(maps.Keys(wantFields)) {
+		if !ignored[path] && !slices.Equal(wantFields[path], gotFields[path]) {
+			diffs = append(diffs, difference{name: path, missing: wantFields[path], extra: gotFields[path]})
 		}
-		if i == confirmations {
-			return &finding{promise: "after one failure, the published messages differ from those of an undisturbed run", rows: rows, cause: p.cause(r, nil)}
-		}
-		p.ignored.learnPayloads(p.baseline, p.play(disturbance{}))
-		p.ignored.learnPayloads(r, p.play(r.disturbance))
+	}
+	return diffs
+}
+
+// learnPayloadFields adds the payload fields that differ between two runs of the same scenario.
+func (ignored ignoreList) learnPayloadFields(a, b *run) {
+	for _, diff := range ignored.diffPayloads(a, b) {
+		ignored[diff.name] = true
 	}
 }

@@ -1,255 +1,239 @@
 package idempotencytest
 
 import (
-	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency"
 )
 
-// race is an event and its rival, which has another ID.
-type race struct {
-	*proof
-	// index is the place of the event among those of Run. The earlier ones are delivered before the race.
-	index        int
-	event, rival *message.Message
-	// isNamed is true if [Service.RaceWith] has asked for the race. Otherwise, the rival is a copy of the event.
-	isNamed bool
-}
+const reasonOppositeOrderFails = "the events fail in the opposite order"
 
-// sequence is the result of two events, one after the other.
-type sequence struct {
-	// content is nil unless both were acked.
-	content content
-	// sharedID is the ID of the first event if a handler did not get the second as a new one.
-	sharedID string
-	// isNew is true if any handler got the second event.
-	isNew bool
-	// run has the statements of the first event, and the errors of both.
-	run      *run
-	duration time.Duration
-}
-
-// findRace holds an event before each of its statements but the first, while the service processes a rival.
-func (p *proof) findRace(index int) *finding {
-	points := p.baseline.racePoints(index)
-	// One write and its COMMIT leave no gap for a rival.
-	if len(points) < 2 || len(points) == 2 && !readingSQL.MatchString(points[0].text) {
+// testRaces races each event with a copy of itself, and then the last event with each of the events
+// from [Service.RaceWith].
+func (t *crashTest) testRaces(raceEvents []*message.Message) *finding {
+	if t.db.hasSingleWriter() {
+		t.logNotTried("two events at once", "SQLite has one writer")
 		return nil
 	}
-	event := p.events[index]
-	rivals := []*message.Message{rivalOf(event)}
-	hasReachedAll, hasFailed := false, false
-	for i := 0; i < len(rivals); i++ {
-		r := race{proof: p, index: index, event: event, rival: rivals[i]}
-		inOrder := r.playInOrder(event, r.rival, false)
-		if i == 0 && inOrder.sharedID != "" {
-			rivals = append(rivals, guessRivals(event, inOrder.sharedID)...)
-		}
-		if !inOrder.isNew {
-			continue
-		}
-		if inOrder.content == nil {
-			hasFailed = true
-			continue
-		}
-		if f := r.try(points, inOrder); f != nil {
+
+	for i := range t.events {
+		if f := t.testRaceWithCopy(i); f != nil {
 			return f
 		}
-		hasReachedAll = hasReachedAll || inOrder.sharedID == ""
 	}
-	switch scenario := fmt.Sprintf("two events at once with event %d", index+1); {
-	case hasFailed:
-		p.untried(scenario, "a second event with the same content fails")
-	case !hasReachedAll:
-		p.untried(scenario, "Run cannot give a copy another event ID")
+	for _, event := range raceEvents {
+		if f := t.testRaceWithUserEvent(event); f != nil {
+			return f
+		}
 	}
 	return nil
 }
 
-// findRaceWith races the last event with one that the user has named. Each of them is held in turn, because their statements differ.
-func (p *proof) findRaceWith(partner *message.Message) *finding {
-	last := len(p.events) - 1
-	r := race{proof: p, index: last, event: p.events[last], rival: partner, isNamed: true}
-	inOrder := r.playInOrder(r.event, r.rival, false)
-	if inOrder.content.claims() <= p.baseline.content.claims() {
-		f := &finding{promise: "the event of RaceWith is never processed", cause: inOrder.run.lastError()}
-		if !inOrder.isNew && len(inOrder.run.allErrors()) == 0 && inOrder.run.refusal == "" {
-			f.cause = "no protected handler got it; check its topic, name its handler in Install, and give it an event ID of its own"
-		}
-		return f
-	}
-	if f := r.try(inOrder.run.racePoints(last), inOrder); f != nil {
-		return f
-	}
-	r.event, r.rival = r.rival, r.event
-	if inOrder = r.playInOrder(r.event, r.rival, false); inOrder.content == nil {
-		p.untried("the event of RaceWith first", oppositeOrder)
+// testRaceWithCopy races an event with a copy that has another event ID, and so competes for the
+// same rows.
+func (t *crashTest) testRaceWithCopy(index int) *finding {
+	statements := t.baseline.handlerStatements(index)
+	if !hasRoomForRace(statements) {
 		return nil
 	}
-	return r.try(inOrder.run.racePoints(last), inOrder)
-}
 
-const oppositeOrder = "the events fail in the opposite order"
+	event := t.events[index]
+	copies := []*message.Message{copyWithNewID(event)}
+	var hasCopyFailed, hasReachedAllHandlers bool
 
-// racePoints returns the statements of an event's handlers, and its COMMIT.
-func (r *run) racePoints(event int) []statement {
-	return slices.DeleteFunc(r.crashPoints(), func(st statement) bool { return st.point.event != event || !st.inHandler && !st.inEvent })
-}
-
-// try requires that the two events at once leave the same as in one of the two orders.
-func (r race) try(points []statement, inOrder sequence) *finding {
-	for _, st := range points[min(1, len(points)):] {
-		atOnce, obstacle := r.playAtOnce(st.point, inOrder.duration)
-		if atOnce != nil {
-			rows, why := r.unexplained(atOnce, inOrder)
-			obstacle = cmp.Or(obstacle, why)
-			if len(rows) > 0 {
-				return &finding{promise: "two events at once leave what they never leave one after the other", rows: rows, cause: r.explain(st) + orMemory}
-			}
+	for i := 0; i < len(copies); i++ {
+		race := raceTest{
+			crashTest: t,
+			pair:      eventPair{first: event, second: copies[i], index: index, isCopy: true},
 		}
-		if obstacle != "" {
-			r.untried(fmt.Sprintf("two events at once before %q", st.short()), obstacle)
+		serial := race.playSerially(sameIDs)
+
+		// A handler that skips the plain copy gets its event ID from somewhere else, so queue up
+		// some guesses.
+		if i == 0 && serial.duplicateID != "" {
+			copies = append(copies, guessCopiesWithNewID(event, serial.duplicateID)...)
+		}
+		if !serial.isSecondHandled {
+			continue
+		}
+		if serial.tables == nil {
+			hasCopyFailed = true
+			continue
+		}
+
+		if f := race.testInterleavings(statements, serial); f != nil {
+			return f
+		}
+		if serial.duplicateID == "" {
+			hasReachedAllHandlers = true
+		}
+	}
+
+	description := fmt.Sprintf("two events at once with event %d", index+1)
+	if hasCopyFailed {
+		t.logNotTried(description, "a second event with the same content fails")
+	} else if !hasReachedAllHandlers {
+		t.logNotTried(description, "Run cannot give a copy another event ID")
+	}
+	return nil
+}
+
+// handlerStatements returns the statements that the handlers sent for an event, along with the
+// event's COMMIT.
+func (r *run) handlerStatements(eventIndex int) []statement {
+	var statements []statement
+	for _, stmt := range r.faultTargets() {
+		if stmt.position.eventIndex == eventIndex && (stmt.inHandler || stmt.inEventTx) {
+			statements = append(statements, stmt)
+		}
+	}
+	return statements
+}
+
+// hasRoomForRace reports whether another event could interfere between the statements. A single
+// write and its COMMIT leave no such gap, unless the write also reads.
+func hasRoomForRace(statements []statement) bool {
+	const statementAndCommit = 2
+
+	if len(statements) == statementAndCommit {
+		return readingSQL.MatchString(statements[0].text)
+	}
+	return len(statements) > statementAndCommit
+}
+
+// testRaceWithUserEvent races the last event with one from [Service.RaceWith]. The two send
+// different statements, so each takes a turn at being paused.
+func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
+	last := len(t.events) - 1
+	race := raceTest{
+		crashTest: t,
+		pair:      eventPair{first: t.events[last], second: event, index: last},
+	}
+
+	serial := race.playSerially(sameIDs)
+	if serial.tables.claimCount() <= t.baseline.tables.claimCount() {
+		return &finding{problem: "the event of RaceWith is never processed", cause: explainUnprocessedRaceEvent(serial)}
+	}
+	if f := race.testInterleavings(serial.run.handlerStatements(last), serial); f != nil {
+		return f
+	}
+
+	reversed := race.reversed()
+	reversedSerial := reversed.playSerially(sameIDs)
+	if reversedSerial.tables == nil {
+		t.logNotTried("the event of RaceWith first", reasonOppositeOrderFails)
+		return nil
+	}
+	return reversed.testInterleavings(reversedSerial.run.handlerStatements(last), reversedSerial)
+}
+
+func explainUnprocessedRaceEvent(serial serialResult) string {
+	hasError := len(serial.run.allErrors()) > 0 || serial.run.middlewareError != ""
+	if serial.isSecondHandled || hasError {
+		return serial.run.explainUnprocessed()
+	}
+	return "no protected handler got it; " +
+		"check its topic, name its handler in Install, and give it an event ID of its own"
+}
+
+// raceTest checks that two concurrent events are serializable: they must leave the same result as
+// they would one after the other, in either order. Rather than relying on timing, it pauses the
+// first event before one of its statements and delivers the second in that gap.
+type raceTest struct {
+	*crashTest
+
+	pair eventPair
+}
+
+func (r raceTest) reversed() raceTest {
+	r.pair = r.pair.reversed()
+	return r
+}
+
+// testInterleavings runs the second event in each gap between the first event's statements.
+func (r raceTest) testInterleavings(statements []statement, serial serialResult) *finding {
+	if len(statements) == 0 {
+		return nil
+	}
+
+	for _, stmt := range statements[1:] {
+		if f := r.testGapBefore(stmt, serial); f != nil {
+			return f
 		}
 	}
 	return nil
 }
 
-// explain returns the cause and the cure of a race in which the rival came before the statement.
-func (r race) explain(st statement) string {
-	if r.isNamed {
-		return fmt.Sprintf("the other event came before %q; the whole handler is one transaction, so the two events did not see each other's writes; "+
-			`let both first lock a row that they share, such as the order, with "for update" (on MySQL at Read Committed), or use Serializable; `+
-			"the row must exist already; see docs/guides/one-transaction.md", st.short())
-	}
-	return fmt.Sprintf("another event came before %q and changed what the handler had read; "+
-		`lock the row with "for update", or let the database calculate; if the row may not exist yet, use an upsert`, st.short())
-}
+func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
+	tables, notTriedReason := r.playConcurrently(stmt.position, serial.duration)
 
-// unexplained returns the rows that neither order of the events leaves, or why it cannot compare them.
-func (r race) unexplained(atOnce content, inOrder sequence) (rows []difference, obstacle string) {
-	if len(r.ignored.differ(inOrder.content, atOnce)) == 0 {
-		return nil, ""
-	}
-	reversed := r.playInOrder(r.rival, r.event, false).content
-	if reversed == nil {
-		return nil, oppositeOrder
-	}
-	if len(r.ignored.differ(reversed, atOnce)) == 0 {
-		return nil, ""
-	}
-	// Only a second event may write a time, a random value or a generated ID, such as updated_at.
-	awaitNextSecond(time.Now())
-	r.ignored.learn(inOrder.content, r.playInOrder(r.event, r.rival, true).content)
-	r.ignored.learn(reversed, r.playInOrder(r.rival, r.event, true).content)
-	if len(r.ignored.differ(inOrder.content, atOnce)) == 0 {
-		return nil, ""
-	}
-	return r.ignored.differ(reversed, atOnce), ""
-}
-
-// prepare starts the service and delivers the earlier events.
-func (r race) prepare(f fault, advancesIDs bool) *Service {
-	r.check(r.db.restore(advancesIDs))
-	s := r.startService(newRun())
-	for _, event := range r.events[:r.index] {
-		s.deliverUntilAcked(event)
-	}
-	s.statements.record(r.index, f)
-	return s
-}
-
-func (r race) playInOrder(first, second *message.Message, advancesIDs bool) (result sequence) {
-	s := r.prepare(fault{}, advancesIDs)
-	defer s.stop()
-	result.run = s.run
-	began := time.Now()
-	earlier := len(s.run.handledKeys())
-	if s.deliver(first) != acked {
-		return result
-	}
-	s.run.statements = s.statements.list()
-	firstKeys := s.run.handledKeys()[earlier:]
-	reply := s.deliver(second)
-	result.duration = time.Since(began)
-	secondKeys := s.run.handledKeys()[earlier+len(firstKeys):]
-	for _, key := range firstKeys {
-		if !slices.ContainsFunc(secondKeys, func(k idempotency.Key) bool { return k.SubscriberID == key.SubscriberID }) {
-			result.sharedID = key.EventID
+	if tables != nil {
+		diffs, canCompare := r.diffFromBothOrders(serial.tables, tables)
+		if len(diffs) > 0 {
+			return &finding{
+				problem: "two events at once leave what they never leave one after the other",
+				diffs:   diffs,
+				cause:   r.explainRace(stmt) + orInMemoryState,
+			}
+		}
+		if !canCompare && notTriedReason == "" {
+			notTriedReason = reasonOppositeOrderFails
 		}
 	}
-	result.isNew = len(secondKeys) > 0
-	if reply == acked {
-		s.statements.settle(r.quiet)
-		result.content = r.outcome(s)
+
+	if notTriedReason != "" {
+		r.logNotTried(fmt.Sprintf("two events at once before %q", stmt.summary()), notTriedReason)
 	}
-	return result
+	return nil
 }
 
-// playAtOnce delivers the rival while the event is held. It returns the tables if both were processed, and an obstacle
-// unless the rival got as far as the database allowed.
-func (r race) playAtOnce(at crashPoint, usual time.Duration) (_ content, obstacle string) {
-	f := fault{at: at, trouble: hold, reached: make(chan struct{}), release: make(chan struct{})}
-	s := r.prepare(f, false)
-	defer s.stop()
-	replies := make(chan reply, 2)
-	go func() { replies <- s.deliverUntilAcked(r.event) }()
-	select {
-	case <-f.reached:
-	case <-replies:
-		close(f.release)
-		return nil, notRepeated
+// diffFromBothOrders returns differences only if the concurrent result matches neither serial
+// order. canCompare is false if the opposite order is needed, but the events fail in that order.
+func (r raceTest) diffFromBothOrders(inOrder, concurrent snapshot) (diffs []difference, canCompare bool) {
+	if r.ignored.sameTables(inOrder, concurrent) {
+		return nil, true
 	}
-	handled := len(s.run.handledKeys())
-	go func() { replies <- s.deliverUntilAcked(r.rival) }()
-	isDoneOrBlocked := poll(min(2*time.Second+4*usual, patience/2), func() bool {
-		return len(replies) > 0 || r.db.isWaiting(s.statements.isSlow(300*time.Millisecond+2*usual))
-	})
-	haveMet := len(s.run.handledKeys()) > handled
-	close(f.release)
 
-	switch one, other := <-replies, <-replies; {
-	case !haveMet:
-		return nil, "the second handler did not start; allow two connections and two events at a time"
-	case one != acked || other != acked:
-		return nil, "one of them was not processed; see the log of the service"
+	opposite := r.reversed().playSerially(sameIDs).tables
+	if opposite == nil {
+		return nil, false
 	}
-	s.statements.settle(r.quiet)
-	if !isDoneOrBlocked {
-		obstacle = "the second handler neither finished nor waited for the database"
+	if r.ignored.sameTables(opposite, concurrent) {
+		return nil, true
 	}
-	return r.outcome(s), obstacle
+
+	// The baseline can't reveal a timestamp, random value or generated ID that only a second event
+	// writes, such as updated_at. Repeat both orders to find those.
+	waitForNextSecond(time.Now())
+	r.relearnColumns(inOrder)
+	r.reversed().relearnColumns(opposite)
+
+	if r.ignored.sameTables(inOrder, concurrent) {
+		return nil, true
+	}
+	return r.ignored.diffTables(opposite, concurrent), true
 }
 
-// outcome returns the tables. A named race gets three more, because a step that neither event took may show nowhere else.
-// It may only publish a message, have an effect, or fill an ignored column such as shipped_at.
-func (r race) outcome(s *Service) content {
-	c := r.read()
-	s.run.mu.Lock()
-	defer s.run.mu.Unlock()
-	s.run.content = c
-	if r.isNamed {
-		c["(null)"] = listOf("column", r.mayDiffer.nulls(c))
-		c["(published)"] = listOf("topic", topics(append(c.unforwarded(), s.run.published...)))
-		c["(effects)"] = listOf("effect", s.run.effects)
-	}
-	return c
+// relearnColumns plays the events serially again, and ignores the columns that differ from the
+// earlier result.
+func (r raceTest) relearnColumns(earlier snapshot) {
+	again := r.playSerially(advancedIDs)
+	r.ignored.learnColumns(earlier, again.tables)
 }
 
-// poll reports whether the condition comes to hold within the limit.
-func poll(limit time.Duration, condition func() bool) bool {
-	ticker, timeout := time.NewTicker(2*time.Millisecond), time.After(limit)
-	defer ticker.Stop()
-	for !condition() {
-		select {
-		case <-ticker.C:
-		case <-timeout:
-			return false
-		}
+// explainRace returns the cause and the fix for a race in which the second event ran just before
+// stmt.
+func (r raceTest) explainRace(stmt statement) string {
+	if r.pair.isCopy {
+		return fmt.Sprintf("another event came before %q and changed what the handler had read; "+
+			`lock the row with "for update", or let the database calculate; `+
+			"if the row may not exist yet, use an upsert", stmt.summary())
 	}
-	return true
+
+	return fmt.Sprintf("the other event came before %q; "+
+		"the whole handler is one transaction, so the two events did not see each other's writes; "+
+		`let both first lock a row that they share, such as the order, with "for update" `+
+		"(on MySQL at Read Committed), or use Serializable; "+
+		"the row must exist already; see docs/guides/one-transaction.md", stmt.summary())
 }

@@ -6,169 +6,178 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
-	"time"
 )
 
-// sqlite is a file. Each start of the service gets a copy, as after a crash.
+// sqlite is a [database] in a temporary directory. Each instance of the service gets its own copy
+// of the previous instance's files, in the state that a crash would leave them. Saving and
+// restoring therefore only have to choose which file is copied next.
 type sqlite struct {
-	// name is the name of the driver.
-	name   string
-	dir    string
-	starts int
-	// saved is the file that each run begins with.
-	saved string
-	// now is the file of the latest start.
-	now string
-	// advances gives the next start higher generated IDs.
-	advances bool
+	driverName string
+	dir        string
+
+	// instances counts the instances so far, to give each file a new name.
+	instances int
+
+	// savedPath is the file that every run starts from.
+	savedPath string
+
+	// currentPath is the file with the current rows. It's empty until the first instance starts.
+	currentPath string
+
+	// pendingIDs is applied to the next copy, since the saved file mustn't change.
+	pendingIDs idMode
 }
 
-func openSQLite(name, dir string) (*sqlite, error) {
-	s := &sqlite{name: name, dir: dir}
-	return s, s.restore(false)
-}
-
-func (s *sqlite) close() error { return nil }
-
-func (s *sqlite) open(st *statements) (dsn, driver string, closeAll func(), err error) {
-	p, err := proxyFor(s.name, func(dsn string) (path, lower string) {
-		path, _, _ = strings.Cut(strings.TrimPrefix(dsn, "file:"), "?")
-		return path, dsn
-	})
+func (s *sqlite) startProxy(rec *recorder) (endpoint, error) {
+	proxy, err := proxyDriverFor(s.driverName, splitSQLiteDSN)
 	if err != nil {
-		return "", "", nil, err
+		return endpoint{}, err
 	}
-	s.starts++
-	path := filepath.Join(s.dir, fmt.Sprint(s.starts)+".db")
-	for _, suffix := range []string{"", "-wal"} {
-		data, err := os.ReadFile(s.now + suffix) //nolint:gosec // The folder belongs to this test.
-		if err == nil {
-			err = os.WriteFile(path+suffix, data, 0o600) //nolint:gosec // The folder belongs to this test.
-		}
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return "", "", nil, err
-		}
+
+	if err := s.switchToCopy(); err != nil {
+		return endpoint{}, err
 	}
-	s.now = path
-	if s.advances {
-		s.advances = false
-		err := s.use(func(db *sql.DB) error {
-			// The table exists only if a column has AUTOINCREMENT.
-			_, _ = db.Exec("update sqlite_sequence set seq = seq + 1000000")
-			return nil
-		})
-		if err != nil {
-			return "", "", nil, err
+	if s.pendingIDs == advancedIDs {
+		s.pendingIDs = sameIDs
+		if err := s.advanceIDs(); err != nil {
+			return endpoint{}, err
 		}
 	}
-	return "file:" + path, driverPrefix + s.name, p.start(path, st, errBusy, errGone).close, nil
+
+	instance := proxy.addInstance(s.currentPath, rec, errSQLiteBusy, errSQLiteIO)
+	return endpoint{
+		dsn:        "file:" + s.currentPath,
+		driverName: proxyDriverPrefix + s.driverName,
+		close:      instance.close,
+	}, nil
 }
 
-// sqliteError looks like the errors of all drivers to package sqlstore.
+// splitSQLiteDSN is the [splitDSNFunc] for SQLite, where the file's path identifies the instance.
+func splitSQLiteDSN(dsn string) (instanceID, realDSN string) {
+	path, _, _ := strings.Cut(strings.TrimPrefix(dsn, "file:"), "?")
+	return path, dsn
+}
+
+// switchToCopy copies the current file and its write-ahead log, if they exist, and makes the copy
+// current.
+func (s *sqlite) switchToCopy() error {
+	s.instances++
+	path := filepath.Join(s.dir, strconv.Itoa(s.instances)+".db")
+
+	for _, suffix := range []string{"", "-wal"} {
+		err := copyFile(s.currentPath+suffix, path+suffix)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+
+	s.currentPath = path
+	return nil
+}
+
+func copyFile(from, to string) error {
+	data, err := os.ReadFile(from) //nolint:gosec // The folder belongs to this test.
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(to, data, 0o600) //nolint:gosec // The folder belongs to this test.
+}
+
+func (s *sqlite) advanceIDs() error {
+	db, err := s.connect()
+	if err != nil {
+		return err
+	}
+
+	// The error is ignored because the table only exists if some column uses AUTOINCREMENT.
+	_, _ = db.Exec("update sqlite_sequence set seq = seq + 1000000")
+
+	return db.Close()
+}
+
+func (s *sqlite) save() error {
+	s.savedPath = s.currentPath
+	return nil
+}
+
+func (s *sqlite) restore(ids idMode) error {
+	s.currentPath = s.savedPath
+	s.pendingIDs = ids
+	return nil
+}
+
+// read carries on after an error, and reports all errors together.
+func (s *sqlite) read() (snapshot, error) {
+	db, err := s.connect()
+	if err != nil {
+		return nil, err
+	}
+
+	names, err := queryColumn(db, "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'")
+	errs := []error{err}
+
+	tables := make(snapshot)
+	for _, name := range names {
+		tables[name], err = queryTable(db, `select * from "`+name+`"`)
+		errs = append(errs, err)
+	}
+
+	errs = append(errs, db.Close())
+	return tables, errors.Join(errs...)
+}
+
+// connect opens the current file without going through the proxy.
+func (s *sqlite) connect() (*sql.DB, error) {
+	db, err := sql.Open(s.driverName, "file:"+s.currentPath)
+	if err != nil {
+		return nil, err
+	}
+
+	// The pragma only applies to the connection that runs it.
+	db.SetMaxOpenConns(1)
+	if _, err := db.Exec("pragma busy_timeout = 5000"); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
+}
+
+// sessionLeaks finds nothing, since there's no server with sessions to inspect.
+func (s *sqlite) sessionLeaks() ([]string, error) {
+	return nil, nil
+}
+
+// isWaitingForLock is only needed for races, which a single writer rules out.
+func (s *sqlite) isWaitingForLock(bool) bool {
+	return false
+}
+
+func (s *sqlite) hasSingleWriter() bool {
+	return true
+}
+
+func (s *sqlite) close() error {
+	return nil
+}
+
+// sqliteError is an injected error with one of SQLite's result codes.
 type sqliteError int
 
 const (
-	errBusy sqliteError = 5
-	// errGone replaces driver.ErrBadConn, which makes a sql.Conn in a transaction wait for itself.
-	errGone sqliteError = 10
+	// errSQLiteBusy is SQLITE_BUSY.
+	errSQLiteBusy sqliteError = 5
+
+	// errSQLiteIO is SQLITE_IOERR, which statements return after a crash. The more obvious
+	// driver.ErrBadConn would deadlock a sql.Conn that has an open transaction.
+	errSQLiteIO sqliteError = 10
 )
 
 func (e sqliteError) Error() string {
 	return fmt.Sprintf("a fault of this test: SQLite's error %d", int(e))
 }
-func (e sqliteError) Code() int { return int(e) }
 
-func (s *sqlite) save() error {
-	s.saved = s.now
-	return nil
+// Code lets package sqlstore classify the error like one from a real driver.
+func (e sqliteError) Code() int {
+	return int(e)
 }
-
-func (s *sqlite) restore(advance bool) error {
-	s.now, s.advances = s.saved, advance
-	return nil
-}
-
-func (s *sqlite) use(do func(db *sql.DB) error) error {
-	db, err := sql.Open(s.name, "file:"+s.now)
-	if err != nil {
-		return err
-	}
-	db.SetMaxOpenConns(1)
-	_, err = db.Exec("pragma busy_timeout = 5000")
-	if err == nil {
-		err = do(db)
-	}
-	return errors.Join(err, db.Close())
-}
-
-func (s *sqlite) read() (content, error) {
-	c := make(content)
-	return c, s.use(func(db *sql.DB) error {
-		var all []string
-		err := each(db, "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'", func(_ []string, row []any) {
-			all = append(all, text(row[0]))
-		})
-		for _, name := range all {
-			var t table
-			err = errors.Join(err, each(db, `select * from "`+name+`"`, func(columns []string, row []any) {
-				t.columns, t.rows = columns, t.rows+line(row)
-			}))
-			c[name] = t
-		}
-		return err
-	})
-}
-
-func each(db *sql.DB, query string, do func(columns []string, row []any)) error {
-	rows, err := db.Query(query)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = rows.Close() }()
-	columns, err := rows.Columns()
-	if err != nil {
-		return err
-	}
-	for rows.Next() {
-		row, places := make([]any, len(columns)), make([]any, len(columns))
-		for i := range row {
-			places[i] = &row[i]
-		}
-		if err := rows.Scan(places...); err != nil {
-			return err
-		}
-		do(columns, row)
-	}
-	return rows.Err()
-}
-
-// line returns a row for [table].
-func line(row []any) string {
-	values := make([]string, len(row))
-	for i, value := range row {
-		values[i] = text(value)
-	}
-	return strings.Join(values, "\t") + "\n"
-}
-
-var escape = strings.NewReplacer("\\", `\\`, "\t", `\t`, "\n", `\n`)
-
-// text returns a value as COPY writes it.
-func text(value any) string {
-	switch v := value.(type) {
-	case nil:
-		return null
-	case []byte:
-		return escape.Replace(string(v))
-	case time.Time:
-		return v.Format(time.RFC3339Nano)
-	}
-	return escape.Replace(fmt.Sprint(value))
-}
-
-// One transaction writes at a time, and it is gone with its connection.
-
-func (s *sqlite) leftovers() ([]string, error) { return nil, nil }
-func (s *sqlite) isWaiting(bool) bool          { return false }
-func (s *sqlite) hasOneWriter() bool           { return true }

@@ -1,0 +1,145 @@
+package idempotencytest
+
+import (
+	"fmt"
+	"slices"
+)
+
+// confirmationRuns is how many more times a difference between payloads must show up before it's
+// believed. A single repeat isn't enough, because a timestamp in seconds or the order of a protobuf
+// map is often the same twice in a row.
+const confirmationRuns = 5
+
+// checkRun checks that a run with a failure had the same outcome as the baseline.
+func (t *crashTest) checkRun(r *run) *finding {
+	f := t.compareWithBaseline(r)
+
+	// The first two runs may have fallen within the same second, which makes a timestamp in whole
+	// seconds look constant. Ruling that out takes a wait, so it's put off until some rows differ.
+	if f != nil && len(f.diffs) > 0 && !t.hasLearnedTimestamps {
+		t.learnTimestamps()
+		f = t.compareWithBaseline(r)
+	}
+	if f != nil {
+		return f
+	}
+
+	return t.comparePayloads(r)
+}
+
+// learnTimestamps repeats the baseline in a later second, and ignores the columns that change.
+func (t *crashTest) learnTimestamps() {
+	t.hasLearnedTimestamps = true
+
+	waitForNextSecond(t.baselineStartedAt)
+	later := t.play(scenario{})
+	t.ignored.learnColumns(t.baseline.tables, later.tables)
+}
+
+// compareWithBaseline compares everything but the payloads of published messages.
+func (t *crashTest) compareWithBaseline(r *run) *finding {
+	if f := t.checkProcessed(r); f != nil {
+		return f
+	}
+	if f := t.compareTables(r); f != nil {
+		return f
+	}
+	if r.swallowed.abortedTx {
+		return &finding{
+			problem: "the handler returned nil although its transaction had failed",
+			cause:   explainSwallowedError(r.swallowed.statement),
+		}
+	}
+	if f := t.compareTopics(r); f != nil {
+		return f
+	}
+	return t.compareEffects(r)
+}
+
+// checkProcessed checks that the run acked every event and committed as many claims as the
+// baseline.
+func (t *crashTest) checkProcessed(r *run) *finding {
+	if r.reply != acked {
+		return &finding{
+			problem: "after one failure, the event is never processed",
+			cause: r.explainUnprocessed() +
+				"; if a failed attempt leaves something outside the transaction, move that inside" + orInMemoryState,
+		}
+	}
+	if r.tables.claimCount() >= t.baseline.tables.claimCount() {
+		return nil
+	}
+
+	cause := r.explainUnprocessed() + orInMemoryState
+	if len(r.tables.parkedErrors()) > len(t.baseline.tables.parkedErrors()) {
+		return &finding{problem: "after one failure, the event was parked instead of processed", cause: cause}
+	}
+	return &finding{problem: "after one failure, the event was acked without a claim, so it is lost", cause: cause}
+}
+
+func (t *crashTest) compareTables(r *run) *finding {
+	if r.rollback != nil {
+		if diffs := t.ignored.diffTables(r.rollback.beforeEvent, r.rollback.afterCrash); len(diffs) > 0 {
+			return &finding{
+				problem: "the transaction was rolled back, and this remains",
+				diffs:   diffs,
+				cause:   t.explainDiffs(r, diffs),
+			}
+		}
+	}
+
+	if diffs := t.ignored.diffTables(t.baseline.tables, r.tables); len(diffs) > 0 {
+		return &finding{
+			problem: "after one failure, the tables differ from those of an undisturbed run",
+			diffs:   diffs,
+			cause:   t.explainDiffs(r, diffs),
+		}
+	}
+	return nil
+}
+
+func (t *crashTest) compareTopics(r *run) *finding {
+	want := topicsOf(t.baseline.published)
+	got := topicsOf(r.published)
+	if slices.Equal(want, got) {
+		return nil
+	}
+
+	return &finding{
+		problem: fmt.Sprintf("after one failure, the messages went to %q instead of %q", got, want),
+		cause:   t.explainOutput(r, want, got, fixPublishing),
+	}
+}
+
+func (t *crashTest) compareEffects(r *run) *finding {
+	want := t.baseline.effects
+	got := r.effects
+	if slices.Equal(want, got) {
+		return nil
+	}
+
+	return &finding{
+		problem: fmt.Sprintf("after one failure, the effects were %q instead of %q", got, want),
+		cause:   t.explainEffects(r, want, got),
+	}
+}
+
+// comparePayloads compares the run's published messages with the baseline's. Before it reports a
+// difference, it repeats both runs to rule out fields that change by themselves.
+func (t *crashTest) comparePayloads(r *run) *finding {
+	diffs := t.ignored.diffPayloads(t.baseline, r)
+	for i := 0; i < confirmationRuns && len(diffs) > 0; i++ {
+		t.ignored.learnPayloadFields(t.baseline, t.play(scenario{}))
+		t.ignored.learnPayloadFields(r, t.play(r.scenario))
+		diffs = t.ignored.diffPayloads(t.baseline, r)
+	}
+	if len(diffs) == 0 {
+		return nil
+	}
+
+	return &finding{
+		problem: "after one failure, the published messages differ from those of an undisturbed run",
+		diffs:   diffs,
+		cause:   t.explainDiffs(r, nil),
+	}
+}

@@ -1,0 +1,80 @@
+package idempotencytest
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// counterStepLimit separates in-memory counters from the database's own. With [advancedIDs], every
+// database skips more IDs than this.
+const counterStepLimit = 1000
+
+// counterStep describes a column whose value grew slightly from one run to the next.
+type counterStep struct {
+	column string
+	from   int64
+	to     int64
+}
+
+// checkInMemoryCounter looks for a column that's filled from a counter variable in the service.
+// Such a column would otherwise be ignored like any generated ID, although two instances of the
+// service would hand out the same numbers. second is a repeat of the baseline with [advancedIDs].
+func (t *crashTest) checkInMemoryCounter(second *run) *finding {
+	step := t.findCounterStep(t.baseline.tables, second.tables)
+	if step.column == "" {
+		return nil
+	}
+
+	// A third run tells a counter from random numbers, which don't grow evenly.
+	third := t.play(scenario{})
+	next := t.findCounterStep(second.tables, third.tables)
+	if next.to-step.to != step.to-step.from {
+		return nil
+	}
+
+	return &finding{
+		problem: fmt.Sprintf("%s was %d, %d and then %d, and the database does not count it",
+			step.column, step.from, step.to, next.to),
+		cause: "a variable of the process counts it, and each instance has its own; use a sequence",
+	}
+}
+
+// findCounterStep returns the first column that grew like a counter, or the zero value if none did.
+func (t *crashTest) findCounterStep(before, after snapshot) counterStep {
+	for name, column := range changedColumns(before, after) {
+		if t.ignored.coversColumn(name, column) {
+			continue
+		}
+		index := slices.Index(before[name].columns, column)
+
+		from, err := parseLast(before[name].sortedValues(index))
+		if err != nil || isCurrentUnixTime(from) {
+			continue
+		}
+		to, err := parseLast(after[name].sortedValues(index))
+		if err != nil {
+			continue
+		}
+
+		if to > from && to-from < counterStepLimit {
+			return counterStep{column: name + "." + column, from: from, to: to}
+		}
+	}
+	return counterStep{}
+}
+
+func parseLast(values []string) (int64, error) {
+	return strconv.ParseInt(values[len(values)-1], 10, 64)
+}
+
+// isCurrentUnixTime reports whether n is roughly the current time in any of the usual units.
+func isCurrentUnixTime(n int64) bool {
+	for _, t := range []time.Time{time.Unix(n, 0), time.UnixMilli(n), time.UnixMicro(n), time.Unix(0, n)} {
+		if time.Since(t).Abs() < time.Hour {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,155 @@
+package idempotencytest
+
+import (
+	"context"
+	"errors"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+)
+
+var errPanicked = errors.New("the handler panicked; see the log of the service")
+
+// instrumentRouter adds the middleware through which the test observes the service, on both sides
+// of the idempotency middleware.
+func (s *Service) instrumentRouter() {
+	// Install adds the idempotency middleware later, from a plugin, so these two run outside it.
+	s.router.AddMiddleware(s.recordMiddlewareErrors, s.batchOnlyKindUnderTest)
+
+	// This plugin runs after the service has added all its middleware, which makes observeHandler
+	// the innermost.
+	s.router.AddPlugin(func(router *message.Router) error {
+		router.AddMiddleware(s.observeHandler)
+		return nil
+	})
+}
+
+// recordMiddlewareErrors captures errors that never pass through a handler, such as a missing event
+// ID or a failed COMMIT.
+func (s *Service) recordMiddlewareErrors(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		produced, err := next(msg)
+		if err != nil && !s.hasCrashed() {
+			s.run.mu.Lock()
+			defer s.run.mu.Unlock()
+
+			s.run.middlewareError = err.Error()
+		}
+		return produced, err
+	}
+}
+
+// batchOnlyKindUnderTest removes the [batch.Probe] from messages for handlers that the current
+// [batchTest] isn't testing, so that those handlers get their events one by one.
+func (s *Service) batchOnlyKindUnderTest(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		s.run.mu.Lock()
+		kind := s.run.kindUnderTest
+		s.run.mu.Unlock()
+
+		if kind != noBatches && batchKindOf(msg) != kind {
+			msg.SetContext(batch.WithProbe(msg.Context(), nil))
+		}
+		return next(msg)
+	}
+}
+
+// observeHandler records each call of a handler outside a batch, and simulates the scenario's
+// shutdown.
+func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		// Skip a handler that's deliberately left out of Install. It has no guarantee to test, and
+		// would repeat its work on every redelivery.
+		if handlerctx.HasScope(msg.Context(), handlerctx.LeftOut) {
+			s.recordLeftOutHandler(msg)
+			return nil, nil
+		}
+
+		isShutdownDue := s.run.handlerStarted(msg)
+		if isShutdownDue {
+			original := msg.Context()
+			defer msg.SetContext(original)
+
+			s.simulateShutdown(msg)
+		}
+
+		if handlerCtx := handlerctx.From(msg.Context()); handlerCtx != nil {
+			handlerCtx.Tracer = lateWorkTracer{Tracer: handlerCtx.Tracer, test: s.test}
+		}
+
+		var produced []*message.Message
+		err := s.callHandler(func() (err error) {
+			produced, err = next(msg)
+			return err
+		})
+		return produced, err
+	}
+}
+
+func (s *Service) recordLeftOutHandler(msg *message.Message) {
+	s.run.mu.Lock()
+	defer s.run.mu.Unlock()
+
+	s.run.leftOutHandlers = append(s.run.leftOutHandlers, message.HandlerNameFromCtx(msg.Context()))
+}
+
+// simulateShutdown cancels the message as a closing subscriber would. It also gives msg an already
+// canceled context, since the middleware wouldn't cancel the handler's until the grace period is
+// over.
+func (s *Service) simulateShutdown(msg *message.Message) {
+	s.cancelLatestMessage()
+
+	ctx, cancel := context.WithCancel(msg.Context())
+	cancel()
+	msg.SetContext(ctx)
+}
+
+// observeBatch takes the place of [Service.observeHandler] for a batch, which doesn't pass through
+// middleware.
+func (s *Service) observeBatch(msgs []*message.Message, handle func() error) error {
+	s.run.mu.Lock()
+	for _, msg := range msgs {
+		key, _ := idempotency.KeyFromContext(msg.Context())
+		s.run.handledInBatch = append(s.run.handledInBatch, key)
+	}
+	s.run.mu.Unlock()
+
+	return s.callHandler(handle)
+}
+
+// callHandler calls handle, attributes the statements sent in the meantime to the handler, and
+// records the result.
+func (s *Service) callHandler(handle func() error) error {
+	s.recorder.handlerStarted()
+
+	// If handle panics, the deferred function sees this initial value.
+	err := errPanicked
+	defer func() {
+		failure := s.recorder.handlerReturned()
+		if !s.hasCrashed() {
+			s.run.handlerReturned(err, failure)
+		}
+	}()
+
+	err = handle()
+	return err
+}
+
+// lateWorkTracer detects statements that are attempted after their handler has returned. The
+// [recorder] can't see those, because the library rejects them before they reach the database.
+type lateWorkTracer struct {
+	handlerctx.Tracer
+
+	test *crashTest
+}
+
+// TxMissed implements [handlerctx.Tracer].
+func (t lateWorkTracer) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
+	if miss == handlerctx.TooLate {
+		t.test.hasLateWork.Store(true)
+	}
+	t.Tracer.TxMissed(c, miss)
+}

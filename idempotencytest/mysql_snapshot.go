@@ -1,0 +1,161 @@
+package idempotencytest
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// maxRestorePasses limits how often restore starts over because triggers have changed a table that
+// it had already restored.
+const maxRestorePasses = 10
+
+// mysqlListTablesSQL returns the fields of a [mysqlTable] for each table, without generated
+// columns.
+const mysqlListTablesSQL = "select table_name, group_concat(concat('`', column_name, '`') " +
+	`order by ordinal_position),
+			max(if(extra = 'auto_increment', column_name, ''))
+		from information_schema.columns join information_schema.tables using (table_schema, table_name)
+		where table_schema = database() and table_type = 'BASE TABLE' and coalesce(generation_expression, '') = ''
+		group by table_name order by table_name`
+
+// mysqlTable describes a table to save and restore.
+type mysqlTable struct {
+	name string
+
+	// columnList holds the quoted column names, separated by commas.
+	columnList string
+
+	// autoIncrementColumn is empty if the table has no such column.
+	autoIncrementColumn string
+}
+
+// save copies each table to a backup table, which is named after its index in m.tables.
+func (m *mysql) save() error {
+	err := forEachRow(m.db, mysqlListTablesSQL, func(_ []string, row []any) {
+		m.tables = append(m.tables, mysqlTable{
+			name:                encodeValue(row[0]),
+			columnList:          encodeValue(row[1]),
+			autoIncrementColumn: encodeValue(row[2]),
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	for i, t := range m.tables {
+		create := fmt.Sprintf("create table idempotencytest_%d like `%s`", i, t.name)
+		fill := fmt.Sprintf("insert into idempotencytest_%d (%s) select %s from `%s`",
+			i, t.columnList, t.columnList, t.name)
+		if err := m.exec(create, fill); err != nil {
+			return err
+		}
+	}
+
+	m.saved, err = m.read()
+	return err
+}
+
+func (m *mysql) restore(ids idMode) error {
+	killErr := m.killSessions()
+	beginErr := m.exec("begin")
+	if err := errors.Join(killErr, beginErr); err != nil {
+		return err
+	}
+
+	for range maxRestorePasses {
+		restored, err := m.restoreChangedTables()
+		if err != nil {
+			return err
+		}
+
+		if restored == 0 {
+			commitErr := m.exec("commit")
+			resetErr := m.resetAutoIncrement(ids)
+			return errors.Join(commitErr, resetErr)
+		}
+	}
+	return errors.New("triggers change the tables while their rows are restored; start the service without them")
+}
+
+// killSessions ends the service's remaining sessions, and waits until they're gone.
+func (m *mysql) killSessions() error {
+	const listSessions = "select id from information_schema.processlist where db = database() and id <> connection_id()"
+
+	for {
+		sessions, err := queryColumn(m.db, listSessions)
+		if err != nil {
+			return err
+		}
+		if len(sessions) == 0 {
+			return nil
+		}
+
+		for _, id := range sessions {
+			// This fails if the session has ended in the meantime, which is fine.
+			_ = m.exec("kill " + id)
+		}
+	}
+}
+
+// restoreChangedTables refills the tables that differ from their backups, and returns how many
+// there were.
+func (m *mysql) restoreChangedTables() (int, error) {
+	current, err := m.read()
+	if err != nil {
+		return 0, err
+	}
+
+	restored := 0
+	for i, t := range m.tables {
+		if current[t.name].rows == m.saved[t.name].rows {
+			continue
+		}
+
+		refill := fmt.Sprintf("insert into `%s` (%s) select %s from idempotencytest_%d",
+			t.name, t.columnList, t.columnList, i)
+		if err := m.exec("delete from `"+t.name+"`", refill); err != nil {
+			return 0, err
+		}
+		restored++
+	}
+	return restored, nil
+}
+
+// resetAutoIncrement makes generated IDs resume after the saved rows, or well beyond them for
+// [advancedIDs].
+func (m *mysql) resetAutoIncrement(ids idMode) error {
+	for _, t := range m.tables {
+		if t.autoIncrementColumn == "" {
+			continue
+		}
+
+		query := fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, 2000, 0) from `%s`",
+			t.autoIncrementColumn, ids == advancedIDs, t.name)
+		values, err := queryColumn(m.db, query)
+		if err != nil {
+			return err
+		}
+
+		// If this ID is taken, the server uses the next free one.
+		firstID := values[0]
+		if err := m.exec(fmt.Sprintf("alter table `%s` auto_increment = %s", t.name, firstID)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *mysql) read() (snapshot, error) {
+	tables := make(snapshot)
+	for _, t := range m.tables {
+		result, err := queryTable(m.db, "select "+t.columnList+" from `"+t.name+"`")
+		if err != nil {
+			return nil, err
+		}
+
+		columns := strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
+		tables[t.name] = table{columns: columns, rows: result.rows}
+	}
+	return tables, nil
+}

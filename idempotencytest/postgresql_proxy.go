@@ -1,0 +1,157 @@
+package idempotencytest
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// pgConnectionFailure is the SQLSTATE for connection_failure.
+const pgConnectionFailure = "08006"
+
+// pgProxy is a TCP proxy between one instance of the service and PostgreSQL. It speaks the wire
+// protocol, so it can record statements and inject faults whichever driver the service uses. It
+// also logs in on the service's behalf, so the service needs neither a password nor TLS.
+//
+// The proxy doesn't report I/O errors. It closes the connection, and leaves the reporting to the
+// service's driver.
+type pgProxy struct {
+	listener net.Listener
+	config   *pgconn.Config
+	recorder *recorder
+
+	ctx        context.Context //nolint:containedctx // Canceling it closes all connections.
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup
+}
+
+func startPGProxy(config *pgconn.Config, rec *recorder) (*pgProxy, error) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+
+	p := &pgProxy{listener: listener, config: config, recorder: rec}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.goroutines.Go(p.acceptLoop)
+	return p, nil
+}
+
+// close drops all connections. It can't wait for the proxy's goroutines, because a simulated crash
+// calls it from one of them.
+func (p *pgProxy) close() {
+	_ = p.listener.Close()
+	p.cancel()
+}
+
+func (p *pgProxy) acceptLoop() {
+	for connID := 1; ; connID++ {
+		client, err := p.listener.Accept()
+		if err != nil {
+			return
+		}
+		p.goroutines.Go(func() { p.serve(connID, client) })
+	}
+}
+
+// serve handles one of the service's connections until either side or the proxy is closed.
+func (p *pgProxy) serve(connID int, client net.Conn) {
+	closeClient := p.closeWithProxy(client)
+	defer closeClient()
+
+	p.recorder.connOpened(connID)
+	defer p.recorder.connClosed(connID)
+
+	backend := pgproto3.NewBackend(client, client)
+	first, err := backend.ReceiveStartupMessage()
+	if err != nil {
+		return
+	}
+	startup, ok := first.(*pgproto3.StartupMessage)
+	if !ok {
+		// Any other message is a cancel request, after which the client closes its connection
+		// anyway.
+		return
+	}
+
+	server, err := p.logIn(connID, backend, startup.Parameters)
+	if err != nil {
+		return
+	}
+	closeServer := p.closeWithProxy(server)
+	defer closeServer()
+
+	p.recorder.connReady(connID)
+
+	relay := &pgRelay{recorder: p.recorder, connID: connID, client: client, server: server}
+	relay.run(backend)
+}
+
+// closeWithProxy arranges for conn to be closed when the proxy is. The returned function closes it
+// sooner.
+func (p *pgProxy) closeWithProxy(conn net.Conn) func() {
+	stop := context.AfterFunc(p.ctx, func() { _ = conn.Close() })
+	return func() {
+		stop()
+		_ = conn.Close()
+	}
+}
+
+// logIn connects to the server, completes the client's handshake and returns the server's socket.
+func (p *pgProxy) logIn(connID int, backend *pgproto3.Backend, params map[string]string) (net.Conn, error) {
+	conn, err := p.connect(params)
+	if err != nil {
+		backend.Send(loginErrorResponse(err))
+		return nil, errors.Join(err, backend.Flush())
+	}
+
+	server, err := conn.Hijack()
+	if err != nil {
+		return nil, err
+	}
+
+	backend.Send(&pgproto3.AuthenticationOk{})
+	for name, value := range server.ParameterStatuses {
+		p.recorder.settingReported(connID, name, value)
+		backend.Send(&pgproto3.ParameterStatus{Name: name, Value: value})
+	}
+	backend.Send(&pgproto3.BackendKeyData{ProcessID: server.PID, SecretKey: server.SecretKey})
+	backend.Send(&pgproto3.ReadyForQuery{TxStatus: server.TxStatus})
+	return server.Conn, backend.Flush()
+}
+
+// connect opens a connection with the client's startup parameters, and prepares it for hijacking.
+func (p *pgProxy) connect(params map[string]string) (*pgconn.PgConn, error) {
+	config := p.config.Copy()
+	for name, value := range params {
+		if name != "user" && name != "database" {
+			config.RuntimeParams[name] = value
+		}
+	}
+
+	conn, err := pgconn.ConnectConfig(p.ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	if err := conn.SyncConn(p.ctx); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// loginErrorResponse tells the client why the proxy couldn't connect, in the server's own words if
+// possible.
+func loginErrorResponse(err error) *pgproto3.ErrorResponse {
+	response := &pgproto3.ErrorResponse{Severity: "FATAL", Code: pgConnectionFailure, Message: err.Error()}
+
+	var pgErr *pgconn.PgError
+	if errors.As(err, &pgErr) {
+		response.Code = pgErr.Code
+		response.Message = pgErr.Message
+	}
+	return response
+}

@@ -1,0 +1,67 @@
+package idempotencytest
+
+// pgListDatabasesSQL lists the databases that this role has created for earlier tests.
+const pgListDatabasesSQL = `select datname from pg_database ` +
+	`where datname like 'idempotencytest\_%' and datdba = current_user::regrole order by random()`
+
+// pgEmptyDatabaseSQL drops everything that an earlier test has left in the database.
+const pgEmptyDatabaseSQL = `do $$ declare name text; begin
+			for name in select nspname from pg_namespace ` +
+	`where nspname not like 'pg\_%' and nspname <> 'information_schema' loop
+				execute format('drop schema %I cascade', name);
+			end loop;
+			create schema public;
+		end $$`
+
+// pgListTablesSQL returns a [pgTable] for each table that isn't temporary, built in or part of an
+// extension. Like COPY, it leaves out generated columns.
+const pgListTablesSQL = `select c.oid::regclass::text, ` +
+	`case n.nspname when 'public' then '' else n.nspname || '.' end || c.relname,
+			array(select attname::text from pg_attribute ` +
+	`where attrelid = c.oid and attnum > 0 and not attisdropped and attgenerated = '' order by attnum)
+		from pg_class c join pg_namespace n on n.oid = c.relnamespace
+		where c.relkind = 'r' and c.relpersistence <> 't' and n.nspname not in ('pg_catalog', 'information_schema')
+			and not exists (select from pg_depend d ` +
+	`where d.classid = 'pg_class'::regclass and d.objid = c.oid and d.deptype = 'e') order by 2`
+
+// pgBuildSequenceResetSQL returns a script that sets each sequence to the value it has now, plus
+// the placeholder {step}.
+const pgBuildSequenceResetSQL = `select coalesce(string_agg(format('select setval(%L, least(%s, %s + {step}), %L)',
+			format('%I.%I', schemaname, sequencename), max_value, ` +
+	`coalesce(last_value, start_value), last_value is not null), '; '), '')
+		from pg_sequences`
+
+// pgBuildTriggerSwitchesSQL returns two scripts. The first drops the foreign keys and disables the
+// triggers, and the second undoes that.
+const pgBuildTriggerSwitchesSQL = `with change (lift, reinstate) as (
+				select format('alter table %s drop constraint %I', conrelid::regclass, conname),
+					format('alter table %s add constraint %I %s', ` +
+	`conrelid::regclass, conname, pg_get_constraintdef(oid))
+				from pg_constraint where contype = 'f' and conparentid = 0
+				union all select format('alter table %s disable trigger %I', tgrelid::regclass, tgname),
+					format('alter table %s enable trigger %I', tgrelid::regclass, tgname)
+				from pg_trigger where not tgisinternal and tgenabled = 'O'
+			) select coalesce(string_agg(lift, '; '), ''), coalesce(string_agg(reinstate, '; '), '') from change`
+
+// pgTerminateSessionsSQL ends the service's remaining sessions, and waits until they're gone.
+const pgTerminateSessionsSQL = `do $$ begin loop
+		perform pg_terminate_backend(pid) from pg_stat_activity
+			where datname = current_database() and pid <> pg_backend_pid() and backend_type = 'client backend';
+		exit when not found;
+		perform pg_sleep(0.001), pg_stat_clear_snapshot();
+	end loop; end $$`
+
+// pgSessionLeaksSQL describes the service's advisory locks and temporary tables. It leaves out the
+// lock on an outbox, which the forwarder may hold at any moment.
+const pgSessionLeaksSQL = `select 'the advisory lock ' || objid || ' is still held' from pg_locks
+			where locktype = 'advisory' and pid <> pg_backend_pid() ` +
+	`and database = (select oid from pg_database where datname = current_database())
+				and (classid::bigint << 32 | objid::bigint) not in (
+					select hashtextextended(relnamespace::regnamespace || '.' || relname, 0) ` +
+	`from pg_class where relname like 'idempotency%outbox')
+		union all select 'the temporary table ' || relname || ' still exists' ` +
+	`from pg_class where relpersistence = 't' and relkind = 'r'`
+
+// pgIsWaitingForLockSQL reports whether any session in the database is blocked by a lock.
+const pgIsWaitingForLockSQL = `select exists (select from pg_stat_activity ` +
+	`where datname = current_database() and wait_event_type = 'Lock')`

@@ -1,0 +1,137 @@
+package idempotencytest
+
+import (
+	"bytes"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// pgAdvancedIDStep is how far sequences skip ahead for [advancedIDs].
+const pgAdvancedIDStep = "1000000"
+
+// pgTable is a row of [pgListTablesSQL]. Its fields are exported so that pgx can scan into them.
+type pgTable struct {
+	QuotedName string
+	Name       string
+	Columns    []string
+}
+
+// save keeps the rows in memory, along with the SQL that restore will need.
+func (p *postgresql) save() error {
+	rows, _ := p.conn.Query(p.ctx, pgListTablesSQL) // CollectRows returns the error.
+	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[pgTable])
+	if err != nil {
+		return err
+	}
+	p.tables = tables
+
+	if err := p.conn.QueryRow(p.ctx, pgBuildSequenceResetSQL).Scan(&p.resetSequencesSQL); err != nil {
+		return err
+	}
+	if err := p.buildTriggerSQL(); err != nil {
+		return err
+	}
+
+	p.saved, err = p.read()
+	return err
+}
+
+// buildTriggerSQL decides how restore gets past triggers and foreign keys. A superuser can turn
+// them all off with one setting. Other roles have to remove each one and put it back in the same
+// transaction.
+func (p *postgresql) buildTriggerSQL() error {
+	if _, err := p.conn.Exec(p.ctx, "set session_replication_role = default"); err != nil {
+		return p.conn.QueryRow(p.ctx, pgBuildTriggerSwitchesSQL).Scan(&p.disableTriggersSQL, &p.enableTriggersSQL)
+	}
+
+	p.disableTriggersSQL = "set local session_replication_role = replica"
+	return nil
+}
+
+// restore rewrites the tables that have changed, and resets the sequences.
+func (p *postgresql) restore(ids idMode) error {
+	if _, err := p.conn.Exec(p.ctx, pgTerminateSessionsSQL); err != nil {
+		return err
+	}
+
+	current, err := p.read()
+	if err != nil {
+		return err
+	}
+
+	if err := p.execScript("begin; " + p.disableTriggersSQL); err != nil {
+		return err
+	}
+	for _, t := range p.tables {
+		if current[t.Name].rows == p.saved[t.Name].rows {
+			continue
+		}
+		if err := p.restoreTable(t); err != nil {
+			return err
+		}
+	}
+
+	step := "0"
+	if ids == advancedIDs {
+		step = pgAdvancedIDStep
+	}
+	resetSequences := strings.ReplaceAll(p.resetSequencesSQL, "{step}", step)
+	return p.execScript(p.enableTriggersSQL + "; " + resetSequences + "; commit")
+}
+
+func (p *postgresql) restoreTable(t pgTable) error {
+	if err := p.execScript("delete from " + t.QuotedName); err != nil {
+		return err
+	}
+
+	rows := strings.NewReader(p.saved[t.Name].rows)
+	_, err := p.conn.PgConn().CopyFrom(p.ctx, rows, "copy "+t.QuotedName+" from stdin")
+	return err
+}
+
+// execScript executes one or more statements in a single round trip.
+func (p *postgresql) execScript(script string) error {
+	return p.conn.PgConn().Exec(p.ctx, script).Close()
+}
+
+// read downloads only the tables whose checksums have changed since save.
+func (p *postgresql) read() (snapshot, error) {
+	checksums, err := p.checksums()
+	if err != nil {
+		return nil, err
+	}
+
+	// The first call comes from save.
+	if p.savedChecksums == nil {
+		p.savedChecksums = checksums
+	}
+
+	tables := make(snapshot)
+	for i, t := range p.tables {
+		if saved, ok := p.saved[t.Name]; ok && checksums[i] == p.savedChecksums[i] {
+			tables[t.Name] = saved
+			continue
+		}
+
+		var rows bytes.Buffer
+		if _, err := p.conn.PgConn().CopyTo(p.ctx, &rows, "copy "+t.QuotedName+" to stdout"); err != nil {
+			return nil, err
+		}
+		tables[t.Name] = table{columns: t.Columns, rows: rows.String()}
+	}
+	return tables, nil
+}
+
+// checksums returns a checksum for each of p.tables that doesn't depend on the order of the rows.
+func (p *postgresql) checksums() ([]string, error) {
+	subqueries := make([]string, len(p.tables))
+	for i, t := range p.tables {
+		subqueries[i] = "(select count(*) || ' ' || coalesce(sum(hashtextextended(t::text, 0)), 0) from only " +
+			t.QuotedName + " t)"
+	}
+
+	var checksums []string
+	err := p.conn.QueryRow(p.ctx, "select array["+strings.Join(subqueries, ", ")+"]::text[]").Scan(&checksums)
+	return checksums, err
+}

@@ -1,0 +1,76 @@
+package idempotencytest
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+)
+
+// publishedMessage is a message that the service has published or stored in an outbox.
+type publishedMessage struct {
+	topic   string
+	uuid    string
+	payload string
+
+	// duringEventTx is true if an event's transaction was open when the message was published.
+	duringEventTx bool
+}
+
+// outboxEnvelope is the part of an outbox's stored format that the test compares.
+type outboxEnvelope struct {
+	Topic   string `json:"destination_topic"`
+	UUID    string `json:"uuid"`
+	Payload []byte `json:"payload"`
+}
+
+// outboxMessages returns the messages that are waiting in outboxes. They count as published,
+// because the forwarder may lag behind or not run in the test at all.
+func (s snapshot) outboxMessages() []publishedMessage {
+	var messages []publishedMessage
+	for name, t := range s {
+		if !isLibraryTable(name) || !strings.HasSuffix(name, "outbox") {
+			continue
+		}
+
+		// The column is "payload" on PostgreSQL and "envelope" elsewhere. The other index is -1.
+		column := max(slices.Index(t.columns, "payload"), slices.Index(t.columns, "envelope"))
+
+		for _, value := range t.sortedValues(column) {
+			var envelope outboxEnvelope
+			if err := json.Unmarshal([]byte(decodeValue(value)), &envelope); err != nil {
+				continue
+			}
+
+			messages = append(messages, publishedMessage{
+				topic:   envelope.Topic,
+				uuid:    envelope.UUID,
+				payload: string(envelope.Payload),
+			})
+		}
+	}
+	return messages
+}
+
+// topicsOf returns the topic of each distinct message, sorted.
+func topicsOf(messages []publishedMessage) []string {
+	var topics []string
+	for _, msg := range withoutDuplicates(messages) {
+		topics = append(topics, msg.topic)
+	}
+	slices.Sort(topics)
+	return topics
+}
+
+// withoutDuplicates keeps the first message for each topic and UUID. Publishing a message twice
+// isn't a bug, because consumers skip the duplicate.
+func withoutDuplicates(messages []publishedMessage) []publishedMessage {
+	var distinct []publishedMessage
+	seen := make(map[string]bool)
+	for _, msg := range messages {
+		if id := msg.topic + " " + msg.uuid; !seen[id] {
+			seen[id] = true
+			distinct = append(distinct, msg)
+		}
+	}
+	return distinct
+}

@@ -1,0 +1,163 @@
+package idempotencytest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+const (
+	// minRaceTimeout is the least time that the second event gets to finish or block while the
+	// first is paused.
+	minRaceTimeout = 2 * time.Second
+
+	// maxRaceTimeout leaves the paused event enough time to finish before its delivery times out.
+	maxRaceTimeout = replyTimeout / 2
+
+	// minSlowStatement is the least time that a statement must take before it looks like a lock
+	// wait.
+	minSlowStatement = 300 * time.Millisecond
+)
+
+// serialResult is the outcome of processing a pair of events one after the other.
+type serialResult struct {
+	// run holds the statements of the first event and the errors of both.
+	run *run
+
+	// tables is nil unless both events were acked.
+	tables snapshot
+
+	// isSecondHandled is true if at least one handler ran for the second event.
+	isSecondHandled bool
+
+	// duplicateID is the first event's ID if one of its handlers didn't run for the second event,
+	// which suggests that the handler saw the same ID twice.
+	duplicateID string
+
+	// duration is how long the two deliveries took together.
+	duration time.Duration
+}
+
+// playSerially delivers the second event after the first has been acked.
+func (r raceTest) playSerially(ids idMode) serialResult {
+	s := r.prepareForPair(r.pair, scenario{ids: ids})
+	defer s.stop()
+
+	startedAt := time.Now()
+	earlierKeys := s.run.handledKeys()
+
+	firstReply := s.deliver(r.pair.first)
+	if firstReply != acked {
+		return serialResult{run: s.run}
+	}
+	s.run.statements = s.recorder.recorded()
+	firstKeys := s.run.handledKeys()[len(earlierKeys):]
+
+	secondReply := s.deliver(r.pair.second)
+	duration := time.Since(startedAt)
+	secondKeys := s.run.handledKeys()[len(earlierKeys)+len(firstKeys):]
+
+	result := serialResult{
+		run:             s.run,
+		isSecondHandled: len(secondKeys) > 0,
+		duplicateID:     findDuplicateID(firstKeys, secondKeys),
+		duration:        duration,
+	}
+	if secondReply == acked {
+		result.tables = r.readOutcome(s)
+	}
+	return result
+}
+
+// findDuplicateID returns the event ID seen by the last handler that ran for the first event but
+// not for the second, or "" if they all ran for both.
+func findDuplicateID(firstKeys, secondKeys []idempotency.Key) string {
+	for _, first := range slices.Backward(firstKeys) {
+		ranAgain := slices.ContainsFunc(secondKeys, func(second idempotency.Key) bool {
+			return second.SubscriberID == first.SubscriberID
+		})
+		if !ranAgain {
+			return first.EventID
+		}
+	}
+	return ""
+}
+
+// playConcurrently pauses the first event at the given statement, and delivers the second in the
+// meantime.
+//
+// tables is nil unless the events overlapped and were both processed. notTriedReason is empty only
+// if, in addition, the second event got as far as the database allowed. Both can be set, since a
+// partial overlap may still expose a bug.
+func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (tables snapshot, notTriedReason string) {
+	pause := fault{kind: faultPause, at: at, paused: make(chan struct{}), resume: make(chan struct{})}
+	s := r.prepareForPair(r.pair, scenario{fault: pause})
+	defer s.stop()
+
+	replies := make(chan reply, 2)
+	go func() { replies <- s.deliverUntilAcked(r.pair.first) }()
+	select {
+	case <-pause.paused:
+	case <-replies:
+		close(pause.resume)
+		return nil, reasonFewerStatements
+	}
+
+	handledBefore := len(s.run.handledKeys())
+	go func() { replies <- s.deliverUntilAcked(r.pair.second) }()
+	isDoneOrBlocked := r.waitUntilDoneOrBlocked(s, replies, serialDuration)
+	hasSecondStarted := len(s.run.handledKeys()) > handledBefore
+
+	close(pause.resume)
+	earlierReply := <-replies
+	laterReply := <-replies
+
+	if !hasSecondStarted {
+		return nil, "the second handler did not start; allow two connections and two events at a time"
+	}
+	if earlierReply != acked || laterReply != acked {
+		return nil, "one of them was not processed; see the log of the service"
+	}
+
+	tables = r.readOutcome(s)
+	if !isDoneOrBlocked {
+		return tables, "the second handler neither finished nor waited for the database"
+	}
+	return tables, ""
+}
+
+// waitUntilDoneOrBlocked waits for the second event to finish or to block on a database lock, and
+// reports whether it did. The limits grow with serialDuration to allow for slow handlers and busy
+// machines.
+func (r raceTest) waitUntilDoneOrBlocked(s *Service, replies <-chan reply, serialDuration time.Duration) bool {
+	timeout := min(minRaceTimeout+4*serialDuration, maxRaceTimeout)
+	slowThreshold := minSlowStatement + 2*serialDuration
+
+	return waitUntil(timeout, func() bool {
+		if len(replies) > 0 {
+			return true
+		}
+		return r.db.isWaitingForLock(s.recorder.hasSlowStatement(slowThreshold))
+	})
+}
+
+// readOutcome waits for the service to finish, and returns the tables to compare.
+func (r raceTest) readOutcome(s *Service) snapshot {
+	s.recorder.waitUntilQuiet(r.quietPeriod)
+	tables := r.readTables()
+
+	s.run.mu.Lock()
+	defer s.run.mu.Unlock()
+
+	s.run.tables = tables
+
+	// Two different events can each leave a step to the other, such as shipping an order. The rows
+	// won't show that if the step only publishes a message, has an effect or fills an ignored
+	// column like shipped_at, so compare those too.
+	if !r.pair.isCopy {
+		tables[nullsPseudoTable] = singleColumnTable("column", r.ignoredByUser.nullColumns(tables))
+		tables.addOutput(append(tables.outboxMessages(), s.run.published...), s.run.effects)
+	}
+	return tables
+}

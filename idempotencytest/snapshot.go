@@ -1,0 +1,133 @@
+package idempotencytest
+
+import (
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// snapshot holds a database's committed rows, by table name.
+type snapshot map[string]table
+
+// Races and batches add these pseudo-tables to a snapshot, so that other results are compared and
+// printed just like rows.
+const (
+	publishedPseudoTable = "(published)"
+	effectsPseudoTable   = "(effects)"
+	nullsPseudoTable     = "(null)"
+)
+
+func (s snapshot) claimCount() int {
+	count := 0
+	for name, t := range s {
+		if withoutSchema(name) == "idempotency_claim" {
+			count += t.rowCount()
+		}
+	}
+	return count
+}
+
+// parkedErrors returns the errors of the parked events. An event that's only waiting behind another
+// has none.
+func (s snapshot) parkedErrors() []string {
+	var errs []string
+	for name, t := range s {
+		if withoutSchema(name) != "idempotency_parked" {
+			continue
+		}
+
+		for _, value := range t.sortedValues(slices.Index(t.columns, "error")) {
+			if value != "" && value != encodedNull {
+				errs = append(errs, decodeValue(value))
+			}
+		}
+	}
+	return errs
+}
+
+// addOutput adds the pseudo-tables for the topics of published messages and for effects.
+func (s snapshot) addOutput(published []publishedMessage, effects []string) {
+	s[publishedPseudoTable] = singleColumnTable("topic", topicsOf(published))
+	s[effectsPseudoTable] = singleColumnTable("effect", effects)
+}
+
+func withoutSchema(tableName string) string {
+	return tableName[strings.LastIndex(tableName, ".")+1:]
+}
+
+// table is the content of one table.
+type table struct {
+	columns []string
+
+	// rows uses the text format of PostgreSQL's COPY on every database: one line per row, with tabs
+	// between the values.
+	rows string
+}
+
+func singleColumnTable(column string, values []string) table {
+	t := table{columns: []string{column}}
+	for _, value := range values {
+		t.rows += encodeRow([]any{value})
+	}
+	return t
+}
+
+func (t table) rowCount() int {
+	return strings.Count(t.rows, "\n")
+}
+
+// sortedValues returns a column's encoded values, sorted as strings.
+func (t table) sortedValues(column int) []string {
+	var values []string
+	for row := range strings.Lines(t.rows) {
+		values = append(values, splitRow(row)[column])
+	}
+	slices.Sort(values)
+	return values
+}
+
+// encodedNull is how COPY writes NULL.
+const encodedNull = `\N`
+
+var (
+	valueEscaper   = strings.NewReplacer(`\`, `\\`, "\t", `\t`, "\n", `\n`)
+	valueUnescaper = strings.NewReplacer(`\\`, `\`, `\t`, "\t", `\n`, "\n")
+)
+
+// encodeRow formats a row as COPY would.
+func encodeRow(row []any) string {
+	values := make([]string, len(row))
+	for i, value := range row {
+		values[i] = encodeValue(value)
+	}
+	return strings.Join(values, "\t") + "\n"
+}
+
+func encodeValue(value any) string {
+	switch v := value.(type) {
+	case nil:
+		return encodedNull
+	case []byte:
+		return valueEscaper.Replace(string(v))
+	case time.Time:
+		return v.Format(time.RFC3339Nano)
+	default:
+		return valueEscaper.Replace(fmt.Sprint(v))
+	}
+}
+
+func splitRow(row string) []string {
+	return strings.Split(strings.TrimSuffix(row, "\n"), "\t")
+}
+
+// decodeValue returns the original bytes of an encoded value.
+func decodeValue(value string) string {
+	// This prefix marks a bytea, which PostgreSQL always writes as valid hexadecimal.
+	if digits, isHex := strings.CutPrefix(value, `\\x`); isHex {
+		decoded, _ := hex.DecodeString(digits)
+		return string(decoded)
+	}
+	return valueUnescaper.Replace(value)
+}

@@ -1,0 +1,112 @@
+package idempotencytest
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const (
+	// libraryTablesPattern spells out the library's table names, because a service's own tables and
+	// columns may start with "idempotency_" too.
+	libraryTablesPattern = `idempotency_(claim|produced_message|call|failure|change|` +
+		`parked(_name|_gate|_version)?|schema|(\w+_)?outbox(_lease)?)`
+
+	// libraryCallsPattern matches the library's statements that don't name a table. They set up a
+	// session, wait for standbys or lock an outbox.
+	libraryCallsPattern = `'idempotency\.encoding'|` +
+		`pg_logical_emit_message\(true, 'idempotency'|` +
+		`pg_try_advisory_xact_lock\(hashtextextended\(`
+)
+
+// The proxies see only SQL text, so these patterns tell who sent a statement and what it does.
+var (
+	libraryTableName = regexp.MustCompile(`(^|\.)` + libraryTablesPattern + `$`)
+
+	librarySQL = regexp.MustCompile(`\b` + libraryTablesPattern + `\b|` + libraryCallsPattern)
+	claimSQL   = regexp.MustCompile(`(?i)\binsert into \S*\bidempotency_claim\b`)
+	controlSQL = regexp.MustCompile(`(?i)^(begin|start|commit|end|rollback|savepoint|release|pragma|set|do)\b`)
+	commitSQL  = regexp.MustCompile(`(?i)(^|; )(commit|end)( and no chain no release)?$`)
+	selectSQL  = regexp.MustCompile(`(?i)^select\b`)
+	readingSQL = regexp.MustCompile(`(?i)\b(select|call|perform)\b`)
+	writingSQL = regexp.MustCompile(`(?i)\b(insert|update|delete|merge|replace)\b`)
+)
+
+// statement is the SQL that a service sends in one round trip, which may be several commands.
+type statement struct {
+	connID int
+	text   string
+
+	// inHandler is true if any handler was running at the time.
+	inHandler bool
+
+	// inEventTx is true if the statement ran in an event's transaction, meaning one that has
+	// inserted a claim.
+	inEventTx bool
+
+	// endedEventTx is true if the statement committed or rolled back an event's transaction.
+	endedEventTx bool
+
+	// position is zero if the statement isn't worth a fault, because a crash after it would leave
+	// the same state as a crash before it.
+	position position
+
+	// errorText is empty unless the statement failed.
+	errorText string
+
+	// fault is the fault that was injected at this statement, if any.
+	fault faultKind
+}
+
+// accessesServiceData reports whether the statement may read or write the service's rows, as
+// opposed to controlling the session or doing the library's bookkeeping.
+func (s statement) accessesServiceData() bool {
+	isControl := controlSQL.MatchString(s.text)
+
+	// The library sends nothing of its own accord while a handler has the transaction, so table
+	// names don't matter here. A read or write may still follow a SET or hide inside a DO block.
+	if s.inHandler && s.inEventTx {
+		return !isControl || readingSQL.MatchString(s.text) || writingSQL.MatchString(s.text)
+	}
+	return !isControl && !librarySQL.MatchString(s.text)
+}
+
+// writesOutsideEventTx reports whether the statement may be a write that no claim protects.
+func (s statement) writesOutsideEventTx() bool {
+	return !s.inEventTx && s.accessesServiceData() && !selectSQL.MatchString(s.text)
+}
+
+func (s statement) isCommit() bool {
+	return commitSQL.MatchString(s.text)
+}
+
+// failedByItself reports whether the statement failed without an injected fault.
+func (s statement) failedByItself() bool {
+	return s.errorText != "" && s.fault == faultNone
+}
+
+func (s statement) mentionsAnyTable(diffs []difference) bool {
+	return slices.ContainsFunc(diffs, func(diff difference) bool {
+		return strings.Contains(s.text, withoutSchema(diff.name))
+	})
+}
+
+// summary returns a short form of the statement for findings and logs.
+func (s statement) summary() string {
+	const (
+		maxLength = 100
+		ellipsis  = "..."
+	)
+
+	if s.isCommit() {
+		return "COMMIT"
+	}
+	if len(s.text) <= maxLength {
+		return s.text
+	}
+	return strings.ToValidUTF8(s.text[:maxLength-len(ellipsis)], "") + ellipsis
+}
+
+func isLibraryTable(name string) bool {
+	return libraryTableName.MatchString(name)
+}
