@@ -2,76 +2,82 @@ package operator
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
-	"strings"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency"
 )
 
-const otherRequestRepair = "If the request changed by mistake, make the handler send the saved request again. " +
-	"If it changed on purpose, as when a fix corrects an amount, make up the difference at the other service " +
-	"and update the saved request, as " +
-	"https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/replay.md describes. " +
-	"Use a new operation key only for a separate operation, because a new key makes the call again."
+// call is a stored call to an external service, together with the events that depend on it.
+type call struct {
+	idempotency.CallRecord
 
-// explainCall returns the ID of the call that an event's error names, and what to do before retrying the event.
-// Both are empty if there is no such call, since a handler's own error may read like that of a call.
-func (by finder) explainCall(ctx context.Context, errorText string) (id, advice string) {
-	id = fault.CallIn(errorText)
+	// These shadow the record's byte slices, which the JSON output would encode as base64. Example
+	// is empty in lists.
+	Request json.RawMessage
+	Answer  json.RawMessage
+	Example json.RawMessage `json:",omitempty"`
 
-	calls, err := by.findCalls(ctx, id)
-	if err != nil {
-		return id, "The call " + display.Line(id) + " could not be read, so look this event up again for advice."
-	}
-	if len(calls) == 0 {
-		return "", ""
-	}
-
-	// Names and operation keys may contain slashes, so several calls can share an ID.
-	if i := slices.IndexFunc(calls, func(c call) bool { return c.Answer == nil }); i >= 0 {
-		return id, calls[i].advice(errorText)
-	}
-	return id, calls[0].advice(errorText)
+	// Waiting has the events that failed because of this call.
+	Waiting []failure
 }
 
-// advice suggests settling the call only if the event can then succeed. Otherwise, the user would overwrite the
-// other service's real answer for nothing.
-func (c call) advice(errorText string) string {
-	id := display.Line(c.String())
-	isAnswered := c.Answer != nil
+func newCall(record idempotency.CallRecord) call {
+	return call{
+		CallRecord: record,
+		Request:    record.Request,
+		Answer:     record.Answer,
+		Example:    record.Example,
+	}
+}
 
+// State describes the call in a sentence.
+func (c call) State() string {
 	switch {
-	case strings.Contains(errorText, fault.ErasedRequestText):
-		return "The saved request of the call " + id + " was erased, so no request matches it. " +
-			"If this event repeats that call and its work is done, remove the event instead of retrying it. " +
-			"If it is a separate operation, give it its own operation key, which makes a new call."
-
-	case strings.Contains(errorText, fault.OtherRequestText) && isAnswered:
-		return "The call " + id + " was already made with a different request, and changing its answer won't help. " +
-			"Look up the call to see the saved request. " + otherRequestRepair
-
-	case strings.Contains(errorText, fault.OtherRequestText):
-		return "The call " + id + " was begun with a different request and has no answer, so ask the other service. " +
-			"If the call was not executed, marking it as not executed lets the new request through. " +
-			"If it was executed, enter its answer, but the requests must also match. " + otherRequestRepair
-
-	case strings.Contains(errorText, fault.UnusedAnswerText), strings.Contains(errorText, fault.ChangingKeyText):
-		return "The handler doesn't ask for the call " + id + " each time it runs. " +
-			"Fix the handler so that every run uses the same operation key. " +
-			"Check what the other service has already done, because a new operation key makes the call again."
-
-	case isAnswered && fault.IsUncertain(errorText):
-		return "The call " + id + " has an answer now, so leave the call as it is."
-
-	case isAnswered:
-		return "The call " + id + " already has an answer. If the error says that the answer can't be decoded, " +
-			"fix the call's result type, or replace the answer if somebody mistyped it. " +
-			"Otherwise, leave the answer as it is, and fix the error's cause if it persists."
-
+	case c.Answer != nil:
+		return "This call has an answer. The handler gets it instead of making the call again."
 	case c.IsUnderWay:
-		return "Settle the call " + id + " first, if it still has no answer once its Timeout has passed."
+		return "A consumer may be making this call at the moment."
+	default:
+		return "No answer came, so this call may have been executed."
+	}
+}
+
+// findCalls returns the calls whose ID, in the form "name/key", equals id. Names and operation keys
+// may contain slashes themselves, so each slash is tried as the separator.
+func findCalls(ctx context.Context, store Store, id string) ([]call, error) {
+	if !isStorable(id) {
+		return nil, nil
 	}
 
-	return "Settle the call " + id + " first."
+	var calls []call
+	for i, char := range id {
+		if char != '/' {
+			continue
+		}
+
+		record, err := store.LookupCall(ctx, idempotency.CallID{Name: id[:i], Key: id[i+1:]})
+		if err != nil {
+			return calls, err
+		}
+		if record != nil {
+			calls = append(calls, newCall(*record))
+		}
+	}
+	return calls, nil
+}
+
+// withWaitingEvents returns a copy of calls in which each call has the failed events that it
+// caused.
+func withWaitingEvents(calls []call, failed []failure) []call {
+	failedByCall := make(map[string][]failure)
+	for _, f := range failed {
+		failedByCall[f.Call] = append(failedByCall[f.Call], f)
+	}
+
+	calls = slices.Clone(calls)
+	for i, c := range calls {
+		calls[i].Waiting = failedByCall[c.String()]
+	}
+	return calls
 }

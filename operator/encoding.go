@@ -6,26 +6,72 @@ import (
 	"unicode/utf8"
 )
 
-// This file finds what editors and shells add to a text, or change in it, without showing it.
+// These are the byte order marks that an editor may put at the start of a file.
+const (
+	bomUTF8    = "\ufeff"
+	bomUTF16LE = "\xff\xfe"
+	bomUTF16BE = "\xfe\xff"
+)
 
-// asMeant removes a line break that an editor has added to JSON. For any other such change of old, it says what the problem is.
-func asMeant(text, old []byte) (meant []byte, problem string) {
-	switch problem = misencoded(text, old); {
-	case problem != "":
-	case isBinary(text), isBinary(old) && !utf8.Valid(text):
-		// In binary data, the byte of a line break may be a number.
-	case isJSONDocument(old), isJSONDocument(text):
-		if len(finalBreaks(old)) == 0 {
-			text = bytes.TrimRight(text, "\r\n")
-		}
-	default:
-		problem = changedLineBreaks(text, old)
+// cleanEdited deals with the invisible changes that editors and shells make to text, such as a
+// different encoding or an extra line break. It detects them by comparing text with the old
+// payload.
+//
+// A line break added to the end of JSON has no meaning, so it's removed. Any other change might be
+// deliberate, so it's left in place and described in problem, which completes the sentence "The new
+// payload ...".
+func cleanEdited(text, old []byte) (cleaned []byte, problem string) {
+	if problem := encodingProblem(text, old); problem != "" {
+		return text, problem
 	}
-	return text, problem
+
+	// In binary data, a byte that looks like a line break may be part of a number.
+	staysBinary := isBinary(old) && !utf8.Valid(text)
+	if isBinary(text) || staysBinary {
+		return text, ""
+	}
+
+	if !isJSONDocument(old) && !isJSONDocument(text) {
+		return text, lineBreakProblem(text, old)
+	}
+
+	if len(finalBreaks(old)) == 0 {
+		return bytes.TrimRight(text, "\r\n"), ""
+	}
+	return text, ""
 }
 
-// changedLineBreaks says what an editor seems to have done to the line breaks of old, or nothing.
-func changedLineBreaks(text, old []byte) string {
+// encodingProblem says what is wrong with the encoding of text, or returns "". It accepts any flaw
+// that old already had.
+func encodingProblem(text, old []byte) string {
+	if addsPrefix(text, old, bomUTF8) {
+		return "begins with a byte order mark; save it as UTF-8 without one"
+	}
+	if addsPrefix(text, old, bomUTF16LE) || addsPrefix(text, old, bomUTF16BE) {
+		return "begins with the byte order mark of UTF-16; save it as UTF-8 without one"
+	}
+
+	// If the old payload wasn't meant to be UTF-8 text, any bytes may replace it.
+	hadOtherEncoding := !utf8.Valid(old) && !beginsAsJSON(old)
+	if isBinary(old) || hadOtherEncoding {
+		return ""
+	}
+
+	if countControls(text) > countControls(old) {
+		return "has control characters, as UTF-16 has; save it as UTF-8 text"
+	}
+	if !utf8.Valid(text) && utf8.Valid(old) {
+		return "is in another encoding, such as Windows-1252; save it as UTF-8"
+	}
+	return ""
+}
+
+func addsPrefix(text, old []byte, prefix string) bool {
+	return bytes.HasPrefix(text, []byte(prefix)) && !bytes.HasPrefix(old, []byte(prefix))
+}
+
+// lineBreakProblem says what an editor seems to have done to the line breaks of old, or returns "".
+func lineBreakProblem(text, old []byte) string {
 	const (
 		windows = "has the line breaks of Windows (CRLF), unlike the old one; save it with LF"
 		extra   = "ends with a line break that the old one lacks; remove it"
@@ -50,50 +96,56 @@ func changedLineBreaks(text, old []byte) string {
 	return extra
 }
 
+// finalBreaks returns the line breaks at the end of text.
+func finalBreaks(text []byte) []byte {
+	trimmed := bytes.TrimRight(text, "\r\n")
+	return text[len(trimmed):]
+}
+
+// countFinalBreaks counts CRLF as one line break.
 func countFinalBreaks(text []byte) int {
 	breaks := finalBreaks(text)
 	return len(breaks) - bytes.Count(breaks, []byte("\r\n"))
 }
 
-// misencoded says what is wrong with the encoding of a text that replaces old, or nothing. It accepts each fault that old has.
-func misencoded(text, old []byte) string {
-	hasNew := func(mark string) bool {
-		return bytes.HasPrefix(text, []byte(mark)) && !bytes.HasPrefix(old, []byte(mark))
-	}
-	switch {
-	case hasNew("\ufeff"):
-		return "begins with a byte order mark; save it as UTF-8 without one"
-	case hasNew("\xff\xfe"), hasNew("\xfe\xff"):
-		return "begins with the byte order mark of UTF-16; save it as UTF-8 without one"
-	case isBinary(old), !utf8.Valid(old) && !beginsAsJSON(old):
-		// Any bytes may replace those that were not UTF-8 text.
-	case countControls(text) > countControls(old):
-		return "has control characters, as UTF-16 has; save it as UTF-8 text"
-	case !utf8.Valid(text) && utf8.Valid(old):
-		return "is in another encoding, such as Windows-1252; save it as UTF-8"
-	}
-	return ""
+// isJSONDocument is like [json.Valid], but rejects values such as a bare number, which could just
+// as well be plain text.
+func isJSONDocument(text []byte) bool {
+	return json.Valid(text) && bytes.ContainsAny(text, `{["`)
 }
 
-func finalBreaks(text []byte) []byte { return text[len(bytes.TrimRight(text, "\r\n")):] }
-
-// isJSONDocument is false for a bare number, which may as well be plain text.
-func isJSONDocument(text []byte) bool { return json.Valid(text) && bytes.ContainsAny(text, `{["`) }
-
-func beginsAsJSON(text []byte) bool { return len(text) > 0 && (text[0] == '{' || text[0] == '[') }
+func beginsAsJSON(text []byte) bool {
+	return len(text) > 0 && (text[0] == '{' || text[0] == '[')
+}
 
 func isBinary(payload []byte) bool {
-	// A protobuf message whose only field is a string can look like text. It consists of the tag of field 1, which equals a line
-	// break, one byte for the length, and the string. If the length is 32 or more, countControls may find nothing in it.
-	isOneString := len(payload) > 1 && payload[0] == '\n' && int(payload[1]) == len(payload)-2
-	return isOneString || !beginsAsJSON(payload) && countControls(payload) > 0
+	if isProtobufString(payload) {
+		return true
+	}
+	return !beginsAsJSON(payload) && countControls(payload) > 0
 }
 
-func countControls(text []byte) (n int) {
+// isProtobufString recognizes a protobuf message whose only field is a short string. Such a message
+// can pass for text: the tag of field 1 is the same byte as a line break, and a length of 32 or
+// more isn't a control character.
+func isProtobufString(payload []byte) bool {
+	const headerBytes = 2
+	if len(payload) < headerBytes {
+		return false
+	}
+
+	tag := payload[0]
+	length := int(payload[1])
+	return tag == '\n' && length == len(payload)-headerBytes
+}
+
+// countControls counts the control characters that don't occur in ordinary text.
+func countControls(text []byte) int {
+	count := 0
 	for _, b := range text {
 		if b < ' ' && b != '\t' && b != '\r' && b != '\n' {
-			n++
+			count++
 		}
 	}
-	return n
+	return count
 }

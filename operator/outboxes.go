@@ -4,33 +4,40 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 	"github.com/watermill-idempotency/idempotency/internal/tables/outboxes"
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// outboxPatience is how long a message may wait in an outbox before it needs a person. The alert has the same limit.
-const outboxPatience = 5 * time.Minute
+const (
+	// outboxStuckAfter is how long a message may wait before its outbox needs attention. The
+	// alerting rule uses the same threshold.
+	outboxStuckAfter = 5 * time.Minute
 
-// outbox is a table of package outbox. With package shards, its name is SHARD/TABLE.
+	// firstOutboxMessage selects an outbox's first message, whatever its number.
+	firstOutboxMessage = 0
+)
+
+// outbox summarizes an outbox table. In a sharded store, its name has the form "shard/table".
 type outbox struct {
 	idempotency.OutboxStats
-	// First is nil if the outbox is empty. It has no payload and no metadata.
+
+	// First is the next message to be published, without its payload and metadata. It's nil if the
+	// outbox is empty.
 	First *outboxMessage `json:",omitempty"`
 }
 
-// IsStuck reports whether the outbox needs a person.
-func (o outbox) IsStuck() bool { return o.Messages > 0 && time.Since(o.Oldest) >= outboxPatience }
+// IsStuck reports whether the outbox needs attention.
+func (o outbox) IsStuck() bool {
+	return o.Messages > 0 && time.Since(o.Oldest) >= outboxStuckAfter
+}
 
-// Count marks a number of messages that is an estimate.
+// Count formats the number of waiting messages, with a tilde if it's an estimate.
 func (o outbox) Count() string {
 	if o.Messages > outboxes.MaxCounted {
 		return "~" + display.Plural(o.Messages, "message")
@@ -38,109 +45,113 @@ func (o outbox) Count() string {
 	return display.Plural(o.Messages, "message")
 }
 
+// outboxMessage is a message that is waiting in an outbox.
 type outboxMessage struct {
 	Outbox string
 	outboxes.Message
+
+	// db and table say where to delete the message from if it's discarded.
 	db    stores.Database
 	table string
 }
 
-// ID returns what a lookup finds the message by after a discard.
-func (m outboxMessage) ID() string { return cmp.Or(m.EventID, m.UUID) }
+// ID returns the ID under which a discard is recorded, and so the ID to search for afterwards.
+func (m outboxMessage) ID() string {
+	return cmp.Or(m.EventID, m.UUID)
+}
 
-func outboxPrefix(db stores.Database) string {
-	if db.Shard == "" {
-		return ""
+type outboxList struct {
+	readable []outbox
+
+	// hasForbidden is true if there is also an outbox that the role may not read.
+	hasForbidden bool
+}
+
+// listOutboxes returns the outboxes of all shards. A missing privilege isn't an error, because the
+// status command has to keep succeeding for roles that have no access to outboxes.
+func listOutboxes(ctx context.Context, store Store) (outboxList, error) {
+	// Shards are queried concurrently.
+	var hasForbidden atomic.Bool
+
+	listShard := func(ctx context.Context, db stores.Database) ([]outbox, error) {
+		stats, listErr := db.Outboxes.List(ctx)
+		if errors.Is(listErr, outboxes.ErrClosed) {
+			hasForbidden.Store(true)
+			listErr = nil
+		}
+
+		list, messagesErr := withFirstMessages(ctx, db, stats)
+		return list, errors.Join(listErr, messagesErr)
 	}
-	return db.Shard + "/"
+
+	readable, err := stores.Gather(ctx, store, allShards, listShard)
+	return outboxList{readable: readable, hasForbidden: hasForbidden.Load()}, err
 }
 
-// readOutboxes does not count a missing privilege as an error, because the command has always worked for such a role.
-func (s *status) readOutboxes(ctx context.Context, store Store) {
-	var isClosed atomic.Bool
-	s.read(ctx, "outboxes", func(ctx context.Context) (err error) {
-		s.Outboxes, err = stores.Gather(ctx, store, "", func(ctx context.Context, db stores.Database) ([]outbox, error) {
-			all, err := db.Outboxes.List(ctx)
-			if errors.Is(err, outboxes.ErrClosed) {
-				isClosed.Store(true)
-				err = nil
-			}
-			list, firstErr := withFirstMessages(ctx, db, all)
-			return list, errors.Join(err, firstErr)
-		})
-		return err
-	})
-	s.HasClosedOutbox = isClosed.Load()
-}
+// withFirstMessages returns an outbox for each of stats, even if its first message can't be read.
+func withFirstMessages(ctx context.Context, db stores.Database, stats []idempotency.OutboxStats) ([]outbox, error) {
+	var errs []error
+	list := make([]outbox, len(stats))
+	for i, stat := range stats {
+		list[i].OutboxStats = stat
+		list[i].Name = shardPrefix(db) + stat.Name
 
-func withFirstMessages(ctx context.Context, db stores.Database, all []idempotency.OutboxStats) (_ []outbox, err error) {
-	list := make([]outbox, len(all))
-	for i, stats := range all {
-		list[i].OutboxStats, list[i].Name = stats, outboxPrefix(db)+stats.Name
-		if stats.Messages > 0 {
-			first, firstErr := readOutboxMessage(ctx, db, stats.Name, 0, 0)
-			list[i].First, err = first, errors.Join(err, firstErr)
+		if stat.Messages > 0 {
+			first, err := readOutboxMessage(ctx, db, stat.Name, firstOutboxMessage, noPayload)
+			list[i].First = first
+			errs = append(errs, err)
 		}
 	}
-	return list, err
+	return list, errors.Join(errs...)
 }
 
-// StuckOutboxes returns the outboxes that need a person.
-func (s *status) StuckOutboxes() []outbox {
-	return slices.DeleteFunc(slices.Clone(s.Outboxes), func(o outbox) bool { return !o.IsStuck() })
-}
-
-func readOutboxMessage(ctx context.Context, db stores.Database, table string, number int64, payloadBytes int) (*outboxMessage, error) {
-	m, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
-	if m == nil {
-		return nil, err
-	}
-	return &outboxMessage{Outbox: outboxPrefix(db) + table, Message: *m, db: db, table: table}, err
-}
-
-// findOutboxMessage returns the first message if number is empty.
-func findOutboxMessage(ctx context.Context, s Store, name, number string, payloadBytes int) (*outboxMessage, error) {
-	if number != "" && parseNumber(number) <= 0 {
-		return nil, nil
-	}
-	found, err := stores.Gather(ctx, s, "", func(ctx context.Context, db stores.Database) ([]*outboxMessage, error) {
-		table, isHere := strings.CutPrefix(name, outboxPrefix(db))
-		if !isHere {
+// findOutboxMessage returns the message with the number that the user entered, or the first message
+// if numberText is empty. It returns nil if there is no such message.
+func findOutboxMessage(
+	ctx context.Context, store Store, name, numberText string, payloadBytes int,
+) (*outboxMessage, error) {
+	number := int64(firstOutboxMessage)
+	if numberText != "" {
+		number = parseNumber(numberText)
+		if number <= 0 {
 			return nil, nil
 		}
-		m, err := readOutboxMessage(ctx, db, table, parseNumber(number), payloadBytes)
-		return []*outboxMessage{m}, err
-	})
-	// Another shard may be down.
-	if m := cmp.Or(found...); m != nil {
-		return m, nil
+	}
+
+	findInShard := func(ctx context.Context, db stores.Database) ([]*outboxMessage, error) {
+		table, isInShard := strings.CutPrefix(name, shardPrefix(db))
+		if !isInShard {
+			return nil, nil
+		}
+
+		msg, err := readOutboxMessage(ctx, db, table, number, payloadBytes)
+		if msg == nil {
+			return nil, err
+		}
+		return []*outboxMessage{msg}, err
+	}
+
+	// Once the message is found, it doesn't matter if another shard is down.
+	found, err := stores.Gather(ctx, store, allShards, findInShard)
+	if len(found) > 0 {
+		return found[0], nil
 	}
 	return nil, err
 }
 
-// outbox finds a message that waits in an outbox.
-func (by finder) outbox(ctx context.Context, name, number string) *found {
-	f := &found{finder: by, Text: name, Open: &status{page: 1}, ifEmpty: "No outbox has this name and such a message. It may have been published or discarded."}
-	f.Open.read(ctx, "the outbox", func(ctx context.Context) (err error) {
-		f.OutboxMessage, err = findOutboxMessage(ctx, by.store, name, number, by.payloadBytes)
-		return err
-	})
-	return f
+func readOutboxMessage(
+	ctx context.Context, db stores.Database, table string, number int64, payloadBytes int,
+) (*outboxMessage, error) {
+	msg, err := db.Outboxes.Message(ctx, table, number, payloadBytes)
+	if msg == nil {
+		return nil, err
+	}
+	return &outboxMessage{Outbox: shardPrefix(db) + table, Message: *msg, db: db, table: table}, err
 }
 
-// readOutboxChange needs a number, because the first message may be another one by now.
-func readOutboxChange(ctx context.Context, s Store, c *change) (err error) {
-	if c.ID != "" {
-		c.OutboxMessage, err = findOutboxMessage(ctx, s, c.Of, c.ID, 0)
+func shardPrefix(db stores.Database) string {
+	if db.Shard == "" {
+		return ""
 	}
-	return err
-}
-
-func discardFromOutbox(ctx context.Context, _ Store, c *change) (bool, error) {
-	m := c.OutboxMessage
-	existed, err := m.db.Outboxes.Discard(ctx, m.table, m.Number, m.Stamp)
-	if existed && err == nil {
-		recordIn(ctx, m.db, audit.Subject{EventID: m.ID(), Position: fmt.Sprintf("%s, number %d, for topic %s", m.Outbox, m.Number, m.Topic)})
-	}
-	return existed, err
+	return db.Shard + "/"
 }

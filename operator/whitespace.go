@@ -8,13 +8,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/operator/internal/display"
 )
 
-// WhitespaceWarnings points out stray whitespace in the IDs of a change.
-func (c *change) WhitespaceWarnings() []string {
-	return whitespaceWarnings(c.Name, []string{c.Of, c.ID})
+// WhitespaceWarnings points out stray whitespace in the IDs of a request.
+func (r changeRequest) WhitespaceWarnings() []string {
+	return whitespaceWarnings(r.ActionName, []string{r.Owner, r.ID})
 }
 
-// whitespaceWarnings returns a warning for each ID among a command's arguments that has stray whitespace. A real ID
-// can contain any of these characters, so trimming the ID could change the wrong event.
+// whitespaceWarnings returns a warning for each ID among a command's arguments that has stray
+// whitespace. A real ID can contain any of these characters, so trimming the ID could change the
+// wrong event.
 func whitespaceWarnings(command string, args []string) []string {
 	var warnings []string
 	for i, label := range idLabels(command) {
@@ -30,7 +31,8 @@ func whitespaceWarnings(command string, args []string) []string {
 	return warnings
 }
 
-// idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an answer.
+// idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an
+// answer.
 func idLabels(command string) []string {
 	a, isAction := actions[command]
 
@@ -51,12 +53,14 @@ func idLabels(command string) []string {
 	return nil
 }
 
-// hasStrayWhitespace allows plain spaces inside an ID, because the event ID of every CloudEvent has one.
+// hasStrayWhitespace allows plain spaces inside an ID, because the event ID of every CloudEvent has
+// one.
 func hasStrayWhitespace(id string) bool {
 	return strings.Trim(id, " ") != id || strings.ContainsFunc(id, isInvisible)
 }
 
-// isInvisible is true for all whitespace but the plain space, and for characters such as the byte order mark.
+// isInvisible is true for all whitespace but the plain space, and for characters such as the byte
+// order mark.
 func isInvisible(r rune) bool {
 	return r != ' ' && unicode.In(r, unicode.White_Space, unicode.Cc, unicode.Cf)
 }

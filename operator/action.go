@@ -1,0 +1,125 @@
+package operator
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// actions maps each action's name to its definition. The name is the CLI command and the web UI's
+// "do" parameter, and is stored in the audit log.
+var actions = map[string]action{
+	"correct":        correctAction,
+	"discard":        discardUnpublishedAction,
+	"discard-group":  discardGroupAction,
+	"discard-key":    discardKeyAction,
+	"discard-outbox": discardOutboxAction,
+	"discard-parked": discardParkedAction,
+	"dismiss":        dismissAction,
+	"dismiss-group":  dismissGroupAction,
+	"executed":       executedAction,
+	"forget":         forgetAction,
+	"not-executed":   notExecutedAction,
+	"pause":          pauseAction,
+	"resume":         resumeAction,
+	"retry":          retryAction,
+	"retry-all":      retryAllAction,
+	"retry-group":    retryGroupAction,
+	"skip":           skipAction,
+}
+
+// action defines one kind of [change]: how to present it, how to load its target, and how to apply
+// it.
+type action struct {
+	// Question, Consequence and Button make up the confirmation prompt.
+	Question    string
+	Consequence string
+	Button      string
+
+	// NeedsAnswer is true if the user has to enter a call's response.
+	NeedsAnswer bool
+
+	// IsDestructive is true if the action drops messages for good.
+	IsDestructive bool
+
+	// successText is shown after the change. For a bulk action, the number of events is appended.
+	successText string
+
+	// auditPhrase follows the user's name when an audit record is displayed.
+	auditPhrase string
+
+	// argsHelp completes the sentence "The command takes ...".
+	argsHelp string
+
+	// groupAction names the action that the CLI tries instead if the ID matches no single event.
+	groupAction string
+
+	// undo is set for actions that succeed even if their IDs are mistyped.
+	undo *undoHint
+
+	kind targetKind
+
+	// prepare loads the change's target, and leaves it unset if there is nothing to change. It may
+	// also reword the prompt, add a caution, or refuse with an error that wraps [errRefused].
+	prepare func(ctx context.Context, store Store, c *change) error
+
+	apply applyFunc
+}
+
+// applyFunc makes a prepared change. It returns false if there was nothing left to change.
+type applyFunc func(ctx context.Context, store Store, c *change) (changed bool, err error)
+
+// undoHint tells the user how to take back a change whose IDs may be mistyped.
+type undoHint struct {
+	// notice replaces the action's successText, which would promise an effect.
+	notice string
+
+	// command and button name the opposite action in the CLI and the web UI.
+	command string
+	button  string
+}
+
+// targetKind says what an action changes, and so what the ID in a request means.
+type targetKind uint8
+
+const (
+	kindEvent     targetKind = iota // An event, by its event ID.
+	kindParked                      // A parked event, by its number.
+	kindGroup                       // An error group, by its ID.
+	kindKey                         // A parked event, by its number, and the events waiting behind it.
+	kindAllParked                   // All of a handler's parked events. There is no ID.
+	kindHandler                     // The handler itself. There is no ID.
+	kindCall                        // A call, by its operation key.
+	kindOutbox                      // A message in an outbox, by its number.
+)
+
+// These values of argsHelp are shared by several actions.
+const (
+	parkedOrGroupArgs = "a subscriber ID and the event ID, number or group of a parked event"
+	parkedEventArgs   = "a subscriber ID and the event ID or number of a parked event"
+	parkedGroupArgs   = "a subscriber ID and a group of parked events"
+	callArgs          = "the name and the operation key of a call"
+)
+
+func (a action) needsID() bool {
+	return a.kind != kindAllParked && a.kind != kindHandler
+}
+
+// usesToken reports whether the action changes a set of events that can grow, and so needs a token
+// to limit it to those that the user saw.
+func (a action) usesToken() bool {
+	return a.kind == kindGroup || a.kind == kindKey
+}
+
+// isBulk reports whether the action can change more than one event.
+func (a action) isBulk() bool {
+	return a.usesToken() || a.kind == kindAllParked
+}
+
+// successNotice says what the action did. Only bulk actions mention the number of events.
+func (a action) successNotice(events int64) string {
+	if a.isBulk() {
+		return a.successText + " " + display.Plural(events, "event") + "."
+	}
+	return a.successText
+}

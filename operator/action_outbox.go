@@ -1,0 +1,55 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+)
+
+var discardOutboxAction = action{
+	Question: "Discard this message?",
+	Consequence: "It is deleted, and the messages behind it go on without it. " +
+		"If an instance is sending it at this moment, it may still arrive. You cannot undo this. " +
+		"To keep a copy, first run the command outbox with --json.",
+	Button:        "Discard it",
+	IsDestructive: true,
+
+	successText: "The message was discarded.",
+	auditPhrase: "discarded the message from the outbox",
+	argsHelp:    "the name of an outbox and the number of a message in it",
+
+	kind:    kindOutbox,
+	prepare: prepareDiscardOutbox,
+	apply:   applyDiscardOutbox,
+}
+
+func prepareDiscardOutbox(ctx context.Context, store Store, c *change) error {
+	// An empty number would select the first message, which may no longer be the one that the user
+	// saw.
+	if c.ID == "" {
+		return errNothingToChange
+	}
+
+	msg, err := findOutboxMessage(ctx, store, c.Owner, c.ID, noPayload)
+	if err != nil {
+		return err
+	}
+	c.OutboxMessage = msg
+	return nil
+}
+
+func applyDiscardOutbox(ctx context.Context, _ Store, c *change) (bool, error) {
+	msg := c.OutboxMessage
+
+	existed, err := msg.db.Outboxes.Discard(ctx, msg.table, msg.Number, msg.Stamp)
+	if err != nil || !existed {
+		return false, err
+	}
+
+	saveAuditRecordIn(ctx, msg.db, audit.Subject{
+		EventID:  msg.ID(),
+		Position: fmt.Sprintf("%s, number %d, for topic %s", msg.Outbox, msg.Number, msg.Topic),
+	})
+	return true, nil
+}

@@ -1,0 +1,48 @@
+package operator
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// prepareParkedEvent loads the parked event whose number is in the request, provided that it
+// belongs to the requested handler. Every action on a single parked event starts with it.
+func prepareParkedEvent(ctx context.Context, store Store, c *change) error {
+	return withParking(store, func(table *parking.Table) error {
+		event, err := findParked(ctx, table, parseNumber(c.ID))
+		if event == nil || !event.belongsTo(c.Owner) {
+			return err
+		}
+
+		c.Parked = event
+		return event.loadNeighbors(ctx, table)
+	})
+}
+
+// prepareParkedGroup loads a group of parked events. If the user named the handler by its
+// subscriber ID, Owner becomes the handler's parking name, which later queries need.
+func prepareParkedGroup(ctx context.Context, store Store, c *change) error {
+	group, err := queryParking(store, func(table *parking.Table) (*parkedGroup, error) {
+		return findParkedGroup(ctx, store, table, c.Owner, c.ID)
+	})
+	if err != nil || group == nil {
+		return err
+	}
+
+	c.ParkedGroup = group
+	c.Owner = group.Name
+	return nil
+}
+
+// updateParked runs update on the parking table, and records how many events it changed. Its
+// results are those of an [applyFunc].
+func (c *change) updateParked(store Store, update func(table *parking.Table) (int64, error)) (bool, error) {
+	table, err := parking.TableOf(store)
+	if err != nil {
+		return false, err
+	}
+
+	c.execution.events, err = update(table)
+	return c.execution.events > 0, err
+}

@@ -1,0 +1,140 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+var pauseAction = action{
+	Question: "Pause this handler?",
+	Consequence: "Each instance with the option WithPause stops it within seconds, " +
+		"and keeps it stopped through restarts. Running events finish, and the outbox goes on. " +
+		"Other events wait, so resume the handler before the broker deletes them.",
+	Button: "Pause it",
+
+	successText: "The pause is stored. Instances with WithPause obey it within seconds.",
+	auditPhrase: "set a pause",
+	argsHelp:    "a subscriber ID",
+	undo: &undoHint{
+		notice:  "The pause is stored, but it only affects a handler with exactly this subscriber ID.",
+		command: "resume",
+		button:  "Resume",
+	},
+
+	kind:    kindHandler,
+	prepare: preparePause,
+	apply:   audited(applyPause),
+}
+
+var resumeAction = action{
+	Question: "Resume this handler?",
+	Consequence: "All instances start it within seconds. " +
+		"If somebody is repairing its data, let them finish first, including any rewind that they need.",
+	Button: "Resume it",
+
+	successText: "The handler with exactly this subscriber ID is resumed. " +
+		"Running instances start it within seconds.",
+	auditPhrase: "ended the pause",
+	argsHelp:    "the subscriber ID of a paused handler",
+
+	kind:    kindHandler,
+	prepare: prepareResume,
+	apply:   audited(applyResume),
+}
+
+func preparePause(ctx context.Context, store Store, c *change) error {
+	// A pause is stored under prefixed subscriber IDs, so there must be room for the longer prefix.
+	maxLength := limits.MaxSubscriberIDLength - len(pause.RunningPrefix)
+	if err := event.CheckID(c.Owner, maxLength); err != nil {
+		return fmt.Errorf("%w: a pause cannot be stored for this subscriber ID, because %w", errRefused, err)
+	}
+
+	c.isHandler = true
+	c.checkSpelling(ctx, store)
+	return nil
+}
+
+func applyPause(ctx context.Context, store Store, c *change) (bool, error) {
+	claimer, ok := stores.Find[idempotency.Store](store)
+	if !ok {
+		return false, errCannotClaim
+	}
+
+	if err := stores.Commit(ctx, claimer, idempotency.Claim{Key: pauseKey(c.Owner)}); err != nil {
+		return false, err
+	}
+	return true, nil
+}
+
+// prepareResume accepts a handler that isn't paused, so that scripts can be rerun. It doesn't
+// accept an unknown handler, or a mistyped ID would look like a success.
+func prepareResume(ctx context.Context, store Store, c *change) error {
+	// If a shard is down, the other shards' statistics are returned along with the error. The error
+	// matters only if they don't mention the handler.
+	stats, err := store.Stats(ctx)
+	isComplete := err == nil
+
+	pausedAt := statsOf(stats, pause.Prefix+c.Owner).Oldest
+	isPaused := !pausedAt.IsZero()
+	hasClaims := statsOf(stats, c.Owner).Claims > 0
+	if !isPaused && !hasClaims {
+		return err
+	}
+
+	c.isHandler = true
+	c.pausedAt = pausedAt
+	if isPaused {
+		c.Caution = pauseHistory(ctx, store, c.Owner, pausedAt)
+	} else if isComplete {
+		c.Caution = "This handler is not paused, so it may have been running."
+	}
+	return nil
+}
+
+// pauseHistory names the users who may be relying on the current pause, because they asked for it
+// or deleted claims during it.
+func pauseHistory(ctx context.Context, store Store, subscriberID string, pausedAt time.Time) string {
+	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
+	defer cancel()
+
+	// An unreadable audit log mustn't prevent a resume.
+	records, _ := listChanges(ctx, store, subscriberID, maxItems)
+
+	relevant := filter(records, func(record audit.Change) bool {
+		reliesOnPause := record.Action == "pause" || record.Action == forgetSinceName
+		return reliesOnPause && !record.ChangedAt.Before(pausedAt)
+	})
+	slices.Reverse(relevant)
+
+	sentences := []string{"The handler has been paused since " + display.ExactTime(pausedAt) + "."}
+	for _, record := range firstPage(relevant) {
+		sentences = append(sentences,
+			fmt.Sprintf("%s ran %s at %s.", authorName(record), record.Action, display.ExactTime(record.ChangedAt)))
+	}
+	return strings.Join(sentences, " ")
+}
+
+func applyResume(ctx context.Context, store Store, c *change) (bool, error) {
+	if _, err := store.Forget(ctx, pauseKey(c.Owner)); err != nil {
+		return false, err
+	}
+
+	// An instance that died during the pause has left its "still running" marker behind.
+	deleteMarkers := func(ctx context.Context, db stores.Database) ([]struct{}, error) {
+		_, err := db.Queries.ForgetSince(ctx, pause.RunningPrefix+c.Owner, time.Unix(0, 0))
+		return nil, err
+	}
+	_, err := stores.Gather(ctx, store, allShards, deleteMarkers)
+	return true, err
+}

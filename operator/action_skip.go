@@ -1,0 +1,220 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const (
+	// skipRetryDelay is the time between attempts to get a locked claim.
+	skipRetryDelay = 10 * time.Millisecond
+
+	// skipRecheckTimeout bounds the check for parked messages that runs while the skip holds the
+	// claim.
+	skipRecheckTimeout = time.Second
+)
+
+// skipAction writes a claim for an event that hasn't been processed, which turns its deliveries
+// into duplicates. It's meant for events that crash or hang the service. A hanging handler has the
+// claim locked, so the skip waits until the user restarts that instance.
+var skipAction = action{
+	Question: "Skip this event?",
+	Consequence: "The event then has no effect in this handler, " +
+		"unless you choose Process again (the command forget) and it is sent again. " +
+		"A call that the handler has already made is not undone.",
+	Button:        "Skip it",
+	IsDestructive: true,
+
+	successText: "The event is skipped. Its deliveries are acked without running the handler.",
+	auditPhrase: "skipped the event",
+	argsHelp:    "a subscriber ID and a whole event ID",
+	undo: &undoHint{
+		notice:  "The skip is stored, but it only takes effect if the subscriber ID and the event ID match exactly.",
+		command: "forget",
+		button:  "Process again",
+	},
+
+	kind:    kindEvent,
+	prepare: prepareSkip,
+	apply:   applySkip,
+}
+
+func prepareSkip(ctx context.Context, store Store, c *change) error {
+	if err := checkSkippable(ctx, store, c.claimKey()); err != nil {
+		return err
+	}
+	c.IsSkip = true
+
+	// An unknown event ID is no reason to refuse, since the crashing handler may be the event's
+	// only one.
+	otherClaims, err := store.Find(ctx, c.ID)
+	if err == nil && len(otherClaims) == 0 {
+		c.Caution = "No other handler has processed this event ID. Check that it is the whole ID from the log."
+	}
+
+	c.mayBeMistyped = hasStrayWhitespace(c.ID)
+	c.checkSpelling(ctx, store)
+
+	if err := prepareSkipOfParked(ctx, store, c); err != nil {
+		return err
+	}
+	if c.Parked == nil {
+		c.Consequence = "Every message with this event ID is dropped, even if its content differs. " + c.Consequence
+	}
+	return nil
+}
+
+// checkSkippable refuses invalid IDs, and events that already have a claim.
+func checkSkippable(ctx context.Context, store Store, key idempotency.Key) error {
+	err := errors.Join(
+		event.CheckID(key.SubscriberID, limits.MaxSubscriberIDLength),
+		event.CheckID(key.EventID, limits.MaxEventIDLength),
+	)
+	if err != nil {
+		return fmt.Errorf("%w: an ID is not valid, because %w; copy both IDs from the log", errRefused, err)
+	}
+
+	record, err := store.Lookup(ctx, key)
+	if record != nil {
+		return fmt.Errorf("%w: %s, so redeliveries are skipped already", errRefused, claimReason(record, "the handler"))
+	}
+	return err
+}
+
+// prepareSkipOfParked sets c.Parked if the event to skip turns out to be parked.
+func prepareSkipOfParked(ctx context.Context, store Store, c *change) error {
+	events, err := listParkedUnder(ctx, store, c.claimKey())
+	if isParkingForbidden(err) {
+		c.Caution += " This database user cannot see parked events. A skip also drops all that have this event ID."
+		return nil
+	}
+	if len(events) > 1 {
+		return fmt.Errorf("%w: %d parked messages have this event ID, and a skip would drop them all; "+
+			"use discard-parked with one of these:%s", errRefused, len(events), numberedChoices(events))
+	}
+	if len(events) == 0 {
+		return ignoreUnsupported(err)
+	}
+
+	c.Parked = &events[0]
+	c.Caution = "This event is parked. A skip deletes its message, as a discard does."
+
+	// The parked event proves that both IDs are real.
+	c.mayBeMistyped = false
+
+	return withParking(store, func(table *parking.Table) error {
+		return c.Parked.loadNeighbors(ctx, table)
+	})
+}
+
+// listParkedUnder returns the parked messages that a claim for key would turn into duplicates.
+func listParkedUnder(ctx context.Context, store Store, key idempotency.Key) ([]parkedEvent, error) {
+	table, err := parking.TableOf(store)
+	if err != nil {
+		return nil, err
+	}
+	return listParked(ctx, table, parking.Query{SubscriberID: key.SubscriberID, EventID: key.EventID, Limit: maxParked})
+}
+
+// applySkip keeps trying until ctx expires, because the server or the pool may give up on a lock
+// sooner than the user wants to.
+func applySkip(ctx context.Context, store Store, c *change) (bool, error) {
+	attempt := audited(claimAsSkipped)
+	if c.Parked != nil {
+		// A discard's claim has the message's fingerprint, so a different event with the same ID
+		// isn't lost.
+		attempt = applyDiscardParked
+	}
+
+	for {
+		changed, err := attempt(ctx, store, c)
+		if changed {
+			return true, err
+		}
+		if err == nil {
+			return false, explainLostSkip(ctx, store, c.claimKey())
+		}
+
+		wasBlocked := ctx.Err() != nil || isLockWaitError(err)
+		if !wasBlocked {
+			return false, err
+		}
+
+		hasTimeLeft := wait.Sleep(ctx, skipRetryDelay)
+		if !hasTimeLeft {
+			return false, fmt.Errorf("%w: a handler still holds the event; "+
+				"stop its instance, skip the event, and then start the instance", errRefused)
+		}
+	}
+}
+
+// claimAsSkipped claims the event the same way a consumer does, so either the skip or the handler
+// wins, never both. The message isn't available, so the claim has no fingerprint, and every message
+// with this event ID counts as a duplicate.
+func claimAsSkipped(ctx context.Context, store Store, c *change) (bool, error) {
+	claimer, ok := stores.Find[idempotency.Store](store)
+	if !ok {
+		return false, errCannotClaim
+	}
+
+	// Without an error, a nil transaction means that somebody else has claimed the event.
+	tx, _, err := claimer.Claim(ctx, idempotency.Claim{Key: c.claimKey(), Topic: parked.DiscardedPrefix})
+	if tx == nil {
+		return false, err
+	}
+
+	// Finish even if the user disconnects. An interrupted commit might succeed without getting an
+	// audit record.
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+
+	// A message may have been parked while the skip waited, though none can be now that it holds
+	// the claim. This query needs a second connection. If the pool has none, the check in
+	// prepareSkip has to suffice, so the error is ignored.
+	recheckCtx, cancelRecheck := context.WithTimeout(ctx, skipRecheckTimeout)
+	defer cancelRecheck()
+
+	newlyParked, _ := listParkedUnder(recheckCtx, store, c.claimKey())
+	if len(newlyParked) > 0 {
+		return false, tx.Rollback(ctx)
+	}
+	return true, tx.Commit(ctx, nil)
+}
+
+// explainLostSkip returns an error that says what happened to the event while the skip was waiting.
+func explainLostSkip(ctx context.Context, store Store, key idempotency.Key) error {
+	record, err := store.Lookup(ctx, key)
+
+	switch {
+	case parking.IsDiscarded(record):
+		return fmt.Errorf("%w: somebody else has skipped or discarded the event meanwhile", errRefused)
+	case record != nil:
+		return fmt.Errorf("%w: the handler committed first, "+
+			"so the event is processed and has had its effect", errRefused)
+	case err != nil:
+		return err
+	default:
+		return fmt.Errorf("%w: a message with this event ID was parked or removed meanwhile; "+
+			"look the event up, and decide again", errRefused)
+	}
+}
+
+// isLockWaitError reports whether the server aborted a statement that was waiting for a lock.
+func isLockWaitError(err error) bool {
+	return sqlstate.IsLockTimeout(err) ||
+		drivers.IsDeadlock(err) ||
+		sqlstate.Of(err) == sqlstate.SerializationFailure ||
+		sqlstate.Fault(err) == idempotency.FaultUnclear
+}

@@ -1,0 +1,159 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// forgetSinceName is how the CLI's forget --since appears in the audit log. It has no entry in
+// [actions].
+const forgetSinceName = "forget-since"
+
+var errNoAuditTable = errors.New("the store has no table for this record")
+
+// withAuthor returns a context that says who is making a change. If an audit record can't be saved,
+// the change still succeeds and the record goes to the application log.
+//
+// The author has to travel in the context because the parking table writes its own audit records,
+// and the public methods of [parking.Table] have no parameter for it. [saveAuditRecord] and
+// [saveAuditRecordIn] read it from there too.
+func withAuthor(ctx context.Context, store Store, user, actionName string) context.Context {
+	logUnsaved := func(subjects []audit.Subject, err error) {
+		for _, subject := range subjects {
+			loggerOf(store).WarnContext(ctx,
+				"idempotency: the record of a change is only in this log; "+
+					"migrate the tables, and grant access to idempotency_change",
+				"user", user,
+				"action", actionName,
+				"subscriber", subject.SubscriberID,
+				"event_id", subject.EventID,
+				"position", subject.Position,
+				"err", err,
+			)
+		}
+	}
+
+	return audit.WithAuthor(ctx, &audit.Author{User: user, Action: actionName, NotSaved: logUnsaved})
+}
+
+// audited saves an audit record after apply has changed an event, call or handler. Actions on
+// parked events don't need it, since the parking table records those itself.
+func audited(apply applyFunc) applyFunc {
+	return func(ctx context.Context, store Store, c *change) (bool, error) {
+		changed, err := apply(ctx, store, c)
+		if err != nil || !changed {
+			return changed, err
+		}
+
+		subject := audit.Subject{SubscriberID: c.Owner, EventID: c.ID}
+		if c.Call != nil {
+			subject = audit.Subject{EventID: c.Call.String()}
+		}
+		saveAuditRecord(ctx, store, c.ID, subject)
+		return true, nil
+	}
+}
+
+// saveAuditRecord records a change in the shard that routingID selects, as in [databasesOf].
+func saveAuditRecord(ctx context.Context, store Store, routingID string, subject audit.Subject) {
+	databases, err := databasesOf(ctx, store, routingID)
+	if len(databases) == 0 {
+		reason := errNoAuditTable
+		if err != nil {
+			reason = err
+		}
+		audit.AuthorOf(ctx).NotSaved([]audit.Subject{subject}, reason)
+		return
+	}
+
+	saveAuditRecordIn(ctx, databases[0], subject)
+}
+
+// saveAuditRecordIn records a change in db, even if the user has disconnected or pressed Ctrl+C.
+func saveAuditRecordIn(ctx context.Context, db stores.Database, subject audit.Subject) {
+	author := audit.AuthorOf(ctx)
+
+	ctx, cancel := wait.Detached(ctx)
+	defer cancel()
+
+	if err := db.Audit.Save(ctx, author, subject); err != nil {
+		author.NotSaved([]audit.Subject{subject}, err)
+	}
+}
+
+// logChange writes the outcome of a request to the application log. details are further key-value
+// pairs, from [change.logDetails].
+func logChange(ctx context.Context, store Store, user string, req changeRequest, err error, details ...any) {
+	level := slog.LevelInfo
+	if err != nil {
+		level = slog.LevelError
+	}
+
+	args := []any{"user", user, "action", req.ActionName, "of", req.Owner, "id", req.ID, "error", err}
+	if kind := actions[req.ActionName].kind; kind != kindCall && kind != kindOutbox {
+		args = append(args, "subscriber", req.Owner)
+	}
+	args = append(args, details...)
+
+	loggerOf(store).Log(ctx, level, "idempotency: operator made a change", args...)
+}
+
+func (c *change) logDetails() []any {
+	var args []any
+	if c.NeedsAnswer {
+		args = append(args, "answer", c.Answer, "previous_answer", string(c.Call.Answer))
+	}
+	if c.Parked != nil {
+		args = append(args, "event_id", c.Parked.EventID)
+	}
+	if c.OutboxMessage != nil {
+		args = append(args, "event_id", c.OutboxMessage.ID())
+	}
+	if c.isBulk() {
+		args = append(args, "events", c.execution.events, "token", c.execution.token)
+	}
+	return args
+}
+
+// listChanges returns a handler's audit records, newest first. The limit applies to each shard.
+func listChanges(ctx context.Context, store Store, subscriberID string, limit int) ([]audit.Change, error) {
+	list := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+		return db.Audit.List(ctx, subscriberID, limit)
+	}
+	changes, err := stores.Gather(ctx, store, allShards, list)
+
+	slices.SortStableFunc(changes, func(a, b audit.Change) int { return b.ChangedAt.Compare(a.ChangedAt) })
+	return changes, err
+}
+
+// auditSentence returns a sentence such as "ann discarded the event for shipping at 2026-01-02
+// 03:04:05 UTC."
+func auditSentence(record audit.Change) string {
+	// The record may come from a later release that has more actions.
+	phrase := "ran " + display.Line(record.Action)
+	if known, ok := actions[record.Action]; ok {
+		phrase = known.auditPhrase
+	}
+
+	text := authorName(record) + " " + phrase
+	if record.SubscriberID != "" {
+		text += " for " + display.Line(record.SubscriberID)
+	}
+	text += " at " + display.ExactTime(record.ChangedAt)
+	if record.Position != "" {
+		text += " (" + display.Line(record.Position) + ")"
+	}
+	return text + "."
+}
+
+func authorName(record audit.Change) string {
+	return cmp.Or(display.Line(record.User), "Somebody")
+}

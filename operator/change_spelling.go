@@ -1,0 +1,116 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+)
+
+// checkSpelling sets a caution if the database has no trace of a handler with the change's
+// subscriber ID. It never refuses the change, because a typo looks the same as a new handler, or
+// one whose first event hangs.
+func (c *change) checkSpelling(ctx context.Context, store Store) {
+	// If a shard is down, the other shards' statistics are returned along with the error.
+	stats, err := store.Stats(ctx)
+	similar := similarSubscribers(ctx, store, stats, c.Owner)
+	if slices.Contains(similar, c.Owner) {
+		return
+	}
+
+	c.mayBeMistyped = true
+	c.Caution = "Caution: this subscriber ID has processed no event so far, so it is either new or mistyped. " +
+		"Check its spelling, including the prefix."
+	if err != nil {
+		c.Caution = "The known subscriber IDs could not be read, so check the spelling of this one yourself."
+	}
+	if len(similar) == 0 {
+		return
+	}
+
+	var quoted []string
+	for _, id := range firstPage(similar) {
+		quoted = append(quoted, strconv.Quote(id))
+	}
+	c.Caution += fmt.Sprintf(" It is similar to %s, but a similar ID can belong to a different handler, "+
+		"so go by the ID in your service's code or log.", strings.Join(quoted, " and "))
+}
+
+// similarSubscribers returns the IDs of real handlers that equal or resemble the typed ID. It
+// ignores errors, because a pause or a skip needs only the table of claims.
+func similarSubscribers(ctx context.Context, store Store, stats []idempotency.SubscriberStats, typed string) []string {
+	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
+	defer cancel()
+
+	var ids []string
+	for _, stat := range stats {
+		if pause.Owns(stat.SubscriberID) || !isSimilar(typed, stat.SubscriberID) {
+			continue
+		}
+
+		// A mistyped skip leaves a claim too, so only a processed event proves that the handler
+		// exists.
+		lastProcessed, _ := readLastProcessed(ctx, store, stat.SubscriberID, stat.Newest)
+		if !lastProcessed.IsZero() {
+			ids = append(ids, stat.SubscriberID)
+		}
+	}
+
+	failed, _ := listFailures(ctx, store, anyEventID, maxItems)
+	for _, f := range failed {
+		ids = append(ids, f.SubscriberID)
+	}
+
+	names, _ := listParkingNames(ctx, store)
+	for _, name := range names {
+		ids = append(ids, name.SubscriberID)
+	}
+
+	slices.Sort(ids)
+	ids = slices.Compact(ids)
+	return slices.DeleteFunc(ids, func(id string) bool { return id == "" || !isSimilar(typed, id) })
+}
+
+// isSimilar reports whether two IDs differ only in case, separators, whitespace, a prefix, a suffix
+// or one typo.
+func isSimilar(a, b string) bool {
+	a = normalizeID(a)
+	b = normalizeID(b)
+
+	return hasExtraWords(a, b) || hasExtraWords(b, a) || isWithinOneTypo([]rune(a), []rune(b))
+}
+
+// normalizeID returns the words of an ID in lower case, with one space between them.
+func normalizeID(id string) string {
+	words := strings.FieldsFunc(strings.ToLower(id), func(r rune) bool {
+		return strings.ContainsRune(" .:/-_", r) || isInvisible(r)
+	})
+	return strings.Join(words, " ")
+}
+
+// hasExtraWords reports whether id consists of base with more words either before or after it.
+func hasExtraWords(id, base string) bool {
+	return strings.HasSuffix(id, " "+base) || strings.HasPrefix(id, base+" ")
+}
+
+// isWithinOneTypo allows one missing, extra or wrong character, or two swapped ones.
+func isWithinOneTypo(a, b []rune) bool {
+	// Strip the common prefix and suffix, leaving only the part that differs.
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a = a[1:]
+		b = b[1:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a = a[:len(a)-1]
+		b = b[:len(b)-1]
+	}
+
+	if len(a) == 2 && len(b) == 2 {
+		return a[0] == b[1] && a[1] == b[0]
+	}
+	return len(a) <= 1 && len(b) <= 1
+}

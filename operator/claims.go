@@ -1,0 +1,78 @@
+package operator
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// statsOf returns a handler's entry in stats, or the zero value if the handler has no claims.
+func statsOf(stats []idempotency.SubscriberStats, subscriberID string) idempotency.SubscriberStats {
+	for _, stat := range stats {
+		if stat.SubscriberID == subscriberID {
+			return stat
+		}
+	}
+	return idempotency.SubscriberStats{}
+}
+
+// readLastProcessed returns when a handler last processed an event, ignoring the claims of
+// discarded and skipped events. It falls back to newestClaim after an error, and for a custom
+// store, which can't tell them apart.
+func readLastProcessed(
+	ctx context.Context, store Store, subscriberID string, newestClaim time.Time,
+) (time.Time, error) {
+	query := func(ctx context.Context, db stores.Database) ([]time.Time, error) {
+		return db.Queries.LastProcessed(ctx, subscriberID)
+	}
+	times, err := stores.Gather(ctx, store, allShards, query)
+	if err != nil || len(times) == 0 {
+		return newestClaim, err
+	}
+	return slices.MaxFunc(times, time.Time.Compare), nil
+}
+
+// claimOutcome says how a claim came about, given its stored topic. A discard puts a prefix before
+// the event's topic. A skip stores only the prefix, because it never sees the message.
+func claimOutcome(storedTopic string) string {
+	switch {
+	case storedTopic == parked.DiscardedPrefix:
+		return "skipped"
+	case strings.HasPrefix(storedTopic, parked.DiscardedPrefix):
+		return "discarded"
+	default:
+		return "processed"
+	}
+}
+
+// topicOf returns the topic that an event came from, or "" if the event was skipped.
+func topicOf(record *idempotency.Record) string {
+	return strings.TrimPrefix(record.Topic, parked.DiscardedPrefix)
+}
+
+// claimReason returns a clause that explains why an event has a claim. subject is how the clause
+// refers to the handler, such as "it".
+func claimReason(record *idempotency.Record, subject string) string {
+	if parking.IsDiscarded(record) {
+		return "somebody " + claimOutcome(record.Topic) + " the event " + display.Ago(record.ClaimedAt)
+	}
+	return subject + " processed the event " + display.Ago(record.ClaimedAt)
+}
+
+// claimCount formats a number of claims. It marks numbers that the store may have estimated, so
+// that a low estimate doesn't look like lost events.
+func claimCount(claims int64) string {
+	const smallestEstimate = 1000
+
+	if claims < smallestEstimate {
+		return display.Amount(claims)
+	}
+	return "~" + display.Amount(claims)
+}

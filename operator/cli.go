@@ -1,0 +1,167 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"strings"
+)
+
+// Run executes the CLI command in args and writes the result to out. Use it to embed the
+// idempotency CLI in your service as a subcommand. It offers the same views and actions as
+// [Handler]. Pass --help to list all the commands, which include:
+//
+//	status
+//	event order-placed/O-104
+//	retry shipping.create-label order-placed/O-104
+//	retry-all shipping.create-label
+//	discard-parked shipping.create-label order-placed/O-104
+//
+// Before making a change, Run describes it and waits to read the line "yes" from in, unless args
+// includes --yes. Each change is recorded and logged under the current operating system user's
+// name.
+//
+// Run returns an error if the command fails or the change isn't confirmed. If the status command
+// can read only some of the data, it prints what it has before returning an error.
+//
+// See the [CLI reference] for selecting events, scripting and JSON output.
+//
+// [CLI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#cli
+func Run(ctx context.Context, store Store, args []string, in io.Reader, out io.Writer) error {
+	flags, words, err := parseArgs(args)
+	if errors.Is(err, flag.ErrHelp) {
+		_, err := io.WriteString(out, helpText)
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	if len(words) == 0 {
+		return errUsage
+	}
+
+	c := &cli{printer: printer{out: out}, store: store, in: in, flags: flags}
+	return c.run(ctx, words[0], words[1:])
+}
+
+// cli is one invocation of the CLI.
+type cli struct {
+	printer
+
+	store Store
+	in    io.Reader
+	flags cliFlags
+}
+
+// run runs a command, and warns about any stray whitespace in its IDs.
+func (c *cli) run(ctx context.Context, command string, args []string) error {
+	warning := strings.Join(whitespaceWarnings(command, args), "\n")
+	if warning == "" {
+		return c.dispatch(ctx, command, args)
+	}
+
+	if !c.printsJSON(command) {
+		fmt.Fprintln(c.out, warning)
+		return c.dispatch(ctx, command, args)
+	}
+
+	// A warning in JSON output would break the program that parses it, so it can only go in the
+	// error.
+	if err := c.dispatch(ctx, command, args); err != nil {
+		return fmt.Errorf("%w\n%s", err, warning)
+	}
+	return nil
+}
+
+func (c *cli) printsJSON(command string) bool {
+	if _, isAction := actions[command]; isAction {
+		return false
+	}
+	return c.flags.json || command == "export"
+}
+
+// dispatch runs the read-only commands, and passes everything else to [cli.dispatchChange].
+func (c *cli) dispatch(ctx context.Context, command string, args []string) error {
+	// The first argument is what to inspect. The second selects a group or message within it.
+	subject := argAt(args, 0)
+	item := argAt(args, 1)
+
+	switch {
+	case command == "status" && len(args) == 0:
+		return c.runStatus(ctx)
+	case command == "version" && len(args) == 0:
+		return c.runVersion()
+	case command == "event" && len(args) == 1:
+		return c.runEvent(ctx, subject)
+	case command == "parked" && len(args) == 1:
+		return c.runParked(ctx, subject)
+	case command == "changes" && len(args) == 1:
+		return c.runChanges(ctx, subject)
+	case command == "export" && len(args) == 1:
+		return c.runExport(ctx, subject, anyGroup)
+	case command == "group" && len(args) == 2:
+		return c.runGroup(ctx, subject, item)
+	case command == "outbox" && (len(args) == 1 || len(args) == 2):
+		return c.runOutbox(ctx, subject, item)
+	default:
+		return c.dispatchChange(ctx, command, args)
+	}
+}
+
+// dispatchChange runs the commands that change something. A misused flag is reported in preference
+// to the general usage error.
+func (c *cli) dispatchChange(ctx context.Context, command string, args []string) error {
+	act, isAction := actions[command]
+	req := changeRequest{ActionName: command, Owner: argAt(args, 0), ID: argAt(args, 1)}
+
+	if err := c.flags.checkToken(act); err != nil {
+		return err
+	}
+
+	if command == "forget" && c.flags.hasSince && len(args) == 1 {
+		return c.runForgetSince(ctx, req.Owner)
+	}
+	if c.flags.since != "" {
+		return fmt.Errorf("%w: --since is for all events of a handler, "+
+			"so it works only with forget and without an event ID. "+
+			"For one event, leave it out. Otherwise, %s", errRefused, quoteTimeHint)
+	}
+
+	if !isAction || len(args) != argCount(command, act) {
+		return errUsage
+	}
+
+	switch command {
+	case "pause":
+		return c.runPause(ctx, req)
+	case "correct":
+		path := argAt(args, 2)
+		return c.runCorrect(ctx, req, path)
+	default:
+		req.Answer = argAt(args, 2)
+		return c.runChange(ctx, req)
+	}
+}
+
+// argCount returns how many arguments an action takes: an owner, usually an ID, and sometimes an
+// answer or a file.
+func argCount(command string, act action) int {
+	count := 1
+	if act.needsID() {
+		count++
+	}
+	if act.NeedsAnswer || command == "correct" {
+		count++
+	}
+	return count
+}
+
+// argAt returns args[i], or "" if there aren't that many arguments.
+func argAt(args []string, i int) string {
+	if i >= len(args) {
+		return ""
+	}
+	return args[i]
+}

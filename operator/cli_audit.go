@@ -1,0 +1,48 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// runChanges prints a handler's audit log. It prints every record, because recovering from a
+// mistaken bulk discard takes the ID of each event.
+func (c *cli) runChanges(ctx context.Context, subscriberID string) error {
+	records, readErr := queryWithTimeout(ctx, exportTimeout, func(ctx context.Context) ([]audit.Change, error) {
+		records, err := listChanges(ctx, c.store, subscriberID, noRowLimit)
+		if err != nil || len(records) > 0 {
+			return records, err
+		}
+		return nil, checkSubscriberExists(ctx, c.store, subscriberID)
+	})
+
+	if c.flags.json {
+		printErr := c.printJSON(emptyIfNil(records))
+		return errors.Join(printErr, readErr)
+	}
+
+	if len(records) == 0 && readErr == nil {
+		fmt.Fprintln(c.out, noChangesText)
+	}
+	printErr := c.printTables(changesTable(records))
+	return errors.Join(printErr, readErr)
+}
+
+func changesTable(records []audit.Change) *textTable {
+	table := newTextTable("TIME", "USER", "ACTION", "EVENT", "POSITION")
+	for _, record := range records {
+		table.addRow(
+			display.ExactTime(record.ChangedAt),
+			display.Line(record.User),
+			display.Line(record.Action),
+			cmp.Or(display.Line(record.EventID), emptyCell),
+			cmp.Or(display.Line(record.Position), emptyCell),
+		)
+	}
+	return table
+}

@@ -1,0 +1,171 @@
+package operator
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/user"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// cliSkipTimeout is how long a skip waits for the user to restart a hanging instance.
+	cliSkipTimeout = 5 * time.Minute
+
+	// restartHintDelay is how long a skip waits before it suggests that restart.
+	restartHintDelay = 2 * time.Second
+)
+
+// runChange runs the command for one of the [actions].
+func (c *cli) runChange(ctx context.Context, req changeRequest) error {
+	prepared, err := c.resolveChange(ctx, req)
+	if err != nil {
+		return err
+	}
+	return c.confirmAndExecute(ctx, req, prepared)
+}
+
+// confirmAndExecute asks for confirmation, unless --yes is set, and then makes the change. typed is
+// the request as the user entered it.
+func (c *cli) confirmAndExecute(ctx context.Context, typed changeRequest, prepared *change) error {
+	if prepared.Caution != "" {
+		fmt.Fprintln(c.out, strings.TrimSpace(prepared.Caution))
+	}
+
+	// A malformed answer is about to be refused, so there's no point in asking.
+	if c.flags.yes || prepared.HasMalformedAnswer() {
+		return c.executeAndReport(ctx, prepared, c.unpromptedVersion(prepared))
+	}
+
+	c.printQuestion(typed, prepared)
+	isConfirmed := c.askForYes(ctx)
+	if !isConfirmed {
+		// This error gives no advice, because only the user knows whether yes would have been
+		// right.
+		return fmt.Errorf("%w, because you did not answer yes", errRefused)
+	}
+
+	current, err := c.reload(ctx, prepared)
+	if err != nil {
+		return err
+	}
+	return c.executeAndReport(ctx, current, prepared.Version())
+}
+
+// unpromptedVersion returns the version to confirm when the user isn't shown the target. Without
+// --token, a change to a group covers its current members.
+func (c *cli) unpromptedVersion(prepared *change) string {
+	if c.flags.token == "" && prepared.usesToken() {
+		return prepared.Version()
+	}
+	return c.flags.token
+}
+
+func (c *cli) printQuestion(typed changeRequest, prepared *change) {
+	fmt.Fprintf(c.out, "%s\n  %s  %s\n", prepared.Question, display.Line(typed.Owner), display.Line(typed.ID))
+	c.printChange(c.printable(prepared))
+
+	if problem := prepared.AnswerProblem(); problem != "" {
+		fmt.Fprintf(c.out, "Caution: your answer %s.\n", problem)
+	}
+}
+
+// askForYes reports whether the user types "yes". It returns false if the input is empty or ctx is
+// canceled, for example by Ctrl+C.
+func (c *cli) askForYes(ctx context.Context) bool {
+	fmt.Fprintf(c.out, "Type yes to continue: ")
+
+	// A read can't be canceled, so it runs in a goroutine that may outlive this call.
+	replies := make(chan string, 1)
+	go func() {
+		// The error is ignored so that input without a final line break still counts.
+		line, _ := bufio.NewReader(c.in).ReadString('\n')
+		replies <- strings.TrimSpace(line)
+	}()
+
+	select {
+	case reply := <-replies:
+		return reply == "yes"
+	case <-ctx.Done():
+		fmt.Fprintln(c.out)
+		return false
+	}
+}
+
+// reload prepares a change again, since its target may have changed while the user was deciding.
+func (c *cli) reload(ctx context.Context, prepared *change) (*change, error) {
+	// For a correction, the parking table itself checks that the old payload is still current.
+	if prepared.Correction != nil {
+		return prepared, nil
+	}
+	return prepareChange(ctx, c.store, prepared.changeRequest)
+}
+
+func (c *cli) executeAndReport(ctx context.Context, prepared *change, seenVersion string) error {
+	err := c.execute(ctx, prepared, seenVersion)
+
+	// A bulk change can fail partway through, and what it did until then still has to be reported.
+	if err == nil || prepared.execution.events > 0 {
+		c.reportChange(ctx, prepared)
+	}
+	return err
+}
+
+func (c *cli) execute(ctx context.Context, prepared *change, seenVersion string) error {
+	if prepared.IsSkip {
+		cancelHint := c.scheduleRestartHint()
+		defer cancelHint()
+	}
+
+	err := prepared.execute(ctx, c.store, confirmation{
+		user:        osUserName(),
+		seenVersion: seenVersion,
+		skipTimeout: cliSkipTimeout,
+
+		// A user who was prompted has also seen the caution about their answer.
+		acceptsUnusualAnswer: seenVersion != "",
+	})
+
+	// This error quotes the stored answer, which has to stay hidden.
+	if c.flags.noPayloads && errors.Is(err, errAlreadyAnswered) {
+		return fmt.Errorf("%w an answer; to replace it, confirm the question", errAlreadyAnswered)
+	}
+	return err
+}
+
+// scheduleRestartHint tells the user what to do if a skip doesn't finish promptly. The hint is
+// printed from another goroutine, so call cancel before printing anything else.
+func (c *cli) scheduleRestartHint() (cancel func()) {
+	printed := make(chan struct{})
+	timer := time.AfterFunc(restartHintDelay, func() {
+		defer close(printed)
+
+		fmt.Fprintf(c.out, "A handler seems to hold the event. If it hangs, restart its instance now. "+
+			"The skip waits for up to %s.\n"+
+			"If it goes on waiting after the restart, a new handler was faster. "+
+			"Then keep the instances stopped until the skip has ended.\n",
+			display.Plural(int(cliSkipTimeout.Minutes()), "minute"))
+	})
+
+	return func() {
+		if !timer.Stop() {
+			<-printed
+		}
+	}
+}
+
+// osUserName returns the name of the user who is running the CLI. In a container, the user may have
+// only a numeric ID.
+func osUserName() string {
+	current, err := user.Current()
+	if err != nil {
+		return strconv.Itoa(os.Getuid())
+	}
+	return current.Username
+}

@@ -1,0 +1,88 @@
+package operator
+
+import (
+	"flag"
+	"fmt"
+	"io"
+)
+
+// cliFlags holds the values of the flags, which [helpText] describes.
+type cliFlags struct {
+	json       bool
+	yes        bool
+	exact      bool
+	noPayloads bool
+	token      string
+	since      string
+
+	// hasToken and hasSince are true even if the flag's value is empty, as happens when a script
+	// passes an unset variable.
+	hasToken bool
+	hasSince bool
+}
+
+// parseArgs separates the flags from the command and its arguments. Flags may appear anywhere
+// before "--".
+func parseArgs(args []string) (cliFlags, []string, error) {
+	var flags cliFlags
+	set := newFlagSet(&flags)
+
+	// Package flag stops at the first word that isn't a flag, so parsing resumes after each such
+	// word.
+	var words []string
+	for {
+		if err := set.Parse(args); err != nil {
+			// In an unquoted time, an offset such as -0700 looks like a flag.
+			if flags.hasSince {
+				err = fmt.Errorf("%w; %s", err, quoteTimeHint)
+			}
+			return cliFlags{}, nil, fmt.Errorf("%w; the commands are:\n%s", err, helpText)
+		}
+
+		rest := set.Args()
+		consumed := len(args) - len(rest)
+		sawTerminator := consumed > 0 && args[consumed-1] == "--"
+		if sawTerminator || len(rest) == 0 {
+			return flags, append(words, rest...), nil
+		}
+
+		words = append(words, rest[0])
+		args = rest[1:]
+	}
+}
+
+// newFlagSet returns a flag set that stores its values in flags, and prints nothing.
+func newFlagSet(flags *cliFlags) *flag.FlagSet {
+	set := flag.NewFlagSet("", flag.ContinueOnError)
+	set.SetOutput(io.Discard)
+
+	set.BoolVar(&flags.json, "json", false, "")
+	set.BoolVar(&flags.yes, "yes", false, "")
+	set.BoolVar(&flags.exact, "exact", false, "")
+	set.BoolVar(&flags.noPayloads, "no-payloads", false, "")
+	set.Func("token", "", func(value string) error {
+		flags.token = value
+		flags.hasToken = true
+		return nil
+	})
+	set.Func("since", "", func(value string) error {
+		flags.since = value
+		flags.hasSince = true
+		return nil
+	})
+	return set
+}
+
+// checkToken refuses a --token flag that wouldn't limit the action as the user expects.
+func (f cliFlags) checkToken(act action) error {
+	acceptsToken := f.yes && act.usesToken()
+	if f.token != "" && !acceptsToken {
+		return fmt.Errorf("%w; use --token only for a group or an ordering key, and with --yes", errRefused)
+	}
+
+	isEmpty := f.hasToken && f.token == ""
+	if isEmpty && act.kind == kindKey {
+		return fmt.Errorf("%w; the token is empty, so get one from the command parked", errRefused)
+	}
+	return nil
+}

@@ -1,0 +1,127 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	forgetSinceConsequence = "Their claims are deleted, " +
+		"so the handler runs once more for each event that the broker delivers again. " +
+		"What it wrote the first time stays, and no list of these events is left. " +
+		"Discarded and skipped events keep their claims, and calls keep their answers."
+
+	// undoNewWritesHint ends every error after which the handler may process more events. If their
+	// claims are later deleted without their writes being undone, those events are applied twice.
+	undoNewWritesHint = "If you have already undone its writes, undo any newer ones before you repeat the command"
+)
+
+// runForgetSince deletes a paused handler's claims from the --since time onward, so that those
+// events can be replayed. The web UI has no equivalent, because undoing the handler's writes
+// beforehand and rewinding the broker afterwards need a shell anyway.
+func (c *cli) runForgetSince(ctx context.Context, subscriberID string) error {
+	since, err := parseSince(c.flags.since)
+	if err != nil {
+		return err
+	}
+	claims, err := newClaimRange(ctx, c.store, subscriberID, since)
+	if err != nil {
+		return err
+	}
+
+	paused, err := claims.checkSafeToForget(ctx)
+	if err != nil {
+		return err
+	}
+	if paused.wasEverIgnored() {
+		c.printPauseCaution(paused)
+	}
+
+	if err := c.confirmForget(ctx, claims); err != nil {
+		return err
+	}
+	return c.executeForget(ctx, claims)
+}
+
+// confirmForget shows what would be deleted, and asks for confirmation unless --yes is set.
+func (c *cli) confirmForget(ctx context.Context, claims *claimRange) error {
+	counts, err := claims.count(ctx)
+	if err != nil {
+		return err
+	}
+
+	total := counts.deletable + counts.kept
+	fmt.Fprintf(c.out, "%s has processed %s since %s.\n",
+		display.Line(claims.subscriberID), display.Plural(total, "event"), display.ExactTime(claims.since))
+	if total == 0 {
+		fmt.Fprintln(c.out,
+			"Caution: unless you have forgotten these events before, check the subscriber ID and the time.")
+	}
+	if counts.kept > 0 {
+		if err := c.showKeptEvents(ctx, claims, counts.kept); err != nil {
+			return err
+		}
+	}
+
+	if c.flags.yes {
+		return nil
+	}
+
+	// The undo has to come first, because the user needs the claims to find the affected rows.
+	fmt.Fprintf(c.out, "Have you undone what it wrote? Then process %s again?\n%s\n",
+		display.Plural(counts.deletable, "event"), forgetSinceConsequence)
+	isConfirmed := c.askForYes(ctx)
+	if !isConfirmed {
+		return fmt.Errorf("%w; first undo what the handler wrote for each of these events. %s",
+			errRefused, undoNewWritesHint)
+	}
+	return nil
+}
+
+// showKeptEvents lists the events that keep their claims, and so won't run again.
+func (c *cli) showKeptEvents(ctx context.Context, claims *claimRange, kept int64) error {
+	fmt.Fprintf(c.out, "Caution: %s will not run again, because their returned messages are not yet published:\n",
+		display.Plural(kept, "event"))
+
+	const anyAge = 0
+	events, err := c.store.Unpublished(ctx, claims.subscriberID, anyAge, maxItems)
+	for _, event := range events {
+		if !event.ClaimedAt.Before(claims.since) {
+			fmt.Fprintln(c.out, " ", display.Line(event.EventID))
+		}
+	}
+	return err
+}
+
+func (c *cli) executeForget(ctx context.Context, claims *claimRange) error {
+	userName := osUserName()
+	result, err := claims.forget(withAuthor(ctx, c.store, userName, forgetSinceName))
+
+	req := changeRequest{ActionName: forgetSinceName, Owner: claims.subscriberID, ID: c.flags.since}
+	logChange(ctx, c.store, userName, req, err)
+
+	if err == nil || result.deleted > 0 {
+		fmt.Fprintf(c.out, "Deleted: %s. An event without a claim runs again only if the broker delivers it again.\n",
+			display.Plural(result.deleted, "claim"))
+	}
+
+	if errors.Is(err, errRefused) {
+		return err
+	}
+	if err != nil {
+		return fmt.Errorf("%w; the handler must be paused until this command has succeeded. %s", err, undoNewWritesHint)
+	}
+
+	// The user has undone these events' writes too, but a replay would skip them. A script must not
+	// carry on.
+	if result.kept > 0 {
+		return fmt.Errorf("returned messages that are not yet published keep %s; "+
+			"if you have undone those events, forget each by its event ID before you resume the handler. "+
+			"That deletes their messages, so leave out an event that the replay does not bring back",
+			display.Plural(result.kept, "claim"))
+	}
+	return nil
+}

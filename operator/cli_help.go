@@ -1,0 +1,76 @@
+package operator
+
+import (
+	"errors"
+	"strings"
+)
+
+// Usage is help text that lists some of the commands [Run] accepts.
+//
+// Deprecated: Pass --help to [Run] to print the full list.
+const Usage = `  status                          what needs a person, and what each subscriber did lately
+  event ID                        which subscribers have processed an event
+  forget SUBSCRIBER ID            process an event again
+  discard SUBSCRIBER ID           delete the unpublished messages of an event
+  executed NAME KEY ANSWER        settle an uncertain call with its answer, as JSON
+  not-executed NAME KEY           let an uncertain call be made again
+
+  --json                          print the result of status and event as JSON
+  --yes                           do not ask before a change
+`
+
+const helpLegend = "  SUBSCRIBER is a handler's subscriber ID, and ID is an event ID. " +
+	"NAME and KEY are a call's name and operation key.\n\n"
+
+// helpText lists all commands. They can't be added to [Usage], because an exported constant's value
+// is part of the API.
+const helpText = helpLegend + `  Inspect:
+  status                          show what needs attention and each handler's recent activity
+  event ID                        show which handlers processed an event, and any manual changes to it
+  event NAME/KEY                  show a call's request and response
+  event TEXT                      search event IDs, operation keys and errors for TEXT
+  parked ID                       show a parked event (by ID or number) and the events waiting behind it
+  group SUBSCRIBER GROUP          show a group listed by status; --json prints all its events and their messages
+  export SUBSCRIBER               print all of a handler's parked events and their messages as JSON
+  changes SUBSCRIBER              list a handler's manual changes, with event IDs and broker positions
+  outbox OUTBOX [NUMBER]          show the first message in an outbox, or the message with this number
+  version                         print this program's version
+
+  Pause and replay:
+  pause SUBSCRIBER                pause a handler on every instance that uses WithPause, and wait for it to stop
+  resume SUBSCRIBER               resume a paused handler
+  forget SUBSCRIBER --since TIME  delete a paused handler's claims from TIME onward, so you can replay those events;
+                                  TIME needs a time zone, as in ` + exampleTime + `
+
+  Repair parked events:
+  retry SUBSCRIBER ID             retry a parked event (by ID or number) or a group now
+  retry-group SUBSCRIBER GROUP    retry a group of parked events now
+  retry-all SUBSCRIBER            retry all of a handler's parked events now
+  correct SUBSCRIBER ID FILE      retry a parked event with the payload in FILE; to read stdin, pass - and --yes
+  discard-parked SUBSCRIBER ID    delete a parked event or a group without processing it
+  discard-group SUBSCRIBER GROUP  delete a group of parked events
+  discard-key SUBSCRIBER ID       delete a parked event and every event waiting behind it
+
+  Repair other events:
+  skip SUBSCRIBER ID              never process an event, such as one that crashes or hangs your service
+  forget SUBSCRIBER ID            delete an event's claim, so its next delivery is processed again (out of order)
+  dismiss SUBSCRIBER ID           remove an event from the list of failed events
+  dismiss-group SUBSCRIBER GROUP  remove a group from the list of failed events
+
+  Repair calls and outgoing messages:
+  executed NAME KEY ANSWER        mark an uncertain call as executed; ANSWER is its response as JSON
+  not-executed NAME KEY           mark an uncertain call as not executed, so it can be made again
+  discard SUBSCRIBER ID           delete the unpublished messages that a handler returned for an event
+  discard-outbox OUTBOX NUMBER    delete a message that's blocking an outbox
+
+  Flags:
+  --json                          print JSON (for the commands under Inspect)
+  --yes                           don't ask for confirmation
+  --token TOKEN                   with --yes, change only the events covered by a token from "group" or "parked"
+  --exact                         make "correct" use FILE as is, without checking its encoding or line endings
+  --no-payloads                   hide message payloads, metadata, and call requests and responses
+  --                              stop parsing flags, so you can pass an ID that starts with a dash
+`
+
+var errUsage = errors.New("unknown command or wrong number of arguments; the commands are:\n" +
+	strings.TrimSuffix(helpText, "\n"))

@@ -1,0 +1,113 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// maxJSONPayloadBytes is how much of a payload --json prints. That's how users get a payload that
+// is too long for the web UI, so it covers any payload that they could correct.
+const maxJSONPayloadBytes = maxCorrectionBytes
+
+func (c *cli) runEvent(ctx context.Context, text string) error {
+	find := c.newFinder(maxJSONPayloadBytes)
+
+	// A script gets only the event or call that it names.
+	if c.flags.json {
+		return c.showLookup(find.lookupExact(ctx, text))
+	}
+	return c.showLookup(find.search(ctx, text))
+}
+
+func (c *cli) runParked(ctx context.Context, numberOrID string) error {
+	result := c.newFinder(maxJSONPayloadBytes).lookupParked(ctx, numberOrID, idSpellings(numberOrID)...)
+	if err := c.showLookup(result); err != nil {
+		return err
+	}
+	if c.flags.json {
+		return nil
+	}
+
+	return withParking(c.store, func(table *parking.Table) error {
+		return c.showKeyTokens(ctx, table, result.Parked)
+	})
+}
+
+// showKeyTokens prints a discard-key token for each event that has others waiting behind it. With
+// the token, a script can back up the events and then discard exactly those.
+func (c *cli) showKeyTokens(ctx context.Context, table *parking.Table, events []parkedEvent) error {
+	for _, event := range events {
+		if event.Behind == 0 {
+			continue
+		}
+
+		queue, err := readKeyQueue(ctx, table, &event)
+		if err != nil {
+			return err
+		}
+
+		fmt.Fprintf(c.out, "The command discard-key deletes number %d and the %s behind it.\n",
+			event.ID, display.Amount(queue.countBehind()))
+		c.printField("token", queue.token)
+	}
+	return nil
+}
+
+func (c *cli) runGroup(ctx context.Context, nameOrID, groupID string) error {
+	// An empty argument must find nothing, whereas an export would take it to mean all groups.
+	if c.flags.json && groupID != anyGroup {
+		return c.runExport(ctx, nameOrID, groupID)
+	}
+
+	result := c.newFinder(maxJSONPayloadBytes).lookupGroup(ctx, nameOrID, groupID)
+	return c.showLookup(result)
+}
+
+func (c *cli) runOutbox(ctx context.Context, name, numberText string) error {
+	// The JSON output is the user's backup before a discard, and a message often blocks its outbox
+	// precisely because it's large. So there is no limit.
+	result := c.newFinder(math.MaxInt).lookupOutboxMessage(ctx, name, numberText)
+	return c.showLookup(result)
+}
+
+// newFinder returns a finder for the first page. With --json, it reads up to jsonPayloadBytes of
+// each payload.
+func (c *cli) newFinder(jsonPayloadBytes int) finder {
+	payloadBytes := display.MaxPayload
+	if c.flags.json {
+		payloadBytes = jsonPayloadBytes
+	}
+	if c.flags.noPayloads {
+		payloadBytes = noPayload
+	}
+	return newFinder(c.store, 1, payloadBytes)
+}
+
+// showLookup prints a result as the flags ask. If some sections couldn't be read, it prints the
+// rest and then returns an error.
+func (c *cli) showLookup(result *lookupResult) error {
+	readErr := missingError(result.Lists.Missing)
+
+	if c.flags.noPayloads {
+		redactLookup(result)
+	}
+	if c.flags.json {
+		printErr := c.printJSON(newEntriesJSON(result))
+		return errors.Join(printErr, readErr)
+	}
+
+	truncationHint := "To get others, enter a longer text."
+	if result.ParkedGroup != nil || len(result.FailedGroup) > 0 {
+		truncationHint = "To get all, use --json."
+	}
+
+	c.printLookupSubject(result)
+	listsErr := c.printLists(&result.Lists, truncationHint)
+	matchesErr := c.printPartialMatches(result.Matches)
+	return errors.Join(listsErr, matchesErr, readErr)
+}

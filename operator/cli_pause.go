@@ -1,0 +1,134 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+)
+
+const (
+	// stopTimeout is how long a paused handler may stay active before the CLI stops waiting for it.
+	// Few healthy events take longer.
+	stopTimeout = 30 * time.Second
+
+	stopPollInterval = time.Second
+
+	// contendedLockWait is how long it has to take to get SQLite's write lock for the lock to count
+	// as busy.
+	contendedLockWait = time.Second
+)
+
+// runPause pauses a handler and waits until it has stopped, so that a script can safely repair the
+// handler's data next.
+func (c *cli) runPause(ctx context.Context, req changeRequest) error {
+	if err := c.runChange(ctx, req); err != nil {
+		return err
+	}
+
+	paused, err := waitUntilStopped(ctx, c.store, req.Owner)
+	if err != nil {
+		return fmt.Errorf("%w; leave its data alone, and repeat the command to wait again", err)
+	}
+	if paused.wasEverIgnored() {
+		c.printPauseCaution(paused)
+		return nil
+	}
+
+	notice := "The handler has stopped. " +
+		"An idle instance without WithPause cannot be seen, and would go on with its next event."
+	if paused.LastProcessed.IsZero() {
+		notice = "No handler was seen to stop, because no processed event is on record for this subscriber ID. " +
+			"Unless it is new, look it up with status."
+	}
+	_, err = fmt.Fprintln(c.out, notice)
+	return err
+}
+
+func (p printer) printPauseCaution(paused *pausedHandler) {
+	fmt.Fprintln(p.out, "Caution: the handler", paused.State())
+}
+
+// waitUntilStopped polls until a paused handler has shown no activity for [limits.PauseSilence]. It
+// measures that time itself rather than trusting the age of the last activity, because the local
+// clock may differ from the database's.
+func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
+	var lastActivity time.Time
+	startedAt := time.Now()
+	idleSince := startedAt
+
+	for {
+		isLocked := isWriteLockBusy(ctx, store)
+		paused, err := pollPause(ctx, store, subscriberID)
+		if err != nil {
+			return nil, err
+		}
+
+		if isLocked || paused.lastActivity().After(lastActivity) {
+			lastActivity = paused.lastActivity()
+			idleSince = time.Now()
+		}
+
+		switch {
+		case paused.isBeingIgnored():
+			return nil, errors.New("the handler " + strings.TrimSuffix(paused.State(), "."))
+		case time.Since(idleSince) >= limits.PauseSilence:
+			return paused, nil
+		case idleSince.Sub(startedAt) > stopTimeout:
+			return nil, errors.New("the handler is paused, but has not stopped yet; " +
+				"its events still run, or the database is locked")
+		}
+
+		// If ctx is canceled, the next poll reports it.
+		wait.Sleep(ctx, stopPollInterval)
+	}
+}
+
+// isWriteLockBusy reports whether something is holding SQLite's single write lock. A running event
+// holds that lock, which keeps its instance from writing a "still running" marker, so a busy lock
+// has to count as activity. It's always false for other databases.
+func isWriteLockBusy(ctx context.Context, store Store) bool {
+	startedAt := time.Now()
+
+	probe := func(ctx context.Context, db stores.Database) ([]bool, error) {
+		if !db.Tables.IsEmbedded() {
+			return nil, nil
+		}
+
+		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+		defer cancel()
+
+		err := db.Tables.Write(ctx, func(tables.Conn) error { return nil })
+		isBusy := err != nil || time.Since(startedAt) >= contendedLockWait
+		return []bool{isBusy}, nil
+	}
+
+	// Any other error also affects the query for the pause, which reports it.
+	busy, _ := stores.Gather(ctx, store, allShards, probe)
+	return slices.Contains(busy, true)
+}
+
+// pollPause is like [findPause], but fails if the pause has ended or ctx is canceled.
+func pollPause(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
+	const cannotSee = "cannot see whether the handler has stopped: %w"
+
+	paused, err := findPause(ctx, store, subscriberID)
+	if err != nil {
+		return nil, fmt.Errorf(cannotSee, err)
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, fmt.Errorf(cannotSee, err)
+	}
+
+	if paused == nil {
+		return nil, errors.New("the handler is not paused any more, because somebody has resumed it")
+	}
+	return paused, nil
+}

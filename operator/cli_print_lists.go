@@ -1,0 +1,167 @@
+package operator
+
+import (
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// printLists prints the first page of each list. If there is more, truncationHint tells the user
+// how to get it.
+func (p printer) printLists(l *lists, truncationHint string) error {
+	for _, paused := range l.Pauses {
+		fmt.Fprintln(p.out, display.Line(paused.SubscriberID), paused.State())
+	}
+	for _, warning := range l.ParkingWarnings() {
+		fmt.Fprintln(p.out, warning)
+	}
+	for _, dropped := range l.Dropped {
+		fmt.Fprintf(p.out, "%s Then run: dismiss %q %q\n", dropped.State(), dropped.SubscriberID, dropped.EventID)
+	}
+
+	err := p.printTables(
+		parkedGroupsTable(l.ShownParkedGroups()),
+		parkedEventsTable(l.ShownParked()),
+		uncertainCallsTable(l.ShownCalls()),
+		failuresTable(l.ShownFailed()),
+		unpublishedTable(l.ShownUnpublished()),
+		outboxesTable(l.Outboxes),
+	)
+
+	if len(l.StuckOutboxes()) > 0 {
+		fmt.Fprintln(p.out, stuckOutboxText, "The command for that is discard-outbox.")
+	}
+	for _, stats := range firstPage(l.HandlersWithSeveralGroups()) {
+		fmt.Fprintf(p.out, "\nTo retry all groups of %s, use the command retry-all %q\n",
+			display.Line(stats.Name), stats.Name)
+	}
+	if l.NextPage() > 0 {
+		fmt.Fprintf(p.out, "\nThese are the first %d of each. %s\n", perPage, truncationHint)
+	}
+	return err
+}
+
+func parkedGroupsTable(groups []parkedGroup) *textTable {
+	table := newTextTable("PARKED", "SUBSCRIBER", "GROUP", "OLDEST", "BEHIND", "STATE", "ERROR")
+	for _, group := range groups {
+		events := display.Plural(group.Events, "event")
+		if group.Only != nil {
+			events = eventName(group.Only.EventID)
+		}
+
+		table.addRow(
+			events,
+			display.Line(group.Name),
+			group.ID,
+			display.Ago(group.Oldest),
+			display.Amount(group.Behind),
+			group.Label(),
+			display.Summary(group.Error),
+		)
+	}
+	return table
+}
+
+func parkedEventsTable(events []parkedEvent) *textTable {
+	table := newTextTable("PARKED EVENT", "SUBSCRIBER", "NUMBER", "PARKED", "BEHIND", "STATE", "ERROR")
+	for _, event := range events {
+		table.addRow(
+			eventName(event.EventID),
+			display.Line(event.Name),
+			fmt.Sprint(event.ID),
+			display.Ago(event.ParkedAt),
+			display.Amount(event.Behind),
+			event.Label(),
+			display.Summary(event.Error),
+		)
+	}
+	return table
+}
+
+func uncertainCallsTable(calls []call) *textTable {
+	table := newTextTable("UNCERTAIN CALL", "OPERATION KEY", "BEGUN", "REQUEST")
+	for _, c := range calls {
+		table.addRow(display.Line(c.Name), display.Line(c.Key), display.Ago(c.BegunAt), display.Line(string(c.Request)))
+	}
+	return table
+}
+
+func failuresTable(groups []failureGroup) *textTable {
+	table := newTextTable("FAILED EVENT", "SUBSCRIBER", "GROUP", "FAILED", "STATE", "ERROR")
+	for _, group := range groups {
+		oldest := group.Oldest()
+
+		events := eventName(oldest.EventID)
+		if len(group) > 1 {
+			events += " and " + display.Amount(int64(len(group)-1)) + " more"
+		}
+
+		table.addRow(
+			events,
+			display.Line(oldest.SubscriberID),
+			oldest.Group,
+			display.Ago(oldest.FailedAt),
+			group.State(),
+			display.Summary(oldest.Error),
+		)
+	}
+	return table
+}
+
+func unpublishedTable(events []idempotency.UnpublishedEvent) *textTable {
+	table := newTextTable("UNPUBLISHED EVENT", "SUBSCRIBER", "PROCESSED", "MESSAGES")
+	for _, event := range events {
+		table.addRow(
+			display.Line(event.EventID),
+			display.Line(event.SubscriberID),
+			display.Ago(event.ClaimedAt),
+			fmt.Sprint(event.Messages),
+		)
+	}
+	return table
+}
+
+func outboxesTable(outboxes []outbox) *textTable {
+	table := newTextTable("OUTBOX", "WAITING", "OLDEST", "FIRST MESSAGE")
+	for _, o := range outboxes {
+		oldest := emptyCell
+		if o.Messages > 0 {
+			oldest = display.Ago(o.Oldest)
+		}
+
+		first := emptyCell
+		if msg := o.First; msg != nil {
+			first = fmt.Sprintf("number %d, %s, for topic %s, %s",
+				msg.Number, eventName(msg.ID()), display.Line(msg.Topic), display.Plural(msg.Bytes, "byte"))
+		}
+
+		table.addRow(display.Line(o.Name), o.Count(), oldest, first)
+	}
+	return table
+}
+
+func (p printer) printPartialMatches(matches *partialMatches) error {
+	if matches == nil {
+		return nil
+	}
+
+	claims := newTextTable("EVENT THAT CONTAINS THE TEXT", "SUBSCRIBER", "STATE")
+	for _, claim := range matches.Claims.Found {
+		state := claimOutcome(claim.Topic) + " at " + display.ExactTime(claim.ClaimedAt)
+		claims.addRow(display.Line(claim.EventID), display.Line(claim.SubscriberID), state)
+	}
+
+	calls := newTextTable("CALL THAT CONTAINS THE TEXT", "BEGUN", "STATE")
+	for _, c := range matches.Calls.Found {
+		state := "no answer"
+		if c.IsAnswered {
+			state = "answered"
+		}
+		calls.addRow(display.Line(c.String()), display.ExactTime(c.BegunAt), state)
+	}
+
+	err := p.printTables(claims, calls)
+	fmt.Fprintln(p.out, "\n"+matches.Coverage())
+	return err
+}

@@ -1,0 +1,56 @@
+package operator
+
+import (
+	"encoding/json"
+)
+
+// printable returns a change as the CLI may print and log it. With --no-payloads, that's a redacted
+// copy, since executing the change still needs the original.
+func (c *cli) printable(original *change) *change {
+	if !c.flags.noPayloads {
+		return original
+	}
+
+	redacted := *original
+	redacted.Correction = nil
+	if original.Call != nil {
+		redactedCall := original.Call.redacted()
+		redacted.Call = &redactedCall
+	}
+	return &redacted
+}
+
+// redactLookup removes what --no-payloads hides. Parked events and outbox messages need no
+// redaction, because their contents aren't read in the first place.
+func redactLookup(result *lookupResult) {
+	redactCalls(result.Calls)
+	redactCalls(result.Lists.uncertainCalls)
+
+	for _, record := range result.Records {
+		for _, msg := range record.Produced {
+			msg.Metadata = nil
+			msg.Payload = nil
+		}
+	}
+}
+
+func redactCalls(calls []call) {
+	for i, c := range calls {
+		calls[i] = c.redacted()
+	}
+}
+
+func (c call) redacted() call {
+	c.Request = redactJSON(c.Request)
+	c.Answer = redactJSON(c.Answer)
+	c.Example = redactJSON(c.Example)
+	return c
+}
+
+// redactJSON keeps nil as it is, so that an unanswered call still looks unanswered.
+func redactJSON(content json.RawMessage) json.RawMessage {
+	if content == nil {
+		return nil
+	}
+	return json.RawMessage(`"` + hiddenText + `"`)
+}

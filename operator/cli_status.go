@@ -1,0 +1,71 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// runStatus prints the overview. If some sections can't be read, it prints the rest and then
+// returns an error.
+func (c *cli) runStatus(ctx context.Context) error {
+	s := readStatus(ctx, c.store, 1)
+	readErr := missingError(s.Missing)
+
+	// The name is only a label, so failing to read it doesn't fail the command.
+	database, _ := readDatabaseName(ctx, c.store)
+
+	if c.flags.noPayloads {
+		redactCalls(s.uncertainCalls)
+	}
+	if c.flags.json {
+		printErr := c.printJSON(newStatusJSON(s, database))
+		return errors.Join(printErr, readErr)
+	}
+
+	c.printStatusHeader(s, database)
+	if err := c.printLists(&s.lists, "To get more, use --json."); err != nil {
+		return err
+	}
+	printErr := c.printTables(subscribersTable(s.Subscribers))
+	fmt.Fprintln(c.out, "\n"+s.Limitations())
+
+	return errors.Join(printErr, readErr)
+}
+
+func (p printer) printStatusHeader(s *status, database string) {
+	fmt.Fprintln(p.out, s.cliHeadline())
+	if database != "" {
+		fmt.Fprintln(p.out, "Database:", display.Line(database))
+	}
+	fmt.Fprintln(p.out, s.LastEvent())
+
+	quiet := s.Quiet()
+	for _, sub := range firstPage(quiet) {
+		fmt.Fprintf(p.out, "%s was busy and went quiet %s.\n",
+			display.Line(sub.SubscriberID), display.Ago(sub.LastProcessed))
+	}
+	if len(quiet) > 0 {
+		p.printField("causes", strings.Join(quietCauses(), "\n"))
+	}
+}
+
+func subscribersTable(subscribers []subscriber) *textTable {
+	table := newTextTable("SUBSCRIBER", "CLAIMS", "LAST EVENT")
+	for _, sub := range subscribers {
+		table.addRow(display.Line(sub.SubscriberID), claimCount(sub.Claims), display.Ago(sub.LastProcessed))
+	}
+	return table
+}
+
+// missingError returns an error that lists the sections that couldn't be read, or nil if there are
+// none.
+func missingError(missing []string) error {
+	if len(missing) == 0 {
+		return nil
+	}
+	return errors.New("not everything could be read\n  " + strings.Join(missing, "\n  "))
+}

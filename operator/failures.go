@@ -1,0 +1,138 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// anyEventID asks the failure log for all events.
+	anyEventID = ""
+
+	// An event is probably being redelivered in a loop if it has failed at least loopMinFailures
+	// times, most recently within loopWindow. A couple of failures aren't enough, because a dead
+	// letter also fails once for each replay.
+	loopMinFailures = 3
+	loopWindow      = 2 * time.Minute
+)
+
+// failure is an entry in the store's failure log. The event isn't parked, so the broker still has
+// its message.
+type failure struct {
+	idempotency.FailedEvent
+
+	// Call is the ID of the call that caused the failure, if any.
+	Call string
+
+	// Group is the same for errors that differ only in IDs and numbers.
+	Group string
+
+	// callAdvice says what to do about Call. It's set only when the event is looked up by its ID.
+	callAdvice string
+}
+
+func newFailure(event idempotency.FailedEvent) failure {
+	f := failure{
+		FailedEvent: event,
+		Call:        fault.CallIn(event.Error),
+		Group:       parked.GroupOf(event.Error),
+	}
+	f.Error = fault.ForOperators(event.Error)
+	return f
+}
+
+// IsOverflow reports whether the entry isn't a real event, but stands for the failures that were
+// dropped from a full log. Times is then their number.
+func (f failure) IsOverflow() bool {
+	return f.EventID == failurelog.OverflowID
+}
+
+// isLooping reports whether the broker appears to keep redelivering the event.
+func (f failure) isLooping() bool {
+	// All messages without an event ID share one entry, so its count says nothing about any of
+	// them.
+	if f.EventID == "" {
+		return false
+	}
+	return f.Times >= loopMinFailures && time.Since(f.FailedAt) < loopWindow
+}
+
+// State says where the event's message probably is now.
+func (f failure) State() string {
+	switch {
+	case f.IsOverflow():
+		return fmt.Sprintf("The list of %s was full, so it dropped %s that failed. Look in the dead-letter queue.",
+			display.Line(f.SubscriberID), display.Plural(f.Times, "older event"))
+	case f.isLooping():
+		return "This event keeps coming back and failing, so it may block its partition or queue now."
+	default:
+		return "This event failed " + display.Ago(f.FailedAt) + " and has not failed since. " +
+			"Look for its payload in the dead-letter queue."
+	}
+}
+
+// Advice says how to get the event processed.
+func (f failure) Advice() string {
+	next := "Then move the message back to its topic with Watermill's Requeuer. " +
+		"With parking, you could see and retry it here."
+	if f.isLooping() {
+		next = "The next delivery then succeeds. With parking, it would only block events with the same ordering key."
+	}
+
+	switch {
+	case f.callAdvice != "":
+		return f.callAdvice + " " + next
+	case f.Outcome == idempotency.Conflict:
+		return conflictAdvice(f.Error, "take it off the list")
+	default:
+		return "Fix the cause of the error. " + next
+	}
+}
+
+type failureLogContents struct {
+	entries []failure
+
+	// isSupported is false if the store has no failure log, or its tables predate the log.
+	isSupported bool
+}
+
+// readFailureLog returns up to limit failures of one event, or of all events for [anyEventID]. If a
+// shard is down, the other shards' entries are returned along with the error.
+func readFailureLog(ctx context.Context, store Store, eventID string, limit int) (failureLogContents, error) {
+	failureLog := failureLogOf(store)
+	if failureLog == nil {
+		return failureLogContents{}, nil
+	}
+
+	events, err := failureLog.Failed(ctx, eventID, limit)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return failureLogContents{}, nil
+	}
+
+	entries := make([]failure, len(events))
+	for i, event := range events {
+		entries[i] = newFailure(event)
+	}
+	return failureLogContents{entries: entries, isSupported: true}, err
+}
+
+// listFailures is [readFailureLog] for callers that treat an unsupported log as an empty one.
+func listFailures(ctx context.Context, store Store, eventID string, limit int) ([]failure, error) {
+	contents, err := readFailureLog(ctx, store, eventID, limit)
+	return contents.entries, err
+}
+
+// failureLogOf returns nil unless the store, or a store that it wraps, has a failure log.
+func failureLogOf(store Store) idempotency.FailureLog {
+	failureLog, _ := stores.Find[idempotency.FailureLog](store)
+	return failureLog
+}

@@ -1,0 +1,166 @@
+package operator
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// noPayload is the payload limit that leaves a message's contents unread.
+const noPayload = 0
+
+// finder runs one lookup for the CLI or the web UI. Lookups don't fail: any errors are part of the
+// result.
+type finder struct {
+	*sectionReader
+
+	// page is the requested page of the result's lists, counting from 1.
+	page int
+
+	// payloadBytes is how much of a stored message to read.
+	payloadBytes int
+}
+
+func newFinder(store Store, page, payloadBytes int) finder {
+	return finder{
+		sectionReader: &sectionReader{store: store},
+		page:          page,
+		payloadBytes:  payloadBytes,
+	}
+}
+
+// lookupExact finds only the event or call with exactly this ID. Unlike [finder.search], it doesn't
+// clean up the ID or add partial matches.
+func (f finder) lookupExact(ctx context.Context, id string) *lookupResult {
+	exact := f.readExact(ctx, id)
+
+	// A call's audit records are in the shard of its operation key.
+	routingID := id
+	if len(exact.Calls) > 0 {
+		routingID = exact.Calls[0].Key
+	}
+	exact.Changes = f.readChanges(ctx, id, routingID)
+
+	return &lookupResult{
+		Text:       id,
+		exactMatch: exact,
+		Lists:      lists{page: 1, Missing: f.missing},
+	}
+}
+
+// lookupParked finds a parked event by its number, which works even if its event ID is missing or
+// shared. If no event has that number, it tries each of fallbackEventIDs.
+func (f finder) lookupParked(ctx context.Context, numberText string, fallbackEventIDs ...string) *lookupResult {
+	var exact exactMatch
+	if number := parseNumber(numberText); number > 0 {
+		exact.parkedMatch = f.readParkedMatch(ctx, parking.Query{ID: number})
+	}
+
+	title := "Parked event " + numberText
+	if len(exact.Parked) > 0 {
+		eventID := exact.Parked[0].EventID
+		title = eventID
+		exact.Changes = f.readChanges(ctx, eventID, eventID)
+	}
+
+	for _, eventID := range fallbackEventIDs {
+		if len(exact.Parked) == 0 && eventID != "" {
+			exact.parkedMatch = f.readParkedMatch(ctx, parking.Query{EventID: eventID})
+		}
+	}
+
+	return &lookupResult{
+		Text:         title,
+		exactMatch:   exact,
+		Lists:        lists{page: 1, Pauses: exact.pauses, parking: exact.parkingStats, Missing: f.missing},
+		notFoundText: "No parked event matches. It may have been processed or discarded.",
+	}
+}
+
+// lookupGroup finds a handler's failed and parked events that belong to one error group.
+func (f finder) lookupGroup(ctx context.Context, nameOrID, groupID string) *lookupResult {
+	failed := readSection(ctx, f.sectionReader, "failed events", func(ctx context.Context) (failureGroup, error) {
+		return findFailureGroup(ctx, f.store, nameOrID, groupID, maxItems)
+	})
+	group := readParkingSection(ctx, f.sectionReader, "the group",
+		func(ctx context.Context, table *parking.Table) (*parkedGroup, error) {
+			return findParkedGroup(ctx, f.store, table, nameOrID, groupID)
+		})
+
+	var members []parkedEvent
+	if group != nil {
+		members = f.readParkedList(ctx, parking.Query{Name: group.Name, Group: groupID})
+	}
+
+	return &lookupResult{
+		Text:         nameOrID,
+		ParkedGroup:  group,
+		FailedGroup:  failed,
+		Lists:        lists{page: f.page, failureGroups: ungrouped(failed), parkedEvents: members, Missing: f.missing},
+		notFoundText: "This subscriber has no such group, or no event is left in it.",
+	}
+}
+
+// lookupHandler finds a handler's pause and audit records.
+func (f finder) lookupHandler(ctx context.Context, subscriberID string) *lookupResult {
+	pauses := f.readPauses(ctx, subscriberID)
+
+	// The extra record reveals whether there is another page.
+	limit := f.page*perPage + 1
+	changes := readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
+		return listChanges(ctx, f.store, subscriberID, limit)
+	})
+
+	return &lookupResult{
+		Text:         subscriberID,
+		IsHandler:    true,
+		Lists:        lists{page: f.page, Pauses: pauses, changes: changes, Missing: f.missing},
+		notFoundText: noChangesText,
+	}
+}
+
+// lookupOutboxMessage finds a message in an outbox, or the outbox's first message if numberText is
+// empty.
+func (f finder) lookupOutboxMessage(ctx context.Context, name, numberText string) *lookupResult {
+	msg := readSection(ctx, f.sectionReader, "the outbox", func(ctx context.Context) (*outboxMessage, error) {
+		return findOutboxMessage(ctx, f.store, name, numberText, f.payloadBytes)
+	})
+
+	return &lookupResult{
+		Text:          name,
+		OutboxMessage: msg,
+		Lists:         lists{page: 1, Missing: f.missing},
+		notFoundText:  "No outbox has this name and such a message. It may have been published or discarded.",
+	}
+}
+
+// readParkedList reads parked events up to the requested page. It reads enough extra events to
+// reveal whether there is another page, even after a search has removed those that it shows in
+// detail.
+func (f finder) readParkedList(ctx context.Context, query parking.Query) []parkedEvent {
+	query.Limit = min(f.page*perPage+maxDetailed+1, maxParked)
+
+	return readParkingSection(ctx, f.sectionReader, "parked events",
+		func(ctx context.Context, table *parking.Table) ([]parkedEvent, error) {
+			return listParked(ctx, table, query)
+		})
+}
+
+// readPauses returns the pauses of the given handlers, without duplicates.
+func (f finder) readPauses(ctx context.Context, subscriberIDs ...string) []pausedHandler {
+	var pauses []pausedHandler
+	for _, subscriberID := range subscriberIDs {
+		if containsPause(pauses, subscriberID) || !isStorable(subscriberID) {
+			continue
+		}
+
+		paused := readSection(ctx, f.sectionReader, "the pause", func(ctx context.Context) (*pausedHandler, error) {
+			return findPause(ctx, f.store, subscriberID)
+		})
+		if paused != nil {
+			pauses = append(pauses, *paused)
+		}
+	}
+	return pauses
+}

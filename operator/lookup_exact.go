@@ -1,0 +1,153 @@
+package operator
+
+import (
+	"context"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const (
+	// maxDetailed is how many parked events one lookup shows in full.
+	maxDetailed = 5
+
+	// maxChanges is how many audit records a lookup reads for one event or call.
+	maxChanges = 100
+
+	changesSection = "changes by people"
+)
+
+// exactMatch is everything that is stored under one event ID or call ID, across all handlers.
+type exactMatch struct {
+	parkedMatch
+
+	Records []*idempotency.Record
+	Failed  []failure
+	Calls   []call
+	Changes []audit.Change
+}
+
+func (m exactMatch) exists() bool {
+	return len(m.Parked) > 0 || len(m.Records) > 0 || len(m.Failed) > 0 || len(m.Calls) > 0 || len(m.Changes) > 0
+}
+
+// parkedMatch holds parked events with their details. It includes the state of their handlers,
+// which may explain why the events aren't being retried.
+type parkedMatch struct {
+	Parked       []parkedEvent
+	pauses       []pausedHandler
+	parkingStats []parking.Stats
+}
+
+// readExact reads everything stored under id except for the audit records, which
+// [finder.readChanges] reads. An empty id finds the failures of messages that had no event ID.
+func (f finder) readExact(ctx context.Context, id string) exactMatch {
+	var match exactMatch
+	if !isStorable(id) {
+		return match
+	}
+
+	// Parked events must be read before claims. An event gets its claim before it leaves the
+	// parking table, so in this order a concurrent retry can't hide it from both queries.
+	if id != "" {
+		match.parkedMatch = f.readParkedMatch(ctx, parking.Query{EventID: id})
+	}
+	match.Records = f.readClaims(ctx, id)
+	match.Failed = f.readFailures(ctx, id)
+	match.Calls = readSection(ctx, f.sectionReader, "the call", func(ctx context.Context) ([]call, error) {
+		return findCalls(ctx, f.store, id)
+	})
+	return match
+}
+
+func (f finder) readParkedMatch(ctx context.Context, query parking.Query) parkedMatch {
+	events := readParkingSection(ctx, f.sectionReader, "the parked event",
+		func(ctx context.Context, table *parking.Table) ([]parkedEvent, error) {
+			return f.listParkedInDetail(ctx, table, query)
+		})
+	if len(events) == 0 {
+		return parkedMatch{}
+	}
+
+	var subscriberIDs, names []string
+	for _, e := range events {
+		subscriberIDs = append(subscriberIDs, e.SubscriberID)
+		names = append(names, e.Name)
+	}
+
+	pauses := f.readPauses(ctx, subscriberIDs...)
+	allStats := f.readParkingStats(ctx)
+
+	return parkedMatch{
+		Parked:       events,
+		pauses:       pauses,
+		parkingStats: filter(allStats, func(stats parking.Stats) bool { return slices.Contains(names, stats.Name) }),
+	}
+}
+
+// listParkedInDetail returns the matching events even if some of their details can't be read.
+func (f finder) listParkedInDetail(
+	ctx context.Context, table *parking.Table, query parking.Query,
+) ([]parkedEvent, error) {
+	query.Limit = maxDetailed
+	events, err := listParked(ctx, table, query)
+	if err != nil {
+		return events, err
+	}
+
+	for i := range events {
+		e := &events[i]
+		e.Call, e.callAdvice = explainCall(ctx, f.store, e.Error)
+		if err := e.loadDetails(ctx, table, f.payloadBytes); err != nil {
+			return events, err
+		}
+	}
+	return events, nil
+}
+
+// readClaims returns an event's claims, leaving out those that only store a pause.
+func (f finder) readClaims(ctx context.Context, eventID string) []*idempotency.Record {
+	records := readSection(ctx, f.sectionReader, "the event", func(ctx context.Context) ([]*idempotency.Record, error) {
+		return f.store.Find(ctx, eventID)
+	})
+	return filter(records, func(record *idempotency.Record) bool { return !pause.Owns(record.SubscriberID) })
+}
+
+func (f finder) readFailures(ctx context.Context, eventID string) []failure {
+	return readSection(ctx, f.sectionReader, "the event's error", func(ctx context.Context) ([]failure, error) {
+		entries, err := listFailures(ctx, f.store, eventID, maxItems)
+
+		var failed []failure
+		for _, entry := range entries {
+			// The store takes an empty event ID to mean all events.
+			isOtherEvent := eventID == "" && entry.EventID != ""
+			if isOtherEvent || entry.IsOverflow() {
+				continue
+			}
+
+			entry.Call, entry.callAdvice = explainCall(ctx, f.store, entry.Error)
+			failed = append(failed, entry)
+		}
+		return failed, err
+	})
+}
+
+// readChanges returns the audit records of an event or call. routingID selects the shard, as in
+// [databasesOf].
+func (f finder) readChanges(ctx context.Context, id, routingID string) []audit.Change {
+	// An empty ID would match the records of changes to whole handlers.
+	if id == "" {
+		return nil
+	}
+
+	find := func(ctx context.Context, db stores.Database) ([]audit.Change, error) {
+		return db.Audit.Find(ctx, id, maxChanges)
+	}
+	return readSection(ctx, f.sectionReader, changesSection, func(ctx context.Context) ([]audit.Change, error) {
+		return stores.Gather(ctx, f.store, routingID, find)
+	})
+}

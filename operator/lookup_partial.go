@@ -1,0 +1,153 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/tables/search"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// maxMatches is how many claims, and how many calls, a search lists.
+	maxMatches = 50
+
+	// quickScanTimeout bounds the scan when there is already an exact match, which is usually all
+	// that the user wants.
+	quickScanTimeout = 500 * time.Millisecond
+)
+
+// partialMatches holds the claims and calls whose IDs contain a search text. No index helps with
+// such a search, so it scans the tables from newest to oldest until time runs out.
+type partialMatches struct {
+	Claims search.Result[search.Claim]
+	Calls  search.Result[search.Call]
+}
+
+// isEmpty is safe to call on a nil pointer.
+func (m *partialMatches) isEmpty() bool {
+	return m == nil || len(m.Claims.Found)+len(m.Calls.Found) == 0
+}
+
+// Coverage tells the user how far back the scan got, and what it left out.
+func (m *partialMatches) Coverage() string {
+	text := "The search looked at " + scannedRange(m.Claims, "processed events") +
+		", and at " + scannedRange(m.Calls, "calls") + "."
+
+	if !m.Claims.IsComplete || !m.Calls.IsComplete {
+		text += " Then its time was up. " +
+			"To find an older one, enter its whole event ID, or the call's name and operation key."
+	}
+	if m.Claims.HasMore || m.Calls.HasMore {
+		text += " More IDs contain the text than are listed, so enter a longer one."
+	}
+	return text
+}
+
+func scannedRange[T search.Match](result search.Result[T], noun string) string {
+	if result.IsComplete {
+		return "all " + noun + " that are stored"
+	}
+	if result.Since.IsZero() {
+		return "only some " + noun
+	}
+
+	// Times are displayed in whole seconds, and rounding down would overstate what was scanned.
+	roundedUp := result.Since.Add(time.Second)
+	return "the " + noun + " back to " + display.ExactTime(roundedUp) + " (" + display.Ago(result.Since) + ")"
+}
+
+// readPartialMatches scans for IDs that contain text, leaving out what the search already shows.
+// elapsed is how long the search has taken so far.
+func (f finder) readPartialMatches(
+	ctx context.Context, text string, exact exactMatch, shownCalls []call, elapsed time.Duration,
+) *partialMatches {
+	_, canScan := stores.Find[stores.Source](f.store)
+	if !canScan || text == "" {
+		return nil
+	}
+
+	// Next to an exact match, the scan is only an extra. It gets little time, and neither an error
+	// nor an empty result is worth mentioning.
+	isExtra := exact.exists()
+	timeout := fullScanTimeout(elapsed)
+	if isExtra {
+		timeout = quickScanTimeout
+	}
+
+	matches, err := queryWithTimeout(ctx, timeout, func(ctx context.Context) (*partialMatches, error) {
+		return scanIDs(ctx, f.store, text)
+	})
+	if err != nil && !isExtra {
+		f.reportMissing("IDs that contain the text", err)
+	}
+
+	matches.exclude(exact.Records, shownCalls)
+	if isExtra && matches.isEmpty() {
+		return nil
+	}
+	return matches
+}
+
+// fullScanTimeout returns what is left of [sectionTimeout], but at least half of it. The result is
+// rounded because it may appear in an error message.
+func fullScanTimeout(elapsed time.Duration) time.Duration {
+	return max(sectionTimeout-elapsed, sectionTimeout/2).Round(100 * time.Millisecond)
+}
+
+// scanIDs scans claims and calls concurrently. The result isn't nil, even after an error.
+func scanIDs(ctx context.Context, store Store, text string) (*partialMatches, error) {
+	var (
+		matches   partialMatches
+		claimsErr error
+		callsErr  error
+		wg        sync.WaitGroup
+	)
+	wg.Go(func() {
+		matches.Calls, callsErr = scanShards(ctx, store, text, (*search.Searcher).Calls)
+	})
+	matches.Claims, claimsErr = scanShards(ctx, store, text, (*search.Searcher).Claims)
+	wg.Wait()
+
+	return &matches, errors.Join(claimsErr, callsErr)
+}
+
+// scanShards runs scan on every shard. The merged result covers only the period that all shards
+// have covered.
+func scanShards[T search.Match](
+	ctx context.Context, store Store, text string,
+	scan func(*search.Searcher, context.Context, string, int) (search.Result[T], error),
+) (search.Result[T], error) {
+	scanOne := func(ctx context.Context, db stores.Database) ([]search.Result[T], error) {
+		result, err := scan(db.Search, ctx, text, maxMatches)
+		return []search.Result[T]{result}, err
+	}
+
+	results, err := stores.Gather(ctx, store, allShards, scanOne)
+	if err != nil {
+		// The zero result stands for a shard that didn't respond, and marks the merged result as
+		// incomplete.
+		results = append(results, search.Result[T]{})
+	}
+	return search.Merge(text, maxMatches, results...), err
+}
+
+// exclude removes the given claims and calls, along with the claims that only store a pause.
+func (m *partialMatches) exclude(records []*idempotency.Record, calls []call) {
+	m.Claims.Found = slices.DeleteFunc(m.Claims.Found, func(found search.Claim) bool {
+		if pause.Owns(found.SubscriberID) {
+			return true
+		}
+		return slices.ContainsFunc(records, func(record *idempotency.Record) bool { return record.Key == found.Key })
+	})
+
+	m.Calls.Found = slices.DeleteFunc(m.Calls.Found, func(found search.Call) bool {
+		return slices.ContainsFunc(calls, func(c call) bool { return c.CallID == found.CallID })
+	})
+}

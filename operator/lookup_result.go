@@ -1,0 +1,70 @@
+package operator
+
+import (
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// lookupResult is what a [finder] found, ready for display. Each kind of lookup sets only the
+// fields that apply to it.
+type lookupResult struct {
+	// Text names the subject of the lookup. It's usually the ID or search text that the user
+	// entered.
+	Text string
+
+	// IsHandler is true if Text is a subscriber ID, and Lists has that handler's audit records.
+	IsHandler bool
+
+	// These describe the subject itself, which is shown in detail.
+	exactMatch
+	ParkedGroup   *parkedGroup
+	FailedGroup   failureGroup
+	OutboxMessage *outboxMessage
+
+	// Unfinished lists the handlers on the event's topic that have no trace of the event.
+	Unfinished []string
+
+	// Matches has the claims and calls whose IDs contain Text. It's nil if there is nothing to say
+	// about them.
+	Matches *partialMatches
+
+	// Lists has related items, such as a group's members or the problems that mention Text.
+	Lists lists
+
+	notFoundText string
+}
+
+// NotFound explains an empty result. It returns "" if something was found, or if a failed query may
+// have missed something.
+func (r *lookupResult) NotFound() string {
+	hasSubject := r.exists() || r.OutboxMessage != nil
+	hasRelated := !r.Matches.isEmpty() || r.Lists.maxLength() > 0
+
+	if hasSubject || hasRelated || len(r.Lists.Missing) > 0 {
+		return ""
+	}
+	return r.notFoundText
+}
+
+// MessagesPerRecord returns how many unpublished messages to show for each claim, so that together
+// they fill at most one page.
+func (r *lookupResult) MessagesPerRecord() int {
+	withMessages := 0
+	for _, record := range r.Records {
+		if len(record.Produced) > 0 {
+			withMessages++
+		}
+	}
+	return perPage / max(withMessages, 1)
+}
+
+// Heading names the handler that a claim or failure belongs to. If the user left the shard key out
+// of the event ID, it adds the full ID, because actions need that.
+func (r *lookupResult) Heading(key idempotency.Key) string {
+	if strings.HasPrefix(key.EventID, r.Text+"@") {
+		return display.Line(key.SubscriberID) + " (" + display.Line(key.EventID) + ")"
+	}
+	return display.Line(key.SubscriberID)
+}

@@ -1,0 +1,151 @@
+package operator
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+const (
+	noSearchResultText = "Nothing matches this text, but the event may have been processed. " +
+		"Its claim may have expired, or its ID may not contain the text. " +
+		"It may also still be running. Payloads and outboxes are not searched. " +
+		"Try the whole event ID, such as order-placed/O-104. " +
+		"For a CloudEvent, that is its source, a space and its id. " +
+		"For a call, try its name and operation key, such as payment.capture/O-104."
+
+	maybeDroppedText = " The event may also have failed and been dropped from a full list."
+)
+
+// search is the lookup behind the search box and the event command. It finds three things:
+//
+//   - the event or call whose ID is exactly the input;
+//   - current problems that mention the input in their ID, subscriber ID or error;
+//   - other claims and calls whose IDs contain the input, as far back as time allows.
+func (f finder) search(ctx context.Context, input string) *lookupResult {
+	startedAt := time.Now()
+	problems := f.readProblems(ctx, f.page)
+
+	text, exact := f.readExactOrCleaned(ctx, input)
+	exact.Changes = f.readChanges(ctx, text, allShards)
+	exact.Calls = withWaitingEvents(exact.Calls, problems.failed)
+
+	related := relatedFilter{text: text}
+	relatedCalls := filter(problems.uncertainCalls, related.matchesCall)
+	relatedParked := f.searchParked(ctx, text, exact)
+	f.reportForbiddenParking()
+
+	unfinished := f.readUnfinished(ctx, text, exact, relatedParked)
+	matches := f.readPartialMatches(ctx, text, exact, relatedCalls, time.Since(startedAt))
+
+	result := &lookupResult{
+		Text:         text,
+		exactMatch:   exact,
+		Unfinished:   unfinished,
+		Matches:      matches,
+		notFoundText: noSearchResultText,
+		Lists: lists{
+			Pauses:         exact.pauses,
+			parking:        exact.parkingStats,
+			Missing:        f.missing,
+			page:           f.page,
+			uncertainCalls: relatedCalls,
+			failureGroups:  ungrouped(filter(problems.failed, related.matchesFailure)),
+			unpublished:    filter(problems.unpublished, related.matchesUnpublished),
+			parkedEvents:   relatedParked,
+
+			// Any stuck outbox could be holding up this event's messages.
+			Outboxes: filter(problems.outboxes, outbox.IsStuck),
+		},
+	}
+
+	if !exact.exists() && len(problems.dropped) > 0 {
+		result.Lists.Dropped = problems.dropped
+		result.notFoundText += maybeDroppedText
+	}
+	return result
+}
+
+// readExactOrCleaned looks up input as an ID, and returns the spelling to use for the rest of the
+// search. Surrounding spaces and escape sequences usually come from pasting, but a real ID can have
+// them too, so they're removed only if the input matches nothing as it is.
+func (f finder) readExactOrCleaned(ctx context.Context, input string) (string, exactMatch) {
+	exact := f.readExact(ctx, input)
+
+	cleaned := display.Unescape(strings.TrimSpace(input))
+	if exact.exists() || cleaned == input {
+		return input, exact
+	}
+	return cleaned, f.readExact(ctx, cleaned)
+}
+
+// searchParked returns the parked events that mention text and aren't already part of the exact
+// match.
+func (f finder) searchParked(ctx context.Context, text string, exact exactMatch) []parkedEvent {
+	if text == "" {
+		return nil
+	}
+
+	// The query scans the whole table, which isn't worth it if the user has already found their
+	// event.
+	isKnownEvent := len(exact.Records) > 0 || len(exact.Parked) > 0
+	mayHaveMoreParked := len(exact.Parked) == maxDetailed
+	if isKnownEvent && !mayHaveMoreParked {
+		return nil
+	}
+
+	events := f.readParkedList(ctx, parking.Query{Search: text})
+	return slices.DeleteFunc(events, func(e parkedEvent) bool {
+		return slices.ContainsFunc(exact.Parked, func(shown parkedEvent) bool { return shown.ID == e.ID })
+	})
+}
+
+// readUnfinished returns the handlers on the event's topic that have no trace of the event. Without
+// this list, an event that hangs in one handler would look finished.
+func (f finder) readUnfinished(
+	ctx context.Context, eventID string, exact exactMatch, relatedParked []parkedEvent,
+) []string {
+	topic, hasEvent := eventTraces(eventID, exact, relatedParked)
+	if topic == "" || eventID == "" {
+		return nil
+	}
+
+	listSubscribers := func(ctx context.Context, db stores.Database) ([]string, error) {
+		return db.Search.Subscribers(ctx, topic)
+	}
+	subscriberIDs := readSection(ctx, f.sectionReader, "the subscribers of the topic",
+		func(ctx context.Context) ([]string, error) {
+			return stores.Gather(ctx, f.store, eventID, listSubscribers)
+		})
+	return filter(subscriberIDs, func(id string) bool { return !hasEvent[id] })
+}
+
+// eventTraces returns the first known topic of an event, and the set of handlers that have claimed,
+// failed or parked it.
+func eventTraces(eventID string, exact exactMatch, relatedParked []parkedEvent) (string, map[string]bool) {
+	var topics []string
+	hasEvent := make(map[string]bool)
+
+	for _, record := range exact.Records {
+		topics = append(topics, topicOf(record))
+		hasEvent[record.SubscriberID] = true
+	}
+	for _, failed := range exact.Failed {
+		topics = append(topics, failed.Topic)
+		hasEvent[failed.SubscriberID] = true
+	}
+	for _, e := range slices.Concat(exact.Parked, relatedParked) {
+		if e.EventID == eventID {
+			topics = append(topics, e.Topic)
+			hasEvent[e.SubscriberID] = true
+		}
+	}
+
+	return cmp.Or(topics...), hasEvent
+}

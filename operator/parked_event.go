@@ -1,0 +1,154 @@
+package operator
+
+import (
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// parkedStateLabels says what a parked event is waiting for in each state.
+var parkedStateLabels = map[parking.State]string{
+	parking.Stuck:       "waiting for you",
+	parking.Unavailable: "waiting for a service",
+	parking.Retrying:    "waiting for a retry",
+	parking.Behind:      "waiting in line",
+}
+
+// parkedEvent is a parked event with the details that its own page shows. In lists, only Event is
+// set.
+//
+// Event.ID is called the event's number throughout this package, to tell it apart from the event
+// ID.
+type parkedEvent struct {
+	parking.Event
+
+	// Call is the ID of the call that caused the failure, if any.
+	Call string `json:",omitempty"`
+
+	// Content is the stored message. It's nil if payloads are hidden.
+	Content *parking.Content `json:",omitempty"`
+
+	// BinaryKey and BinaryMetadata repeat any values that aren't valid UTF-8, since encoding them
+	// as JSON strings corrupts them.
+	BinaryKey      []byte            `json:",omitempty"`
+	BinaryMetadata map[string][]byte `json:",omitempty"`
+
+	// Ahead is the first event with the same ordering key, unless this event is the first.
+	Ahead *parkedEvent `json:",omitempty"`
+
+	// Next has the first few events that are waiting behind this one.
+	Next []parkedEvent `json:",omitempty"`
+
+	// callAdvice says what to do about Call.
+	callAdvice string
+}
+
+// Label says what the event is waiting for.
+func (e *parkedEvent) Label() string {
+	return parkedStateLabels[e.State]
+}
+
+// IsStuck reports whether the event won't be retried until a user steps in.
+func (e *parkedEvent) IsStuck() bool {
+	return e.State == parking.Stuck
+}
+
+// IsConflict reports whether the event was rejected because a different event has the same ID.
+func (e *parkedEvent) IsConflict() bool {
+	return e.IsAside && fault.IsConflict(e.Error)
+}
+
+// MayRetry reports whether the event can be retried without overtaking an earlier one.
+func (e *parkedEvent) MayRetry() bool {
+	return e.State != parking.Behind
+}
+
+// MayCorrect reports whether the web UI should offer to correct the payload. The parking table can
+// still refuse the correction, since only it can check the claims.
+func (e *parkedEvent) MayCorrect() bool {
+	if fault.IsHalfDone(e.Error) {
+		return false
+	}
+	if !e.IsAside {
+		return true
+	}
+
+	// An event that was set aside can be corrected only if it arrived without an event ID. An
+	// earlier correction may have given it one since.
+	isCorrected := e.Content != nil && e.Content.Correction != nil
+	return e.EventID == "" || isCorrected
+}
+
+// Advice says what happens to the event next, or what the user has to do.
+func (e *parkedEvent) Advice() string {
+	switch {
+	case e.isDue():
+		return "This event is parked, and its retry is due or running."
+	case e.State == parking.Behind:
+		return "This event is parked behind an earlier one with the same ordering key. " +
+			"It runs when that one is processed or discarded."
+	case e.State == parking.Unavailable:
+		return "This event is parked because another service is unavailable. It is retried until that service is back."
+	case e.State == parking.Retrying:
+		return e.retryingAdvice()
+	default:
+		return e.stuckAdvice()
+	}
+}
+
+func (e *parkedEvent) isDue() bool {
+	if e.IsRunning {
+		return true
+	}
+	return e.State == parking.Retrying && time.Until(e.DueAt) < time.Second
+}
+
+func (e *parkedEvent) retryingAdvice() string {
+	advice := "This event is parked until its next retry at " + display.ExactTime(e.DueAt) + "."
+
+	// A retry may fix a call's other errors, but an uncertain call keeps failing until somebody
+	// settles it.
+	if e.callAdvice != "" && fault.IsUncertain(e.Error) {
+		advice += " " + e.callAdvice
+	}
+	return advice
+}
+
+func (e *parkedEvent) stuckAdvice() string {
+	switch {
+	case fault.IsHalfDone(e.Error):
+		return "The handler committed the claim and only a part of its work for this event, " +
+			"so a retry would skip it. " +
+			"Either complete the writes and discard the event, or undo them, choose Process again and retry it."
+
+	case e.callAdvice != "":
+		return "This event is parked and waits for you. " + e.callAdvice + " Then retry the event."
+
+	case e.IsConflict():
+		return parkedConflictAdvice(e.Error)
+
+	case e.IsAside:
+		return "This event was refused and is parked. It does not block later events. " +
+			"A new event ID reaches every handler of the topic, " +
+			"so publish it with one only if it has had no effect in any of them. " +
+			"Discard this one only when its work is done, or if nobody needs it."
+
+	default:
+		return "This event is parked and waits for you. Fix the cause of the error, then retry it. " +
+			"If its payload is wrong, let the handler tolerate that, or correct the event. " +
+			"Do not send it again with a new event ID, because the other handlers would run twice."
+	}
+}
+
+// digest identifies the parked message. The number alone isn't enough, because it may be reused
+// after a database failover.
+func (e *parkedEvent) digest() string {
+	return digestValues(e.ID, e.ParkedAt.UnixNano())
+}
+
+// belongsTo reports whether the event's handler has the given parking name or subscriber ID.
+func (e *parkedEvent) belongsTo(nameOrID string) bool {
+	return e.Name == nameOrID || e.SubscriberID == nameOrID
+}

@@ -1,0 +1,162 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"unicode/utf8"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// maxParked is the most events or groups that one query on the parking table returns.
+const maxParked = 1000
+
+// queryParking runs query on the store's parking table. Parking is optional, so it isn't an error
+// if the store has no such table or the role may not read it.
+func queryParking[T any](store Store, query func(table *parking.Table) (T, error)) (T, error) {
+	table, err := parking.TableOf(store)
+	if err != nil {
+		var zero T
+		return zero, ignoreUnsupported(err)
+	}
+
+	value, err := query(table)
+	return value, ignoreUnsupported(err)
+}
+
+// withParking is [queryParking] for a function that returns only an error.
+func withParking(store Store, do func(table *parking.Table) error) error {
+	table, err := parking.TableOf(store)
+	if err != nil {
+		return ignoreUnsupported(err)
+	}
+	return ignoreUnsupported(do(table))
+}
+
+func ignoreUnsupported(err error) error {
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// isParkingForbidden reports whether err means that there may be parked events that the role can't
+// see. Such errors also match [errors.ErrUnsupported].
+func isParkingForbidden(err error) bool {
+	return errors.Is(err, parked.ErrClosed) || errors.Is(err, parked.ErrDenied)
+}
+
+// internalTable gives access to the methods that [parking.Table] doesn't export. The caller must
+// already know that the store supports parking.
+func internalTable(store Store) parked.Table {
+	parkingStore, _ := stores.Find[parked.Store](store)
+	return parkingStore.ParkingTable()
+}
+
+// listParked returns the events that match query, without their details.
+func listParked(ctx context.Context, table *parking.Table, query parking.Query) ([]parkedEvent, error) {
+	rows, err := table.List(ctx, query)
+
+	events := make([]parkedEvent, len(rows))
+	for i, row := range rows {
+		row.Error = fault.ForOperators(row.Error)
+		events[i] = parkedEvent{Event: row}
+	}
+	return events, err
+}
+
+// findParked returns the parked event with the given number, or nil.
+func findParked(ctx context.Context, table *parking.Table, number int64) (*parkedEvent, error) {
+	events, err := listParked(ctx, table, parking.Query{ID: number, Limit: 1})
+
+	// A query for number 0 matches every event, so the result has to be checked.
+	if len(events) == 0 || events[0].ID != number {
+		return nil, err
+	}
+	return &events[0], err
+}
+
+// resolveParkingName returns the name under which a handler parks its events. With a [parking.Lot],
+// that name can differ from the subscriber ID. Lists show both, so users may enter either. If no
+// parked event matches, nameOrID is returned as is.
+func resolveParkingName(ctx context.Context, table *parking.Table, nameOrID string) (string, error) {
+	queries := []parking.Query{
+		{Name: nameOrID, Limit: 1},
+		{SubscriberID: nameOrID, Limit: 1},
+	}
+	for _, query := range queries {
+		events, err := listParked(ctx, table, query)
+		if err != nil {
+			return "", err
+		}
+
+		// A query for an empty name matches every event, so the result has to be checked.
+		if len(events) > 0 && events[0].belongsTo(nameOrID) {
+			return events[0].Name, nil
+		}
+	}
+	return nameOrID, nil
+}
+
+// listParkingNames returns the handlers that have ever run with parking enabled.
+func listParkingNames(ctx context.Context, store Store) ([]parked.Name, error) {
+	return queryParking(store, func(*parking.Table) ([]parked.Name, error) {
+		return internalTable(store).Names(ctx)
+	})
+}
+
+// loadDetails loads the event's neighbors, and up to payloadBytes of its message.
+func (e *parkedEvent) loadDetails(ctx context.Context, table *parking.Table, payloadBytes int) error {
+	if err := e.loadNeighbors(ctx, table); err != nil {
+		return err
+	}
+	if payloadBytes == noPayload {
+		return nil
+	}
+	return e.loadContent(ctx, table, payloadBytes)
+}
+
+// loadNeighbors sets Ahead and Next from the other events with the same ordering key.
+func (e *parkedEvent) loadNeighbors(ctx context.Context, table *parking.Table) error {
+	if e.State == parking.Behind {
+		oldest, err := listParked(ctx, table, parking.Query{SameKeyAs: e.ID, Limit: 1})
+		if err != nil {
+			return err
+		}
+		if len(oldest) > 0 && oldest[0].ID != e.ID {
+			e.Ahead = &oldest[0]
+		}
+	}
+
+	if e.Behind > 0 {
+		next, err := listParked(ctx, table, parking.Query{SameKeyAs: e.ID, After: e.ID, Limit: perPage})
+		e.Next = next
+		return err
+	}
+	return nil
+}
+
+// loadContent loads up to payloadBytes of the event's message. Content stays nil if the event is no
+// longer parked.
+func (e *parkedEvent) loadContent(ctx context.Context, table *parking.Table, payloadBytes int) error {
+	content, err := table.Content(ctx, e.ID, payloadBytes)
+	if content == nil {
+		return err
+	}
+	e.Content = content
+
+	if !utf8.ValidString(e.Key) {
+		e.BinaryKey = []byte(e.Key)
+	}
+
+	e.BinaryMetadata = make(map[string][]byte)
+	for name, value := range content.Metadata {
+		if !utf8.ValidString(value) {
+			e.BinaryMetadata[name] = []byte(value)
+		}
+	}
+	return nil
+}

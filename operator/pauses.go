@@ -1,0 +1,135 @@
+package operator
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// ignoredPauseWindow is how long an instance that ignored a pause must go without processing an
+	// event before it counts as stopped.
+	ignoredPauseWindow = time.Minute
+
+	// longPause is how long a pause may last before it needs attention. The alerting rule uses the
+	// same threshold.
+	longPause = time.Hour
+)
+
+// pausedHandler describes a pause, and what the handler has done since.
+//
+// A pause is stored as a claim under a reserved subscriber ID. Instances that still have events
+// running write marker claims under a second reserved ID. Those markers and the handler's own
+// claims are the only evidence of whether it has really stopped.
+type pausedHandler struct {
+	SubscriberID string
+	PausedAt     time.Time
+
+	// RunningAt is when an instance last reported that it still had events running.
+	RunningAt time.Time `json:",omitzero"`
+
+	LastProcessed time.Time `json:",omitzero"`
+}
+
+// State describes the pause. The text continues a sentence that starts with the handler's name.
+func (p pausedHandler) State() string {
+	text := "has been paused since " + display.ExactTime(p.PausedAt) + ". "
+
+	switch {
+	case p.wasEverIgnored():
+		return text + "But it processed an event " + display.Ago(p.LastProcessed) +
+			", so an instance may go on regardless. " +
+			"Each instance needs WithPause and Install, or else its log says that it goes on. " +
+			"Stop such an instance before you change the handler's data."
+	case !p.hasStopped():
+		return text + "It has not stopped yet, because events may still be running."
+	case p.isLong():
+		return text + "Meanwhile, the broker may delete old events. " +
+			"Ask the person who paused it whether their repair is finished."
+	case p.LastProcessed.IsZero():
+		return text + "No processed event is on record for this subscriber ID. If a handler has it, its events wait."
+	default:
+		return text + "Its events wait, including the parked ones."
+	}
+}
+
+// wasEverIgnored reports whether an instance processed an event after it should have noticed the
+// pause.
+func (p pausedHandler) wasEverIgnored() bool {
+	return p.LastProcessed.Sub(p.PausedAt) > limits.PauseGrace
+}
+
+// isBeingIgnored reports whether an instance is still processing events despite the pause.
+func (p pausedHandler) isBeingIgnored() bool {
+	return p.wasEverIgnored() && time.Since(p.LastProcessed) < ignoredPauseWindow
+}
+
+func (p pausedHandler) hasStopped() bool {
+	return !p.isBeingIgnored() && time.Since(p.lastActivity()) > limits.PauseSilence
+}
+
+// lastActivity returns the latest time at which an event may have been running.
+func (p pausedHandler) lastActivity() time.Time {
+	return slices.MaxFunc([]time.Time{p.PausedAt, p.RunningAt, p.LastProcessed}, time.Time.Compare)
+}
+
+func (p pausedHandler) isLong() bool {
+	return time.Since(p.PausedAt) > longPause
+}
+
+// findPause returns a handler's pause, or nil if the handler isn't paused.
+func findPause(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
+	// Most handlers aren't paused, and looking up one claim is much cheaper than reading the
+	// statistics.
+	record, err := store.Lookup(ctx, pauseKey(subscriberID))
+	if record == nil {
+		return nil, err
+	}
+
+	stats, err := store.Stats(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, paused := range pausesIn(stats) {
+		if paused.SubscriberID == subscriberID {
+			paused.LastProcessed, err = readLastProcessed(ctx, store, subscriberID, paused.LastProcessed)
+			return &paused, err
+		}
+	}
+	return nil, nil
+}
+
+// pauseKey returns the key of the claim that stores a handler's pause.
+func pauseKey(subscriberID string) idempotency.Key {
+	return idempotency.Key(pause.Key(subscriberID))
+}
+
+// pausesIn extracts the pauses from a store's claim statistics.
+func pausesIn(stats []idempotency.SubscriberStats) []pausedHandler {
+	var pauses []pausedHandler
+	for _, stat := range stats {
+		subscriberID, isPause := strings.CutPrefix(stat.SubscriberID, pause.Prefix)
+		if !isPause {
+			continue
+		}
+
+		pauses = append(pauses, pausedHandler{
+			SubscriberID:  subscriberID,
+			PausedAt:      stat.Oldest,
+			RunningAt:     statsOf(stats, pause.RunningPrefix+subscriberID).Newest,
+			LastProcessed: statsOf(stats, subscriberID).Newest,
+		})
+	}
+	return pauses
+}
+
+func containsPause(pauses []pausedHandler, subscriberID string) bool {
+	return slices.ContainsFunc(pauses, func(p pausedHandler) bool { return p.SubscriberID == subscriberID })
+}

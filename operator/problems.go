@@ -1,0 +1,93 @@
+package operator
+
+import (
+	"context"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+)
+
+const (
+	// uncertainCallMinAge keeps recent calls off the list, since most of them resolve on their own.
+	uncertainCallMinAge = 5 * time.Minute
+
+	// unpublishedMinAge does the same for returned messages. After a crash, another instance
+	// publishes the leftovers within 16 minutes.
+	unpublishedMinAge = 20 * time.Minute
+)
+
+// problems holds the failed events, uncertain calls and unpublished messages of all handlers. The
+// overview counts and lists them, and a search filters them in memory. Parked events aren't
+// included, because the database groups and searches those.
+type problems struct {
+	failed         []failure
+	uncertainCalls []call
+	unpublished    []idempotency.UnpublishedEvent
+
+	// dropped has the failure log's overflow entries. See [failure.IsOverflow].
+	dropped []failure
+
+	// outboxes includes the healthy ones.
+	outboxes []outbox
+
+	// hasForbiddenOutbox is true if there is another outbox, which the role may not read.
+	hasForbiddenOutbox bool
+
+	// hasFailureLog is false if the store doesn't record failures, so an empty list proves nothing.
+	hasFailureLog bool
+
+	// isTruncated is true if a query reached its limit, so the store may have more.
+	isTruncated bool
+}
+
+// readProblems reads each list up to the given page, and [maxItems] further.
+func (r *sectionReader) readProblems(ctx context.Context, page int) problems {
+	limit := page*perPage + maxItems
+
+	failures := readSection(ctx, r, "failed events", func(ctx context.Context) (failureLogContents, error) {
+		return readFailureLog(ctx, r.store, anyEventID, limit)
+	})
+	openCalls := readSection(ctx, r, "calls", func(ctx context.Context) ([]idempotency.CallRecord, error) {
+		return r.store.OpenCalls(ctx, "", uncertainCallMinAge, limit)
+	})
+	unpublished := readSection(ctx, r, "unpublished messages",
+		func(ctx context.Context) ([]idempotency.UnpublishedEvent, error) {
+			return r.store.Unpublished(ctx, "", unpublishedMinAge, limit)
+		})
+	outboxes := readSection(ctx, r, "outboxes", func(ctx context.Context) (outboxList, error) {
+		return listOutboxes(ctx, r.store)
+	})
+
+	return problems{
+		failed:             filter(failures.entries, func(f failure) bool { return !f.IsOverflow() }),
+		uncertainCalls:     withWaitingEvents(uncertainCallsIn(openCalls), failures.entries),
+		unpublished:        unpublished,
+		dropped:            filter(failures.entries, failure.IsOverflow),
+		outboxes:           outboxes.readable,
+		hasForbiddenOutbox: outboxes.hasForbidden,
+		hasFailureLog:      failures.isSupported,
+		isTruncated:        len(failures.entries) == limit || len(openCalls) == limit || len(unpublished) == limit,
+	}
+}
+
+// uncertainCallsIn leaves out the calls that a consumer may still be making.
+func uncertainCallsIn(openCalls []idempotency.CallRecord) []call {
+	var calls []call
+	for _, record := range openCalls {
+		if !record.IsUnderWay {
+			calls = append(calls, newCall(record))
+		}
+	}
+	return calls
+}
+
+// standaloneFailures returns the failed events that aren't waiting for one of the uncertain calls.
+// The overview shows the others under their call.
+func (p problems) standaloneFailures() []failure {
+	isUncertain := make(map[string]bool)
+	for _, c := range p.uncertainCalls {
+		isUncertain[c.String()] = true
+	}
+
+	return filter(p.failed, func(f failure) bool { return !isUncertain[f.Call] })
+}

@@ -1,0 +1,71 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// sectionTimeout bounds the queries for one section of the overview or a lookup.
+const sectionTimeout = 3 * time.Second
+
+// sectionReader reads the data for one request, a section at a time.
+//
+// The web UI and CLI are needed most during an incident, when a table may be locked or a shard may
+// be down. Each section therefore has its own timeout, and a failure doesn't end the request. The
+// reader collects the errors, so that they can be shown next to whatever could be read.
+//
+// A sectionReader isn't safe for concurrent use.
+type sectionReader struct {
+	store Store
+
+	// missing has a line for each section that couldn't be read, with the reason.
+	missing []string
+
+	// lastParkingErr is the result of the latest query on the parking tables. It includes
+	// permission errors, which [readParkingSection] doesn't add to missing.
+	lastParkingErr error
+}
+
+// readSection returns the result of query, even if it's partial, and reports a failure to r under
+// the section's name.
+func readSection[T any](
+	ctx context.Context, r *sectionReader, section string, query func(ctx context.Context) (T, error),
+) T {
+	value, err := queryWithTimeout(ctx, sectionTimeout, query)
+	if err != nil {
+		r.reportMissing(section, err)
+	}
+	return value
+}
+
+// readParkingSection is [readSection] for a query on the parking tables. It isn't a failure if
+// those tables don't exist or the role may not read them.
+func readParkingSection[T any](
+	ctx context.Context, r *sectionReader, section string,
+	query func(ctx context.Context, table *parking.Table) (T, error),
+) T {
+	return readSection(ctx, r, section, func(ctx context.Context) (T, error) {
+		return queryParking(r.store, func(table *parking.Table) (T, error) {
+			value, err := query(ctx, table)
+			r.lastParkingErr = err
+			return value, err
+		})
+	})
+}
+
+func (r *sectionReader) reportMissing(section string, err error) {
+	r.missing = append(r.missing, section+": "+err.Error())
+}
+
+// reportForbiddenParking reports parked events as missing if their tables exist but the role may
+// not read them. Call it after the last parking section, so that the user is told once rather than
+// for every query.
+func (r *sectionReader) reportForbiddenParking() {
+	if errors.Is(r.lastParkingErr, parked.ErrClosed) {
+		r.reportMissing("parked events", parked.ErrClosed)
+	}
+}

@@ -1,0 +1,110 @@
+package operator
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// These texts appear in both the CLI and the web UI.
+const (
+	// hiddenText replaces content that the user may not see.
+	hiddenText = "(hidden)"
+
+	unfinishedText = "These subscribers of the topic have no claim for the event. " +
+		"It may be waiting or running there, or be older than their retention."
+
+	stuckOutboxText = "An outbox has messages that are not being published. " +
+		"If the broker is down or no instance has started its outbox.Publisher, repair that, and they follow. " +
+		"If the log says that the broker refuses the first message, raise the broker's limit. " +
+		"Discard that message only if nobody needs it."
+
+	noChangesText = "No change of this handler is on record. " +
+		"Records end with the retention, and need access to the table idempotency_change."
+
+	retryPausedText = "The handler is paused, so the retry waits until the pause ends."
+)
+
+// quietCauses lists the likely reasons for a busy handler to go quiet.
+func quietCauses() []string {
+	return []string{
+		"The producer is idle, or the broker cannot be reached. Look at the broker's lag, and at the service's log.",
+		"A lock, a missing grant or a hanging handler holds the messages. " +
+			`Look at the health check, and search the log for "messages wait for".`,
+		"The service is down, or all its events fail. Look at its instances, and at the errors below.",
+		"The handler was renamed or removed. Look at the last deployment. The mark ends after a day.",
+		"Only duplicates arrive, which leave no claim. Look at the metric idempotency_attempts_total.",
+	}
+}
+
+// conflictAdvice says what to do about an event whose ID is already claimed by a different event.
+// remove is the phrase for getting rid of the event, which depends on whether it's parked.
+func conflictAdvice(errorText, remove string) string {
+	const newIDWarning = " Never send a correction with a new event ID, because the other handlers would run twice."
+
+	if fault.IsConflictWithDiscarded(errorText) {
+		return "An event with this event ID was discarded, so a retry fails again. " +
+			"If this is its correction, first " + remove + ". " +
+			"Then choose Process again on the discarded event, and have the correction sent once more. " +
+			"It runs after the events that have come since." + newIDWarning
+	}
+
+	return "Another event with this event ID was processed, so a retry fails again. " +
+		"Ask the producer whether the two are the same. " +
+		"If copies differ in a field such as a time, name that in WithIgnoredFields. " +
+		"Only if they are different events, publish this one with an event ID of its own. " +
+		"If it corrects the first one, as after a producer's recovery, repair this handler's rows by it. " +
+		"In any case, then " + remove + "." + newIDWarning
+}
+
+func parkedConflictAdvice(errorText string) string {
+	return conflictAdvice(errorText, "discard it here")
+}
+
+func unservedWarning(stats parking.Stats) string {
+	return fmt.Sprintf("No running subscriber serves %s, which has %s. "+
+		"Start the service, unless it is stopped for a repair. "+
+		"If its subscriber ID has changed, restore that with WithSubscriberIDs. "+
+		"With a parking.Lot, restore the name that you pass to it.",
+		display.Line(stats.Name), display.Plural(stats.Events, "parked event"))
+}
+
+func parkingFullWarning(stats parking.Stats) string {
+	return "Parking was full for " + display.Line(stats.Name) + " within the last minute, " +
+		"or a message was too large for it. " +
+		"Messages that cannot be parked are held, and block those behind them at the broker. " +
+		"If this warning stays, fix and retry the parked events, or raise the limit that the log names. " +
+		"If nobody needs a flood with one ordering key, copy it with the command export, " +
+		"and delete it with discard-key."
+}
+
+// eventName returns an event ID for display, or a placeholder if the message had none.
+func eventName(eventID string) string {
+	return cmp.Or(display.Line(eventID), "Without an event ID")
+}
+
+// omittedErrors says how much a group's list of errors leaves out. It returns "" if the list is
+// complete.
+func omittedErrors(list parked.Errors) string {
+	if list.More == 0 {
+		return ""
+	}
+	return "Not shown: " + display.Plural(list.More, "other error") +
+		" of " + display.Plural(list.MoreEvents, "event") + "."
+}
+
+// numberedChoices lists parked events that share an ID, so that the user can pick one by its
+// number.
+func numberedChoices(events []parkedEvent) string {
+	var list strings.Builder
+	for _, e := range firstPage(events) {
+		// With its plus sign, the number can't also match an event ID that consists of digits.
+		fmt.Fprintf(&list, "\n  %+d  %s, %s: %s", e.ID, eventName(e.EventID), e.Label(), display.Summary(e.Error))
+	}
+	return list.String()
+}

@@ -1,0 +1,169 @@
+package operator
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+// Authorise identifies the user behind a request and reports whether they can make changes and see
+// payloads. The user's name is recorded with each change. Returning false doesn't deny access: the
+// user can still view the rest of the web UI.
+type Authorise func(r *http.Request) (user string, ok bool)
+
+// Handler returns the web UI, which you can mount at any path. It has no login and shows event IDs
+// and errors to every visitor, so put it behind the same authentication as your other internal
+// tools.
+//
+// Only users accepted by authorise can make changes or see message payloads, metadata, and call
+// requests and responses. If authorise is nil, nobody can. Use [WithoutPayloads] to hide that data
+// even from users who can make changes, or [WithCorrections] to let them edit parked payloads.
+// Every change is logged and recorded with the user's name.
+//
+// The UI rejects cross-site changes, so a reverse proxy must forward the Host header or set
+// X-Forwarded-Host. For nginx, add:
+//
+//	proxy_set_header Host $http_host;
+//
+// If authorise trusts a header set by your proxy, make sure that only the proxy can reach the port,
+// or anyone could forge the header.
+//
+// See the [web UI reference] for what each page shows and what its buttons do.
+//
+// [web UI reference]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/operator.md#web-ui
+func Handler(store Store, authorise Authorise) http.Handler {
+	return &webUI{store: store, authorise: authorise, origins: http.NewCrossOriginProtection()}
+}
+
+// webUI serves every page of the web UI. It routes by query parameters alone, which is what lets
+// users mount it at any path.
+type webUI struct {
+	store     Store
+	authorise Authorise
+	origins   *http.CrossOriginProtection
+
+	// cachedDatabaseName lets pages keep showing the database's name during an outage.
+	cachedDatabaseName atomic.Pointer[string]
+}
+
+// ServeHTTP implements [http.Handler].
+func (ui *webUI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	visitor := ui.identify(r)
+
+	v := ui.route(r, visitor)
+	if v.redirectTo != "" {
+		w.Header().Set("Location", v.redirectTo)
+		w.WriteHeader(v.statusCode)
+		return
+	}
+
+	v.permissions = visitor.permissions
+	v.Database = ui.databaseName(r.Context())
+	render(w, v)
+}
+
+// route checks that the visitor may make the request, and handles it.
+func (ui *webUI) route(r *http.Request, visitor visitor) view {
+	if !ui.isSameOrigin(r) {
+		return messageView(http.StatusForbidden, "Nothing was changed.", otherOriginText)
+	}
+
+	actionName := r.URL.Query().Get("do")
+	if actionName == "" {
+		return ui.serveReadOnly(r, visitor)
+	}
+
+	if _, isAction := actions[actionName]; !isAction {
+		return messageView(http.StatusNotFound, "This page does not exist.", "")
+	}
+	if !visitor.MayChange {
+		return messageView(http.StatusForbidden, "You may look, but not change anything.", "")
+	}
+
+	if actionName == "correct" {
+		if !visitor.MayCorrect {
+			return messageView(http.StatusForbidden, "This page does not correct events.", noCorrectionsText)
+		}
+		if err := r.ParseForm(); err != nil {
+			return messageView(http.StatusRequestEntityTooLarge, "Nothing was changed.", formTooLargeText)
+		}
+	}
+	return ui.serveChange(r, visitor)
+}
+
+// serveReadOnly returns the lookup that the query asks for, or else the overview.
+func (ui *webUI) serveReadOnly(r *http.Request, visitor visitor) view {
+	ctx := r.Context()
+	query := r.URL.Query()
+
+	// A retry's progress is read first, so that the rest of the page is never older than the notice
+	// about it.
+	notice := readNotice(ctx, ui.store, query)
+
+	v := newView(http.StatusOK)
+	v.Notice = notice.text
+	v.isRetryPending = notice.isRetryPending
+	v.query = query
+
+	if result := ui.lookUp(ctx, query, visitor); result != nil {
+		v.Title = eventName(result.Text)
+		v.Search = query.Get("event")
+		v.Found = result
+		v.Status = &status{lists: result.Lists}
+		return v
+	}
+
+	v.Status = readStatus(ctx, ui.store, pageNumber(query))
+	v.Refreshes = v.Notice == "" && r.Method == http.MethodGet
+	return v
+}
+
+// lookUp returns nil if the query doesn't ask for a lookup.
+func (ui *webUI) lookUp(ctx context.Context, query url.Values, visitor visitor) *lookupResult {
+	payloadBytes := display.MaxPayload
+	if visitor.HidesPayloads {
+		payloadBytes = noPayload
+	}
+	find := newFinder(ui.store, pageNumber(query), payloadBytes)
+
+	switch {
+	case query.Has("event"):
+		return find.search(ctx, query.Get("event"))
+	case query.Has("parked"):
+		return find.lookupParked(ctx, query.Get("parked"))
+	case query.Has("outbox"):
+		return find.lookupOutboxMessage(ctx, query.Get("outbox"), query.Get("number"))
+	case query.Has("changes"):
+		return find.lookupHandler(ctx, query.Get("changes"))
+	case query.Has("group"):
+		return find.lookupGroup(ctx, query.Get("of"), query.Get("group"))
+	default:
+		return nil
+	}
+}
+
+// pageNumber returns the requested page, clamped to a sensible range. A missing or malformed number
+// means the first page.
+func pageNumber(query url.Values) int {
+	number, _ := strconv.Atoi(query.Get("page"))
+	return min(max(number, 1), maxItems)
+}
+
+func (ui *webUI) databaseName(ctx context.Context) string {
+	if name := ui.cachedDatabaseName.Load(); name != nil {
+		return *name
+	}
+
+	name, err := readDatabaseName(ctx, ui.store)
+	if err != nil {
+		// Show the incomplete name for now, and try again on the next request.
+		return name
+	}
+
+	ui.cachedDatabaseName.Store(&name)
+	return name
+}

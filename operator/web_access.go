@@ -1,0 +1,102 @@
+package operator
+
+import (
+	"context"
+	"net/http"
+	"strings"
+)
+
+const otherOriginText = "Your browser says that the form came from another address than this one. " +
+	"If you came here through a proxy, it must pass on the Host header. " +
+	"For nginx, that is: proxy_set_header Host $http_host;"
+
+// WithoutPayloads wraps a [Handler] to hide message payloads, metadata, and call requests and
+// responses from all users. Use it if your messages or calls contain personal data. Event IDs,
+// ordering keys, operation keys and errors remain visible.
+func WithoutPayloads(page http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := context.WithValue(r.Context(), withoutPayloadsKey{}, true)
+		page.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// WithCorrections wraps a [Handler] so that users who can make changes can also edit a parked
+// event's payload. Editing is off by default because it lets those users send a handler arbitrary
+// input, and it stays off if you use [WithoutPayloads].
+//
+//	page := operator.WithCorrections(operator.Handler(store, authorise))
+//
+// The web UI accepts up to 1 MiB of text and shows a diff before saving. The CLI's correct command
+// accepts any payload up to 16 MiB and doesn't need this option.
+//
+// A corrected event keeps its event ID, metadata and place in line, and is retried immediately
+// unless it's waiting behind another event. Only the handler that parked it, and that handler's
+// middleware, see the new payload. The original payload is kept too, and a redelivery of the
+// original is skipped as a duplicate.
+//
+// If the message had no event ID, it gets its ID from the corrected payload. You can correct that
+// ID again until the handler commits.
+func WithCorrections(page http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := context.WithValue(r.Context(), withCorrectionsKey{}, true)
+		page.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// These context keys are set by [WithoutPayloads] and [WithCorrections], and read by
+// [webUI.identify]. The settings can't be passed directly, because the wrappers accept any
+// [http.Handler], and other middleware may sit between them and the web UI.
+type (
+	withoutPayloadsKey struct{}
+	withCorrectionsKey struct{}
+)
+
+// visitor is the user behind a request.
+type visitor struct {
+	permissions
+
+	name string
+}
+
+// permissions says what a visitor may do and see, beyond the read-only pages that are open to
+// everyone.
+type permissions struct {
+	MayChange     bool
+	MayCorrect    bool
+	HidesPayloads bool
+}
+
+func (ui *webUI) identify(r *http.Request) visitor {
+	ctx := r.Context()
+
+	var v visitor
+	if ui.authorise != nil {
+		v.name, v.MayChange = ui.authorise(r)
+	}
+
+	v.HidesPayloads = !v.MayChange || ctx.Value(withoutPayloadsKey{}) != nil
+	v.MayCorrect = !v.HidesPayloads && ctx.Value(withCorrectionsKey{}) != nil
+	return v
+}
+
+// isSameOrigin guards against cross-site request forgery. Safe methods such as GET always pass.
+//
+// Over plain HTTP, browsers send only the Origin header, which then has to match the host. A
+// reverse proxy may have replaced the host, so X-Forwarded-Host is accepted too. That's safe
+// because a page on another site can set neither header.
+func (ui *webUI) isSameOrigin(r *http.Request) bool {
+	if ui.origins.Check(r) == nil {
+		return true
+	}
+
+	// Each proxy may append a host, so the first one is the host that the browser used.
+	host, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ",")
+	if host == "" {
+		// An empty host would match the origin "null".
+		return false
+	}
+
+	forwarded := r.Clone(r.Context())
+	forwarded.Host = host
+	return ui.origins.Check(forwarded) == nil
+}

@@ -1,0 +1,86 @@
+package operator
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+)
+
+// webSkipTimeout is how long a skip waits for the user to restart a hanging instance. Proxies often
+// abort a request after a minute.
+const webSkipTimeout = 50 * time.Second
+
+// serveChange makes a change if the request is a POST, and otherwise asks for confirmation. The
+// caller has checked the visitor's permissions.
+func (ui *webUI) serveChange(r *http.Request, visitor visitor) view {
+	ctx := r.Context()
+	query := r.URL.Query()
+	isSubmitted := r.Method == http.MethodPost
+
+	req := changeRequest{
+		ActionName: query.Get("do"),
+		Owner:      query.Get("of"),
+		ID:         query.Get("id"),
+		Answer:     r.PostFormValue("answer"),
+	}
+
+	prepared, err := prepareChange(ctx, ui.store, req)
+	if err != nil {
+		if !isSubmitted {
+			return errorView(err)
+		}
+		logChange(ctx, ui.store, visitor.name, req, err)
+		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+
+	if prepared.Correction != nil {
+		return ui.serveCorrection(r, visitor, prepared)
+	}
+	if !isSubmitted {
+		return confirmationView(http.StatusOK, prepared)
+	}
+	return ui.submitChange(r, visitor, req, prepared)
+}
+
+func (ui *webUI) submitChange(r *http.Request, visitor visitor, req changeRequest, prepared *change) view {
+	ctx := r.Context()
+
+	err := prepared.execute(ctx, ui.store, confirmation{
+		user:                 visitor.name,
+		seenVersion:          r.PostFormValue("seen"),
+		acceptsUnusualAnswer: r.PostFormValue("anyway") != "",
+		skipTimeout:          webSkipTimeout,
+	})
+	logChange(ctx, ui.store, visitor.name, req, err, prepared.logDetails()...)
+
+	if errors.Is(err, errBadAnswer) {
+		// The form itself explains what is wrong with the answer.
+		v := confirmationView(http.StatusUnprocessableEntity, prepared)
+		v.IsAnswerRejected = true
+		return v
+	}
+	if err != nil {
+		return ui.failedChangeView(ctx, visitor, req, err)
+	}
+	return redirectToResult(prepared)
+}
+
+// failedChangeView asks for confirmation again if the target has changed since the user saw it, and
+// otherwise shows the error.
+func (ui *webUI) failedChangeView(ctx context.Context, visitor visitor, req changeRequest, cause error) view {
+	// This error quotes the stored answer, so a visitor who may not see that is just asked again.
+	revealsAnswer := visitor.HidesPayloads && errors.Is(cause, errAlreadyAnswered)
+	if !errors.Is(cause, errStale) && !revealsAnswer {
+		return errorView(cause)
+	}
+
+	current, err := prepareChange(ctx, ui.store, req)
+	if err != nil {
+		return errorView(err)
+	}
+
+	v := confirmationView(http.StatusConflict, current)
+	v.Notice = "This has changed since you looked, so nothing was changed. Check it again."
+	return v
+}

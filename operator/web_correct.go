@@ -1,0 +1,126 @@
+package operator
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+)
+
+const (
+	// maxFormPayloadBytes is the size of the largest payload that the web UI edits. Form encoding
+	// can make it six times as large, and package http accepts forms of up to 10 MB.
+	maxFormPayloadBytes = mebibyte
+
+	noCorrectionsText = "Use the command idempotency correct. " +
+		"To allow it here, a service wraps the page in operator.WithCorrections, and does not hide payloads."
+
+	formTooLargeText = "The form is too large or incomplete. " +
+		"Go back to get your text, and use the command idempotency correct."
+)
+
+// serveCorrection serves the payload editor. Saving takes two submissions: the first shows a diff,
+// and the second confirms exactly that diff. After an error, the form keeps what the user has
+// typed.
+func (ui *webUI) serveCorrection(r *http.Request, visitor visitor, prepared *change) view {
+	form, err := newCorrectionForm(prepared.Correction)
+	if err != nil {
+		return errorView(err)
+	}
+
+	v := confirmationView(http.StatusOK, prepared)
+	v.CorrectionForm = form
+
+	if r.Method != http.MethodPost {
+		form.setText(form.initialText())
+		return v
+	}
+
+	// Browsers submit every line break as CRLF.
+	form.setText(strings.ReplaceAll(prepared.Answer, "\r\n", "\n"))
+
+	if r.PostFormValue("seen") != prepared.Version() {
+		return withFormError(v, errStale)
+	}
+	if err := form.validate(maxFormPayloadBytes); err != nil {
+		return withFormError(v, err)
+	}
+
+	hasSeenDiff := r.PostFormValue("preview") == form.PreviewToken()
+	if !hasSeenDiff {
+		return v
+	}
+
+	err = prepared.execute(r.Context(), ui.store, confirmation{user: visitor.name, seenVersion: prepared.Version()})
+	logChange(r.Context(), ui.store, visitor.name, prepared.changeRequest, err, prepared.logDetails()...)
+	if err != nil {
+		return withFormError(v, err)
+	}
+	return redirectToResult(prepared)
+}
+
+// withFormError shows err as a sentence above the form.
+func withFormError(v view, err error) view {
+	text := display.Line(err.Error())
+
+	v.Notice = strings.ToUpper(text[:1]) + text[1:] + "."
+	v.statusCode = http.StatusUnprocessableEntity
+	return v
+}
+
+// correctionForm edits a correction in a text area. Compact JSON is indented for editing, and
+// compacted again for saving.
+type correctionForm struct {
+	*correction
+
+	// Text is the content of the text area.
+	Text string
+}
+
+// newCorrectionForm refuses payloads that wouldn't survive a round trip through a browser, which
+// alters binary data and normalizes line breaks. In JSON, the kind of line break doesn't matter.
+func newCorrectionForm(c *correction) (*correctionForm, error) {
+	hasSignificantCR := bytes.ContainsRune(c.before, '\r') && !json.Valid(c.before)
+	isPlainText := isStorable(string(c.before)) && !hasSignificantCR
+
+	if !isPlainText || len(c.before) > maxFormPayloadBytes {
+		return nil, fmt.Errorf("%w: the page edits only plain text of up to %d MiB; "+
+			"use the command idempotency correct", errRefused, maxFormPayloadBytes/mebibyte)
+	}
+	return &correctionForm{correction: c}, nil
+}
+
+// PreviewToken identifies the diff that the form shows. It's empty if the correction can't be
+// saved.
+func (f *correctionForm) PreviewToken() string {
+	if err := f.validate(maxFormPayloadBytes); err != nil {
+		return ""
+	}
+	return digest(f.before) + digest(f.after)
+}
+
+func (f *correctionForm) initialText() string {
+	if f.wasCompact() {
+		return strings.Join(display.PayloadLines(f.before), "\n")
+	}
+	return string(f.before)
+}
+
+// setText fills the text area, and derives the correction's new payload from it.
+func (f *correctionForm) setText(text string) {
+	f.Text = text
+
+	payload := []byte(text)
+	if f.wasCompact() && json.Valid(f.before) {
+		payload = display.Compact(payload)
+	}
+	f.setEdited(payload)
+}
+
+// wasCompact is true unless the old payload is JSON with formatting of its own.
+func (f *correctionForm) wasCompact() bool {
+	return bytes.Equal(display.Compact(f.before), f.before)
+}

@@ -1,0 +1,162 @@
+package operator
+
+import (
+	"context"
+	"net/url"
+	"strconv"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// The web UI has no sessions, so the outcome of a change travels in the URL that the browser is
+// redirected to. [resultQuery] writes these parameters, and [readNotice] reads them.
+const (
+	paramDone       = "done"       // The name of the action.
+	paramUnverified = "unverified" // Present if the IDs may be mistyped.
+	paramEvents     = "events"     // The number of events that a bulk action changed.
+	paramSubscriber = "subscriber" // The subscriber ID of a retried event.
+	paramAttempts   = "attempts"   // How often that event had failed before the retry.
+	paramSince      = "since"      // The database's time just before a bulk retry.
+)
+
+// resultQuery returns the query of the page to show after a change.
+func resultQuery(done *change) url.Values {
+	// An overflow entry isn't an event, so it has no page and the usual notice doesn't fit.
+	if done.Failure != nil && done.Failure.IsOverflow() {
+		return nil
+	}
+
+	query := targetPageQuery(done)
+	query.Set(paramDone, done.ActionName)
+	if done.mayBeMistyped {
+		query.Set(paramUnverified, "1")
+	}
+	if done.isBulk() {
+		query.Set(paramEvents, strconv.FormatInt(done.execution.events, 10))
+	}
+
+	switch {
+	case done.startedSingleRetry():
+		query.Set("of", done.Parked.Name)
+		query.Set("parked", done.ID)
+		query.Set(paramSubscriber, done.Parked.SubscriberID)
+		query.Set(paramAttempts, strconv.Itoa(done.Parked.Attempts))
+	case done.startedBulkRetry():
+		query.Set("of", done.Owner)
+		query.Set(paramSince, strconv.FormatInt(done.execution.retryStartedAt, 10))
+	}
+	return query
+}
+
+// targetPageQuery selects the page on which the effect of a change is visible.
+func targetPageQuery(done *change) url.Values {
+	switch {
+	case done.isBulk(), done.OutboxMessage != nil, done.isHandler:
+		// The overview shows whether the handler or the outbox is making progress.
+		return url.Values{}
+	case done.Call != nil:
+		return url.Values{"event": {done.Call.String()}}
+	case done.Parked == nil:
+		return url.Values{"event": {done.ID}}
+	case done.Parked.EventID == "":
+		return url.Values{"parked": {done.ID}}
+	default:
+		return url.Values{"event": {done.Parked.EventID}}
+	}
+}
+
+// notice is the message at the top of the page that follows a change.
+type notice struct {
+	text string
+
+	// isRetryPending is true if the notice is about a retry that should finish soon.
+	isRetryPending bool
+}
+
+// readNotice returns the zero value unless the query comes from [resultQuery].
+func readNotice(ctx context.Context, store Store, query url.Values) notice {
+	if retry := readRetryNotice(ctx, store, query); retry.text != "" {
+		return retry
+	}
+
+	act := actions[query.Get(paramDone)]
+	if act.undo != nil && query.Has(paramUnverified) {
+		hint := " If you made a typo, take it back with " + act.undo.button + " on the mistyped entry only."
+		return notice{text: act.undo.notice + hint}
+	}
+	return notice{text: act.successNotice(parseNumber(query.Get(paramEvents)))}
+}
+
+// readRetryNotice reports the progress of a retry, which a running instance performs in the
+// background. It returns the zero value if the query isn't about a retry.
+func readRetryNotice(ctx context.Context, store Store, query url.Values) notice {
+	ctx, cancel := context.WithTimeout(ctx, sectionTimeout)
+	defer cancel()
+
+	// The rest of the page reads the same tables, and reports any errors.
+	progress, _ := queryParking(store, func(table *parking.Table) (notice, error) {
+		switch {
+		case query.Has(paramAttempts):
+			return readSingleRetry(ctx, store, table, query)
+		case query.Has(paramSince):
+			return readBulkRetry(ctx, store, query)
+		default:
+			return notice{}, nil
+		}
+	})
+	if !progress.isRetryPending || !query.Has("of") {
+		return progress
+	}
+
+	if areRetriesPaused(ctx, store, query.Get("of")) {
+		return notice{text: progress.text + " " + retryPausedText}
+	}
+	return progress
+}
+
+func readSingleRetry(ctx context.Context, store Store, table *parking.Table, query url.Values) (notice, error) {
+	event, err := findParked(ctx, table, parseNumber(query.Get("parked")))
+	if err != nil {
+		return notice{}, err
+	}
+
+	if event != nil {
+		hasFailedAgain := int64(event.Attempts) > parseNumber(query.Get(paramAttempts))
+		if hasFailedAgain {
+			return notice{text: "The retry failed: " + display.Summary(event.Error)}, nil
+		}
+		return notice{text: "The retry was requested, and has not ended yet.", isRetryPending: true}, nil
+	}
+
+	// The event has left the parking table, but only its claim proves that it was processed.
+	key := idempotency.Key{SubscriberID: query.Get(paramSubscriber), EventID: query.Get("event")}
+	record, err := store.Lookup(ctx, key)
+	if record == nil || parking.IsDiscarded(record) {
+		return notice{text: "The event is no longer parked."}, err
+	}
+	return notice{text: "The retry succeeded. The event is processed."}, nil
+}
+
+// readBulkRetry counts all of the handler's events, even if only one group was retried, because an
+// event that fails again may move to another group.
+func readBulkRetry(ctx context.Context, store Store, query url.Values) (notice, error) {
+	progress, err := internalTable(store).Progress(ctx, query.Get("of"), parseNumber(query.Get(paramSince)))
+	if err != nil {
+		return notice{}, err
+	}
+
+	text := "The retry of " + display.Plural(parseNumber(query.Get(paramEvents)), "event")
+	switch {
+	case progress.Due > 0:
+		text += " has not ended yet: " + display.Amount(progress.Due) + " to go, " +
+			display.Amount(progress.Failed) + " failed."
+	case progress.Failed > 0:
+		text += " has ended. Since it began, " + display.Plural(progress.Failed, "parked event") +
+			" of this subscriber failed."
+	default:
+		text += " has ended, and none failed."
+	}
+	return notice{text: text, isRetryPending: progress.Due > 0}, nil
+}

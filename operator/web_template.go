@@ -1,0 +1,105 @@
+package operator
+
+import (
+	"bytes"
+	"html/template"
+	"net/http"
+	"reflect"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/operator/internal/display"
+	"github.com/watermill-idempotency/idempotency/parking"
+)
+
+// The template is parsed twice at startup. In the second copy, the functions that print payloads
+// return a placeholder, so the template doesn't have to check permissions wherever it shows one.
+var (
+	pageWithPayloads    = parsePage(embedded, display.Payload)
+	pageWithoutPayloads = parsePage(embedded, func(int, []byte) string { return hiddenText })
+)
+
+// render writes a view as an HTML page.
+func render(w http.ResponseWriter, v view) {
+	page := pageWithPayloads
+	if v.HidesPayloads {
+		page = pageWithoutPayloads
+	}
+
+	// Buffering the page lets a template error produce an error response rather than half a page.
+	var body bytes.Buffer
+	if err := page.Execute(&body, v); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.Header().Set("Content-Security-Policy", contentPolicy)
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(v.statusCode)
+
+	// If the write fails, the client is gone and there's nobody left to tell.
+	_, _ = body.WriteTo(w)
+}
+
+// parsePage returns a template that passes every payload through formatPayload.
+func parsePage(files assets, formatPayload func(limit int, payload []byte) string) *template.Template {
+	funcs := template.FuncMap{
+		// Times and numbers.
+		"ago":        display.Ago,
+		"amount":     display.Amount,
+		"chart":      display.Chart,
+		"claimCount": claimCount,
+		"now":        func() string { return display.ExactTime(time.Now()) },
+		"plural":     pluralOfAnyInt,
+		"time":       display.ExactTime,
+
+		// Text from producers and handlers.
+		"excerpt": func(payload []byte) string { return formatPayload(display.MaxLine, payload) },
+		"headers": display.Headers,
+		"lines":   func(text string) string { return display.Lines(display.MaxPayload, text) },
+		"name":    eventName,
+		"payload": func(payload []byte) string { return formatPayload(display.MaxPayload, payload) },
+		"summary": display.Summary,
+		"visible": display.Line,
+
+		// Claims.
+		"claimReason": claimReason,
+		"isDiscarded": parking.IsDiscarded,
+		"outcome":     claimOutcome,
+		"topic":       topicOf,
+
+		// Explanations that the CLI prints too.
+		"auditSentence": auditSentence,
+		"conflict":      parkedConflictAdvice,
+		"omittedErrors": omittedErrors,
+		"quietCauses":   quietCauses,
+		"stuckOutbox":   func() string { return stuckOutboxText },
+		"unfinished":    func() string { return unfinishedText },
+
+		// Long lists.
+		"first":  firstItems,
+		"beyond": countBeyond,
+
+		// Inline assets.
+		"css":    func() template.CSS { return template.CSS(files.css) }, //nolint:gosec // it is embedded
+		"script": func() template.JS { return template.JS(files.js) },    //nolint:gosec // it is embedded
+	}
+
+	return template.Must(template.New("page").Funcs(funcs).Parse(files.html))
+}
+
+// pluralOfAnyInt takes a reflect.Value, as do the functions below, because templates can't call
+// generic functions.
+func pluralOfAnyInt(count reflect.Value, noun string) string {
+	return display.Plural(count.Int(), noun)
+}
+
+// firstItems returns up to limit items of a slice.
+func firstItems(limit int, list reflect.Value) reflect.Value {
+	return list.Slice(0, min(limit, list.Len()))
+}
+
+// countBeyond returns the number of items that [firstItems] leaves out.
+func countBeyond(limit int, list reflect.Value) int64 {
+	return int64(max(list.Len()-limit, 0))
+}
