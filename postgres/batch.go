@@ -17,33 +17,53 @@ var _ idempotency.BatchStore = (*Store)(nil)
 
 // ClaimBatch implements [idempotency.BatchStore]. It takes one more round trip than Claim.
 //
-// It returns [errors.ErrUnsupported] if the pool has a PrepareConn or BeforeAcquire hook, because the hook might apply
-// one event's tenant to the whole batch.
-func (s *Store) ClaimBatch(ctx context.Context, batch []idempotency.Claim) (idempotency.Tx, []*idempotency.Record, error) {
-	if s.preparesSessions {
-		return nil, nil, fmt.Errorf("postgres: %w: the pool's PrepareConn or BeforeAcquire may prepare a session for one event; use a pool without them", errors.ErrUnsupported)
+// It returns [errors.ErrUnsupported] if the pool has a PrepareConn or BeforeAcquire hook, because
+// the hook might apply one event's tenant to the whole batch.
+func (s *Store) ClaimBatch(
+	ctx context.Context,
+	batch []idempotency.Claim,
+) (idempotency.Tx, []*idempotency.Record, error) {
+	if s.hasAcquireHook {
+		return nil, nil, fmt.Errorf(
+			"postgres: %w: the pool's PrepareConn or BeforeAcquire may prepare a session for one event; "+
+				"use a pool without them", errors.ErrUnsupported)
 	}
-	held, records, err := s.claims.ClaimBatch(ctx, s, batch, func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
-		return first.(*tx).insertOthers(ctx, others) //nolint:forcetypeassert // Claim returns no other type.
-	})
+
+	insert := func(first idempotency.Tx, others []idempotency.Claim) (bool, error) {
+		t := first.(*tx) //nolint:forcetypeassert // Claim returns no other type.
+		return t.insertOthers(ctx, others)
+	}
+
+	batchTx, duplicates, err := s.claims.ClaimBatch(ctx, s, batch, insert)
 	if err != nil {
 		return nil, nil, fmt.Errorf("postgres: claim a batch: %w", err)
 	}
-	return held, records, nil
+	return batchTx, duplicates, nil
 }
 
-func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (areNew bool, err error) {
-	t.Others, areNew = others, true
+// insertOthers adds the rest of a batch's claims to the transaction that holds the first one, and
+// reports whether they were all new.
+func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allNew bool, err error) {
+	t.Others = others
+
+	var inserted int64
 	statements := &pgx.Batch{}
 	if len(others) > 0 {
-		statements.Queue(t.store.claims.ClaimOthers, claims.OthersArgs(others)...).Exec(func(tag pgconn.CommandTag) error {
-			areNew = tag.RowsAffected() == int64(len(others))
+		insert := statements.Queue(t.store.claims.ClaimOthers, claims.OthersArgs(others)...)
+		insert.Exec(func(tag pgconn.CommandTag) error {
+			inserted = tag.RowsAffected()
 			return nil
 		})
 	}
+
+	// The gates tell parking which of the events have to wait behind a parked event.
 	if gates := t.store.parked.GatesFrom(ctx); gates != nil {
-		statements.Queue(t.store.parked.Gates, tables.Portable(gates.Args())...).Query(func(rows pgx.Rows) error { return gates.Read(rows) })
+		check := statements.Queue(t.store.parked.Gates, tables.Portable(gates.Args())...)
+		check.Query(func(rows pgx.Rows) error { return gates.Read(rows) })
 	}
-	err = t.conn.SendBatch(ctx, statements).Close()
-	return areNew, err
+
+	if err := t.conn.SendBatch(ctx, statements).Close(); err != nil {
+		return false, err
+	}
+	return inserted == int64(len(others)), nil
 }

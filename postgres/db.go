@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 
 	"github.com/jackc/pgx/v5"
@@ -12,15 +11,14 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Pool is the interface for your repositories to accept instead of *pgxpool.Pool. Both *pgxpool.Pool and [DB] implement
-// it, so the same repository works inside and outside protected handlers. You can also pass a Pool to sqlc-generated
-// code, pgx.BeginFunc and pgx.BeginTxFunc.
+// Pool is the interface for your repositories to accept instead of *pgxpool.Pool. Both
+// *pgxpool.Pool and [DB] implement it, so the same repository works inside and outside protected
+// handlers. You can also pass a Pool to sqlc-generated code, pgx.BeginFunc and pgx.BeginTxFunc.
 //
-// There's no Acquire method, because a second connection can't join the handler's transaction. Use the real pool for
-// Acquire, Ping and Close.
+// There's no Acquire method, because a second connection can't join the handler's transaction. Use
+// the real pool for Acquire, Ping and Close.
 type Pool interface {
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
@@ -31,32 +29,86 @@ type Pool interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }
 
-var _, _ Pool = (*pgxpool.Pool)(nil), (*DB)(nil)
+var (
+	_ Pool = (*pgxpool.Pool)(nil)
+	_ Pool = (*DB)(nil)
+)
 
-// DB is a replacement for your pool that runs statements in the handler's transaction. It implements [Pool] and is safe
-// for concurrent use.
+// DB is a replacement for your pool that runs statements in the handler's transaction. It
+// implements [Pool] and is safe for concurrent use.
 //
-// When you pass a protected handler's context, statements join the event's transaction, and Begin creates a savepoint
-// at the event's isolation level (see [WithIsolation]). Savepoints share their locks, so don't run them in parallel.
-// Once the handler has returned, statements that use its context fail with [idempotency.ErrTxEnded].
+// When you pass a protected handler's context, statements join the event's transaction, and Begin
+// creates a savepoint at the event's isolation level (see [WithIsolation]). Savepoints share their
+// locks, so don't run them in parallel. Once the handler has returned, statements that use its
+// context fail with [idempotency.ErrTxEnded].
 //
-// With any other context, DB uses the pool. That's usually a mistake inside a handler, because a retry would repeat the
-// statement, so the middleware logs it once. The same goes for writes from a handler whose own store uses a different
-// pool. To bypass the transaction on purpose, use the real pool or set [idempotency.WithUnprotectedWrites].
+// With any other context, DB uses the pool. That's usually a mistake inside a handler, because a
+// retry would repeat the statement, so the middleware logs it once. The same goes for writes from a
+// handler whose own store uses a different pool. To bypass the transaction on purpose, use the real
+// pool or set [idempotency.WithUnprotectedWrites].
 //
 // The manual lists the other [differences from a pool] and explains [when errors surface].
 //
 // [differences from a pool]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/limits.md#storedb
 // [when errors surface]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#when-storedb-reports-errors
-type DB struct{ pool *pgxpool.Pool }
+type DB struct {
+	pool *pgxpool.Pool
+}
 
-// DB returns a replacement for the pool that runs statements in the handler's transaction. Pass it to your
-// repositories:
+// DB returns a replacement for the pool that runs statements in the handler's transaction. Pass it
+// to your repositories:
 //
 //	labels := sqlc.New(store.DB())
-func (s *Store) DB() *DB { return &DB{s.pool} }
+func (s *Store) DB() *DB {
+	return &DB{pool: s.pool}
+}
 
-// querier is a pool or a transaction.
+// Exec executes a statement.
+func (db *DB) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	return db.targetFor(ctx).Exec(ctx, sql, args...)
+}
+
+// Query executes a query that returns rows. In a handler's transaction, it reads all the rows into
+// memory before returning.
+func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	return db.targetFor(ctx).Query(ctx, sql, args...)
+}
+
+// QueryRow executes a query that's expected to return at most one row.
+func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	return db.targetFor(ctx).QueryRow(ctx, sql, args...)
+}
+
+// CopyFrom bulk-inserts rows into a table. In a handler's transaction, source must not run
+// statements of its own, because they would block waiting for the copy to finish.
+func (db *DB) CopyFrom(
+	ctx context.Context,
+	table pgx.Identifier,
+	columns []string,
+	source pgx.CopyFromSource,
+) (int64, error) {
+	return db.targetFor(ctx).CopyFrom(ctx, table, columns, source)
+}
+
+// SendBatch sends several statements at once. In a handler's transaction, it reads all the results
+// before returning.
+func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
+	return db.targetFor(ctx).SendBatch(ctx, b)
+}
+
+// Begin starts a transaction, or creates a savepoint if ctx already carries a handler's
+// transaction.
+func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) {
+	return db.BeginTx(ctx, pgx.TxOptions{})
+}
+
+// BeginTx is like [DB.Begin], but takes options. In a handler's transaction, it ignores all of them
+// except IsoLevel and AccessMode.
+func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
+	return db.targetFor(ctx).beginTx(ctx, options)
+}
+
+// querier is the set of methods for running statements that pools and transactions have in common.
 type querier interface {
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
@@ -65,64 +117,34 @@ type querier interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// querierFor returns where a statement belongs.
-func (db *DB) querierFor(ctx context.Context) querier {
-	owner := txOwner{db.pool}
+// target is where [DB] sends a call: a [joinedTx] or a [watchedQuerier].
+type target interface {
+	querier
+	beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
+}
+
+// targetFor returns the event's transaction if ctx carries one from db's pool, and the pool
+// otherwise.
+func (db *DB) targetFor(ctx context.Context) target {
+	owner := txOwner{pool: db.pool}
 	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
 	if errors.Is(err, idempotency.ErrTxEnded) {
+		// A goroutine that has outlived its handler must not fall back to writing on the pool.
 		handlerctx.From(ctx).NoteRefusal()
-		return joined{eventTx: &tx{Event: &handlertx.Event{Session: handlertx.Refusing(err)}}}
+		return endedTx(err)
 	}
 	if !isOwn {
-		return pooled{on: db.pool, owner: owner, handler: handlerctx.From(ctx)}
+		return watchedQuerier{inner: db.pool, owner: owner, handler: handlerctx.From(ctx)}
 	}
-	message, _ := raw.(handlerTx)
-	return joined{Tx: message.Tx, eventTx: message.eventTx}
+
+	// Owns has already checked the type. The source isn't copied, because code that uses DB doesn't
+	// know that it's in the event's transaction.
+	direct, _ := raw.(handlerTx)
+	return joinedTx{Tx: direct.Tx, eventTx: direct.eventTx}
 }
 
-// Exec executes a statement.
-func (db *DB) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	return db.querierFor(ctx).Exec(ctx, sql, args...)
-}
-
-// Query executes a query that returns rows. In a handler's transaction, it reads all the rows into memory before
-// returning.
-func (db *DB) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return db.querierFor(ctx).Query(ctx, sql, args...)
-}
-
-// QueryRow executes a query that's expected to return at most one row.
-func (db *DB) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return db.querierFor(ctx).QueryRow(ctx, sql, args...)
-}
-
-// CopyFrom bulk-inserts rows into a table. In a handler's transaction, source must not run statements of its own,
-// because they would block waiting for the copy to finish.
-func (db *DB) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error) {
-	return db.querierFor(ctx).CopyFrom(ctx, table, columns, source)
-}
-
-// SendBatch sends several statements at once. In a handler's transaction, it reads all the results before returning.
-func (db *DB) SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults {
-	return db.querierFor(ctx).SendBatch(ctx, b)
-}
-
-// Begin starts a transaction, or creates a savepoint if ctx already carries a handler's transaction.
-func (db *DB) Begin(ctx context.Context) (pgx.Tx, error) { return db.BeginTx(ctx, pgx.TxOptions{}) }
-
-// BeginTx is like [DB.Begin], but takes options. In a handler's transaction, it ignores all of them except IsoLevel and
-// AccessMode.
-func (db *DB) BeginTx(ctx context.Context, options pgx.TxOptions) (_ pgx.Tx, err error) {
-	q := db.querierFor(ctx)
-	if p, isPooled := q.(pooled); isPooled {
-		return p.beginTx(ctx, options)
-	}
-	j, _ := q.(joined)
-	// In pgx, the end of a context does not roll a transaction back.
-	j.source.Savepoint, err = j.eventTx.Begin(context.WithoutCancel(ctx),
-		sql.TxOptions{Isolation: tables.ParseLevel(string(options.IsoLevel)), ReadOnly: options.AccessMode == pgx.ReadOnly})
-	if err != nil {
-		return nil, err
-	}
-	return repositoryTx{j}, nil
+// endedTx returns a transaction that fails every statement with err.
+func endedTx(err error) joinedTx {
+	event := &handlertx.Event{Session: handlertx.EndedSession(err)}
+	return joinedTx{eventTx: &tx{Event: event}}
 }

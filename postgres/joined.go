@@ -11,54 +11,147 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
-// handlerTx is the [pgx.Tx] that handlers get.
-type handlerTx struct{ joined }
-
-// String returns the type's name as users know it.
-func (handlerTx) String() string { return "pgx.Tx" }
-
-// Commit is refused.
-func (handlerTx) Commit(context.Context) error { return handlertx.ErrRefused }
-
-// Rollback is refused.
-func (handlerTx) Rollback(context.Context) error { return handlertx.ErrRefused }
-
-// repositoryTx is the [pgx.Tx] that [DB.BeginTx] returns in a handler. It ends with the errors of a transaction of the pool.
-type repositoryTx struct{ joined }
-
-//nolint:contextcheck // A savepoint ends even if the context has ended.
-func (r repositoryTx) Commit(context.Context) error { return asPool(r.source.Savepoint.Commit()) }
-
-//nolint:contextcheck // A savepoint ends even if the context has ended.
-func (r repositoryTx) Rollback(context.Context) error { return asPool(r.source.Savepoint.Rollback()) }
-
-func asPool(err error) error {
-	switch {
-	case errors.Is(err, sql.ErrTxDone):
-		return pgx.ErrTxClosed
-	case sqlstate.Of(err) == sqlstate.InFailedTransaction:
-		return pgx.ErrTxCommitRollback
-	}
-	return err
-}
-
-// joined is a message's transaction or a savepoint in it. A savepoint ends even if its context has ended: the message's
-// transaction goes on, and would commit what the savepoint should undo.
-type joined struct {
+// joinedTx is a [pgx.Tx] that runs a handler's statements in the event's transaction, or in a
+// savepoint within it. It passes each statement through [handlertx.Event], and buffers the results
+// so that the connection is free again when a method returns.
+type joinedTx struct {
 	pgx.Tx
+
 	eventTx *tx
 	source  handlertx.Source
-	// name stands for the name of the savepoint, which pgx does not show.
-	name string
+
+	// savepointAlias is set if Tx is a savepoint from [joinedTx.Begin]. The Event tracks savepoints
+	// by name, but pgx doesn't reveal the real one, so this stands in for it. It's never sent to
+	// the server.
+	savepointAlias string
 }
 
-func (j joined) run(ctx context.Context, text string, execute func() error) error {
+// Exec implements [pgx.Tx].
+func (j joinedTx) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
+	var tag pgconn.CommandTag
+	err := j.run(ctx, query, func() (err error) {
+		tag, err = j.Tx.Exec(ctx, query, args...)
+		return err
+	})
+	return tag, err
+}
+
+// Query implements [pgx.Tx]. Like pgx, it returns rows even on failure, and they report the same
+// error.
+func (j joinedTx) Query(ctx context.Context, query string, args ...any) (pgx.Rows, error) {
+	buffered := &bufferedRows{}
+	err := j.run(ctx, query, func() error {
+		rows, err := j.Tx.Query(ctx, query, args...)
+		if err != nil {
+			return err
+		}
+		buffered = bufferRows(j.eventTx.Event, rows)
+		return buffered.err
+	})
+
+	buffered.err = err
+	return buffered, err
+}
+
+// QueryRow implements [pgx.Tx].
+func (j joinedTx) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
+	rows, _ := j.Query(ctx, query, args...) // Scan returns the error.
+	return firstRow{rows: rows}
+}
+
+// CopyFrom implements [pgx.Tx].
+func (j joinedTx) CopyFrom(
+	ctx context.Context,
+	table pgx.Identifier,
+	columns []string,
+	source pgx.CopyFromSource,
+) (int64, error) {
+	var copied int64
+	err := j.run(ctx, "copy", func() (err error) {
+		copied, err = j.Tx.CopyFrom(ctx, table, columns, source)
+		return err
+	})
+	return copied, err
+}
+
+// SendBatch implements [pgx.Tx].
+func (j joinedTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	var results *bufferedResults
+	err := j.run(ctx, batchSQL(batch), func() (err error) {
+		results, err = sendAndBuffer(ctx, j.eventTx.Event, j.Tx, batch)
+		return err
+	})
+
+	// If the batch was sent, its results already include any error.
+	if results == nil {
+		return pgx.FailedBatchResults(batch, err)
+	}
+	return results
+}
+
+// Prepare implements [pgx.Tx]. It doesn't go through run, because the statement isn't executed yet.
+func (j joinedTx) Prepare(ctx context.Context, name, query string) (*pgconn.StatementDescription, error) {
+	var description *pgconn.StatementDescription
+	err := j.eventTx.Do(ctx, func() (err error) {
+		if err := j.eventTx.ReleaseSpareSavepoint(ctx); err != nil {
+			return err
+		}
+		description, err = j.Tx.Prepare(ctx, name, query)
+		return err
+	})
+	return description, err
+}
+
+// Begin implements [pgx.Tx] by creating a savepoint.
+func (j joinedTx) Begin(ctx context.Context) (pgx.Tx, error) {
+	alias := "s" + rand.Text()
+
+	var savepoint pgx.Tx
+	err := j.run(ctx, "savepoint "+alias, func() (err error) {
+		savepoint, err = j.Tx.Begin(ctx)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return joinedTx{Tx: savepoint, eventTx: j.eventTx, source: j.source, savepointAlias: alias}, nil
+}
+
+// Commit releases a savepoint from [joinedTx.Begin], even if ctx is canceled. Otherwise, it would
+// report a failure although the savepoint's writes still commit with the event.
+func (j joinedTx) Commit(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	return j.run(ctx, "release "+j.savepointAlias, func() error { return j.Tx.Commit(ctx) })
+}
+
+// Rollback rolls back a savepoint from [joinedTx.Begin], even if ctx is canceled. Otherwise, the
+// event would commit the writes that the caller meant to undo.
+func (j joinedTx) Rollback(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	return j.run(ctx, "rollback to "+j.savepointAlias, func() error { return j.Tx.Rollback(ctx) })
+}
+
+// Conn implements [pgx.Tx]. Statements on the returned connection bypass the Event.
+func (j joinedTx) Conn() *pgx.Conn {
+	j.eventTx.Expose()
+	return j.Tx.Conn()
+}
+
+// LargeObjects implements [pgx.Tx]. Operations on large objects bypass the Event.
+func (j joinedTx) LargeObjects() pgx.LargeObjects {
+	j.eventTx.Expose()
+	return j.Tx.LargeObjects()
+}
+
+// run calls execute through [handlertx.Event.Run], with text describing what execute does. It
+// reports neither arguments nor empty results, since those matter only on MySQL.
+func (j joinedTx) run(ctx context.Context, text string, execute func() error) error {
+	// Package handlertx doesn't import pgx, but has to recognize a deferred Rollback after Commit
+	// as harmless. So ErrTxClosed is translated to its database/sql equivalent and back.
 	err := j.eventTx.Run(ctx, j.source, text, nil, func() (bool, error) {
 		err := execute()
-		// The session doesn't import pgx, and must know that a deferred Rollback after Commit is harmless.
 		if errors.Is(err, pgx.ErrTxClosed) {
 			return false, sql.ErrTxDone
 		}
@@ -70,95 +163,9 @@ func (j joined) run(ctx context.Context, text string, execute func() error) erro
 	return err
 }
 
-func (j joined) Conn() *pgx.Conn {
-	j.eventTx.Expose()
-	return j.Tx.Conn()
-}
-
-func (j joined) LargeObjects() pgx.LargeObjects {
-	j.eventTx.Expose()
-	return j.Tx.LargeObjects()
-}
-
-func (j joined) Begin(ctx context.Context) (savepoint pgx.Tx, err error) {
-	name := "s" + rand.Text()
-	err = j.run(ctx, "savepoint "+name, func() error {
-		savepoint, err = j.Tx.Begin(ctx)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return joined{savepoint, j.eventTx, j.source, name}, nil
-}
-
-func (j joined) Commit(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.run(ctx, "release "+j.name, func() error { return j.Tx.Commit(ctx) })
-}
-
-func (j joined) Rollback(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	return j.run(ctx, "rollback to "+j.name, func() error { return j.Tx.Rollback(ctx) })
-}
-
-func (j joined) Exec(ctx context.Context, sql string, args ...any) (tag pgconn.CommandTag, err error) {
-	err = j.run(ctx, sql, func() error {
-		tag, err = j.Tx.Exec(ctx, sql, args...)
-		return err
-	})
-	return tag, err
-}
-
-func (j joined) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	read := &readRows{}
-	read.err = j.run(ctx, sql, func() error {
-		rows, err := j.Tx.Query(ctx, sql, args...)
-		if err != nil {
-			return err
-		}
-		read = readAll(j.eventTx.Event, rows)
-		return read.err
-	})
-	return read, read.err
-}
-
-func (j joined) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	// Scan returns the error.
-	rows, _ := j.Query(ctx, sql, args...)
-	return readRow{rows}
-}
-
-func (j joined) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (n int64, err error) {
-	err = j.run(ctx, "copy", func() error {
-		n, err = j.Tx.CopyFrom(ctx, table, columns, source)
-		return err
-	})
-	return n, err
-}
-
-func (j joined) SendBatch(ctx context.Context, batch *pgx.Batch) (results pgx.BatchResults) {
-	err := j.run(ctx, textOf(batch), func() (err error) {
-		results, err = readBatch(ctx, j.eventTx.Event, j.Tx, batch)
-		return err
-	})
-	if results == nil {
-		return pgx.FailedBatchResults(batch, err)
-	}
-	return results
-}
-
-func (j joined) Prepare(ctx context.Context, name, sql string) (statement *pgconn.StatementDescription, err error) {
-	err = j.eventTx.Do(ctx, func() error {
-		if err = j.eventTx.ReleaseSpare(ctx); err == nil {
-			statement, err = j.Tx.Prepare(ctx, name, sql)
-		}
-		return err
-	})
-	return statement, err
-}
-
-func textOf(batch *pgx.Batch) string {
+// batchSQL joins a batch's statements into one script for analysis. Each semicolon goes on a new
+// line, where a trailing comment can't hide it.
+func batchSQL(batch *pgx.Batch) string {
 	texts := make([]string, batch.Len())
 	for i, query := range batch.QueuedQueries {
 		texts[i] = query.SQL

@@ -11,20 +11,22 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any number of instances and
-// [while consumers are running]. If the tables are already up to date, it only reads them and doesn't need permission
-// to create tables.
+// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any
+// number of instances and [while consumers are running]. If the tables are already up to date, it
+// only reads them and doesn't need permission to create tables.
 //
-// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since the store still works
-// with them. It gives up on the upgrade after half the time remaining on ctx. To get an error instead, pass
-// [RequireLatest].
+// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since
+// the store still works with them. It gives up on the upgrade after half the time remaining on ctx.
+// To get an error instead, pass [RequireLatest].
 //
-// Atlas and bun's AutoMigrator drop tables they have no model for, so [exclude the library's tables] if you use either.
+// Atlas and bun's AutoMigrator drop tables they have no model for, so
+// [exclude the library's tables] if you use either.
 //
 // [while consumers are running]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#automatic-migrations
 // [exclude the library's tables]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
 func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
-	err := access(pool)(func(db *sql.DB) error {
+	withDB := sqlAccess(pool)
+	err := withDB(func(db *sql.DB) error {
 		return migrations.Migrate(ctx, tables.PostgreSQL{}, db, configOf(opts))
 	})
 	if err != nil {
@@ -33,15 +35,17 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations writes a migration for the library's tables to dir, your migration tool's directory. Apply it with
-// your tool, then call [New] instead of [Open]. The CLI equivalent is "idempotency write-migrations".
+// WriteMigrations writes a migration for the library's tables to dir, your migration tool's
+// directory. Apply it with your tool, then call [New] instead of [Open]. The CLI equivalent is
+// "idempotency write-migrations".
 //
-// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. It follows the naming
-// and numbering of the files in dir, and is safe to apply to tables that Open has already created. It works as is with
-// golang-migrate and goose. For other tools, such as Atlas or Flyway, WriteMigrations logs the remaining steps.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. It
+// follows the naming and numbering of the files in dir, and is safe to apply to tables that Open
+// has already created. It works as is with golang-migrate and goose. For other tools, such as Atlas
+// or Flyway, WriteMigrations logs the remaining steps.
 //
-// Run it again whenever you upgrade the library, and it writes only the steps you don't have yet. See [migration files]
-// for caveats about subdirectories, formatters, sqlc and pg_dump.
+// Run it again whenever you upgrade the library, and it writes only the steps you don't have yet.
+// See [migration files] for caveats about subdirectories, formatters, sqlc and pg_dump.
 //
 // [migration files]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#migration-files
 func WriteMigrations(dir string, opts ...Option) error {

@@ -12,78 +12,97 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// txOwner is an [unjoined.Pool].
-type txOwner struct{ pool *pgxpool.Pool }
+// When a context doesn't carry an event's transaction, DB falls back to the pool. The wrappers in
+// this file don't change what happens there. They only keep package unjoined informed, so that the
+// middleware can warn about two mistakes that would otherwise go unnoticed:
+//
+//   - A handler writes outside the event's transaction, so a retry repeats the write.
+//   - Other middleware keeps its own transaction open around the handler. That transaction commits
+//     after the claim, so a crash in between loses its writes.
 
-func (txOwner) Syntax() sqltext.Syntax { return sqltext.PostgreSQL }
-
-func (o txOwner) Owns(raw any) bool {
-	message, ok := raw.(handlerTx)
-	return ok && message.eventTx.store.pool == o.pool
-}
-
-// pooled runs statements outside of a message's transaction, and lets the middleware report those of a handler.
-type pooled struct {
-	on    querier
+// watchedQuerier runs statements outside the event's transaction, and reports those that come from
+// a handler.
+type watchedQuerier struct {
+	// inner is the pool, or a transaction on it.
+	inner querier
 	owner txOwner
-	// handler is nil unless the context belongs to a handler of another store.
+
+	// handler is nil unless the context belongs to another store's handler.
 	handler *handlerctx.Context
 }
 
-func (p pooled) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	unjoined.Note(p.handler, p.owner, sql)
-	return p.on.Exec(ctx, sql, args...)
+func (w watchedQuerier) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
+	unjoined.Note(w.handler, w.owner, query)
+	return w.inner.Exec(ctx, query, args...)
 }
 
-func (p pooled) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	unjoined.Note(p.handler, p.owner, sql)
-	return p.on.Query(ctx, sql, args...)
+func (w watchedQuerier) Query(ctx context.Context, query string, args ...any) (pgx.Rows, error) {
+	unjoined.Note(w.handler, w.owner, query)
+	return w.inner.Query(ctx, query, args...)
 }
 
-func (p pooled) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	unjoined.Note(p.handler, p.owner, sql)
-	return p.on.QueryRow(ctx, sql, args...)
+func (w watchedQuerier) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
+	unjoined.Note(w.handler, w.owner, query)
+	return w.inner.QueryRow(ctx, query, args...)
 }
 
-func (p pooled) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error) {
-	unjoined.Note(p.handler, p.owner, "copy")
-	return p.on.CopyFrom(ctx, table, columns, source)
+func (w watchedQuerier) CopyFrom(
+	ctx context.Context,
+	table pgx.Identifier,
+	columns []string,
+	source pgx.CopyFromSource,
+) (int64, error) {
+	unjoined.Note(w.handler, w.owner, "copy")
+	return w.inner.CopyFrom(ctx, table, columns, source)
 }
 
-func (p pooled) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
-	unjoined.Note(p.handler, p.owner, textOf(batch))
-	return p.on.SendBatch(ctx, batch)
+func (w watchedQuerier) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	unjoined.Note(w.handler, w.owner, batchSQL(batch))
+	return w.inner.SendBatch(ctx, batch)
 }
 
-// beginTx returns the pool's own type of transaction to code that has nothing to do with a message.
-func (p pooled) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
-	isInHandler := unjoined.Note(p.handler, p.owner, "begin")
-	tx, err := p.owner.pool.BeginTx(ctx, options)
-	if err != nil || options.AccessMode == pgx.ReadOnly {
-		return tx, err
+// beginTx implements [target]. It wraps the transaction only if there may be something to warn
+// about, so code that has nothing to do with a message gets the pool's own type.
+func (w watchedQuerier) beginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
+	isInHandler := unjoined.Note(w.handler, w.owner, "begin")
+
+	poolTx, err := w.owner.pool.BeginTx(ctx, options)
+	if err != nil {
+		return nil, err
+	}
+	if options.AccessMode == pgx.ReadOnly {
+		return poolTx, nil
 	}
 	if isInHandler {
-		return p.watch(tx), nil
+		return w.watch(poolTx), nil
 	}
-	if end := unjoined.NoteTx(ctx); end != nil {
-		return &outerTx{tx, end}, nil
+
+	noteEnd := unjoined.NoteTx(ctx)
+	if noteEnd == nil {
+		return poolTx, nil
 	}
-	return tx, nil
+	return &outerTx{Tx: poolTx, noteEnd: noteEnd}, nil
 }
 
-func (p pooled) watch(tx pgx.Tx) pgx.Tx {
-	p.on = tx
-	return watchedTx{p, otherMethods{tx}}
+// watch wraps poolTx so that its statements are reported too.
+func (w watchedQuerier) watch(poolTx pgx.Tx) pgx.Tx {
+	return watchedTx{
+		watchedQuerier: watchedQuerier{inner: poolTx, owner: w.owner, handler: w.handler},
+		fallbackTx:     fallbackTx{Tx: poolTx},
+	}
 }
 
-// watchedTx is a transaction that a handler has begun on the pool.
+// watchedTx is a transaction that a handler began on the pool.
 type watchedTx struct {
-	pooled
-	otherMethods
+	watchedQuerier
+	fallbackTx
 }
 
-// otherMethods embeds the transaction one level deeper, so that the methods of [pooled] take precedence.
-type otherMethods struct{ pgx.Tx }
+// fallbackTx provides the methods of [pgx.Tx] that [watchedQuerier] lacks. If watchedTx embedded
+// pgx.Tx directly, the methods they share would be ambiguous.
+type fallbackTx struct {
+	pgx.Tx
+}
 
 func (t watchedTx) Begin(ctx context.Context) (pgx.Tx, error) {
 	savepoint, err := t.Tx.Begin(ctx)
@@ -93,18 +112,34 @@ func (t watchedTx) Begin(ctx context.Context) (pgx.Tx, error) {
 	return t.watch(savepoint), nil
 }
 
-// outerTx is a transaction that other middleware may keep open around the handler.
+// outerTx is a transaction that other middleware began for a message, and may keep open around the
+// handler.
 type outerTx struct {
 	pgx.Tx
-	end func()
+
+	noteEnd func()
 }
 
 func (t *outerTx) Commit(ctx context.Context) error {
-	t.end()
+	t.noteEnd()
 	return t.Tx.Commit(ctx)
 }
 
 func (t *outerTx) Rollback(ctx context.Context) error {
-	t.end()
+	t.noteEnd()
 	return t.Tx.Rollback(ctx)
+}
+
+// txOwner implements [unjoined.Pool]. It recognizes the transactions of every store on one pool.
+type txOwner struct {
+	pool *pgxpool.Pool
+}
+
+func (txOwner) Syntax() sqltext.Syntax {
+	return sqltext.PostgreSQL
+}
+
+func (o txOwner) Owns(raw any) bool {
+	direct, ok := raw.(handlerTx)
+	return ok && direct.eventTx.store.pool == o.pool
 }

@@ -1,7 +1,6 @@
 package sqlstore
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -11,162 +10,68 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
-	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// conn is a [driver.Conn]. Its first statement decides whether all of them go to a message's transaction or to the pool.
+// worstCaseSQL describes the unknown statements of a [conn.Raw] callback to the Event. It's never
+// executed, but is analyzed as SQL that may read, write and end the transaction.
+const worstCaseSQL = "call; end"
+
+var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; get a new one in each handler",
+	idempotency.ErrTxEnded)
+
+// conn is a [driver.Conn] that forwards statements instead of talking to a server. The context of
+// its first statement binds it to either an event's transaction or a connection from the real pool.
+// It then stays bound, because the user of a *sql.Conn may rely on session state.
 type conn struct {
 	store      *Store
-	openedWith context.Context //nolint:containedctx // Raw has no context of its own.
+	connectCtx context.Context //nolint:containedctx // Raw has no context of its own.
 
+	// eventTx is set if conn is bound to an event, and source tells that event where the statements
+	// come from.
 	eventTx *tx
 	source  handlertx.Source
 
-	own *sql.Conn
-	// ownTx is open on own. Statements go through it, because own would wait for its end after the driver reports a bad connection.
-	ownTx *sql.Tx
-	// isHealthy says that database/sql has not discarded this connection.
+	// poolConn is set if conn is bound to the pool.
+	poolConn *sql.Conn
+
+	// poolTx is the transaction that's open on poolConn, if any. Statements must go through it,
+	// because if the driver reported a bad connection, poolConn would block until the transaction
+	// ended.
+	poolTx *sql.Tx
+
+	// isHealthy is set if database/sql finished with conn normally rather than discarding it. See
+	// [conn.IsValid].
 	isHealthy bool
-}
-
-var errOtherEvent = fmt.Errorf("%w: this sql.Conn belongs to another event; get a new one in each handler", idempotency.ErrTxEnded)
-
-// join binds c to the message that ctx belongs to. A connection that is bound stays so, because its user may rely on its session.
-func (c *conn) join(ctx context.Context) error {
-	if c.source != (handlertx.Source{}) {
-		return nil
-	}
-	eventTx, err := c.store.txOf(ctx)
-	switch {
-	case c.own == nil && c.eventTx == nil:
-		c.eventTx = eventTx
-		return err
-	case eventTx != nil && c.eventTx != nil && eventTx != c.eventTx:
-		_ = handlertx.Report(ctx, errOtherEvent)
-		return errOtherEvent
-	}
-	return nil
-}
-
-// txOf returns the transaction of the message that ctx belongs to, or nil if that is not on the store's pool.
-func (s *Store) txOf(ctx context.Context) (eventTx *tx, err error) {
-	_, _, err = handlerctx.Tx(ctx, func(raw any) bool {
-		eventTx = txOwner{s}.find(raw)
-		return eventTx != nil
-	})
-	// The goroutine of a handler that has returned must not write on the pool.
-	if errors.Is(err, idempotency.ErrTxEnded) {
-		handlerctx.From(ctx).NoteRefusal()
-		return nil, err
-	}
-	return eventTx, nil
-}
-
-// run executes a statement where it belongs. execute reports whether it found or changed no row.
-func (c *conn) run(ctx context.Context, text string, args []any, execute func(on executor) (isEmpty bool, err error)) error {
-	if err := c.join(ctx); err != nil {
-		return err
-	}
-	if c.eventTx != nil {
-		return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) { return execute(c.eventTx.conn.Conn) })
-	}
-	c.notePooled(ctx, text)
-	if c.ownTx != nil {
-		_, err := execute(c.ownTx)
-		return err
-	}
-	return c.onPool(ctx, func(on *sql.Conn) error {
-		_, err := execute(on)
-		return err
-	})
-}
-
-// onPool uses a connection of the pool. After a restart of the server, all idle ones may be dead. The pool itself would open a
-// new one after two tries, but offers no way to ask for that.
-func (c *conn) onPool(ctx context.Context, use func(on *sql.Conn) error) (err error) {
-	if c.own != nil {
-		return use(c.own)
-	}
-	for range c.store.db.Stats().Idle + 1 {
-		if c.own, err = c.store.db.Conn(ctx); err != nil {
-			return err
-		}
-		if err = use(c.own); !errors.Is(err, driver.ErrBadConn) {
-			break
-		}
-		_ = c.Close()
-	}
-	return err
-}
-
-// notePooled lets the middleware report a handler's statement on the pool. Those of a transaction often have no context of their own.
-func (c *conn) notePooled(ctx context.Context, text string) (isInHandler bool) {
-	handler := cmp.Or(handlerctx.From(ctx), handlerctx.From(c.openedWith)) //nolint:contextcheck // It only reads a value.
-	return unjoined.Note(handler, txOwner{c.store}, text)
-}
-
-// txOwner is an [unjoined.Pool].
-type txOwner struct{ store *Store }
-
-func (o txOwner) Syntax() sqltext.Syntax { return o.store.levels.Syntax }
-func (o txOwner) Owns(raw any) bool      { return o.find(raw) != nil }
-
-func (o txOwner) find(raw any) *tx {
-	if handlerTx, ok := raw.(*sql.Tx); ok {
-		raw, _ = handlerTxs.Load(handlerTx)
-	}
-	if eventTx, ok := raw.(*tx); ok && eventTx.store.db == o.store.db {
-		return eventTx
-	}
-	return nil
 }
 
 // ExecContext implements [driver.ExecerContext].
 func (c *conn) ExecContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Result, error) {
-	return (&statement{conn: c, text: text}).ExecContext(ctx, args)
+	stmt := &statement{conn: c, text: text}
+	return stmt.ExecContext(ctx, args)
 }
 
 // QueryContext implements [driver.QueryerContext].
 func (c *conn) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
-	return (&statement{conn: c, text: text}).QueryContext(ctx, args)
+	stmt := &statement{conn: c, text: text}
+	return stmt.QueryContext(ctx, args)
 }
 
 // BeginTx implements [driver.ConnBeginTx].
-func (c *conn) BeginTx(ctx context.Context, o driver.TxOptions) (driver.Tx, error) {
+func (c *conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx, error) {
+	// This call comes from OpenRaw, and the event's transaction has already begun.
 	if c.source.IsDirect {
-		return refused{}, nil
+		return refusingTx{}, nil
 	}
+
 	if err := c.join(ctx); err != nil {
 		return nil, err
 	}
-	options := sql.TxOptions{Isolation: sql.IsolationLevel(o.Isolation), ReadOnly: o.ReadOnly}
-	if c.eventTx == nil {
-		return c.beginOnPool(ctx, options)
-	}
-	s, err := c.eventTx.Begin(ctx, options)
-	if err != nil {
-		return nil, err
-	}
-	outer := c.source
-	c.source.Savepoint = s
-	return savepoint{s, c, outer}, nil
-}
 
-func (c *conn) beginOnPool(ctx context.Context, options sql.TxOptions) (driver.Tx, error) {
-	isInHandler := c.notePooled(ctx, "begin")
-	err := c.onPool(ctx, func(on *sql.Conn) (err error) {
-		c.ownTx, err = on.BeginTx(ctx, &options)
-		return err
-	})
-	if err != nil {
-		return nil, err
+	sqlOptions := sql.TxOptions{Isolation: sql.IsolationLevel(options.Isolation), ReadOnly: options.ReadOnly}
+	if c.eventTx == nil {
+		return c.beginOnPool(ctx, sqlOptions)
 	}
-	t := poolTx{tx: c.ownTx, conn: c}
-	if !isInHandler && !options.ReadOnly {
-		t.noteEnd = unjoined.NoteTx(ctx)
-	}
-	return t, nil
+	return c.beginSavepoint(ctx, sqlOptions)
 }
 
 // Begin implements [driver.Conn].
@@ -174,111 +79,121 @@ func (c *conn) Begin() (driver.Tx, error) {
 	return c.BeginTx(context.Background(), driver.TxOptions{})
 }
 
-// refused is what a handler's Commit and Rollback lead to.
-type refused struct{}
-
-func (refused) Commit() error   { return handlertx.ErrRefused }
-func (refused) Rollback() error { return handlertx.ErrRefused }
-
-// poolTx is a [driver.Tx] outside of a message's transaction.
-type poolTx struct {
-	tx   *sql.Tx
-	conn *conn
-	// noteEnd is nil unless other middleware may keep the transaction open around a handler.
-	noteEnd func()
-}
-
-func (t poolTx) Commit() error {
-	t.end()
-	return t.tx.Commit()
-}
-
-func (t poolTx) Rollback() error {
-	t.end()
-	return t.tx.Rollback()
-}
-
-func (t poolTx) end() {
-	t.conn.ownTx = nil
-	if t.noteEnd != nil {
-		t.noteEnd()
-	}
-}
-
-// savepoint is a [driver.Tx] in a message's transaction.
-type savepoint struct {
-	*handlertx.Savepoint
-	conn  *conn
-	outer handlertx.Source
-}
-
-func (s savepoint) Commit() error {
-	s.conn.source = s.outer
-	return s.Savepoint.Commit()
-}
-
-func (s savepoint) Rollback() error {
-	s.conn.source = s.outer
-	return s.Savepoint.Rollback()
-}
-
-// Raw calls use with the connection of the pool's driver. [sql.Conn.Raw] can only show c itself.
-func (c *conn) Raw(use func(driverConn any) error) (err error) {
-	if err := c.join(c.openedWith); err != nil {
+// Raw calls use with the real driver's connection. [sql.Conn.Raw] yields only c itself, so callers
+// find this method with a type assertion.
+func (c *conn) Raw(use func(driverConn any) error) error {
+	if err := c.join(c.connectCtx); err != nil {
 		return err
 	}
-	if c.eventTx != nil {
-		// The text stands for the worst that use may do: read, write and end the transaction.
-		return c.eventTx.Run(c.openedWith, c.source, "call; end", nil, func() (bool, error) { return false, c.eventTx.conn.Raw(use) })
+
+	if c.eventTx == nil {
+		return c.rawOnPool(use)
 	}
-	if c.own == nil {
-		// The context of Conn bounds the wait for the pool, unless the caller is done with it.
-		ctx := c.openedWith
-		if ctx.Err() != nil {
-			ctx = context.WithoutCancel(ctx)
-		}
-		if c.own, err = c.store.db.Conn(ctx); err != nil {
-			return err
-		}
-	}
-	return c.own.Raw(use)
+	return c.eventTx.Run(c.connectCtx, c.source, worstCaseSQL, nil, func() (bool, error) {
+		return false, c.eventTx.conn.Raw(use)
+	})
 }
 
-// Pool returns the store's pool. Package outbox needs it to wait for SQLite's write lock in the same queue as events.
-func (c *conn) Pool() *sql.DB { return c.store.db }
+// Pool returns the real pool. Package outbox needs it to wait for SQLite's write lock in the same
+// queue as events, and reaches it through a type assertion in package drivers.
+func (c *conn) Pool() *sql.DB {
+	return c.store.db
+}
 
-// Ping implements [driver.Pinger]. It takes no second connection, which the pool may not have.
+// Ping implements [driver.Pinger]. It uses the connection that c is bound to if it can, since the
+// pool may not have another one free.
 func (c *conn) Ping(ctx context.Context) error {
-	if c.join(ctx) == nil && c.eventTx != nil {
+	// A ping writes nothing, so it's safe to fall back to the pool if joining fails.
+	joinErr := c.join(ctx)
+
+	switch {
+	case joinErr == nil && c.eventTx != nil:
 		return c.eventTx.Do(ctx, func() error { return c.eventTx.conn.PingContext(ctx) })
+	case c.poolConn != nil:
+		return c.poolConn.PingContext(ctx)
+	default:
+		return c.store.db.PingContext(ctx)
 	}
-	if c.own != nil {
-		return c.own.PingContext(ctx)
-	}
-	return c.store.db.PingContext(ctx)
 }
 
-// CheckNamedValue implements [driver.NamedValueChecker]. The pool's driver converts values.
-func (c *conn) CheckNamedValue(*driver.NamedValue) error { return nil }
+// CheckNamedValue implements [driver.NamedValueChecker]. It accepts every value, and leaves
+// conversion to the real driver.
+func (c *conn) CheckNamedValue(*driver.NamedValue) error {
+	return nil
+}
 
-// ResetSession implements [driver.SessionResetter]. Without it, a cancelled transaction would cost the pool its connection.
-func (c *conn) ResetSession(context.Context) error { return nil }
+// ResetSession implements [driver.SessionResetter]. Without this method, database/sql would discard
+// the connection whenever a transaction's context was canceled.
+func (c *conn) ResetSession(context.Context) error {
+	return nil
+}
 
-// IsValid implements [driver.Validator]. It keeps database/sql from using conn again, for another context. database/sql does not
-// call it for a connection that it discards.
+// IsValid implements [driver.Validator]. It always returns false, so that database/sql closes c
+// instead of reusing it for a caller with a different context.
+//
+// database/sql skips this call when it discards a bad connection, so the call also tells
+// [conn.Close] that the real connection is safe to reuse.
 func (c *conn) IsValid() bool {
 	c.isHealthy = true
 	return false
 }
 
-// Close implements [driver.Conn]. A connection that was discarded may be in a transaction, so the pool must not keep it.
+// Close implements [driver.Conn].
 func (c *conn) Close() error {
-	if c.own != nil {
-		if !c.isHealthy {
-			_ = c.own.Raw(func(any) error { return driver.ErrBadConn })
-		}
-		// The only error says that the connection is closed already.
-		_ = c.own.Close()
+	c.releasePoolConn()
+	return nil
+}
+
+// run executes a statement in the event's transaction or on the pool, whichever c is bound to.
+func (c *conn) run(ctx context.Context, text string, args []any, execute executeFunc) error {
+	if err := c.join(ctx); err != nil {
+		return err
+	}
+
+	if c.eventTx == nil {
+		return c.runOnPool(ctx, text, execute)
+	}
+	return c.eventTx.Run(ctx, c.source, text, args, func() (bool, error) {
+		return execute(c.eventTx.conn.Conn)
+	})
+}
+
+// join binds c to the event's transaction that ctx carries, if there is one and c isn't bound yet.
+func (c *conn) join(ctx context.Context) error {
+	// A statement on a *sql.Tx belongs to that transaction, whatever its context.
+	if c.source.IsDirect || c.source.Savepoint != nil {
+		return nil
+	}
+
+	eventTx, err := c.store.txFromContext(ctx)
+	isUnbound := c.poolConn == nil && c.eventTx == nil
+	if isUnbound {
+		c.eventTx = eventTx
+		return err
+	}
+
+	// Once c is bound, the context matters only if it belongs to a different event.
+	if eventTx != nil && c.eventTx != nil && eventTx != c.eventTx {
+		_ = handlertx.Report(ctx, errOtherEvent) // This fails only if there's no running handler to report to.
+		return errOtherEvent
 	}
 	return nil
+}
+
+// txFromContext returns the event's transaction if ctx carries one from the store's pool, and nil
+// otherwise.
+func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
+	owner := txOwner{store: s}
+
+	var eventTx *tx
+	_, _, err := handlerctx.Tx(ctx, func(raw any) bool {
+		eventTx = owner.find(raw)
+		return eventTx != nil
+	})
+	if errors.Is(err, idempotency.ErrTxEnded) {
+		// A goroutine that has outlived its handler must not fall back to writing on the pool.
+		handlerctx.From(ctx).NoteRefusal()
+		return nil, err
+	}
+	return eventTx, nil
 }

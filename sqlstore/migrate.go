@@ -8,15 +8,16 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any number of instances and
-// [while consumers are running]. If the tables are already up to date, it only reads them and doesn't need permission
-// to create tables.
+// Migrate creates or upgrades the store's tables. It's safe to call on every startup, from any
+// number of instances and [while consumers are running]. If the tables are already up to date, it
+// only reads them and doesn't need permission to create tables.
 //
-// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since the store still works
-// with them. It gives up on the upgrade after half the time remaining on ctx. To get an error instead, pass
-// [RequireLatest].
+// If Migrate can't upgrade an earlier release's tables, it logs the reason and returns nil, since
+// the store still works with them. It gives up on the upgrade after half the time remaining on ctx.
+// To get an error instead, pass [RequireLatest].
 //
-// Atlas and bun's AutoMigrator drop tables they have no model for, so [exclude the library's tables] if you use either.
+// Atlas and bun's AutoMigrator drop tables they have no model for, so
+// [exclude the library's tables] if you use either.
 //
 // [while consumers are running]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#automatic-migrations
 // [exclude the library's tables]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/orms.md
@@ -27,14 +28,15 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect, opts ...Option) error {
 	return nil
 }
 
-// WriteMigrations writes a migration for the library's tables to dir, your migration tool's directory. Apply it with
-// your tool, then call [New] instead of [Open]. On Vitess, use [Migrate] instead.
+// WriteMigrations writes a migration for the library's tables to dir, your migration tool's
+// directory. Apply it with your tool, then call [New] instead of [Open]. On Vitess, use [Migrate]
+// instead.
 //
-// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. On MySQL, an outbox's
-// migration requires version 8.0.13 or later.
+// The migration covers the store, parking and any outboxes you name with [WithOutboxMigration]. On
+// MySQL, an outbox's migration requires version 8.0.13 or later.
 //
-// Run WriteMigrations again whenever you upgrade the library, and it writes only the steps you don't have yet. See
-// [migration files] for supported tools and caveats.
+// Run WriteMigrations again whenever you upgrade the library, and it writes only the steps you
+// don't have yet. See [migration files] for supported tools and caveats.
 //
 // [migration files]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#migration-files
 func WriteMigrations(dir string, d Dialect, opts ...Option) error {

@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"context"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
@@ -10,48 +11,64 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
 )
 
-// On a connection of pgx, all statements before the handler share one round trip, and so do all after it. They are the same as those
-// of package postgres.
+// database/sql sends one statement at a time. If the driver is pgx, the store goes around
+// database/sql and pipelines its statements, so that the claim and the commit each take a single
+// round trip. The statements are the same ones that package postgres sends.
 
-// claimAtOnce is [tx.claimInSteps] for pgx.
-func (t *tx) claimAtOnce(ctx context.Context, c idempotency.Claim) error {
+// beginPipelined implements [tx.beginAndInsert] for pgx.
+func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 	statements := []drivers.Statement{
 		{Text: claims.Begin(t.Level)},
 		{Text: t.store.claims.Claim, Args: claims.Args(c), To: t.claimed.Columns()},
 	}
+
+	// The gate is parking's check for a parked event with the same ordering key or event ID. It's a
+	// separate statement so that it sees events that were parked while the insert was waiting for a
+	// lock.
 	gate := t.store.parked.GateFrom(ctx)
 	if gate != nil {
-		// As a statement of its own, the gate sees what was parked while the claim waited.
-		query, args, answer := t.store.parked.Question(gate, c.EventID)
-		statements = append(statements, drivers.Statement{Text: query, Args: args, To: []any{answer}})
+		query, args, dest := t.store.parked.Question(gate, c.EventID)
+		statements = append(statements, drivers.Statement{Text: query, Args: args, To: []any{dest}})
 	}
+
 	if t.ExpectsBegin() {
-		statements = append(statements, drivers.Statement{Text: t.AddSpare()})
+		statements = append(statements, drivers.Statement{Text: t.AddSpareSavepoint()})
 	}
+
 	if _, err := t.pgx.Send(ctx, statements); err != nil {
 		return err
 	}
 	if gate != nil {
 		gate.IsAnswered = true
 	}
+
 	return t.prepareSession(ctx)
 }
 
-// commitAtOnce checks that the transaction still holds the claim, stores the messages and commits.
-func (t *tx) commitAtOnce(ctx context.Context, produced []*message.Message) error {
+// commitPipelined implements [tx.tryCommit] for pgx.
+func (t *tx) commitPipelined(ctx context.Context, produced []*message.Message) (commitAttempt, error) {
+	attempt := commitAttempt{startedAt: time.Now(), mayHaveBeenSent: true}
 	var statements []drivers.Statement
-	if release := t.TakeSpare(); release != "" && len(produced) > 0 {
+
+	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
+	// savepoint may be read-only.
+	release := t.TakeSpareSavepoint()
+	if release != "" && len(produced) > 0 {
 		statements = append(statements, drivers.Statement{Text: release})
 	}
-	check := len(statements)
+
+	checkIndex := len(statements)
 	statements = append(statements, drivers.Statement{Text: claims.Check, Args: []any{t.claimed.Mark}})
 	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
 		statements = append(statements, drivers.Statement{Text: t.store.claims.Produce, Args: args})
 	}
-	succeeded, err := t.pgx.Send(ctx, append(statements, drivers.Statement{Text: "commit"}))
-	// A deferred trigger may fail with the same code as the check.
-	if succeeded == check {
-		return claims.CheckError(err)
+	statements = append(statements, drivers.Statement{Text: "commit"})
+
+	// A failed check is recognized by its position, because a deferred trigger can make COMMIT fail
+	// with the same error code.
+	succeeded, err := t.pgx.Send(ctx, statements)
+	if succeeded == checkIndex {
+		return attempt, claims.CheckError(err)
 	}
-	return err
+	return attempt, err
 }

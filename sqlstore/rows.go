@@ -9,119 +9,178 @@ import (
 	"reflect"
 )
 
-// rows are [driver.Rows] that come from the pool's driver one by one.
-type rows struct {
+// streamedRows adapts the real pool's [*sql.Rows] to [driver.Rows], one row at a time.
+type streamedRows struct {
 	columns
-	lower *sql.Rows
+
+	inner *sql.Rows
 }
 
-func newRows(lower *sql.Rows) (*rows, error) {
-	types, err := lower.ColumnTypes()
+// newStreamedRows takes ownership of rows, and closes them if it fails.
+func newStreamedRows(rows *sql.Rows) (*streamedRows, error) {
+	types, err := rows.ColumnTypes()
 	if err != nil {
-		_ = lower.Close()
+		_ = rows.Close()
+		return nil, err
 	}
-	return &rows{types, lower}, err
+	return &streamedRows{columns: types, inner: rows}, nil
 }
 
 // Next implements [driver.Rows].
-func (r *rows) Next(to []driver.Value) error {
-	if !r.lower.Next() {
-		return cmp.Or(r.lower.Err(), io.EOF)
+func (r *streamedRows) Next(dest []driver.Value) error {
+	if !r.inner.Next() {
+		return errOrEOF(r.inner.Err())
 	}
-	places := make([]any, len(to))
-	for i := range to {
-		places[i] = (*any)(&to[i])
+
+	// Scanning into *any yields the driver's values without converting them.
+	pointers := make([]any, len(dest))
+	for i := range dest {
+		pointers[i] = (*any)(&dest[i])
 	}
-	return r.lower.Scan(places...)
+	return r.inner.Scan(pointers...)
 }
 
-// HasNextResultSet implements [driver.RowsNextResultSet]. database/sql closes rows at the end of their last result set.
-func (r *rows) HasNextResultSet() bool {
-	_, closed := r.lower.Columns()
-	return closed == nil
+// HasNextResultSet implements [driver.RowsNextResultSet]. [sql.Rows] has no such method, but it
+// closes itself at the end of its last result set, and Columns fails from then on.
+func (r *streamedRows) HasNextResultSet() bool {
+	_, err := r.inner.Columns()
+	return err == nil
 }
 
 // NextResultSet implements [driver.RowsNextResultSet].
-func (r *rows) NextResultSet() (err error) {
-	if !r.lower.NextResultSet() {
-		return cmp.Or(r.lower.Err(), io.EOF)
+func (r *streamedRows) NextResultSet() error {
+	if !r.inner.NextResultSet() {
+		return errOrEOF(r.inner.Err())
 	}
-	r.columns, err = r.lower.ColumnTypes()
+
+	var err error
+	r.columns, err = r.inner.ColumnTypes()
 	return err
 }
 
 // Close implements [driver.Rows].
-func (r *rows) Close() error { return r.lower.Close() }
+func (r *streamedRows) Close() error {
+	return r.inner.Close()
+}
 
-// readRows are [driver.Rows] that have been read. A message's transaction has one connection, which unread rows would block for
-// other statements and for COMMIT.
-type readRows struct {
+// bufferedRows implements [driver.Rows] for a result that has been read into memory. An event's
+// transaction has only one connection, so unread rows would block the handler's other statements
+// and the COMMIT.
+type bufferedRows struct {
+	// resultSet is the set that the handler is currently reading.
 	resultSet
-	later []resultSet
-	// err follows the last row, and is nil once the handler has it.
+
+	laterSets []resultSet
+
+	// err is the error that followed the last row. It's cleared once the handler has received it.
 	err error
 }
 
+// resultSet holds the buffered rows from one of a query's statements.
 type resultSet struct {
 	columns
-	values     [][]driver.Value
+
+	remaining [][]driver.Value
+
+	// isComplete is false if an error cut the set short.
 	isComplete bool
 }
 
-func readAll(from *rows) *readRows {
+// bufferRows reads rows to the end and closes them.
+func bufferRows(rows *streamedRows) *bufferedRows {
+	sets, readErr := readResultSets(rows)
+	closeErr := rows.Close()
+	return &bufferedRows{resultSet: sets[0], laterSets: sets[1:], err: cmp.Or(readErr, closeErr)}
+}
+
+// readResultSets reads up to the end of rows or the first error. It always returns at least one
+// set.
+func readResultSets(rows *streamedRows) ([]resultSet, error) {
 	var sets []resultSet
-	var err error
-	for err == nil {
-		set := resultSet{columns: from.columns}
-		for err == nil {
-			row := make([]driver.Value, len(set.columns))
-			if err = from.Next(row); err == nil {
-				set.values = append(set.values, row)
-			}
-		}
-		if set.isComplete = from.lower.Err() == nil; set.isComplete {
-			err = from.NextResultSet()
-		}
+	for {
+		set, err := readResultSet(rows)
 		sets = append(sets, set)
+		if set.isComplete {
+			err = rows.NextResultSet()
+		}
+
+		// io.EOF normally marks the end, but a broken connection can produce it too. Err tells the
+		// two apart.
+		if errors.Is(err, io.EOF) {
+			return sets, rows.inner.Err()
+		}
+		if err != nil {
+			return sets, err
+		}
 	}
-	if errors.Is(err, io.EOF) {
-		err = from.lower.Err()
+}
+
+// readResultSet reads the current result set, and returns it with the error that ended it, which is
+// normally [io.EOF].
+func readResultSet(rows *streamedRows) (resultSet, error) {
+	set := resultSet{columns: rows.columns}
+	for {
+		row := make([]driver.Value, len(set.columns))
+		if err := rows.Next(row); err != nil {
+			set.isComplete = rows.inner.Err() == nil
+			return set, err
+		}
+		set.remaining = append(set.remaining, row)
 	}
-	return &readRows{sets[0], sets[1:], cmp.Or(err, from.Close())}
 }
 
 // Next implements [driver.Rows].
-func (r *readRows) Next(to []driver.Value) error {
-	if len(r.values) > 0 {
-		copy(to, r.values[0])
-		r.values = r.values[1:]
-		return nil
+func (r *bufferedRows) Next(dest []driver.Value) error {
+	if len(r.remaining) == 0 {
+		if r.isComplete {
+			return io.EOF
+		}
+		return errOrEOF(r.takeError())
 	}
-	if r.isComplete {
-		return io.EOF
-	}
-	return cmp.Or(r.Close(), io.EOF)
-}
 
-// HasNextResultSet implements [driver.RowsNextResultSet].
-func (r *readRows) HasNextResultSet() bool { return len(r.later) > 0 || r.err != nil }
-
-// NextResultSet implements [driver.RowsNextResultSet].
-func (r *readRows) NextResultSet() error {
-	if len(r.later) == 0 {
-		return cmp.Or(r.Close(), io.EOF)
-	}
-	r.resultSet, r.later = r.later[0], r.later[1:]
+	copy(dest, r.remaining[0])
+	r.remaining = r.remaining[1:]
 	return nil
 }
 
-// Close implements [driver.Rows].
-func (r *readRows) Close() (err error) {
-	err, r.err = r.err, nil
+// HasNextResultSet implements [driver.RowsNextResultSet]. A pending error counts as a result set,
+// so that NextResultSet gets to return it.
+func (r *bufferedRows) HasNextResultSet() bool {
+	return len(r.laterSets) > 0 || r.err != nil
+}
+
+// NextResultSet implements [driver.RowsNextResultSet].
+func (r *bufferedRows) NextResultSet() error {
+	if len(r.laterSets) == 0 {
+		return errOrEOF(r.takeError())
+	}
+
+	r.resultSet = r.laterSets[0]
+	r.laterSets = r.laterSets[1:]
+	return nil
+}
+
+// Close implements [driver.Rows]. It returns the pending error if the handler stopped reading
+// before it.
+func (r *bufferedRows) Close() error {
+	return r.takeError()
+}
+
+func (r *bufferedRows) takeError() error {
+	err := r.err
+	r.err = nil
 	return err
 }
 
-// columns describes a result set. ORMs ask for the types.
+func errOrEOF(err error) error {
+	if err != nil {
+		return err
+	}
+	return io.EOF
+}
+
+// columns describes a result set. It provides the Columns method of [driver.Rows], and the optional
+// methods for column types, which ORMs rely on.
 type columns []*sql.ColumnType
 
 func (c columns) Columns() []string {
@@ -132,10 +191,22 @@ func (c columns) Columns() []string {
 	return names
 }
 
-func (c columns) ColumnTypeDatabaseTypeName(i int) string { return c[i].DatabaseTypeName() }
-func (c columns) ColumnTypeScanType(i int) reflect.Type   { return c[i].ScanType() }
-func (c columns) ColumnTypeNullable(i int) (is, ok bool)  { return c[i].Nullable() }
-func (c columns) ColumnTypeLength(i int) (int64, bool)    { return c[i].Length() }
+func (c columns) ColumnTypeDatabaseTypeName(i int) string {
+	return c[i].DatabaseTypeName()
+}
+
+func (c columns) ColumnTypeScanType(i int) reflect.Type {
+	return c[i].ScanType()
+}
+
+func (c columns) ColumnTypeNullable(i int) (nullable, ok bool) {
+	return c[i].Nullable()
+}
+
+func (c columns) ColumnTypeLength(i int) (length int64, ok bool) {
+	return c[i].Length()
+}
+
 func (c columns) ColumnTypePrecisionScale(i int) (precision, scale int64, ok bool) {
 	return c[i].DecimalSize()
 }

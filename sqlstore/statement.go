@@ -9,120 +9,182 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// executor is a connection or a transaction of the pool.
+// executor is a *sql.Conn or a *sql.Tx from the real pool.
 type executor interface {
 	ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error)
 	PrepareContext(ctx context.Context, text string) (*sql.Stmt, error)
 }
 
-// statement is a [driver.Stmt]. Only its execution shows which connection it belongs to.
+// executeFunc runs a statement on target, and reports whether it found or changed no rows.
+type executeFunc func(target executor) (isEmpty bool, err error)
+
+// statement is the proxy driver's [driver.Stmt]. Nothing is prepared until it's executed, because
+// only the context of that call shows which real connection to use.
 type statement struct {
 	conn        *conn
 	text        string
 	mustPrepare bool
-	prepared    *sql.Stmt
-	preparedOn  executor
+
+	// prepared is the real prepared statement, if there is one. It's valid only on preparedOn.
+	prepared   *sql.Stmt
+	preparedOn executor
 }
 
-// Prepare implements [driver.Conn]. database/sql calls it again for each execution outside of a transaction, so most statements
-// stay texts, which pgx caches. But MySQL rounds the floats of a text, and lib/pq keeps the state of COPY in its statement.
+// Prepare implements [driver.Conn].
+//
+// A [conn] is never reused, so outside a transaction, database/sql calls Prepare again for every
+// execution. Most statements are therefore passed on as plain SQL, which pgx caches anyway. There
+// are two exceptions: MySQL rounds floats unless the statement is prepared, and lib/pq keeps the
+// state of a COPY in its prepared statement.
 func (c *conn) Prepare(text string) (driver.Stmt, error) {
 	syntax := c.store.levels.Syntax
-	return &statement{conn: c, text: text, mustPrepare: syntax == sqltext.MySQL || syntax.Effects(text).Verb == "copy"}, nil
+	mustPrepare := syntax == sqltext.MySQL || syntax.Effects(text).Verb == "copy"
+	return &statement{conn: c, text: text, mustPrepare: mustPrepare}, nil
 }
 
 // ExecContext implements [driver.StmtExecContext].
-func (s *statement) ExecContext(ctx context.Context, named []driver.NamedValue) (result driver.Result, err error) {
-	args := values(named)
-	err = s.conn.run(ctx, s.text, args, func(on executor) (bool, error) {
-		if s.prepare(ctx, on) {
-			result, err = s.prepared.ExecContext(ctx, args...)
-		} else {
-			result, err = on.ExecContext(ctx, s.text, args...)
-		}
+func (s *statement) ExecContext(ctx context.Context, values []driver.NamedValue) (driver.Result, error) {
+	args := toArgs(values)
+
+	var result sql.Result
+	err := s.conn.run(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
+		result, err = s.execOn(ctx, target, args)
 		if err != nil {
 			return false, err
 		}
-		affected, unknown := result.RowsAffected()
-		return unknown == nil && affected == 0, nil
+		return affectedNoRows(result), nil
 	})
 	return result, err
 }
 
-// QueryContext implements [driver.StmtQueryContext].
-func (s *statement) QueryContext(ctx context.Context, named []driver.NamedValue) (driver.Rows, error) {
-	args := values(named)
-	var streamed *rows
-	var read *readRows
-	err := s.conn.run(ctx, s.text, args, func(on executor) (isEmpty bool, err error) {
-		var lower *sql.Rows
-		if s.prepare(ctx, on) {
-			lower, err = s.prepared.QueryContext(ctx, args...)
-		} else {
-			lower, err = on.QueryContext(ctx, s.text, args...)
-		}
+// QueryContext implements [driver.StmtQueryContext]. Rows are streamed from the pool, but buffered
+// in an event's transaction.
+func (s *statement) QueryContext(ctx context.Context, values []driver.NamedValue) (driver.Rows, error) {
+	args := toArgs(values)
+
+	var (
+		streamed *streamedRows
+		buffered *bufferedRows
+	)
+	err := s.conn.run(ctx, s.text, args, func(target executor) (isEmpty bool, err error) {
+		streamed, err = s.queryOn(ctx, target, args)
 		if err != nil {
 			return false, err
 		}
-		if streamed, err = newRows(lower); err != nil || s.conn.eventTx == nil {
-			return false, err
+		if s.conn.eventTx == nil {
+			return false, nil
 		}
-		read = readAll(streamed)
-		return len(read.values) == 0, read.err
-	})
-	// The handler gets a late error where the pool would return it, after the rows before it.
-	if read != nil && (err == nil || read.err != nil) {
-		return read, nil //nolint:nilerr // The rows have the error.
-	}
-	return streamed, err
-}
 
-// prepare reports whether the pool's driver has prepared the statement. If that fails, executing the text shows why.
-func (s *statement) prepare(ctx context.Context, on executor) bool {
-	if s.mustPrepare && s.preparedOn != on {
-		if s.prepared != nil {
-			_ = s.prepared.Close()
-		}
-		s.prepared, _ = on.PrepareContext(ctx, s.text)
-		s.preparedOn = on
-		if s.prepared != nil && s.conn.eventTx != nil {
-			s.conn.eventTx.prepared = append(s.conn.eventTx.prepared, s.prepared)
-		}
+		buffered = bufferRows(streamed)
+		return len(buffered.remaining) == 0, buffered.err
+	})
+
+	// If reading failed partway, the handler gets the error where it would on a pool: from the
+	// rows, after the ones that were read.
+	isErrorInRows := buffered != nil && buffered.err != nil
+	if err != nil && !isErrorInRows {
+		return nil, err
 	}
-	return s.prepared != nil
+	if buffered != nil {
+		return buffered, nil
+	}
+	return streamed, nil
 }
 
 // Close implements [driver.Stmt].
 func (s *statement) Close() error {
-	switch eventTx := s.conn.eventTx; {
-	case s.prepared == nil:
+	if s.prepared == nil {
 		return nil
-	case eventTx == nil:
+	}
+
+	eventTx := s.conn.eventTx
+	if eventTx == nil {
 		return s.prepared.Close()
-	default:
-		return eventTx.Do(context.Background(), func() error {
-			eventTx.prepared = slices.DeleteFunc(eventTx.prepared, func(p *sql.Stmt) bool { return p == s.prepared })
-			return s.prepared.Close()
-		})
+	}
+	return eventTx.Do(context.Background(), func() error {
+		eventTx.prepared = slices.DeleteFunc(eventTx.prepared, func(p *sql.Stmt) bool { return p == s.prepared })
+		return s.prepared.Close()
+	})
+}
+
+// NumInput implements [driver.Stmt]. It returns -1, which leaves checking the number of arguments
+// to the real driver.
+func (s *statement) NumInput() int {
+	return -1
+}
+
+// Exec is required by [driver.Stmt], but database/sql always calls ExecContext instead.
+func (s *statement) Exec([]driver.Value) (driver.Result, error) {
+	return nil, driver.ErrSkip
+}
+
+// Query is required by [driver.Stmt], but database/sql always calls QueryContext instead.
+func (s *statement) Query([]driver.Value) (driver.Rows, error) {
+	return nil, driver.ErrSkip
+}
+
+func (s *statement) execOn(ctx context.Context, target executor, args []any) (sql.Result, error) {
+	s.prepareIfNeeded(ctx, target)
+
+	if s.prepared != nil {
+		return s.prepared.ExecContext(ctx, args...)
+	}
+	return target.ExecContext(ctx, s.text, args...)
+}
+
+func (s *statement) queryOn(ctx context.Context, target executor, args []any) (*streamedRows, error) {
+	s.prepareIfNeeded(ctx, target)
+
+	var (
+		rows *sql.Rows
+		err  error
+	)
+	if s.prepared != nil {
+		rows, err = s.prepared.QueryContext(ctx, args...)
+	} else {
+		rows, err = target.QueryContext(ctx, s.text, args...)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return newStreamedRows(rows)
+}
+
+// prepareIfNeeded prepares the statement on target, unless that's unnecessary or has already been
+// tried.
+func (s *statement) prepareIfNeeded(ctx context.Context, target executor) {
+	if !s.mustPrepare || s.preparedOn == target {
+		return
+	}
+	if s.prepared != nil {
+		_ = s.prepared.Close() // It belongs to a target that's no longer in use.
+	}
+
+	// If preparing fails, the statement runs as plain SQL, which reveals the error.
+	s.prepared, _ = target.PrepareContext(ctx, s.text)
+	s.preparedOn = target
+
+	if eventTx := s.conn.eventTx; eventTx != nil && s.prepared != nil {
+		eventTx.prepared = append(eventTx.prepared, s.prepared)
 	}
 }
 
-// NumInput implements [driver.Stmt]. The pool's driver counts the arguments.
-func (s *statement) NumInput() int { return -1 }
-
-// database/sql calls Exec and Query only on drivers that know no contexts.
-
-func (s *statement) Exec([]driver.Value) (driver.Result, error) { return nil, driver.ErrSkip }
-func (s *statement) Query([]driver.Value) (driver.Rows, error)  { return nil, driver.ErrSkip }
-
-func values(args []driver.NamedValue) []any {
-	list := make([]any, len(args))
-	for i, arg := range args {
-		list[i] = arg.Value
-		if arg.Name != "" {
-			list[i] = sql.Named(arg.Name, arg.Value)
+// toArgs converts a driver's arguments back to the form that database/sql accepts.
+func toArgs(values []driver.NamedValue) []any {
+	args := make([]any, len(values))
+	for i, value := range values {
+		if value.Name == "" {
+			args[i] = value.Value
+		} else {
+			args[i] = sql.Named(value.Name, value.Value)
 		}
 	}
-	return list
+	return args
+}
+
+// affectedNoRows reports whether a statement is known to have changed nothing.
+func affectedNoRows(result sql.Result) bool {
+	affected, err := result.RowsAffected()
+	return err == nil && affected == 0
 }

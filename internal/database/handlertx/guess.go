@@ -13,40 +13,61 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// Guesser chooses the level for subscribers that have no named one. If a savepoint needs more than the pool's level, the attempt
-// runs again as Serializable, and so do the subscriber's later events. Released programs rely on these rules, so they stay as they are.
+var (
+	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
+	errTwoLevels = refusal{
+		errors.New("BeginTx: one event cannot have two isolation levels; name the higher one with WithIsolation"),
+	}
+)
+
+// Guesser chooses the isolation level for subscribers that don't have a configured one. An event's
+// transaction begins before anything is known about its handler, so it starts at the pool's level.
+// If the handler turns out to need more, the attempt restarts at Serializable, and the subscriber's
+// later events start there.
+//
+// Existing programs rely on the exact rules, so don't change them. They're documented in
+// docs/reference/stores.md#automatic-isolation-levels.
 type Guesser struct {
-	// RoutinesRead says that any statement may read from the snapshot, through a trigger or a function.
+	// RoutinesRead is set if the database has triggers or functions that read, so that any
+	// statement may read from MySQL's snapshot.
 	RoutinesRead bool
-	// readers has the names that make a statement count as such a read.
+
+	// readers is the set of words that make a statement count as a read. See [Guesser.AddReader].
 	readers map[string]bool
 
-	// Both maps have the level of the next attempt. An event has an entry between two attempts, so that the other
-	// events of its subscriber cannot take its level away each time.
-	subscribers, events sync.Map
+	// subscriberLevels maps a subscriber ID to the level at which its next event starts.
+	subscriberLevels sync.Map
+
+	// restartLevels maps a restarted event's [idempotency.Key] to the level for its next attempt.
+	// Without it, the subscriber's other events could switch the level back before every attempt.
+	restartLevels sync.Map
 }
 
-// AddReader notes a view, or a database with views, triggers or functions that read. A statement that names it may read from the snapshot,
-// even with a locking clause. Call AddReader before the first event.
+// AddReader registers the name of a view, or of a database whose views, triggers or functions read.
+// A statement that mentions the name may read from the snapshot even if it has a locking clause.
+// Call AddReader only before the first event.
 func (g *Guesser) AddReader(name string) {
+	// Statements are matched word by word. For a name such as order-summary, use the longest word,
+	// which is the least likely to match by accident.
+	var longest string
+	for word := range identifierWords(name) {
+		if len(word) > len(longest) {
+			longest = word
+		}
+	}
+
 	if g.readers == nil {
 		g.readers = make(map[string]bool)
-	}
-	// A short part, as in order-summary, is more likely to be another word of a statement.
-	var longest string
-	for part := range nameParts(name) {
-		if len(part) > len(longest) {
-			longest = part
-		}
 	}
 	g.readers[longest] = true
 }
 
-// hidesRead reports whether a text may read from the snapshot, although its own queries lock.
-func (g *Guesser) hidesRead(text string) bool {
+// mayReadIndirectly reports whether the SQL in text may read from the snapshot through a view,
+// trigger or function.
+func (g *Guesser) mayReadIndirectly(text string) bool {
 	if len(g.readers) > 0 {
-		for part := range nameParts(text) {
-			if g.readers[part] {
+		for word := range identifierWords(text) {
+			if g.readers[word] {
 				return true
 			}
 		}
@@ -54,60 +75,98 @@ func (g *Guesser) hidesRead(text string) bool {
 	return g.RoutinesRead
 }
 
-// nameParts ignores quotes, because names may have them.
-func nameParts(text string) iter.Seq[string] {
-	return strings.FieldsFuncSeq(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+// identifierWords splits text into lowercase words. It includes words inside quotes, since
+// identifiers may be quoted.
+func identifierWords(text string) iter.Seq[string] {
+	return strings.FieldsFuncSeq(strings.ToLower(text), func(r rune) bool {
+		return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r)
+	})
 }
 
-// guess returns Serializable, or else the default level, which stands for the pool's.
+// guess returns the level for an event's next attempt, which is either Serializable or
+// [sql.LevelDefault] for the pool's level.
 func (g *Guesser) guess(key idempotency.Key) sql.IsolationLevel {
-	choice, isKnown := g.subscribers.Load(key.SubscriberID)
-	if isKnown {
-		if own, ok := g.events.LoadAndDelete(key); ok {
-			choice = own
-		}
+	stored, ok := g.subscriberLevels.Load(key.SubscriberID)
+	if !ok {
+		return sql.LevelDefault
 	}
-	level, _ := choice.(sql.IsolationLevel)
+
+	restartLevel, isRestart := g.restartLevels.LoadAndDelete(key)
+	if isRestart {
+		stored = restartLevel
+	}
+
+	level, _ := stored.(sql.IsolationLevel)
 	return level
 }
 
-var (
-	errRestart   = errors.New("the handler needs another isolation level; return this error, and it runs again")
-	errTwoLevels = refusal{errors.New("BeginTx: one event cannot have two isolation levels; name the higher one with WithIsolation")}
-)
+// requireLevel restarts the attempt unless its guessed level gives the handler the guarantees that
+// it expects from level.
+func (e *Event) requireLevel(level sql.IsolationLevel) error {
+	poolLevel := e.levels.Default
+	isPostgreSQL := e.levels.Syntax == sqltext.PostgreSQL
+	if isPostgreSQL && poolLevel <= sql.LevelReadCommitted {
+		return e.requireMatchingLevel(level)
+	}
 
-// isRaised reports whether the attempt runs as Serializable because of a guess.
-func (e *Event) isRaised() bool { return e.isGuessed && e.Level == sql.LevelSerializable }
-
-// adapt restarts the attempt unless a savepoint protects what a transaction of that level would.
-func (e *Event) adapt(level sql.IsolationLevel) error {
-	pool, isHigh := e.levels.Default, level > sql.LevelReadCommitted
-	switch {
-	case e.levels.Syntax == sqltext.PostgreSQL && pool <= sql.LevelReadCommitted:
-		// PostgreSQL's Serializable reads from one snapshot, so it cannot stand for Read Committed. A count after a lock would
-		// miss the rows of transactions at other levels.
-		switch {
-		case isHigh == e.isRaised():
-			return nil
-		case e.begun > 0:
-			return errTwoLevels
-		case isHigh:
-			return e.restartAt(sql.LevelSerializable)
-		}
-		return e.restartAt(sql.LevelDefault)
-	case e.isRaised(), e.hasEnded, pool == sql.LevelSerializable:
+	isSerializable := e.isLevelRaised() || poolLevel == sql.LevelSerializable
+	if isSerializable || e.hasEnded {
 		return nil
-	case level > pool, e.levels.Syntax == sqltext.PostgreSQL && !isHigh:
+	}
+
+	needsFreshReads := isPostgreSQL && level <= sql.LevelReadCommitted
+	if level > poolLevel || needsFreshReads {
 		return e.restartAt(sql.LevelSerializable)
 	}
 	return nil
 }
 
-func (e *Event) restartAt(level sql.IsolationLevel) error {
-	e.levels.events.Store(e.key, level)
-	if _, isLogged := e.levels.subscribers.Swap(e.key.SubscriberID, level); !isLogged {
-		logs.To(e.logger).Error(logs.Mistake(logs.GuessedSerializable, "idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
-			"name its level with WithIsolation, see docs/guides/one-transaction.md#isolation-levels"), "subscriber", e.key.SubscriberID)
+// requireMatchingLevel implements requireLevel for a PostgreSQL pool at Read Committed, where the
+// level can move down as well as up. PostgreSQL's Serializable is no substitute for Read Committed,
+// because it reads from a single snapshot. A handler that takes a lock and then counts rows would
+// miss those committed by transactions at other levels.
+func (e *Event) requireMatchingLevel(level sql.IsolationLevel) error {
+	needsSerializable := level > sql.LevelReadCommitted
+	switch {
+	case needsSerializable == e.isLevelRaised():
+		return nil
+	case e.savepointsBegun > 0:
+		return errTwoLevels
+	case needsSerializable:
+		return e.restartAt(sql.LevelSerializable)
+	default:
+		return e.restartAt(sql.LevelDefault)
 	}
-	return e.Restart(errRestart)
+}
+
+// checkRaisedLevel covers a handler that ran at Serializable only because an earlier event needed
+// that. If the handler began no transaction this time, it may rely on the pool's level, and the
+// attempt may have to restart.
+func (e *Event) checkRaisedLevel() error {
+	if e.isLevelRaised() && e.savepointsBegun == 0 && !e.mayHaveEnded.Load() {
+		return e.requireLevel(e.levels.Default)
+	}
+	return nil
+}
+
+// isLevelRaised reports whether the attempt runs at Serializable because of a guess.
+func (e *Event) isLevelRaised() bool {
+	return e.isLevelGuessed && e.Level == sql.LevelSerializable
+}
+
+// restartAt gives up the attempt so that it runs again at level, without using up a retry. It
+// returns the error to pass to the handler.
+func (e *Event) restartAt(level sql.IsolationLevel) error {
+	e.levels.restartLevels.Store(e.key, level)
+
+	_, hasRestartedBefore := e.levels.subscriberLevels.Swap(e.key.SubscriberID, level)
+	if !hasRestartedBefore {
+		text := logs.Mistake(logs.GuessedSerializable,
+			"idempotency: events now run as Serializable, which can repeat and deadlock their handler; "+
+				"name its level with WithIsolation, see docs/guides/one-transaction.md#isolation-levels")
+		logs.To(e.logger).Error(text, "subscriber", e.key.SubscriberID)
+	}
+
+	e.restartErr = errRestart
+	return errRestart
 }

@@ -1,7 +1,6 @@
 package handlertx
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,82 +11,128 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
-// This file has the errors that lose work which a pool would have done, and that leave the transaction able to commit. Handlers may
-// ignore them, so the event fails or logs them before its commit.
-
-// refusal is an error that a pool would not have returned. A released handler may rely on getting past it, so the event still commits.
-type refusal struct{ error }
+// Some errors lose work that would have succeeded on a pool, yet leave the transaction able to
+// commit. If the handler ignored such an error, the event would commit with part of its work
+// silently missing. The event therefore remembers these errors, and either fails or logs them
+// before it commits.
 
 const refusalAdvice = "fix what the error names, and return such errors from the handler"
 
-// Report reports err to the handler of ctx, which has used the transaction of another event. It returns an error unless that handler
-// is running.
+// refusal marks an error that the handler wouldn't have gotten from a pool. Existing handlers may
+// rely on carrying on after it, so a refusal is logged but doesn't itself prevent the commit.
+type refusal struct {
+	error
+}
+
+// Report records that the handler that ctx belongs to got err for using another event's
+// transaction, so that the mistake is logged even if the handler ignores err. Report fails if ctx
+// doesn't belong to a running handler.
 func Report(ctx context.Context, err error) error {
 	return handlerctx.Report(ctx, logs.RefusedStatement, refusalAdvice, err)
 }
 
-// noteError remembers whether a call has lost work. The event keeps that itself, because a statement may lack the handler's context.
-func (e *Event) noteError(ctx context.Context, from Source, err error) {
-	switch state := drivers.PostgreSQLState(err); {
+// reportIfLate reports a call that failed because the event's handler had already returned. It
+// doesn't need the session's mutex.
+func (e *Event) reportIfLate(ctx context.Context, err error) {
+	if !errors.Is(err, errHandlerReturned) {
+		return
+	}
+
+	// If the call came from the handler of a later event, that's the event whose work is lost.
+	if reportErr := Report(ctx, err); reportErr == nil {
+		return
+	}
+
+	handler := handlerctx.From(ctx)
+	if handler == nil {
+		handler = e.handler
+	}
+	handler.NoteRefusal()
+}
+
+// noteLostWork records whether a call that failed with err has lost work. The result is kept on the
+// event rather than on the handler's context, because the call may have used a different context.
+func (e *Event) noteLostWork(ctx context.Context, from Source, err error) {
+	state := drivers.PostgreSQLState(err)
+	switch {
 	case errors.As(err, new(refusal)):
-		e.refused = cmp.Or(e.refused, err)
+		e.noteRefusal(err)
+
 	case errors.Is(err, context.Canceled):
-		e.noteCancelled(ctx)
+		e.noteCanceled(ctx)
+
 	case state == sqlstate.InFailedTransaction:
-		if e.isBystander(from) {
-			e.refused = cmp.Or(e.refused, fmt.Errorf("a statement beside this one has failed; end a transaction before the next statement: %w", err))
+		if e.isAbortedByOther(from) {
+			e.noteRefusal(fmt.Errorf(
+				"a statement beside this one has failed; end a transaction before the next statement: %w", err))
 		}
+
 	case state != "":
-		for _, s := range e.open {
-			s.isBystander = s != from.Savepoint
+		// Any PostgreSQL error aborts the whole transaction, including the savepoints that had
+		// nothing to do with it.
+		for _, s := range e.openSavepoints {
+			s.isAbortedByOther = s != from.Savepoint
 		}
 	}
 }
 
-// isBystander reports whether a pool would have kept the last failure away from this source. Without an open savepoint, the event
-// cannot commit, unless the handler undoes all of it on purpose.
-func (e *Event) isBystander(from Source) bool {
-	if from.Savepoint != nil {
-		return from.Savepoint.isBystander
+func (e *Event) noteRefusal(err error) {
+	if e.firstRefusal == nil {
+		e.firstRefusal = err
 	}
-	return !from.IsDirect && len(e.open) > 0
 }
 
-// noteCancelled fails the attempt if ctx has ended because the broker wants the message back. The subscriber drops the ack then, and
-// a commit would turn the redelivery into a duplicate. After a timeout, the ack counts, so a pool would also lose the work.
-func (e *Event) noteCancelled(ctx context.Context) {
-	if handler := handlerctx.From(ctx); handler != nil && errors.Is(handler.Err(), context.Canceled) {
+// noteCanceled fails the attempt if ctx was canceled because the broker wants the message back. The
+// subscriber drops the ack in that case, and committing would make the redelivery a duplicate, so
+// the missing work would never be done. A timeout is different: the ack still counts, so the work
+// would be lost on a pool too.
+func (e *Event) noteCanceled(ctx context.Context) {
+	handler := handlerctx.From(ctx)
+	if handler != nil && errors.Is(handler.Err(), context.Canceled) {
 		e.isInterrupted = true
 	}
 }
 
-var errInterrupted = fmt.Errorf("a statement or transaction of the handler was cut off: %w", context.Canceled)
+// isAbortedByOther reports whether the transaction was aborted by a failure that wouldn't have
+// affected the given source on a pool.
+func (e *Event) isAbortedByOther(from Source) bool {
+	if from.Savepoint != nil {
+		return from.Savepoint.isAbortedByOther
+	}
 
-// noteLate reports a use of the transaction after its handler has returned.
-func (e *Event) noteLate(ctx context.Context, err error) {
-	if errors.Is(err, errOver) && Report(ctx, err) != nil {
-		cmp.Or(handlerctx.From(ctx), e.handler).NoteRefusal()
+	// If no savepoint is open, nothing is lost silently. The event can't commit unless the handler
+	// deliberately rolls back the failed work.
+	return !from.IsDirect && len(e.openSavepoints) > 0
+}
+
+// logLostWork logs an error if the event is about to commit without some of its handler's work.
+func (e *Event) logLostWork(ctx context.Context) {
+	if !e.hasUndoneCommitted && e.firstRefusal == nil {
+		return
+	}
+	log := logs.To(e.logger).With(e.logFields()...)
+
+	if e.hasUndoneCommitted {
+		log.ErrorContext(ctx, logs.Mistake(logs.OverlappingTx,
+			"idempotency: a rollback also undid a committed transaction inside it; "+
+				"end one transaction before the next begins"))
+	}
+	if e.firstRefusal != nil {
+		text := fmt.Sprintf("idempotency: %s; %s", logs.RefusedStatement, refusalAdvice)
+		log.ErrorContext(ctx, logs.Mistake(logs.RefusedStatement, text), "error", e.firstRefusal)
 	}
 }
 
-// logMistakes runs just before the commit. If the events of a batch share the transaction, any of them may have lost its work.
-func (e *Event) logMistakes(ctx context.Context) {
-	if !e.hasDropped && e.refused == nil {
-		return
+// logFields identifies the event in a log line. For a batch, it lists every event, since the lost
+// work could belong to any of them.
+func (e *Event) logFields() []any {
+	if len(e.Others) == 0 {
+		return []any{"subscriber", e.key.SubscriberID, "event_id", e.key.EventID}
 	}
-	field, ids := "event_id", any(e.key.EventID)
-	if len(e.Others) > 0 {
-		all := []string{e.key.EventID}
-		for _, other := range e.Others {
-			all = append(all, other.EventID)
-		}
-		field, ids = "event_ids", all
+
+	eventIDs := []string{e.key.EventID}
+	for _, other := range e.Others {
+		eventIDs = append(eventIDs, other.EventID)
 	}
-	log := logs.To(e.logger).With("subscriber", e.key.SubscriberID, field, ids)
-	if e.hasDropped {
-		log.ErrorContext(ctx, logs.Mistake(logs.OverlappingTx, "idempotency: a rollback also undid a committed transaction inside it; end one transaction before the next begins"))
-	}
-	if e.refused != nil {
-		log.ErrorContext(ctx, logs.Mistake(logs.RefusedStatement, fmt.Sprintf("idempotency: %s; %s", logs.RefusedStatement, refusalAdvice)), "error", e.refused)
-	}
+	return []any{"subscriber", e.key.SubscriberID, "event_ids", eventIDs}
 }

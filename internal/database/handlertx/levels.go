@@ -8,53 +8,77 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ThreeDotsLabs/watermill"
-
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// Levels gives each event of a store its isolation level. It is safe for concurrent use.
+// anySubscriber is the key in [Levels.Named] for subscribers that have no entry of their own.
+const anySubscriber = ""
+
+// Levels chooses the isolation level for each of a store's events, and holds what the store has
+// learned from earlier events. It's safe for concurrent use.
 type Levels struct {
+	// Syntax identifies the type of database.
 	Syntax sqltext.Syntax
-	// Default is the level of the pool's transactions.
+
+	// Default is the pool's default isolation level.
 	Default sql.IsolationLevel
-	// Named has the levels of WithIsolation by subscriber ID. The empty ID stands for all other subscribers.
+
+	// Named maps subscriber IDs to the levels configured with WithIsolation. The entry for the
+	// empty ID applies to all other subscribers.
 	Named map[string]sql.IsolationLevel
-	// Guesser serves the subscribers that have no named level.
+
+	// Guesser chooses the level for subscribers that Named doesn't cover.
 	Guesser
 
-	// earlyBeginners has the subscriber IDs for which [Event.ExpectsBegin] is true.
-	earlyBeginners sync.Map
+	// startsWithBegin is the set of subscriber IDs for which [Event.ExpectsBegin] is true.
+	startsWithBegin sync.Map
 }
 
-// NamedSubscribers returns the subscriber IDs that have a level of their own.
+// NamedSubscribers returns the sorted IDs of the subscribers that have their own configured level.
 func (l *Levels) NamedSubscribers() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(l.Named)), func(id string) bool { return id == "" })
+	ids := slices.Sorted(maps.Keys(l.Named))
+	return slices.DeleteFunc(ids, func(id string) bool { return id == anySubscriber })
 }
 
-// NeedsChoice reports whether some subscriber would start at MySQL's Repeatable Read, where ordinary code makes the store guess.
-func (l *Levels) NeedsChoice() bool { return l.hasOldSnapshots() && l.Named[""] == sql.LevelDefault }
-
-// NewEvent returns the state of an attempt whose transaction is about to begin on conn.
-func (l *Levels) NewEvent(key idempotency.Key, s *Session, conn Conn, logger watermill.LoggerAdapter) *Event {
-	e := &Event{Session: s, Level: cmp.Or(l.Named[key.SubscriberID], l.Named[""]), levels: l, key: key, conn: conn, logger: logger}
-	if e.isGuessed = e.Level == sql.LevelDefault; e.isGuessed {
-		e.Level = l.guess(key)
-	}
-	return e
+// NeedsChoice reports whether the user should configure a default level. That's the case if events
+// would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the [Guesser]
+// switch to Serializable.
+func (l *Levels) NeedsChoice() bool {
+	return l.isMySQLRepeatableRead() && l.Named[anySubscriber] == sql.LevelDefault
 }
 
-// grant returns the level of a repository's transaction, or an error if the event cannot provide what it asks for. A savepoint has
-// no level of its own.
-func (e *Event) grant(asked sql.IsolationLevel) (sql.IsolationLevel, error) {
-	switch {
-	case e.isGuessed:
-		asked = cmp.Or(asked, e.levels.Default)
-		return asked, e.adapt(asked)
-	case asked > e.Level:
-		err := fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation", asked, e.key.SubscriberID, e.Level)
-		return asked, refusal{err}
+func (l *Levels) isMySQLRepeatableRead() bool {
+	return l.Syntax == sqltext.MySQL && l.Default == sql.LevelRepeatableRead
+}
+
+// configuredLevel returns the level that the user set for a subscriber, or [sql.LevelDefault] if
+// there is none.
+func (l *Levels) configuredLevel(subscriberID string) sql.IsolationLevel {
+	return cmp.Or(l.Named[subscriberID], l.Named[anySubscriber])
+}
+
+// IsReadCommitted reports whether each statement sees everything that other transactions committed
+// before it started.
+func (e *Event) IsReadCommitted() bool {
+	return cmp.Or(e.Level, e.levels.Default) <= sql.LevelReadCommitted
+}
+
+// resolveLevel returns the level that the handler expects from a transaction it's beginning. A
+// savepoint can't have a level of its own, so resolveLevel fails if the event's level isn't a safe
+// substitute.
+func (e *Event) resolveLevel(requested sql.IsolationLevel) (sql.IsolationLevel, error) {
+	if e.isLevelGuessed {
+		level := cmp.Or(requested, e.levels.Default)
+		if err := e.requireLevel(level); err != nil {
+			return sql.LevelDefault, err
+		}
+		return level, nil
 	}
-	return cmp.Or(asked, e.Level), nil
+
+	if requested > e.Level {
+		err := fmt.Errorf("BeginTx asks for %s, but subscriber %q runs at %s; raise its level with WithIsolation",
+			requested, e.key.SubscriberID, e.Level)
+		return sql.LevelDefault, refusal{err}
+	}
+	return cmp.Or(requested, e.Level), nil
 }

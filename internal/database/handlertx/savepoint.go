@@ -1,214 +1,231 @@
 package handlertx
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
-	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// Savepoint stands for a repository's transaction. On a pool, transactions are independent of each other, but a rollback to a
-// savepoint undoes all that came later. So a savepoint notes who else has written since it began.
+// savepointPrefix is followed by a savepoint's number to form its name.
+const savepointPrefix = "idempotency_"
+
+// Savepoint emulates a transaction that the handler begins on the store's DB. Unlike real
+// transactions, savepoints can interfere with each other; overlap.go explains how that's detected.
 type Savepoint struct {
 	event   *Event
-	ctx     context.Context //nolint:containedctx // Its end rolls the savepoint back.
-	number  int
-	name    string
+	ctx     context.Context //nolint:containedctx // As with sql.Tx, canceling it rolls back.
 	options sql.TxOptions
 
-	// since is an index into [Event.writes]. A rollback to this savepoint undoes the writes from there on, and keeps the earlier ones.
-	since   int
-	marks   []mark
-	hasRead bool
-	// hasCalled says that a statement may have called a function, which may have written.
-	hasCalled bool
-	isUndone  bool
-	// isBystander says that the last statement that failed on PostgreSQL was not one of this savepoint.
-	isBystander bool
-	// hazards is the count of the session when the savepoint began.
-	hazards int
-	// err is what later statements and Commit return.
+	// number orders an event's savepoints by when they began, starting at 1.
+	number int
+	name   string
+
+	// firstWrite is the index in [Event.writes] of the first write that a rollback would undo.
+	firstWrite int
+
+	// nested lists the savepoints that the handler has created inside this one with its own SQL.
+	nested []nestedSavepoint
+
+	// hazardsAtBegin is the value of [Session.releaseHazards] when the savepoint began.
+	hazardsAtBegin int
+
+	// hasRead is set once a query has succeeded. mayHaveCalledFunction is set if such a query may
+	// have called a function, which could have written.
+	hasRead               bool
+	mayHaveCalledFunction bool
+
+	// isAbortedByOther is set if the last statement to fail on PostgreSQL came from another source.
+	isAbortedByOther bool
+
+	isRolledBack bool
+
+	// err is set once the savepoint has ended or become unusable. Later statements and Commit
+	// return it.
 	err error
 }
 
-// mark is a savepoint that the repository has set in its transaction, as GORM does for a nested one.
-type mark struct {
-	name  string
-	since int
-}
-
-var (
-	errOverlap   = refusal{errors.New("two transactions of one event got in each other's way; run them one after the other")}
-	errDropped   = errors.New("a rollback undid writes or messages that were made beside its transaction; end the transaction before them")
-	errForgotten = errors.New("the handler left a transaction open; call Commit or Rollback")
-)
-
-// Begin begins a repository's transaction. It is rolled back when ctx ends.
+// Begin creates a savepoint in place of a transaction that the handler asked for. The savepoint is
+// rolled back if ctx is canceled.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
-	s := &Savepoint{event: e, ctx: ctx, options: options}
-	err := e.do(ctx, Source{}, func() (err error) {
-		if s.options.Isolation, err = e.grant(options.Isolation); err != nil {
-			return err
-		}
-		e.begun++
-		s.number, s.name, s.since, s.hazards = e.begun, fmt.Sprint(savepointPrefix, e.begun), len(e.writes), e.hazards
-		if !e.useSpare() {
-			alone := "set transaction isolation level " + s.options.Isolation.String() + ";\nstart transaction"
-			if err := e.control(ctx, "savepoint "+s.name, alone); err != nil {
-				return err
-			}
-		}
-		e.open = append(e.open, s)
-		return nil
+	var savepoint *Savepoint
+	err := e.guard(ctx, Source{}, func() (err error) {
+		savepoint, err = e.beginLocked(ctx, options)
+		return err
 	})
-	e.noteLate(ctx, err)
-	return s, err
+	e.reportIfLate(ctx, err)
+	return savepoint, err
 }
 
-// Commit keeps the writes of the savepoint. If it cannot, it undoes them, as COMMIT does.
+func (e *Event) beginLocked(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
+	level, err := e.resolveLevel(options.Isolation)
+	if err != nil {
+		return nil, err
+	}
+	options.Isolation = level
+
+	e.savepointsBegun++
+	s := &Savepoint{
+		event:          e,
+		ctx:            ctx,
+		options:        options,
+		number:         e.savepointsBegun,
+		name:           fmt.Sprint(savepointPrefix, e.savepointsBegun),
+		firstWrite:     len(e.writes),
+		hazardsAtBegin: e.releaseHazards,
+	}
+
+	existsOnServer := e.adoptSpareSavepoint()
+	if !existsOnServer {
+		beginSQL := "set transaction isolation level " + level.String() + ";\nstart transaction"
+		if err := e.execControl(ctx, "savepoint "+s.name, beginSQL); err != nil {
+			return nil, err
+		}
+	}
+
+	e.openSavepoints = append(e.openSavepoints, s)
+	return s, nil
+}
+
+// Commit keeps the savepoint's writes. If that's not possible, it rolls them back, just like a
+// failed COMMIT.
 func (s *Savepoint) Commit() error {
-	return s.end(func(ctx context.Context) error {
-		err := s.err
-		if err == nil {
-			err = s.release(ctx)
-		}
-		if err != nil {
-			return cmp.Or(s.undo(ctx), err)
-		}
-		return nil
-	})
+	return s.end(s.releaseOrUndo)
 }
 
-// Rollback undoes the writes of the savepoint.
-func (s *Savepoint) Rollback() error { return s.end(s.undo) }
+// Rollback undoes the savepoint's writes.
+func (s *Savepoint) Rollback() error {
+	return s.end(s.undo)
+}
 
-func (s *Savepoint) end(how func(ctx context.Context) error) error {
+// end acquires the session's mutex and calls finish, unless the savepoint has already ended.
+func (s *Savepoint) end(finish func(ctx context.Context) error) error {
 	ctx := context.WithoutCancel(s.ctx)
-	return s.event.do(ctx, Source{Savepoint: s}, func() error {
-		if !slices.Contains(s.event.open, s) {
+	return s.event.guard(ctx, Source{Savepoint: s}, func() error {
+		if !slices.Contains(s.event.openSavepoints, s) {
 			return s.err
 		}
-		return how(ctx)
+		return finish(ctx)
 	})
 }
 
-func (s *Savepoint) release(ctx context.Context) error {
-	statement := "release savepoint " + s.name
-	if len(s.later()) > 0 {
-		// RELEASE would end the later savepoints. This query only shows whether the transaction has failed.
-		statement = "select 1"
+func (s *Savepoint) releaseOrUndo(ctx context.Context) error {
+	if s.err != nil {
+		return s.failCommit(ctx, s.err)
 	}
-	if !s.becomeSpare() {
-		if err := s.event.control(ctx, statement, "commit"); err != nil {
-			return err
-		}
+	if err := s.release(ctx); err != nil {
+		return s.failCommit(ctx, err)
 	}
-	s.close()
 	return nil
 }
 
-func (s *Savepoint) undo(ctx context.Context) error {
-	e := s.event
-	writers := e.writersSince(s.since)
-	// A transaction that has only read has nothing to undo, so the writes of others can stay.
-	mayHaveWritten := s.hasCalled || e.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
-	if len(writers) > 0 && !mayHaveWritten && s.release(ctx) == nil {
+// failCommit rolls the savepoint back and returns cause, unless the rollback fails too.
+func (s *Savepoint) failCommit(ctx context.Context, cause error) error {
+	if err := s.undo(ctx); err != nil {
+		return err
+	}
+	return cause
+}
+
+// release ends the savepoint and keeps everything that was written since it began.
+func (s *Savepoint) release(ctx context.Context) error {
+	if s.canDelayRelease() {
+		// This may replace a spare savepoint that's nested in s, but releasing s releases that one
+		// too.
+		s.event.spareSavepoint.Store(&s.name)
+		s.markEnded()
 		return nil
 	}
-	s.drop(writers)
-	statements := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
-	for _, later := range s.later() {
-		statements += ";\nsavepoint " + later.name
-		later.since = len(e.writes)
+
+	releaseSQL := "release savepoint " + s.name
+	if len(s.laterSavepoints()) > 0 {
+		// RELEASE would destroy the later savepoints as well, so only check that the transaction
+		// hasn't been aborted.
+		releaseSQL = "select 1"
+	}
+	if err := s.event.execControl(ctx, releaseSQL, "commit"); err != nil {
+		return err
+	}
+
+	s.markEnded()
+	return nil
+}
+
+// undo ends the savepoint and discards its writes. If it returns an error, the event can no longer
+// commit.
+func (s *Savepoint) undo(ctx context.Context) error {
+	e := s.event
+	writers := e.writersSince(s.firstWrite)
+
+	// A savepoint that has only read has nothing to undo, so try to release it instead, which
+	// preserves the writes from other sources.
+	if len(writers) > 0 && !s.mayHaveWritten(writers) {
+		if err := s.release(ctx); err == nil {
+			return nil
+		}
+	}
+	s.noteUndoneWrites(writers)
+
+	// The rollback destroys the later savepoints, so they have to be created again.
+	rollbackSQL := "rollback to savepoint " + s.name + ";\nrelease savepoint " + s.name
+	for _, later := range s.laterSavepoints() {
+		rollbackSQL += ";\nsavepoint " + later.name
+		later.firstWrite = len(e.writes)
 		if later.hasRead {
-			// The rollback has freed the locks of the later savepoint.
+			// Any locks that protected those reads are released by the rollback.
 			later.err = errOverlap
 		}
 	}
-	s.isUndone = true
-	s.close()
-	e.broken = cmp.Or(e.control(ctx, statements, "rollback"), e.broken)
-	return e.broken
-}
 
-// follow notes what the repository's SQL has done with savepoints of its own.
-func (s *Savepoint) follow(statements []sqltext.Savepoint) {
-	for _, statement := range statements {
-		if statement.Verb == "savepoint" {
-			s.marks = append(s.marks, mark{statement.Name, len(s.event.writes)})
-			continue
-		}
-		for i, m := range slices.Backward(s.marks) {
-			if m.name != statement.Name {
-				continue
-			}
-			if s.marks = s.marks[:i]; statement.Verb == "rollback" {
-				s.drop(s.event.writersSince(m.since))
-				s.marks = append(s.marks, m)
-			}
-			break
-		}
+	s.isRolledBack = true
+	s.markEnded()
+	if err := e.execControl(ctx, rollbackSQL, "rollback"); err != nil {
+		e.fatalErr = err
 	}
+	return e.fatalErr
 }
 
-func (e *Event) writersSince(n int) []Source {
-	return slices.DeleteFunc(slices.Clone(e.writes[n:]), func(w Source) bool { return w.Savepoint != nil && w.Savepoint.isUndone })
+// laterSavepoints returns the open savepoints that began after s.
+func (s *Savepoint) laterSavepoints() []*Savepoint {
+	open := s.event.openSavepoints
+	return open[slices.Index(open, s)+1:]
 }
 
-// covers reports whether the writer expects a rollback of s to undo its writes.
-func (s *Savepoint) covers(w Source) bool { return w.Savepoint == s || w.IsDirect }
+func (s *Savepoint) markEnded() {
+	s.err = sql.ErrTxDone
+	if err := s.ctx.Err(); err != nil {
+		s.err = err
+	}
 
-// drop notes that a rollback of s undoes the writes of these sources, which the pool would keep unless s covers them.
-func (s *Savepoint) drop(writers []Source) {
 	e := s.event
-	for _, w := range slices.DeleteFunc(writers, s.covers) {
-		switch {
-		case slices.Contains(e.open, w.Savepoint):
-			w.Savepoint.err = errOverlap
-		case w.Savepoint != nil && w.Savepoint.number > s.number:
-			// Programs may rely on transactions being nested, so the event goes on.
-			e.hasDropped = true
-		default:
-			e.broken = errDropped
-		}
-	}
+	e.openSavepoints = slices.DeleteFunc(e.openSavepoints, func(open *Savepoint) bool { return open == s })
 }
 
-// control executes the statements of a savepoint. If a procedure has committed the event, it executes those of a transaction.
-func (e *Event) control(ctx context.Context, nested, alone string) error {
-	if err := e.ReleaseSpare(ctx); err != nil {
+// execControl begins or ends one of the handler's transactions, normally by executing savepointSQL.
+// If a stored procedure has committed the event's transaction, there's nothing left to nest in, so
+// it executes transactionSQL instead.
+func (e *Event) execControl(ctx context.Context, savepointSQL, transactionSQL string) error {
+	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
 		return err
 	}
+
 	if e.hasEnded {
-		return e.conn.Control(ctx, alone)
+		return e.conn.Control(ctx, transactionSQL)
 	}
-	return e.conn.Control(ctx, nested)
+	return e.conn.Control(ctx, savepointSQL)
 }
 
-// isRacing reports whether s and a parallel transaction have both read. They share their locks, so neither has waited for the other.
-func (s *Savepoint) isRacing() bool {
-	return s.hasRead && slices.ContainsFunc(s.later(), func(later *Savepoint) bool { return later.hasRead })
-}
-
-func (s *Savepoint) later() []*Savepoint { return s.event.open[slices.Index(s.event.open, s)+1:] }
-
-func (s *Savepoint) close() {
-	s.err = cmp.Or(s.ctx.Err(), sql.ErrTxDone)
-	s.event.open = slices.DeleteFunc(s.event.open, func(open *Savepoint) bool { return open == s })
-}
-
-// undoCancelled rolls back the savepoints whose context has ended. database/sql does that in the background, so it could undo
-// later statements of the handler, or come after the commit.
-func (e *Event) undoCancelled(ctx context.Context) error {
-	for _, s := range slices.Backward(e.open) {
-		if e.broken == nil && s.ctx.Err() != nil {
-			e.noteCancelled(s.ctx) //nolint:contextcheck // The savepoint's own context has ended.
-			e.broken = s.undo(context.WithoutCancel(ctx))
+// undoCanceledSavepoints rolls back the savepoints whose context is done, and sets e.fatalErr if
+// that fails. database/sql would roll them back too, but in the background, where it could undo the
+// handler's later statements or arrive after the commit.
+func (e *Event) undoCanceledSavepoints(ctx context.Context) {
+	for _, s := range slices.Backward(e.openSavepoints) {
+		if e.fatalErr != nil {
+			return
+		}
+		if s.ctx.Err() != nil {
+			e.noteCanceled(s.ctx) //nolint:contextcheck // The savepoint's context is the canceled one.
+			e.fatalErr = s.undo(context.WithoutCancel(ctx))
 		}
 	}
-	return e.broken
 }

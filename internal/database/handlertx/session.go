@@ -1,95 +1,136 @@
 package handlertx
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"errors"
 	"fmt"
 	"sync"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 )
 
 var (
-	// ErrRefused is what a handler gets that calls Commit or Rollback.
+	// ErrRefused is returned to a handler that calls Commit or Rollback on the event's transaction.
 	ErrRefused = errors.New("handlers must not end the transaction; return an error to roll back or nil to commit")
-	// ErrEnded is what Commit returns if the handler has executed COMMIT or ROLLBACK as SQL.
+
+	// ErrEnded means that the handler ended the event's transaction by executing COMMIT or ROLLBACK
+	// as SQL.
 	ErrEnded = fmt.Errorf("%w: %w", idempotency.ErrTxEnded, ErrRefused)
 
-	errOver = fmt.Errorf("%w: the handler has returned", idempotency.ErrTxEnded)
+	errHandlerReturned = fmt.Errorf("%w: the handler has returned", idempotency.ErrTxEnded)
+	errRolledBack      = errors.New("a failed statement has rolled back the transaction; return its error")
 )
 
-// Session is the handler's side of an event's transaction.
+// Session runs a handler's statements one at a time and remembers how they failed. Handlers may
+// swallow or replace errors, so the error that a handler returns isn't enough to tell whether the
+// database was at fault.
 type Session struct {
-	// Judge returns who caused the error of a statement.
+	// Judge returns who is at fault for a statement's error.
 	Judge func(err error) idempotency.Fault
 
-	// mu is held while a statement runs.
+	// mu is held while a statement runs, and guards the fields below. After [Session.End], the
+	// handler can no longer change them, so the store and the middleware don't need to lock.
 	mu sync.Mutex
-	// refusal is what all further statements return.
-	refusal error
-	// failure is the error of the last statement that failed. isAborted says that it is PostgreSQL's, and that no call has succeeded since.
-	failure   error
-	isAborted bool
-	// goneBecause is the error that led to errGone.
-	goneBecause error
-	restart     error
-	fault       idempotency.Fault
-	// expired says that a statement's context has ended, which makes drivers close the connection.
-	expired bool
-	// isCanceledByHandler is set instead of expired if the handler canceled a statement because of an error of its own.
-	isCanceledByHandler bool
-	// hazards counts the calls after which RELEASE might fail.
-	hazards int
 
-	isLost, isClosedByDriver, hasDeadlocked bool
+	// endedErr is set once the session has ended, and restartErr once the attempt has to run again
+	// at another isolation level. Either one fails all later statements.
+	endedErr   error
+	restartErr error
+
+	// lastFailure is the error from the last statement that failed.
+	lastFailure error
+
+	// isAborted is set if lastFailure came from a PostgreSQL server and no call has succeeded
+	// since.
+	isAborted bool
+
+	// rollbackCause is the error that led to errRolledBack.
+	rollbackCause error
+
+	// fault is who is at fault for the errors so far.
+	fault idempotency.Fault
+
+	// hasContextExpired is set if a statement failed with its context done, which makes drivers
+	// close the connection.
+	hasContextExpired bool
+
+	// isCanceledByHandler is set instead of hasContextExpired if the handler canceled the statement
+	// because of an error of its own.
+	isCanceledByHandler bool
+
+	// releaseHazards counts the calls that might cause a later RELEASE SAVEPOINT to fail.
+	releaseHazards int
+
+	isLost           bool
+	isClosedByDriver bool
+	hasDeadlocked    bool
 }
 
-// Refusing returns a session that refuses all statements with err.
-func Refusing(err error) *Session { return &Session{refusal: err} }
+// EndedSession returns a session that fails every statement with err.
+func EndedSession(err error) *Session {
+	return &Session{endedErr: err}
+}
 
-// Do runs a statement of the handler, unless the transaction is over. The session remembers an error even if the handler hides
-// it.
-func (s *Session) Do(ctx context.Context, statement func() error) error {
+// Do runs one of the handler's calls while holding the session's mutex, and remembers the error if
+// the call fails. If the attempt is already over, Do fails without running the call.
+func (s *Session) Do(ctx context.Context, call func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.refusal, s.restart); err != nil {
+
+	if s.endedErr != nil {
+		return s.endedErr
+	}
+	if s.restartErr != nil {
+		return s.restartErr
+	}
+
+	if err := call(); err != nil {
+		s.noteFailureLocked(ctx, err)
 		return err
 	}
-	err := statement()
-	if err == nil {
-		s.isAborted = false
-		return nil
-	}
-	s.NoteClosing(err)
-	s.hazards++
-	// InFailedTransaction only follows another error, and must not hide it.
-	if s.isAftermath(err) {
-		return err
-	}
-	isOwnCancellation := s.isOwnCancellation(ctx, err)
-	// A call that never reaches the server, such as a deferred Rollback after Commit, must not hide why the transaction is aborted.
-	if isFromServer := drivers.PostgreSQLState(err) != ""; isFromServer || (!s.isAborted && !errors.Is(err, sql.ErrTxDone)) {
-		s.failure, s.isAborted = err, isFromServer
-	}
-	if isOwnCancellation {
-		s.isCanceledByHandler = true
-		return err
-	}
-	s.expired = s.expired || ctx.Err() != nil
-	s.note(err)
-	return err
+
+	s.isAborted = false
+	return nil
 }
 
-// isOwnCancellation reports whether a statement failed only because the handler canceled it.
-// Call it before err is saved as the session's failure.
-func (s *Session) isOwnCancellation(ctx context.Context, err error) bool {
+// End makes all later statements fail. If one of the handler's goroutines is still running a
+// statement, End waits for it.
+func (s *Session) End() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.endedErr = errHandlerReturned
+}
+
+func (s *Session) noteFailureLocked(ctx context.Context, err error) {
+	s.NoteIfClosedByDriver(err)
+	s.releaseHazards++
+
+	// Keep the original error, which explains this one.
+	if s.isFollowUpError(err) {
+		return
+	}
+
+	isOwnCancellation := s.isOwnCancellationLocked(ctx, err)
+	s.updateLastFailureLocked(err)
+	if isOwnCancellation {
+		s.isCanceledByHandler = true
+		return
+	}
+
+	if ctx.Err() != nil {
+		s.hasContextExpired = true
+	}
+	s.classify(err)
+}
+
+// isOwnCancellationLocked reports whether a statement failed only because the handler canceled it.
+// Call it before err is saved as the last failure.
+func (s *Session) isOwnCancellationLocked(ctx context.Context, err error) bool {
 	if !isCanceledWithCause(ctx) || s.Judge(err) == idempotency.FaultDatabase {
 		return false
 	}
@@ -97,13 +138,14 @@ func (s *Session) isOwnCancellation(ctx context.Context, err error) bool {
 		return true
 	}
 
-	// An earlier error without a code may be a broken connection, and the very reason for the cancellation.
-	return s.failure == nil || sqlstate.Of(s.failure) != "" || drivers.SQLiteCode(s.failure) != 0
+	// An earlier error without a code may be a broken connection, and the very reason for the
+	// cancellation.
+	return s.lastFailure == nil || sqlstate.Of(s.lastFailure) != "" || drivers.SQLiteCode(s.lastFailure) != 0
 }
 
-// isCanceledWithCause reports whether the handler canceled ctx and gave an error as the cause, as an
-// errgroup does. A deadline doesn't count, since the database may be too slow to meet it. Neither does
-// a cancellation without a more specific cause, which may be a hand-written timeout.
+// isCanceledWithCause reports whether the handler canceled ctx and gave an error as the cause, as
+// an errgroup does. A deadline doesn't count, since the database may be too slow to meet it.
+// Neither does a cancellation without a more specific cause, which may be a hand-written timeout.
 func isCanceledWithCause(ctx context.Context) bool {
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		return false
@@ -116,111 +158,21 @@ func isCanceledWithCause(ctx context.Context) bool {
 	}
 
 	cause := context.Cause(ctx)
-	return cause != context.Canceled && cause != context.DeadlineExceeded //nolint:errorlint // An error that wraps either comes from other work.
+	//nolint:errorlint // An error that wraps either comes from other work.
+	return cause != context.Canceled && cause != context.DeadlineExceeded
 }
 
-// Restart gives up the attempt so that it runs again, without using up a retry. It returns cause, as do all later statements.
-// Call it inside [Session.Do] or after [Session.End].
-func (s *Session) Restart(cause error) error {
-	s.restart = cause
-	return cause
-}
-
-// Restarted returns the cause of [Session.Restart], or nil. Commit calls it after [Session.End], and must roll back if there is one.
-func (s *Session) Restarted() error { return s.restart }
-
-func (s *Session) note(err error) {
-	s.hasDeadlocked = s.hasDeadlocked || drivers.IsDeadlock(err)
-	s.blame(s.Judge(err))
-}
-
-func (s *Session) blame(culprit idempotency.Fault) {
-	if culprit == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
-		s.fault = culprit
-	}
-}
-
-// End refuses all further statements. It waits for one that a goroutine of the handler still runs.
-func (s *Session) End() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.refusal = errOver
-}
-
-// IsSuspect reports whether a statement failed because an earlier handler may have changed the session. The next attempt needs
-// another one.
-func (s *Session) IsSuspect() bool { return sqlstate.SuggestsDirtySession(s.failure) }
-
-// NoteClosing notes whether the driver has closed the connection because of err. The database is not at fault then.
-func (s *Session) NoteClosing(err error) {
-	s.isClosedByDriver = s.isClosedByDriver || drivers.ClosesAfter(err)
-}
-
-// isAftermath reports whether err only follows from an earlier error.
-func (s *Session) isAftermath(err error) bool {
-	isClosed := errors.Is(err, driver.ErrBadConn) || errors.Is(err, sql.ErrConnDone)
-	return sqlstate.Of(err) == sqlstate.InFailedTransaction || s.isClosedByDriver && isClosed
-}
-
-// Lost notes that the connection is lost.
-func (s *Session) Lost() {
-	if s.isClosedByDriver {
+func (s *Session) updateLastFailureLocked(err error) {
+	if drivers.PostgreSQLState(err) != "" {
+		s.lastFailure = err
+		s.isAborted = true
 		return
 	}
-	// Most drivers close the connection in order to cancel a statement.
-	if s.isCanceledByHandler && !s.expired {
+
+	// A call that never reaches the server, such as a deferred Rollback after Commit, must not
+	// replace the error that aborted the transaction.
+	if s.isAborted || errors.Is(err, sql.ErrTxDone) {
 		return
 	}
-	s.isLost = true
-	if s.expired {
-		s.blame(idempotency.FaultUnclear)
-	} else {
-		s.blame(idempotency.FaultDatabase)
-	}
-}
-
-// IsLost reports whether the attempt failed because its connection is lost. The middleware calls it.
-func (s *Session) IsLost() bool { return s.isLost && s.restart == nil }
-
-// HasDeadlocked reports whether a statement met a deadlock. The middleware calls it.
-func (s *Session) HasDeadlocked() bool { return s.hasDeadlocked }
-
-// RolledBack returns the error of Commit for a transaction that was rolled back.
-func (s *Session) RolledBack(err error) error {
-	s.note(err)
-	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, s.Explain(err))
-}
-
-// Explain adds the cause to an error that only follows from an earlier one. The middleware calls it with the errors of handlers.
-func (s *Session) Explain(err error) error {
-	// A goroutine of the handler may still run a statement.
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case errors.Is(err, errGone) && s.goneBecause != nil:
-		return fmt.Errorf("%w: %s", err, s.goneBecause.Error())
-	case !s.isAftermath(err) || s.failure == nil:
-		return err
-	}
-	err = fmt.Errorf("a statement failed and the handler ignored its error; return it, use ON CONFLICT, or run the statement in a savepoint: %w; then: %w", s.failure, err)
-	// An outage or a missing table says nothing about the event, so only other errors of the server count as a refusal.
-	if sqlstate.Of(s.failure) != "" && s.Judge(s.failure) == idempotency.FaultHandler && !s.IsSuspect() {
-		return fault.HiddenRefusal(err)
-	}
-	return err
-}
-
-// Fault implements [idempotency.Tx]. The errors that the session has seen decide. If there were none, the code in err does,
-// because some statements go around the session.
-func (s *Session) Fault(err error) idempotency.Fault {
-	switch {
-	case s.restart != nil:
-		return idempotency.FaultDatabase
-	// Trouble that the handler has dealt with in a savepoint must not keep a refused event alive.
-	case fault.IsHiddenRefusal(err):
-		return idempotency.FaultHandler
-	case s.fault == idempotency.FaultHandler:
-		return sqlstate.Fault(err)
-	}
-	return s.fault
+	s.lastFailure = err
 }

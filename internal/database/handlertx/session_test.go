@@ -56,7 +56,7 @@ func TestFaultOfACanceledStatement(t *testing.T) {
 		for _, s := range test.failed {
 			require.Error(t, session.Do(s.ctx, func() error { return s.err }))
 		}
-		session.Lost()
+		session.NoteConnectionLost()
 
 		require.Equal(t, test.want, session.Fault(cause), name)
 	}

@@ -7,59 +7,100 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// snapshot follows MySQL's Repeatable Read for the [Guesser]. There, writes and locking reads see the newest rows, but all other reads
-// see the rows as they were at the first one. At Serializable, each read locks.
+// querySeed seeds the hashes in [snapshot.queries]. All events share it so that the zero snapshot
+// is ready to use.
+var querySeed = maphash.MakeSeed()
+
+// snapshot detects stale reads at MySQL's Repeatable Read. At that level, writes and locking reads
+// see the latest rows, but plain reads see the rows as they were at the transaction's first plain
+// read. A handler that runs entirely in one transaction can therefore miss rows that it would have
+// seen on a pool. When that may have happened, the event restarts at Serializable, where every read
+// locks.
 type snapshot struct {
+	// isTaken is set by the first plain read, and takenIn is that read's savepoint, if it had one.
 	isTaken bool
 	takenIn *Savepoint
 
-	// queries holds hashes, which take less memory than texts.
+	// queries is the set of queries that have run, hashed to save memory.
 	queries map[uint64]bool
-	// hasMissed says that a write has changed nothing since the first query, and hasCollided that it was an INSERT.
-	hasMissed, hasCollided bool
+
+	// hasNoOpWrite is set if a write since the first query changed no rows, and hasInsertConflict
+	// if such a write was an INSERT.
+	hasNoOpWrite      bool
+	hasInsertConflict bool
 }
 
-func (l *Levels) hasOldSnapshots() bool {
-	return l.Syntax == sqltext.MySQL && l.Default == sql.LevelRepeatableRead
+// tracksSnapshot reports whether the event has to watch for stale reads.
+func (e *Event) tracksSnapshot() bool {
+	return e.levels.isMySQLRepeatableRead() && e.Level == sql.LevelDefault && !e.hasEnded
 }
 
-func (e *Event) hasSnapshot() bool {
-	return e.levels.hasOldSnapshots() && e.Level == sql.LevelDefault && !e.hasEnded
-}
-
-// use notes a read. It reports whether the read's transaction would have this snapshot on a pool.
-func (s *snapshot) use(in *Savepoint) bool {
-	if !s.isTaken {
-		s.isTaken, s.takenIn = true, in
-		return true
+// isTooOldFor reports whether a read in savepoint would get a newer snapshot if the savepoint were
+// a real transaction. Reads outside any savepoint are always accepted.
+func (s *snapshot) isTooOldFor(savepoint *Savepoint) bool {
+	if !s.isTaken || savepoint == nil {
+		return false
 	}
-	return in == nil || in == s.takenIn && in.options.Isolation > sql.LevelReadCommitted
+	return savepoint != s.takenIn || savepoint.options.Isolation <= sql.LevelReadCommitted
 }
 
-var seed = maphash.MakeSeed()
+// noteRead records that a plain read is about to run in savepoint, which may be nil.
+func (s *snapshot) noteRead(savepoint *Savepoint) {
+	if !s.isTaken {
+		s.isTaken = true
+		s.takenIn = savepoint
+	}
+}
 
-// hidesRow notes the result of a statement. It reports whether the handler looks in vain for a row that one of its writes has met.
-// A version check repeats its query after an UPDATE that missed. An upsert does not find the row that refused its INSERT.
-func (s *snapshot) hidesRow(effects sqltext.Effects, text string, args []any, isEmpty bool, err error) bool {
+// observe records a statement's result. It reports whether the handler seems to be looking for a
+// row that one of its writes ran into, but that the snapshot hides.
+func (s *snapshot) observe(stmt statement, isEmpty bool, err error) (isStale bool) {
+	effects := stmt.effects
 	if effects.MayWrite {
-		if number, _ := drivers.MySQLCode(err); isEmpty || number == sqlstate.Duplicate {
-			s.hasCollided = s.hasCollided || effects.Verb == "insert"
-			s.hasMissed = s.hasMissed || s.hasCollided || effects.Verb == "update" || effects.Verb == "delete"
+		number, _ := drivers.MySQLCode(err)
+		if isEmpty || number == sqlstate.Duplicate {
+			s.noteNoOpWrite(effects.Verb)
 		}
 		return false
 	}
-	// With routines that read, every statement counts as a read, even one that looks for no row.
-	if !effects.MayRead || err != nil || len(effects.Savepoints) > 0 || effects.Verb == "set" {
+
+	// With [Guesser.RoutinesRead], MayRead is set even for statements that don't look for rows.
+	isQuery := effects.MayRead && len(effects.Savepoints) == 0 && effects.Verb != "set"
+	if !isQuery || err != nil {
 		return false
 	}
-	if s.queries == nil {
-		s.queries, s.hasMissed, s.hasCollided = make(map[uint64]bool), false, false
+	isRepeated := s.noteQuery(stmt)
+
+	// An optimistic lock repeats its query after an UPDATE that matched nothing, and an upsert
+	// looks for the row that its INSERT conflicted with.
+	isOptimisticRetry := s.hasNoOpWrite && isRepeated
+	isFailedUpsert := s.hasInsertConflict && isEmpty
+	return isOptimisticRetry || isFailedUpsert
+}
+
+func (s *snapshot) noteNoOpWrite(verb string) {
+	switch verb {
+	case "insert":
+		s.hasNoOpWrite = true
+		s.hasInsertConflict = true
+	case "update", "delete":
+		s.hasNoOpWrite = true
 	}
-	query := maphash.String(seed, fmt.Sprint(text, args))
-	isRepeated := s.queries[query]
-	s.queries[query] = true
-	return s.hasMissed && isRepeated || s.hasCollided && isEmpty
+}
+
+// noteQuery records a query, and reports whether it has run before with the same arguments.
+func (s *snapshot) noteQuery(stmt statement) (isRepeated bool) {
+	if s.queries == nil {
+		// The first query takes the snapshot, which includes whatever the earlier writes ran into.
+		s.queries = make(map[uint64]bool)
+		s.hasNoOpWrite = false
+		s.hasInsertConflict = false
+	}
+
+	hash := maphash.String(querySeed, fmt.Sprint(stmt.text, stmt.args))
+	isRepeated = s.queries[hash]
+	s.queries[hash] = true
+	return isRepeated
 }

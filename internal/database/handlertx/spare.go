@@ -2,82 +2,104 @@ package handlertx
 
 import "context"
 
-// A spare is a savepoint that the server has and that no transaction of the handler uses. It saves a round trip at each end of an event.
-// The store sets one together with the claim, and the handler's first transaction takes it. The handler's last transaction leaves one
-// behind, and COMMIT releases it. No statement of the handler runs inside a spare, because [Event.ReleaseSpare] comes first.
+// A spare savepoint is one that exists on the server but doesn't belong to any of the handler's
+// transactions. If a handler wraps its work in a transaction, spare savepoints save a round trip at
+// each end of the event:
 //
-// SAVEPOINT cannot go in a batch with the handler's statement instead. pgx prepares a batch before it executes any of it, so a
-// statement that cannot be prepared would abort the whole event.
+//   - The store creates one along with the claim, and the handler's first Begin adopts it.
+//   - The handler's last Commit leaves its savepoint behind, for the event's COMMIT to release.
+//
+// The handler's statements never run inside a spare savepoint, because each is preceded by
+// [Event.ReleaseSpareSavepoint].
+//
+// Batching SAVEPOINT with the handler's first statement wouldn't work. pgx prepares a whole batch
+// before executing any of it, so a statement that failed to prepare would abort the event's
+// transaction before the savepoint existed.
 
-const savepointPrefix = "idempotency_"
-
-// ExpectsBegin reports whether the handler began with a transaction in the subscriber's last event. If it does not do so again,
-// a spare costs one round trip.
+// ExpectsBegin reports whether the store should create a spare savepoint, because the handler
+// started by beginning a transaction in the subscriber's previous event. A wrong prediction costs
+// one round trip.
 func (e *Event) ExpectsBegin() bool {
-	_, ok := e.levels.earlyBeginners.Load(e.key.SubscriberID)
+	_, ok := e.levels.startsWithBegin.Load(e.key.SubscriberID)
 	return ok
 }
 
-// AddSpare returns a statement that the store must execute before the handler runs.
-func (e *Event) AddSpare() string {
+// AddSpareSavepoint registers a spare savepoint and returns the statement that creates it. The
+// store must execute that statement before the handler runs.
+func (e *Event) AddSpareSavepoint() string {
+	// The name must match the one that Begin gives the handler's first savepoint.
 	name := savepointPrefix + "1"
-	e.spare.Store(&name)
+	e.spareSavepoint.Store(&name)
 	return "savepoint " + name
 }
 
-// TakeSpare returns the statement that releases the spare, which the caller must execute. Without a spare, it returns "".
-func (e *Event) TakeSpare() string {
-	if name := e.spare.Swap(nil); name != nil {
-		return "release savepoint " + *name
+// TakeSpareSavepoint unregisters the spare savepoint and returns the statement that releases it,
+// for the caller to execute. It returns "" if there's no spare savepoint.
+func (e *Event) TakeSpareSavepoint() string {
+	name := e.spareSavepoint.Swap(nil)
+	if name == nil {
+		return ""
 	}
-	return ""
+	return "release savepoint " + *name
 }
 
-// ReleaseSpare prepares the transaction for a statement. While the handler runs, call it inside [Session.Do].
-func (e *Event) ReleaseSpare(ctx context.Context) error {
-	e.hasRun = true
-	statement := e.TakeSpare()
-	if statement == "" {
+// ReleaseSpareSavepoint prepares the transaction for a statement by releasing the spare savepoint,
+// if there is one. While the handler is running, call it only inside [Session.Do].
+func (e *Event) ReleaseSpareSavepoint(ctx context.Context) error {
+	e.isUsed = true
+
+	release := e.TakeSpareSavepoint()
+	if release == "" {
 		return nil
 	}
-	// The event must go on if the context of the next statement has ended already. Otherwise, its time limit covers RELEASE.
+
+	// A context that's already done should fail only the upcoming statement, not the whole event. A
+	// live context is kept so that its deadline applies to RELEASE too.
 	if ctx.Err() != nil {
 		ctx = context.WithoutCancel(ctx)
 	}
-	err := e.conn.Control(ctx, statement)
-	if err != nil {
-		e.broken, e.goneBecause = errGone, err
+	if err := e.conn.Control(ctx, release); err != nil {
+		e.abandon(err)
+		return err
 	}
-	return err
+	return nil
 }
 
-// useSpare reports whether a transaction that begins now has its savepoint already. A batch has inserted further claims since the
-// spare was set, and a rollback to it would undo them.
-func (e *Event) useSpare() bool {
-	if e.hasRun || e.isBypassed.Load() || len(e.Others) > 0 {
+// adoptSpareSavepoint tries to use the store's spare savepoint for a transaction that the handler
+// is beginning, and reports whether it succeeded.
+func (e *Event) adoptSpareSavepoint() bool {
+	if e.isUsed || e.isBypassed.Load() {
 		return false
 	}
-	e.hasRun, e.hasBegunEarly = true, true
-	return e.spare.Swap(nil) != nil
+
+	// A batch inserts its other claims after the spare savepoint, so a rollback would undo them.
+	if len(e.Others) > 0 {
+		return false
+	}
+
+	e.isUsed = true
+	e.startedWithBegin = true
+	name := e.spareSavepoint.Swap(nil)
+	return name != nil
 }
 
-// becomeSpare reports whether RELEASE can wait. It cannot if it might fail, because the repository needs that error from Commit.
-func (s *Savepoint) becomeSpare() bool {
+// canDelayRelease reports whether s can be left behind as a spare savepoint. It can't if RELEASE
+// might fail, because the handler needs to get that error from Commit.
+func (s *Savepoint) canDelayRelease() bool {
 	e := s.event
-	if e.hazards != s.hazards || e.mayHaveEnded.Load() || e.isBypassed.Load() || len(s.later()) > 0 || !e.conn.MayDelayRelease() {
-		return false
-	}
-	// The spare of an inner transaction ends with this one.
-	e.spare.Store(&s.name)
-	return true
+	mightFail := e.releaseHazards != s.hazardsAtBegin || e.mayHaveEnded.Load() || e.isBypassed.Load()
+	return !mightFail && len(s.laterSavepoints()) == 0 && e.conn.MayDelayRelease()
 }
 
-// noteBeginning gives [Event.ExpectsBegin] its next answer.
-func (e *Event) noteBeginning() {
-	switch isExpected := e.ExpectsBegin(); {
-	case e.hasBegunEarly && !isExpected:
-		e.levels.earlyBeginners.Store(e.key.SubscriberID, true)
-	case !e.hasBegunEarly && isExpected:
-		e.levels.earlyBeginners.Delete(e.key.SubscriberID)
+// updateExpectsBegin sets what [Event.ExpectsBegin] predicts for the subscriber's next event.
+func (e *Event) updateExpectsBegin() {
+	if e.startedWithBegin == e.ExpectsBegin() {
+		return
+	}
+
+	if e.startedWithBegin {
+		e.levels.startsWithBegin.Store(e.key.SubscriberID, true)
+	} else {
+		e.levels.startsWithBegin.Delete(e.key.SubscriberID)
 	}
 }

@@ -1,0 +1,98 @@
+package handlertx
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+var (
+	errInterrupted = fmt.Errorf("a statement or transaction of the handler was cut off: %w", context.Canceled)
+	errLeftOpen    = errors.New("the handler left a transaction open; call Commit or Rollback")
+)
+
+// BeforeCommit returns an error if the transaction must not commit even though the handler
+// succeeded. Stores call it after [Session.End].
+func (e *Event) BeforeCommit(ctx context.Context) error {
+	if e.restartErr != nil {
+		return e.restartErr
+	}
+
+	e.undoCanceledSavepoints(ctx)
+	if e.fatalErr != nil {
+		return e.fatalErr
+	}
+	if e.isInterrupted {
+		return errInterrupted
+	}
+	if e.hasUncommittedWrites() {
+		return errLeftOpen
+	}
+	if err := e.checkRaisedLevel(); err != nil {
+		return err
+	}
+
+	// The handler succeeded, so if it committed the claim itself, Withdraw must leave the claim
+	// alone.
+	e.mayHaveEnded.Store(false)
+
+	e.updateExpectsBegin()
+	e.logLostWork(ctx)
+	return nil
+}
+
+// hasUncommittedWrites reports whether the handler wrote in a savepoint and then left it open.
+func (e *Event) hasUncommittedWrites() bool {
+	for _, s := range e.openSavepoints {
+		if slices.Contains(e.writes[s.firstWrite:], Source{Savepoint: s}) {
+			return true
+		}
+	}
+	return false
+}
+
+// Withdraw deletes the claim if the handler committed it and then failed, since the event would
+// otherwise count as processed. In that case, it returns an error that wraps
+// [idempotency.ErrTxEnded]. Stores call it after a rollback, once the connection is back in the
+// pool.
+func (e *Event) Withdraw(ctx context.Context, store idempotency.Operator) error {
+	mayHaveCommitted := e.mayHaveEnded.Swap(false)
+	if !mayHaveCommitted {
+		return nil
+	}
+
+	record, err := store.Lookup(ctx, e.key)
+	if err != nil {
+		return err
+	}
+	if !e.isOwnClaim(record) {
+		return nil
+	}
+
+	if err := e.forgetClaims(ctx, store); err != nil {
+		return fmt.Errorf("%w: the event counts as processed; delete its claim with Forget before a replay: %w",
+			idempotency.ErrTxEnded, err)
+	}
+	return fmt.Errorf("%w: a replay repeats what the handler wrote before its commit", idempotency.ErrTxEnded)
+}
+
+func (e *Event) forgetClaims(ctx context.Context, store idempotency.Operator) error {
+	if _, err := store.Forget(ctx, e.key); err != nil {
+		return err
+	}
+
+	for _, other := range e.Others {
+		// Each claim gets its own timeout, because a shared one would run out on a large batch.
+		forgetCtx, cancel := wait.Detached(ctx)
+		_, err := store.Forget(forgetCtx, other.Key)
+		cancel()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,41 @@
+package handlertx
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// besideKey is the context key that marks statements as independent of the handler's savepoints.
+// The outbox's Publisher sets it through [Beside], and [Event.Run] reads it. It can't be an
+// argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
+type besideKey struct{}
+
+// Beside returns a context whose statements are treated as if they ran on the store's DB, even if
+// they use the event's transaction directly. Rolling back a savepoint then can't undo them
+// silently.
+func Beside(ctx context.Context) context.Context {
+	return context.WithValue(ctx, besideKey{}, true)
+}
+
+func isBeside(ctx context.Context) bool {
+	return ctx.Value(besideKey{}) != nil
+}
+
+// joinedKey is the context key for an *atomic.Bool. The outbox adds and reads the flag through
+// [WatchJoining], and [Event.Run] sets it. It can't be a return value, because the outbox's
+// statements reach Run through a pgx.Tx or a *sql.Tx.
+type joinedKey struct{}
+
+// WatchJoining finds out whether a transaction that the user supplied is really part of an event's
+// transaction. Run statements on it with the returned context, and hasJoined reports whether any of
+// them reached an event's transaction.
+func WatchJoining(ctx context.Context) (_ context.Context, hasJoined func() bool) {
+	joined := new(atomic.Bool)
+	return context.WithValue(ctx, joinedKey{}, joined), joined.Load
+}
+
+func markJoined(ctx context.Context) {
+	if joined, ok := ctx.Value(joinedKey{}).(*atomic.Bool); ok {
+		joined.Store(true)
+	}
+}

@@ -1,0 +1,136 @@
+package handlertx
+
+import (
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+)
+
+// Fault implements [idempotency.Tx]. It goes by the errors that the session has seen. If none of
+// them points to the database, it falls back on the error code in err, because some statements
+// bypass the session.
+func (s *Session) Fault(err error) idempotency.Fault {
+	switch {
+	case s.restartErr != nil:
+		// Blaming the database reruns the handler without using up a retry.
+		return idempotency.FaultDatabase
+	case fault.IsHiddenRefusal(err):
+		// The database rejected the event's data. An earlier database error that the handler
+		// recovered from in a savepoint must not keep such an event retrying.
+		return idempotency.FaultHandler
+	case s.fault == idempotency.FaultHandler:
+		return sqlstate.Fault(err)
+	default:
+		return s.fault
+	}
+}
+
+// Explain adds the original cause to an error that's only the consequence of an earlier one. The
+// middleware calls it with the handler's error.
+func (s *Session) Explain(err error) error {
+	// One of the handler's goroutines may still be running a statement.
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if errors.Is(err, errRolledBack) && s.rollbackCause != nil {
+		return fmt.Errorf("%w: %s", err, s.rollbackCause.Error())
+	}
+	if !s.isFollowUpError(err) || s.lastFailure == nil {
+		return err
+	}
+
+	explained := fmt.Errorf("a statement failed and the handler ignored its error; "+
+		"return it, use ON CONFLICT, or run the statement in a savepoint: %w; then: %w", s.lastFailure, err)
+
+	// An outage or a missing table says nothing about the event. Any other server error means that
+	// the database rejected the event's data.
+	isServerError := sqlstate.Of(s.lastFailure) != ""
+	if isServerError && s.Judge(s.lastFailure) == idempotency.FaultHandler && !s.MayBeDirty() {
+		return fault.HiddenRefusal(explained)
+	}
+	return explained
+}
+
+// RolledBack records that err definitely kept the transaction from committing, and returns the
+// error for the store's Commit to report.
+func (s *Session) RolledBack(err error) error {
+	s.classify(err)
+	return fmt.Errorf("%w: %w", idempotency.ErrRolledBack, s.Explain(err))
+}
+
+// NoteIfClosedByDriver records whether err is one of the errors that make the driver close a
+// healthy connection. The database isn't to blame for losing such a connection.
+func (s *Session) NoteIfClosedByDriver(err error) {
+	if !s.isClosedByDriver {
+		s.isClosedByDriver = drivers.ClosesAfter(err)
+	}
+}
+
+// NoteConnectionLost records that the connection has stopped working, unless the driver closed it
+// because of something the handler did.
+func (s *Session) NoteConnectionLost() {
+	if s.isClosedByDriver {
+		return
+	}
+
+	// Most drivers close the connection in order to cancel a statement.
+	if s.isCanceledByHandler && !s.hasContextExpired {
+		return
+	}
+
+	s.isLost = true
+	if s.hasContextExpired {
+		s.escalateFault(idempotency.FaultUnclear)
+	} else {
+		s.escalateFault(idempotency.FaultDatabase)
+	}
+}
+
+// IsLost tells the middleware whether the attempt failed because its connection was lost.
+func (s *Session) IsLost() bool {
+	return s.isLost && s.restartErr == nil
+}
+
+// HasDeadlocked tells the middleware whether any statement ran into a deadlock.
+func (s *Session) HasDeadlocked() bool {
+	return s.hasDeadlocked
+}
+
+// MayBeDirty reports whether the last failure could be due to a setting that an earlier handler
+// left on the connection. If so, the next attempt needs a different connection.
+func (s *Session) MayBeDirty() bool {
+	return sqlstate.SuggestsDirtySession(s.lastFailure)
+}
+
+// isFollowUpError reports whether err says only that an earlier error aborted the transaction or
+// closed the connection.
+func (s *Session) isFollowUpError(err error) bool {
+	if sqlstate.Of(err) == sqlstate.InFailedTransaction {
+		return true
+	}
+
+	isClosed := errors.Is(err, driver.ErrBadConn) || errors.Is(err, sql.ErrConnDone)
+	return s.isClosedByDriver && isClosed
+}
+
+// classify records who is at fault for err, and whether it's a deadlock.
+func (s *Session) classify(err error) {
+	if drivers.IsDeadlock(err) {
+		s.hasDeadlocked = true
+	}
+	s.escalateFault(s.Judge(err))
+}
+
+// escalateFault updates the session's fault, which only ever moves from the handler toward the
+// database.
+func (s *Session) escalateFault(to idempotency.Fault) {
+	if to == idempotency.FaultDatabase || s.fault == idempotency.FaultHandler {
+		s.fault = to
+	}
+}

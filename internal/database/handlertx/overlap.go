@@ -1,0 +1,124 @@
+package handlertx
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+// On a pool, transactions are independent of each other. Savepoints aren't: they share their locks,
+// and rolling one back undoes everything that came after it, no matter who wrote it. To detect when
+// that changes the outcome, the event records the source of each write that's made while a
+// savepoint is open, and each rollback checks whose writes it's about to undo.
+
+var (
+	errOverlap = refusal{
+		errors.New("two transactions of one event got in each other's way; run them one after the other"),
+	}
+	errWritesUndone = errors.New("a rollback undid writes or messages that were made beside its transaction; " +
+		"end the transaction before them")
+)
+
+// nestedSavepoint is a savepoint that the handler created with its own SQL inside a [Savepoint], as
+// GORM does for nested transactions.
+type nestedSavepoint struct {
+	name string
+
+	// firstWrite is the index in [Event.writes] of the first write that a rollback would undo.
+	firstWrite int
+}
+
+// trackChanges records the writes and savepoint commands in a statement that has taken effect.
+func (e *Event) trackChanges(ctx context.Context, stmt statement) {
+	if len(e.openSavepoints) == 0 {
+		return
+	}
+
+	if stmt.effects.MayWrite {
+		writer := stmt.source
+		if writer.IsDirect && isBeside(ctx) {
+			writer.IsDirect = false
+		}
+		e.writes = append(e.writes, writer)
+	}
+
+	if savepoint := stmt.source.Savepoint; savepoint != nil {
+		for _, command := range stmt.effects.Savepoints {
+			savepoint.trackNested(command)
+		}
+	}
+}
+
+// trackNested applies a SAVEPOINT, RELEASE or ROLLBACK TO command to s.nested.
+func (s *Savepoint) trackNested(command sqltext.Savepoint) {
+	if command.Verb == "savepoint" {
+		s.nested = append(s.nested, nestedSavepoint{name: command.Name, firstWrite: len(s.event.writes)})
+		return
+	}
+
+	// Names can be reused, in which case the command refers to the newest savepoint.
+	for i, nested := range slices.Backward(s.nested) {
+		if nested.name != command.Name {
+			continue
+		}
+
+		// Both commands destroy any later savepoints, but ROLLBACK TO keeps the one it names.
+		if command.Verb == "rollback" {
+			s.noteUndoneWrites(s.event.writersSince(nested.firstWrite))
+			s.nested = s.nested[:i+1]
+		} else {
+			s.nested = s.nested[:i]
+		}
+		return
+	}
+}
+
+// writersSince returns the sources of the writes from index first onward, except for savepoints
+// that have already been rolled back.
+func (e *Event) writersSince(first int) []Source {
+	return slices.DeleteFunc(slices.Clone(e.writes[first:]), func(writer Source) bool {
+		return writer.Savepoint != nil && writer.Savepoint.isRolledBack
+	})
+}
+
+// noteUndoneWrites records that a rollback in s is undoing the writes of the given sources. A pool
+// would have kept those that s doesn't cover, so they must not be lost silently.
+func (s *Savepoint) noteUndoneWrites(writers []Source) {
+	e := s.event
+	for _, writer := range writers {
+		if s.covers(writer) {
+			continue
+		}
+
+		switch {
+		case slices.Contains(e.openSavepoints, writer.Savepoint):
+			// The writer hasn't committed yet, so it can still be told.
+			writer.Savepoint.err = errOverlap
+		case writer.Savepoint != nil && writer.Savepoint.number > s.number:
+			// The writer began and committed inside s. Programs may rely on transactions nesting
+			// like that, so this is only logged.
+			e.hasUndoneCommitted = true
+		default:
+			e.fatalErr = errWritesUndone
+		}
+	}
+}
+
+// mayHaveWritten reports whether s may have any writes of its own to undo, given the sources that
+// have written since it began.
+func (s *Savepoint) mayHaveWritten(writers []Source) bool {
+	return s.mayHaveCalledFunction || s.event.isExposed.Load() || slices.ContainsFunc(writers, s.covers)
+}
+
+// covers reports whether writer expects a rollback of s to undo its writes.
+func (s *Savepoint) covers(writer Source) bool {
+	return writer.Savepoint == s || writer.IsDirect
+}
+
+// isRacing reports whether both s and a later savepoint that's still open have read. They share
+// their locks, so neither waited for the other, and a write could be based on an outdated read.
+func (s *Savepoint) isRacing() bool {
+	return s.hasRead && slices.ContainsFunc(s.laterSavepoints(), func(later *Savepoint) bool { return later.hasRead })
+}

@@ -1,0 +1,218 @@
+package handlertx
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+)
+
+// Source identifies the handle through which a handler ran a statement. The zero value means the
+// store's DB, outside any transaction that the handler began.
+type Source struct {
+	// Savepoint is set if the statement belongs to a transaction that the handler began on the
+	// store's DB.
+	Savepoint *Savepoint
+
+	// IsDirect is set if the handler used the event's transaction itself. Such a handler knows that
+	// rolling back any open savepoint undoes the statement.
+	IsDirect bool
+}
+
+// ExecuteFunc sends a statement to the database. isEmpty reports that the statement found or
+// changed no rows, which matters only on MySQL.
+type ExecuteFunc func() (isEmpty bool, err error)
+
+// statement describes a statement that the handler wants to run.
+type statement struct {
+	source  Source
+	text    string
+	args    []any
+	effects sqltext.Effects
+}
+
+// Run runs one of the handler's statements by calling execute, unless the statement isn't safe to
+// run in the event's transaction. It uses text and args only to work out what the statement does.
+func (e *Event) Run(ctx context.Context, from Source, text string, args []any, execute ExecuteFunc) error {
+	markJoined(ctx)
+
+	err := e.guard(ctx, from, func() error {
+		stmt := statement{source: from, text: text, args: args, effects: e.effectsOf(text)}
+		return e.runLocked(ctx, stmt, execute)
+	})
+	e.reportIfLate(ctx, err)
+	return err
+}
+
+func (e *Event) runLocked(ctx context.Context, stmt statement, execute ExecuteFunc) error {
+	e.hasSent.Store(true)
+	if stmt.effects.Writes {
+		e.hasWritten.Store(true)
+	}
+
+	if err := e.ReleaseSpareSavepoint(ctx); err != nil {
+		return err
+	}
+	if err := e.admit(ctx, stmt); err != nil {
+		return err
+	}
+	e.noteSideEffects(stmt.effects)
+
+	isEmpty, err := execute()
+	err = sqlstate.Explain(err)
+
+	if err != nil {
+		e.noteFailedStatement(ctx, stmt, err)
+	} else {
+		e.noteSuccessfulStatement(ctx, stmt)
+	}
+	return e.checkTransaction(ctx, stmt, isEmpty, err)
+}
+
+// effectsOf returns what the SQL in text may do, including reads through views, triggers and
+// functions.
+func (e *Event) effectsOf(text string) sqltext.Effects {
+	effects := e.levels.Syntax.Effects(text)
+	if !effects.MayRead && e.tracksSnapshot() {
+		effects.MayRead = e.levels.mayReadIndirectly(text)
+	}
+	return effects
+}
+
+// admit returns an error if stmt must not run. If stmt would write in a read-only savepoint, admit
+// arranges for PostgreSQL to reject it.
+func (e *Event) admit(ctx context.Context, stmt statement) error {
+	savepoint := stmt.source.Savepoint
+	if savepoint != nil && savepoint.err != nil {
+		return savepoint.err
+	}
+
+	writesInSavepoint := savepoint != nil && stmt.effects.MayWrite
+	if writesInSavepoint && savepoint.isRacing() {
+		e.fatalErr = errOverlap
+		return e.fatalErr
+	}
+
+	if verb := stmt.effects.Commits; verb != "" {
+		return refusal{fmt.Errorf("%s commits the transaction on MySQL; execute it outside of handlers", verb)}
+	}
+
+	if e.tracksSnapshot() && stmt.effects.MayRead {
+		if e.snapshot.isTooOldFor(savepoint) {
+			return e.restartAt(sql.LevelSerializable)
+		}
+		e.snapshot.noteRead(savepoint)
+	}
+
+	if writesInSavepoint && savepoint.options.ReadOnly && e.levels.Syntax == sqltext.PostgreSQL {
+		// This isn't set when the savepoint begins, because it would also reject the writes that
+		// the handler makes through other handles in the meantime.
+		return e.conn.Control(ctx, "set transaction read only")
+	}
+	return nil
+}
+
+// noteSideEffects records what a statement that's about to run may do to the transaction and the
+// connection.
+func (e *Event) noteSideEffects(effects sqltext.Effects) {
+	if effects.MayEnd {
+		e.mayHaveEnded.Store(true)
+	}
+	if effects.SetsAutocommit {
+		e.HasSetAutocommit = true
+	}
+
+	// The handler's own savepoint statements may destroy one of our savepoints, and lib/pq doesn't
+	// report a COPY's errors until the COPY ends.
+	if len(effects.Savepoints) > 0 || effects.Verb == "copy" {
+		e.releaseHazards++
+	}
+}
+
+func (e *Event) noteFailedStatement(ctx context.Context, stmt statement, err error) {
+	// The statement isn't allowed inside a transaction, but would have worked on a pool.
+	if stmt.effects.NeedsNoTx {
+		e.noteRefusal(err)
+	}
+
+	// A single statement that fails leaves nothing behind, but a script or a stored procedure may
+	// have partly succeeded.
+	isScript := stmt.effects.Verb == ""
+	if isScript || stmt.effects.MayEnd {
+		e.trackChanges(ctx, stmt)
+	}
+}
+
+func (e *Event) noteSuccessfulStatement(ctx context.Context, stmt statement) {
+	// The connection has survived any earlier cancellation, so that can't explain a later loss.
+	e.isCanceledByHandler = false
+
+	e.trackChanges(ctx, stmt)
+
+	if savepoint := stmt.source.Savepoint; savepoint != nil && !stmt.effects.MayWrite {
+		savepoint.hasRead = true
+		if stmt.effects.MayCall {
+			savepoint.mayHaveCalledFunction = true
+		}
+	}
+}
+
+// checkTransaction decides whether the attempt can continue after a statement has run. It returns
+// the error that the handler should get, which is stmtErr unless the attempt has to restart.
+func (e *Event) checkTransaction(ctx context.Context, stmt statement, isEmpty bool, stmtErr error) error {
+	if stmtErr != nil && (e.wouldRecur(stmtErr) || e.conn.IsGone(ctx)) {
+		e.abandon(stmtErr)
+		return stmtErr
+	}
+
+	if stmt.effects.MayEnd {
+		if err := e.verifyClaim(ctx); err != nil {
+			e.fatalErr = err
+			return stmtErr
+		}
+	}
+
+	if e.tracksSnapshot() {
+		isStale := e.snapshot.observe(stmt, isEmpty, stmtErr)
+		if isStale {
+			return e.restartAt(sql.LevelSerializable)
+		}
+	}
+	return stmtErr
+}
+
+// wouldRecur reports whether retrying in a new savepoint would run into the same PostgreSQL error,
+// because the event's transaction keeps its snapshot and its earlier locks.
+func (e *Event) wouldRecur(err error) bool {
+	if !e.IsReadCommitted() && drivers.PostgreSQLState(err) == sqlstate.SerializationFailure {
+		return true
+	}
+
+	// The first deadlock doesn't count, since it may involve only locks that were taken inside the
+	// savepoint.
+	return e.hasDeadlocked && drivers.IsPostgreSQLDeadlock(err)
+}
+
+// verifyClaim returns [ErrEnded] if the handler has rolled back the event's transaction. Its later
+// writes would then commit without a claim, and every attempt would repeat them.
+func (e *Event) verifyClaim(ctx context.Context) error {
+	if e.levels.Syntax == sqltext.MySQL {
+		// Don't read the claim while the transaction is open, because that takes gap locks at
+		// Serializable.
+		if !e.conn.IsGone(ctx) {
+			return nil
+		}
+		e.hasEnded = true
+	}
+
+	// A failed read proves nothing, and the store checks the claim again when it commits.
+	record, err := e.conn.Record(ctx)
+	isClaimLost := err == nil && !e.isOwnClaim(record)
+	if isClaimLost {
+		return ErrEnded
+	}
+	return nil
+}

@@ -1,0 +1,181 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+)
+
+// Claim implements [idempotency.Store]. It sends BEGIN and the insert in a single [round trip].
+//
+// [round trip]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#round-trips
+func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	t, err := s.acquireTx(ctx, c.Key)
+	if err != nil {
+		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
+	}
+	t.warnOfHotRows(ctx)
+
+	result, err := t.claim(ctx, c)
+	if err != nil {
+		t.discard(ctx)
+		return nil, nil, fmt.Errorf("postgres: claim: %w", claims.Explain(nil, err))
+	}
+	if result.isNew {
+		t.mayHoldSessionLocks = true
+		return t, nil, nil
+	}
+
+	if err := t.confirmDuplicate(ctx, result); err != nil {
+		t.discard(ctx)
+		return nil, nil, fmt.Errorf("postgres: claim: %w", err)
+	}
+	_ = t.release(ctx) // The event is a duplicate even if the cleanup fails.
+	return nil, result.record, nil
+}
+
+// warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
+func (t *tx) warnOfHotRows(ctx context.Context) {
+	inFlight := len(t.store.limit)
+	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
+		return t.conn.QueryRow(ctx, query)
+	})
+}
+
+// claimResult is the outcome of trying to claim an event.
+type claimResult struct {
+	isNew bool
+
+	// record is a duplicate's existing claim, or nil if that was purged before it could be read.
+	record *idempotency.Record
+
+	// hasStandbys is set for a duplicate if the server has synchronous standbys.
+	hasStandbys bool
+}
+
+// claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
+// the event is a duplicate.
+func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+	// After a run of duplicates, as reported to Count below, Peek looks for the claim without
+	// beginning a transaction.
+	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
+	if err != nil {
+		return claimResult{}, err
+	}
+	if record != nil {
+		return claimResult{record: record, hasStandbys: hasStandbys}, nil
+	}
+
+	isDuplicate, err := t.beginAndInsert(ctx, c)
+	t.store.claims.Count(c.SubscriberID, isDuplicate)
+	if err != nil {
+		return claimResult{}, err
+	}
+	if isDuplicate {
+		return t.readDuplicate(ctx)
+	}
+	return claimResult{isNew: true}, nil
+}
+
+// beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
+// precede the handler.
+func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
+	batch := &pgx.Batch{}
+	batch.BeginTx(pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(tables.LevelName(t.Level))})
+	batch.Queue(t.store.claims.Claim, claims.Args(c)...).QueryRow(func(row pgx.Row) error {
+		err := row.Scan(t.claimed.Columns()...)
+		if errors.Is(err, pgx.ErrNoRows) {
+			isDuplicate = true
+			return nil
+		}
+		return err
+	})
+	t.queueGateCheck(ctx, batch)
+	if t.ExpectsBegin() {
+		batch.Queue(t.AddSpareSavepoint())
+	}
+
+	results := t.conn.SendBatch(ctx, batch)
+	t.pgxTx = results.Tx()
+	if err := results.Close(); err != nil {
+		return false, err
+	}
+
+	if err := t.prepareSession(ctx); err != nil {
+		return false, err
+	}
+	return isDuplicate, nil
+}
+
+// queueGateCheck queues the query for the claim's gate, if it has one. The gate is parking's check
+// for a parked event with the same ordering key or event ID. It's a separate statement so that it
+// sees events that were parked while the insert was waiting for a lock.
+func (t *tx) queueGateCheck(ctx context.Context, batch *pgx.Batch) {
+	gate := t.store.parked.GateFrom(ctx)
+	if gate == nil {
+		return
+	}
+
+	query, args, dest := t.store.parked.Question(gate, t.key.EventID)
+	batch.Queue(query, args...).QueryRow(func(row pgx.Row) error {
+		gate.IsAnswered = true
+		return row.Scan(dest)
+	})
+}
+
+// prepareSession applies the store's session settings if the connection doesn't have them yet.
+func (t *tx) prepareSession(ctx context.Context) error {
+	if !t.claimed.IsNewSession {
+		return nil
+	}
+
+	// Release the spare savepoint first, or rolling back to it would undo the settings.
+	if err := t.ReleaseSpareSavepoint(ctx); err != nil {
+		return err
+	}
+
+	_, err := t.exec(ctx, t.store.claims.PrepareSession)
+	return err
+}
+
+// readDuplicate reads the existing claim and rolls back, in one round trip.
+func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
+	var result claimResult
+	batch := &pgx.Batch{}
+	batch.Queue(t.store.claims.Record, t.key.SubscriberID, t.key.EventID).Query(func(rows pgx.Rows) (err error) {
+		result.record, result.hasStandbys, err = claims.ReadRecord(rows, t.key)
+		return err
+	})
+	batch.Queue("rollback")
+
+	if err := t.conn.SendBatch(ctx, batch).Close(); err != nil {
+		return claimResult{}, err
+	}
+	return result, nil
+}
+
+// confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
+// exist, and must have reached any synchronous standbys, or a failover could lose the event.
+func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
+	if err := claims.Explain(result.record, nil); err != nil {
+		return err
+	}
+	if !result.hasStandbys {
+		return nil
+	}
+	return tables.AwaitStandbys(ctx, t.exec)
+}
+
+// discard closes and releases the connection after a failed claim. An earlier handler may have
+// caused the failure by changing the session, for example with SET ROLE.
+func (t *tx) discard(ctx context.Context) {
+	// The caller already has an error to report.
+	_ = t.conn.Conn().Close(ctx)
+	_ = t.release(ctx)
+}

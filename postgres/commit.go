@@ -1,0 +1,124 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+)
+
+// Commit implements [idempotency.Tx]. It takes one round trip.
+func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
+	if t.isReleased() {
+		return fmt.Errorf("postgres: commit: %w", idempotency.ErrTxEnded)
+	}
+	t.End()
+
+	err := t.commit(ctx, produced)
+	_ = t.release(ctx) // A failed cleanup doesn't change the outcome of the commit.
+	if err != nil {
+		return fmt.Errorf("postgres: commit: %w", err)
+	}
+	return nil
+}
+
+// commit commits the transaction and waits until it's durable.
+func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
+	attempt, err := t.tryCommit(ctx, produced)
+	if err != nil {
+		return t.handleFailedCommit(ctx, attempt, produced, err)
+	}
+	t.mayHoldSessionLocks = false
+
+	// A slow COMMIT may have been interrupted while it waited for synchronous standbys, in which
+	// case this waits for them again.
+	return t.store.tables.Committed(ctx, attempt.startedAt, t.exec)
+}
+
+// commitAttempt describes an attempt to commit, whether or not it succeeded.
+type commitAttempt struct {
+	startedAt time.Time
+
+	// mayHaveBeenSent is false if COMMIT definitely didn't reach the server.
+	mayHaveBeenSent bool
+}
+
+// tryCommit checks that the transaction still holds the claim, stores the returned messages and
+// sends COMMIT.
+func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commitAttempt, error) {
+	attempt := commitAttempt{startedAt: time.Now(), mayHaveBeenSent: !t.conn.Conn().IsClosed()}
+	if err := t.BeforeCommit(ctx); err != nil {
+		return attempt, err
+	}
+
+	batch := &pgx.Batch{}
+
+	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
+	// savepoint may be read-only.
+	release := t.TakeSpareSavepoint()
+	if release != "" && len(produced) > 0 {
+		batch.Queue(release)
+	}
+
+	t.queueClaimCheck(batch)
+	t.queueProduced(batch, produced)
+	batch.Queue("commit")
+	return attempt, t.conn.SendBatch(ctx, batch).Close()
+}
+
+// queueClaimCheck queues a statement that fails the rest of the batch if the claim's transaction
+// has been ended or aborted.
+func (t *tx) queueClaimCheck(batch *pgx.Batch) {
+	batch.Queue(claims.Check, t.claimed.Mark).Query(func(rows pgx.Rows) error {
+		rows.Close()
+		return claims.CheckError(rows.Err())
+	})
+}
+
+func (t *tx) queueProduced(batch *pgx.Batch, produced []*message.Message) {
+	for _, args := range t.store.claims.ProducedArgs(t.key, t.claimed.Mark, produced) {
+		batch.Queue(t.store.claims.Produce, args...)
+	}
+}
+
+// handleFailedCommit returns an error that tells the middleware whether the handler ended the
+// transaction, the transaction rolled back, or the outcome is unknown.
+func (t *tx) handleFailedCommit(
+	ctx context.Context,
+	attempt commitAttempt,
+	produced []*message.Message,
+	commitErr error,
+) error {
+	if errors.Is(commitErr, handlertx.ErrEnded) {
+		storeErr := t.storeProducedSeparately(ctx, produced)
+		return errors.Join(commitErr, storeErr)
+	}
+
+	// If the connection is still open, the error is a rejection rather than a lost response.
+	wasRejected := !t.conn.Conn().IsClosed()
+	if wasRejected || !attempt.mayHaveBeenSent {
+		return t.RolledBack(commitErr)
+	}
+	return commitErr
+}
+
+// storeProducedSeparately stores the returned messages after the handler has ended the transaction
+// itself. If the handler committed the claim, the redelivery will be skipped as a duplicate, so the
+// messages would otherwise be lost.
+func (t *tx) storeProducedSeparately(ctx context.Context, produced []*message.Message) error {
+	// The handler may have begun another transaction.
+	if err := t.pgxTx.Rollback(ctx); err != nil {
+		return err
+	}
+
+	batch := &pgx.Batch{}
+	t.queueProduced(batch, produced)
+	return t.conn.SendBatch(ctx, batch).Close()
+}

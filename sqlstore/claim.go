@@ -1,0 +1,228 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/claims"
+)
+
+// Claim implements [idempotency.Store]. With pgx, or MySQL with multiStatements=true, it sends
+// BEGIN and the insert in a single [round trip].
+//
+// [round trip]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#round-trips
+func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	if err := s.checkShardKey(c.EventID); err != nil {
+		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
+	}
+	s.removeProxyLimit(ctx)
+
+	t, err := s.acquireTx(ctx, c.Key)
+	if err != nil {
+		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
+	}
+	t.warnOfHotRows(ctx)
+
+	result, err := t.claim(ctx, c)
+	if err != nil {
+		t.discard(ctx)
+		return nil, nil, fmt.Errorf("sqlstore: claim: %w", claims.Explain(nil, err))
+	}
+	if result.isNew {
+		return t, nil, nil
+	}
+
+	if err := t.confirmDuplicate(ctx, result); err != nil {
+		t.discard(ctx)
+		return nil, nil, fmt.Errorf("sqlstore: claim: %w", err)
+	}
+	t.release(ctx)
+	return nil, result.record, nil
+}
+
+// warnOfHotRows logs a warning if most of the events in flight keep waiting for the same row locks.
+func (t *tx) warnOfHotRows(ctx context.Context) {
+	inFlight := len(t.store.limit)
+	conn := t.conn.Conn
+	t.store.claims.WarnOfHotRows(ctx, inFlight, func(query string) claims.Row {
+		return conn.QueryRowContext(ctx, query)
+	})
+}
+
+// claimResult is the outcome of trying to claim an event.
+type claimResult struct {
+	isNew bool
+
+	// record is a duplicate's existing claim, or nil if that was purged before it could be read.
+	record *idempotency.Record
+
+	// hasStandbys is set for a duplicate if the server has synchronous standbys.
+	hasStandbys bool
+}
+
+// claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
+// the event is a duplicate.
+func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
+	// After a run of duplicates, as reported to Count below, Peek looks for the claim without
+	// beginning a transaction.
+	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
+	if err != nil {
+		return claimResult{}, err
+	}
+	if record != nil {
+		return claimResult{record: record, hasStandbys: hasStandbys}, nil
+	}
+
+	isDuplicate, err := t.beginAndInsert(ctx, c)
+	t.store.claims.Count(c.SubscriberID, isDuplicate)
+	if err != nil {
+		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
+		return claimResult{}, err
+	}
+	if isDuplicate {
+		return t.readDuplicate(ctx)
+	}
+	return claimResult{isNew: true}, nil
+}
+
+// beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
+// precede the handler.
+func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
+	if t.pgx.IsReady() {
+		err = t.beginPipelined(ctx, c)
+	} else {
+		err = t.beginSequentially(ctx, c)
+	}
+
+	// The insert returns no row if the claim already exists.
+	if errors.Is(err, sql.ErrNoRows) {
+		return true, nil
+	}
+	return false, err
+}
+
+// beginSequentially implements beginAndInsert for drivers that can't pipeline statements.
+func (t *tx) beginSequentially(ctx context.Context, c idempotency.Claim) error {
+	if err := t.insertClaimWithoutGapLock(ctx, c); err != nil {
+		return err
+	}
+	if err := t.prepareSession(ctx); err != nil {
+		return err
+	}
+	return t.checkGate(ctx)
+}
+
+// insertClaimWithoutGapLock calls insertClaim, and starts over once if the insert may have taken a
+// gap lock that would block other events. See [lockWaitDetector].
+func (t *tx) insertClaimWithoutGapLock(ctx context.Context, c idempotency.Claim) error {
+	probablyWaited, err := t.insertClaim(ctx, c)
+	if err != nil {
+		return err
+	}
+	if !probablyWaited || !t.store.hasGapLocks() {
+		return nil
+	}
+
+	if err := t.rollback(ctx); err != nil {
+		return err
+	}
+	_, err = t.insertClaim(ctx, c)
+	return err
+}
+
+// insertClaim begins the transaction and inserts the claim. It reports whether the insert seems to
+// have waited for a lock.
+func (t *tx) insertClaim(ctx context.Context, c idempotency.Claim) (probablyWaited bool, err error) {
+	start := time.Now()
+
+	// Some drivers would keep waiting for a lock after ctx is canceled.
+	stopInterrupt := drivers.Interrupt(ctx, t.conn.Conn)
+	t.claimed, err = t.store.claims.Insert(ctx, t.conn, c, t.Level)
+	wasInterrupted := !stopInterrupt()
+	if wasInterrupted {
+		return false, ctx.Err()
+	}
+	if err != nil {
+		return false, err
+	}
+
+	return t.store.claimLockWaits.observe(time.Since(start)), nil
+}
+
+// prepareSession applies the store's session settings if the connection doesn't have them yet.
+func (t *tx) prepareSession(ctx context.Context) error {
+	if !t.claimed.IsNewSession {
+		return nil
+	}
+
+	// Release the spare savepoint first, or rolling back to it would undo the settings.
+	release := t.TakeSpareSavepoint()
+	if release != "" {
+		if _, err := t.exec(ctx, release); err != nil {
+			return err
+		}
+	}
+
+	_, err := t.exec(ctx, t.store.claims.PrepareSession)
+	return err
+}
+
+// checkGate runs the query for the claim's gate, if it has one. The gate is parking's check for a
+// parked event with the same ordering key or event ID.
+func (t *tx) checkGate(ctx context.Context) error {
+	gate := t.store.parked.GateFrom(ctx)
+	if gate == nil {
+		return nil
+	}
+
+	// PostgreSQL can create a spare savepoint in the same round trip, but only if the query has no
+	// arguments. That rules out the query for a parked event's retry.
+	canShareRoundTrip := t.store.levels.Syntax == sqltext.PostgreSQL && gate.Retry == nil
+	if canShareRoundTrip && t.ExpectsBegin() {
+		savepointSQL := t.AddSpareSavepoint()
+		return t.store.parked.AnswerGateAfter(ctx, t.conn, savepointSQL, gate, t.key.EventID)
+	}
+	return t.store.parked.AnswerGate(ctx, t.conn, t.key.EventID)
+}
+
+// readDuplicate reads the existing claim and rolls back.
+func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
+	record, hasStandbys, err := t.readRecord(ctx, t.store.claims.Record)
+
+	// On some databases, the query includes the ROLLBACK to save a round trip.
+	isRolledBack := err == nil && t.store.claims.RecordEndsTx
+	if !isRolledBack {
+		_ = t.rollback(ctx) // A failed rollback closes the connection, which also rolls back.
+	}
+
+	if err != nil {
+		return claimResult{}, err
+	}
+	return claimResult{record: record, hasStandbys: hasStandbys}, nil
+}
+
+// confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
+// exist, and must have reached any synchronous standbys, or a failover could lose the event.
+func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
+	if err := claims.Explain(result.record, nil); err != nil {
+		return err
+	}
+	if !result.hasStandbys {
+		return nil
+	}
+	return tables.AwaitStandbys(ctx, t.exec)
+}
+
+// discard closes and releases the connection after a failed claim. An earlier handler may have
+// caused the failure by changing the session, for example with SET ROLE.
+func (t *tx) discard(ctx context.Context) {
+	t.store.tables.Discard(t.conn.Conn)
+	t.release(ctx)
+}

@@ -1,0 +1,178 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
+	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
+)
+
+// When a context doesn't carry an event's transaction, a conn falls back to the real pool. It keeps
+// package unjoined informed, so that the middleware can warn about two mistakes that would
+// otherwise go unnoticed:
+//
+//   - A handler writes outside the event's transaction, so a retry repeats the write.
+//   - Other middleware keeps its own transaction open around the handler. That transaction commits
+//     after the claim, so a crash in between loses its writes.
+
+func (c *conn) runOnPool(ctx context.Context, text string, execute executeFunc) error {
+	c.noteUnjoined(ctx, text)
+
+	if c.poolTx != nil {
+		_, err := execute(c.poolTx)
+		return err
+	}
+	return c.withPoolConn(ctx, func(poolConn *sql.Conn) error {
+		_, err := execute(poolConn)
+		return err
+	})
+}
+
+func (c *conn) beginOnPool(ctx context.Context, options sql.TxOptions) (driver.Tx, error) {
+	isInHandler := c.noteUnjoined(ctx, "begin")
+
+	err := c.withPoolConn(ctx, func(poolConn *sql.Conn) (err error) {
+		c.poolTx, err = poolConn.BeginTx(ctx, &options)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	t := pooledTx{inner: c.poolTx, conn: c}
+	if !isInHandler && !options.ReadOnly {
+		t.noteEnd = unjoined.NoteTx(ctx)
+	}
+	return t, nil
+}
+
+func (c *conn) rawOnPool(use func(driverConn any) error) error {
+	if c.poolConn != nil {
+		return c.poolConn.Raw(use)
+	}
+
+	// The context that was passed to DB.Conn limits the wait for a connection, unless the caller
+	// has already finished with that context.
+	ctx := c.connectCtx
+	if ctx.Err() != nil {
+		ctx = context.WithoutCancel(ctx)
+	}
+
+	poolConn, err := c.store.db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	c.poolConn = poolConn
+	return poolConn.Raw(use)
+}
+
+// noteUnjoined reports a statement that's about to run on the pool, and returns whether it comes
+// from a handler.
+func (c *conn) noteUnjoined(ctx context.Context, text string) (isInHandler bool) {
+	handler := handlerctx.From(ctx)
+	if handler == nil {
+		// Statements in a transaction often have no context of their own.
+		handler = handlerctx.From(c.connectCtx) //nolint:contextcheck // This only reads a value.
+	}
+	return unjoined.Note(handler, txOwner{store: c.store}, text)
+}
+
+// withPoolConn calls use with c's real connection, first taking one from the pool if necessary.
+func (c *conn) withPoolConn(ctx context.Context, use func(poolConn *sql.Conn) error) error {
+	if c.poolConn != nil {
+		return use(c.poolConn)
+	}
+
+	// After a server restart, every idle connection may be dead. For its own statements, the pool
+	// opens a new connection after two failures, but there's no way to ask it for one. So allow
+	// enough tries to use up the idle connections.
+	maxTries := c.store.db.Stats().Idle + 1
+
+	var err error
+	for range maxTries {
+		c.poolConn, err = c.store.db.Conn(ctx)
+		if err != nil {
+			return err
+		}
+
+		err = use(c.poolConn)
+		if !errors.Is(err, driver.ErrBadConn) {
+			return err
+		}
+		c.releasePoolConn()
+	}
+	return err
+}
+
+// releasePoolConn gives c's real connection back to the pool, if it has one.
+func (c *conn) releasePoolConn() {
+	if c.poolConn == nil {
+		return
+	}
+
+	// A discarded connection may still be in a transaction, so it must not be reused. Returning
+	// ErrBadConn from Raw makes the pool close it.
+	if !c.isHealthy {
+		_ = c.poolConn.Raw(func(any) error { return driver.ErrBadConn })
+	}
+	_ = c.poolConn.Close() // This fails only if the connection is already closed.
+}
+
+// pooledTx implements [driver.Tx] for a real transaction on the pool.
+type pooledTx struct {
+	inner *sql.Tx
+	conn  *conn
+
+	// noteEnd is set if other middleware began the transaction for a message, and may keep it open
+	// around the handler.
+	noteEnd func()
+}
+
+func (t pooledTx) Commit() error {
+	t.markEnded()
+	return t.inner.Commit()
+}
+
+func (t pooledTx) Rollback() error {
+	t.markEnded()
+	return t.inner.Rollback()
+}
+
+func (t pooledTx) markEnded() {
+	t.conn.poolTx = nil
+	if t.noteEnd != nil {
+		t.noteEnd()
+	}
+}
+
+// txOwner implements [unjoined.Pool]. It recognizes the transactions of every store on one pool.
+type txOwner struct {
+	store *Store
+}
+
+func (o txOwner) Syntax() sqltext.Syntax {
+	return o.store.levels.Syntax
+}
+
+func (o txOwner) Owns(raw any) bool {
+	return o.find(raw) != nil
+}
+
+// find returns the event's transaction for raw, which can be a *tx or a handler's *sql.Tx. It
+// returns nil if raw is anything else, or comes from another pool.
+func (o txOwner) find(raw any) *tx {
+	candidate := raw
+	if handlerTx, ok := raw.(*sql.Tx); ok {
+		candidate, _ = handlerTxs.Load(handlerTx)
+	}
+
+	eventTx, ok := candidate.(*tx)
+	if !ok || eventTx.store.db != o.store.db {
+		return nil
+	}
+	return eventTx
+}
