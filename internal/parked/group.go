@@ -7,23 +7,34 @@ import (
 	"strings"
 )
 
-// variable matches the parts that vary in errors of one kind: mail addresses, words with a digit, and long IDs that have none by chance.
-var variable = regexp.MustCompile(`[\w.+-]+@[\w.-]+|[\w-]*\d[\wµ-]*(?:[.:]\d[\wµ-]*)*|\b(?:[a-f]{6,}|[A-Za-z]{22}|[A-Z]{26})\b`)
+// groupIDBytes is how many bytes of a hash make up a group's ID.
+const groupIDBytes = 8
 
-// GroupOf returns the same ID for errors that differ only in IDs and numbers.
+// variablePart matches the parts of an error text that vary between errors of the same kind.
+var variablePart = regexp.MustCompile(
+	`[\w.+-]+@[\w.-]+` + // email addresses
+		`|[\w-]*\d[\wµ-]*(?:[.:]\d[\wµ-]*)*` + // words that contain a digit
+		`|\b(?:[a-f]{6,}|[A-Za-z]{22}|[A-Z]{26})\b`, // long IDs that happen to contain no digit
+)
+
+// GroupOf returns the ID of the group that an error belongs to. Errors that differ only in IDs and
+// numbers share a group.
 func GroupOf(errorText string) string {
-	return shortHash(variable.ReplaceAllString(firstLine(errorText), "0"))
+	return shortHash(variablePart.ReplaceAllString(firstLine(errorText), "0"))
 }
 
-// GroupOfService returns the ID that all errors of a named service share. The line break keeps it apart from those of [GroupOf].
-func GroupOfService(name string) string { return shortHash("\n" + name) }
+// GroupOfService returns the ID of the group for all errors that name the same unavailable service.
+func GroupOfService(name string) string {
+	// GroupOf never hashes a line break, so the prefix keeps the two kinds of group apart.
+	return shortHash("\n" + name)
+}
 
 func shortHash(text string) string {
 	sum := sha256.Sum256([]byte(text))
-	return hex.EncodeToString(sum[:8])
+	return hex.EncodeToString(sum[:groupIDBytes])
 }
 
-// firstLine leaves out the stack that may follow an error.
+// firstLine drops the stack trace that may follow an error message.
 func firstLine(errorText string) string {
 	line, _, _ := strings.Cut(strings.TrimSpace(errorText), "\n")
 	return line

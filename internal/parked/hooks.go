@@ -3,45 +3,58 @@ package parked
 import (
 	"context"
 
-	"github.com/ThreeDotsLabs/watermill"
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// HooksKey is the context key of a message's [Hooks].
+// HooksKey is the context key for a message's [Hooks].
+//
+// Package parking sets the value on every message that it delivers. The middleware reads it through
+// [NewParker] and [HaveSameHooks], package suspects reads it to recognize a retry, and
+// parking.Breaker to recognize a probe. It can't be an argument because Watermill passes nothing
+// but the message from a subscriber to a handler.
 type HooksKey struct{}
 
-// Hooks lets the middleware park one message. Its methods are listed in the order of their calls.
+// Hooks is how the middleware talks to package parking about one message. The middleware doesn't
+// drive the hooks directly, but uses a [Parker], which calls them in this order:
+//
+//  1. Begin, when the message reaches the middleware.
+//  2. AwaitPermit, Identify and Gate, before each attempt to claim the event.
+//  3. Park, if the event has failed or has to wait behind another.
+//  4. End, when the middleware returns.
+//  5. NotPublished, if the router then fails to publish the messages that a retry returned.
 type Hooks interface {
-	// Begin reports whether the ticket belongs to msg, which must be the first to ask. Contexts can reach other handlers.
+	// Begin reports whether the hooks belong to msg. They belong to the first message that asks,
+	// since a context can be passed on to other messages and reach other handlers.
 	Begin(msg *message.Message) bool
-	// Retry returns the event as it was leased, or nil if the message comes from the broker.
+
+	// Retry returns the parked event as it was when it was leased, or nil if the message comes from
+	// the broker. It may be called at any time.
 	Retry() *Leased
-	// AwaitPermit waits until an attempt may run. The caller must call done, even after an error.
+
+	// AwaitPermit blocks until the concurrency limits allow another attempt. The caller must call
+	// done, even after an error.
 	AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error)
-	// Identify calls [Table.Identify] unless the row of the retry has this event ID.
+
+	// Identify calls [Table.Identify] unless the event's row already has this event ID. It may only
+	// be called for a retry.
 	Identify(ctx context.Context, eventID string, fingerprint []byte) error
-	// Gate returns a new gate for a claim.
+
+	// Gate returns a new [Gate] for the store to check along with the claim.
 	Gate() *Gate
-	// Park returns what the event waits for. Without an error, the event is durable and its message may be acked.
-	Park(ctx context.Context, v Verdict) (State, error)
-	// End says that the middleware returns. isProcessed is true if the event has a committed claim and needs no further attempt.
+
+	// Park stores the event and returns its new state. If the error is nil, the event is durable
+	// and its message may be acked.
+	Park(ctx context.Context, verdict Verdict) (State, error)
+
+	// End records that the middleware is returning. isProcessed is true if the event has a
+	// committed claim and needs no further attempt.
 	End(isProcessed bool)
-	// NotPublished says why the router will nack a retry.
+
+	// NotPublished records the publisher error for which the router will nack a retry.
 	NotPublished(err error)
 }
 
-// Verdict is what the middleware has found out about an event that it parks.
-type Verdict struct {
-	SubscriberID, EventID string
-	Fingerprint           []byte
-
-	// State becomes [Stuck] if it is [Retrying] and no retry is left.
-	State State
-	Err   error
-	// IsUnclear says that an outage may have caused the error.
-	IsUnclear bool
-	// IsAside and DespiteClaim are those of [Failure].
-	IsAside, DespiteClaim bool
-	// Logger gets Err once the event is parked.
-	Logger watermill.LoggerAdapter
+// HaveSameHooks reports whether two contexts carry the same [Hooks], or both carry none.
+func HaveSameHooks(a, b context.Context) bool {
+	return a.Value(HooksKey{}) == b.Value(HooksKey{})
 }

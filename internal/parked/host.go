@@ -8,66 +8,104 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// Tag is the field by which Install recognises a subscriber of parking.Subscriber. The zero value stands for any other subscriber.
+// Host is what the middleware provides to a handler's parking subscriber, so that the user doesn't
+// have to configure the same store, logger and subscriber ID twice.
+type Host struct {
+	Store  Identified
+	Logger watermill.LoggerAdapter
+
+	// DefaultID is the subscriber ID that the handler has unless parking.Subscriber overrides it.
+	// It's empty if the middleware's options don't give the handler one.
+	DefaultID string
+
+	// IsRunning reports whether a handler in this process has the given subscriber ID.
+	IsRunning func(subscriberID string) bool
+
+	// Subscribed is the set of names under which the router's handlers currently park events.
+	Subscribed *sync.Map
+
+	// IsLeftOut reports whether the middleware leaves the handler unprotected. Only the zero [Tag]
+	// can find such a host.
+	IsLeftOut bool
+}
+
+// Identified stands in for the root package's Store, which this package can't import.
+type Identified interface {
+	Identity() string
+}
+
+// Tag identifies a subscriber created by parking.Subscriber. Install uses reflection to find a
+// field of this type in each handler's subscriber, and reads the tag's fields by name. The zero
+// value stands for any other subscriber.
 type Tag struct {
 	SubscriberID string
+
 	// Serial distinguishes subscribers that have the same ID in different stores.
 	Serial uint64
 }
 
+// lastSerial is global because a tag is created before its router or middleware is known.
 var lastSerial atomic.Uint64
 
-// NewTag returns a tag that equals no other.
-func NewTag(subscriberID string) Tag { return Tag{subscriberID, lastSerial.Add(1)} }
-
-// Host is what the middleware lends to the subscriber of a handler.
-type Host struct {
-	Store  Identified
-	Logger watermill.LoggerAdapter
-	// DefaultID is the ID that the handler would have without parking.Subscriber, or "".
-	DefaultID string
-	// IsRunning reports whether a handler of this process has the subscriber ID.
-	IsRunning func(subscriberID string) bool
-	// Subscribed holds the names that are in use on the router.
-	Subscribed *sync.Map
-	// IsLeftOut reports whether the middleware does not cover the handler. Only the zero tag finds such a host.
-	IsLeftOut bool
+// NewTag returns a tag that's unique within the process.
+func NewTag(subscriberID string) Tag {
+	return Tag{SubscriberID: subscriberID, Serial: lastSerial.Add(1)}
 }
 
-// Identified stands for the root package's Store, which this package cannot import.
-type Identified interface{ Identity() string }
-
+// hostKey is the context key for a [hostFinder]. Package install sets the value around its call to
+// Subscribe, and package parking reads it during that call. Watermill's Subscriber interface has no
+// other argument that could carry it.
 type hostKey struct{}
 
-// hostFinder returns nil if it has no host for the tag.
+// hostFinder returns the host for a tag, or nil if it doesn't know the tag's handler.
 type hostFinder = func(tag Tag) (*Host, error)
 
-// WithHost returns a context for Subscribe, in which [FindHost] asks find until stop is called. A router may have several middlewares,
-// so those in ctx are asked next.
+// WithHost returns a context for Subscribe in which [FindHost] uses find, until stop is called. A
+// router can have several middlewares, so any finder that's already in ctx serves as a fallback.
 func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop func()) {
 	var isStopped atomic.Bool
-	return context.WithValue(ctx, hostKey{}, func(tag Tag) (*Host, error) {
+
+	findUntilStopped := func(tag Tag) (*Host, error) {
 		if isStopped.Load() {
 			return nil, nil
 		}
-		host, err := find(tag)
-		if err != nil || host != nil && !host.IsLeftOut || ctx.Value(hostKey{}) == nil {
-			return host, err
-		}
-		// A handler is left out only if each middleware says so.
-		next, err := FindHost(ctx, tag)
-		if host == nil && next != nil && next.IsLeftOut {
-			return nil, err
-		}
-		return next, err
-	}), func() { isStopped.Store(true) }
+		return findWithFallback(ctx, find, tag)
+	}
+	stop = func() {
+		isStopped.Store(true)
+	}
+
+	return context.WithValue(ctx, hostKey{}, findUntilStopped), stop
 }
 
-// FindHost returns nil if no middleware knows the handler of the subscriber with the tag. The zero tag stands for the handler that
-// is subscribing.
+// FindHost returns the host for the subscriber with the given tag, or nil if no middleware knows
+// its handler. The zero tag selects the handler that's currently subscribing.
 func FindHost(ctx context.Context, tag Tag) (*Host, error) {
-	if find, ok := ctx.Value(hostKey{}).(hostFinder); ok {
-		return find(tag)
+	find, ok := ctx.Value(hostKey{}).(hostFinder)
+	if !ok {
+		return nil, nil
 	}
-	return nil, nil
+	return find(tag)
+}
+
+// findWithFallback asks find, and then the finder in ctx if the first middleware doesn't protect
+// the handler.
+func findWithFallback(ctx context.Context, find hostFinder, tag Tag) (*Host, error) {
+	host, err := find(tag)
+	if err != nil {
+		return host, err
+	}
+
+	isProtected := host != nil && !host.IsLeftOut
+	if isProtected || ctx.Value(hostKey{}) == nil {
+		return host, nil
+	}
+
+	fallback, err := FindHost(ctx, tag)
+	if host == nil && fallback != nil && fallback.IsLeftOut {
+		// A handler only counts as left out if every middleware says so, and the first one couldn't
+		// find it.
+		return nil, err
+	}
+	return fallback, err
 }

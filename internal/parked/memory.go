@@ -1,8 +1,13 @@
 package parked
 
-// MemoryStore is idempotencytest.MemStore, which package parking cannot import without linking package testing into services. Its
-// method is not exported, so that no store of a real database can turn parking off by accident.
-type MemoryStore interface{ isInMemory() }
+// MemoryStore lets package parking recognize idempotencytest.MemStore without importing it, which
+// would link package testing into users' services.
+//
+// Nothing is parked on such a store. The method is unexported so that a real database's store can't
+// implement it by accident and turn parking off.
+type MemoryStore interface {
+	isInMemory()
+}
 
 // InMemory makes the struct that embeds it a [MemoryStore].
 type InMemory struct{}

@@ -2,24 +2,18 @@ package parked
 
 import "fmt"
 
-// Notes are stored beside the message of an event, as the JSON in [Event.Context]. A release ignores the fields that it does not know,
-// so a new one needs no migration.
+// Notes is extra information about a parked message, stored as JSON in [Event.Context]. Older
+// releases ignore fields that they don't know, so adding one doesn't require a migration.
 type Notes struct {
+	// Kafka is nil if the message came from another broker.
 	Kafka *KafkaRecord `json:"kafka,omitempty"`
-	// Correction is the payload that a person wants the handler to get, or nil.
+
+	// Correction is the payload that an operator wants the handler to get instead of the original,
+	// or nil.
 	Correction []byte `json:"correction,omitempty"`
 }
 
-// KafkaRecord has what kafka.MessageKeyFromCtx and the like return.
-type KafkaRecord struct {
-	Partition int32 `json:"partition"`
-	Offset    int64 `json:"offset"`
-	// Timestamp is in milliseconds, because JSON has no text for some times that Kafka allows.
-	Timestamp int64  `json:"timestamp"`
-	Key       []byte `json:"key"`
-}
-
-// Payload returns the payload for the handler.
+// Payload returns the corrected payload if there is one, and the original otherwise.
 func (n Notes) Payload(original []byte) []byte {
 	if n.Correction != nil {
 		return n.Correction
@@ -27,10 +21,22 @@ func (n Notes) Payload(original []byte) []byte {
 	return original
 }
 
-// Position says where the broker had the message. It is empty if that is unknown.
+// Position describes the message's location in the broker. It's empty if the location is unknown.
 func (n Notes) Position(topic string) string {
 	if n.Kafka == nil {
 		return ""
 	}
 	return fmt.Sprintf("topic %s, partition %d, offset %d", topic, n.Kafka.Partition, n.Kafka.Offset)
+}
+
+// KafkaRecord holds the values that kafka.MessageKeyFromCtx and related functions return.
+type KafkaRecord struct {
+	Partition int32 `json:"partition"`
+	Offset    int64 `json:"offset"`
+
+	// Timestamp is in Unix milliseconds, because Kafka allows times that a time.Time can't marshal
+	// to JSON.
+	Timestamp int64 `json:"timestamp"`
+
+	Key []byte `json:"key"`
 }

@@ -11,16 +11,21 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
 )
 
-// DiscardedPrefix begins the topic in the claim of a discarded event.
+// DiscardedPrefix is the prefix of the topic in a discarded event's claim.
 const DiscardedPrefix = event.DiscardedPrefix
 
-// These errors say that the person has to do something else. After ErrChanged, they have to look again.
 var (
+	// ErrDeclined means that an operator's action was refused. The error that wraps it says what to
+	// do instead.
 	ErrDeclined = errors.New("nothing was changed")
-	ErrChanged  = fmt.Errorf("%w: it has changed since you looked; check it again", ErrDeclined)
+
+	// ErrChanged means that an action was refused because its target has changed since the operator
+	// saw it.
+	ErrChanged = fmt.Errorf("%w: it has changed since you looked; check it again", ErrDeclined)
 )
 
-// Operator is the part of a [Table] for people. Package parking documents the methods and types that it exports.
+// Operator is the part of a [Table] that backs the web UI, the CLI and parking.Table. Methods
+// without a comment are documented on parking.Table.
 type Operator interface {
 	Stats(ctx context.Context) ([]Stats, error)
 	Groups(ctx context.Context, limit int) ([]Group, error)
@@ -29,80 +34,115 @@ type Operator interface {
 	Retry(ctx context.Context, s Selection) (int64, error)
 	Discard(ctx context.Context, s Selection) (int64, error)
 
-	// Correct stores a payload beside the original. The event becomes due, unless it waits behind another.
+	// Correct stores a new payload alongside the original. The event becomes due, unless it's
+	// waiting behind another.
 	Correct(ctx context.Context, c Correction) error
-	// Errors returns up to limit different errors of the events that the token of a group stands for.
+
+	// Errors returns up to limit distinct errors of the events that a [Group.Token] selects.
 	Errors(ctx context.Context, token string, limit int) (Errors, error)
-	// Progress counts the events of a name that were parked before since, which is an earlier [Progress.Now].
+
+	// Progress counts the events that were parked under name before since, which is the
+	// [Progress.Now] of an earlier call.
 	Progress(ctx context.Context, name string, since int64) (Progress, error)
 }
 
-// Selection holds either IDs, the token of a group, or a name.
+// Selection selects events by their row IDs, by a [Group.Token], or by the name that they're parked
+// under. Set only one field.
 type Selection struct {
-	IDs         []int64
-	Token, Name string
+	IDs   []int64
+	Token string
+	Name  string
 }
 
 // Correction is a new payload for a parked event.
 type Correction struct {
 	Name string
 	ID   int64
-	// Payload is not empty. Replaces is the payload that the person has seen, which may be an earlier correction.
-	Payload, Replaces []byte
+
+	// Payload must not be empty.
+	Payload []byte
+
+	// Replaces is the payload that the operator saw, which may itself be a correction.
+	Replaces []byte
 }
 
-// Progress says how far the retries since a moment have got.
+// Progress describes how far retries have come since a given time.
 type Progress struct {
-	// Now is the database's time in microseconds.
+	// Now is the database's current time in microseconds.
 	Now int64
-	// Due counts the events whose attempt is due or running, and Failed those that have failed since the moment.
-	Due, Failed int64
+
+	// Due is the number of events whose retry is due or running.
+	Due int64
+
+	// Failed is the number of events that have failed since the given time.
+	Failed int64
 }
 
-// Stats converts to parking.Stats.
+// Stats is converted to parking.Stats, which documents the fields.
 type Stats struct {
-	Name                                 string
-	Events, Bytes                        int64
-	Retrying, Unavailable, Stuck, Behind int64
-	Oldest, OldestStuck                  time.Time
-	ServedAt                             time.Time
-	IsServed, IsFull                     bool
+	Name        string
+	Events      int64
+	Bytes       int64
+	Retrying    int64
+	Unavailable int64
+	Stuck       int64
+	Behind      int64
+	Oldest      time.Time
+	OldestStuck time.Time
+	ServedAt    time.Time
+	IsServed    bool
+	IsFull      bool
 }
 
-// Group converts to parking.Group.
+// Group is converted to parking.Group, which documents the fields.
 type Group struct {
-	Name, ID, Token                    string
-	Error                              string
-	First                              int64
-	Events, Unavailable, Stuck, Behind int64
-	Oldest                             time.Time
+	Name        string
+	ID          string
+	Token       string
+	Error       string
+	First       int64
+	Events      int64
+	Unavailable int64
+	Stuck       int64
+	Behind      int64
+	Oldest      time.Time
 }
 
-// Query converts to parking.Query.
+// Query is converted from parking.Query, which documents the fields.
 type Query struct {
-	ID                   int64
-	Name, Group, EventID string
-	SubscriberID         string
-	Search               string
-	SameKeyAs            int64
-	After                int64
-	Limit                int
+	ID           int64
+	Name         string
+	Group        string
+	EventID      string
+	SubscriberID string
+	Search       string
+	SameKeyAs    int64
+	After        int64
+	Limit        int
 }
 
-// Summary converts to parking.Event.
+// Summary is converted to parking.Event, which documents the fields.
 type Summary struct {
-	ID                          int64
-	Name, SubscriberID, EventID string
-	Topic, Key                  string
-	State                       State
-	IsRunning, IsAside          bool
-	Error, Group                string
-	Attempts                    int
-	Behind, Bytes               int64
-	ParkedAt, FailedAt, DueAt   time.Time
+	ID           int64
+	Name         string
+	SubscriberID string
+	EventID      string
+	Topic        string
+	Key          string
+	State        State
+	IsRunning    bool
+	IsAside      bool
+	Error        string
+	Group        string
+	Attempts     int
+	Behind       int64
+	Bytes        int64
+	ParkedAt     time.Time
+	FailedAt     time.Time
+	DueAt        time.Time
 }
 
-// Content converts to parking.Content.
+// Content is converted to parking.Content, which documents the fields.
 type Content struct {
 	UUID         string
 	Metadata     message.Metadata

@@ -14,184 +14,258 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// ErrBehind ends an attempt before its handler.
-var ErrBehind = errors.New("an earlier event with the same ordering key is parked")
+var (
+	// ErrBehind is returned by [Parker.Admit] if the event has to wait behind a parked one.
+	ErrBehind = errors.New("an earlier event with the same ordering key is parked")
 
-// ErrAskAgain comes from [Parker.Park] if the event should have another attempt at once, for example because its key may be open by now.
-var ErrAskAgain = errors.New("the ordering key may have no parked events by now")
+	// ErrAskAgain is returned by [Parker.Park] if the event wasn't parked and should get another
+	// attempt right away, for example because the events ahead of it may have finished.
+	ErrAskAgain = errors.New("the ordering key may have no parked events by now")
+)
 
-// Parker takes the steps that parking adds to one delivery. The zero value is for a subscriber without parking, and does nothing.
+// Parker is the middleware's side of parking for one delivery. It calls the message's [Hooks], and
+// remembers how far the latest attempt got.
+//
+// Each attempt calls NewAttempt, AwaitPermit, WithGate (or NewGate in a batch) and Admit. A
+// delivery that fails then calls Park, and every delivery finishes with End.
+//
+// The zero value is for a subscriber without parking. Its methods do nothing, except for Park,
+// which must not be called on it.
 type Parker struct {
-	ticket Hooks
-	// gate belongs to the last claim.
+	hooks Hooks
+
+	// gate belongs to the latest claim. It's nil until an attempt gets as far as claiming.
 	gate *Gate
-	// isAdmitted reports whether the last attempt reached the handler, whose errors may wrap the refusals of other events.
-	isAdmitted bool
-	// identity is the result of [Parker.Identity].
+
+	// reachedHandler reports whether Admit let the latest attempt through.
+	reachedHandler bool
+
+	// identity overrides the message's event ID and fingerprint if it's not nil.
 	identity *event.Claim
 }
 
-// HaveSameHooks reports whether two contexts lead to one ticket, or both to none.
-func HaveSameHooks(a, b context.Context) bool { return a.Value(HooksKey{}) == b.Value(HooksKey{}) }
-
-// NewParker takes the message's own ticket, if it has one.
+// NewParker returns the Parker for a delivery of msg. It returns the zero value unless ctx carries
+// hooks that belong to msg.
 func NewParker(ctx context.Context, msg *message.Message) Parker {
-	ticket, ok := ctx.Value(HooksKey{}).(Hooks)
-	if !ok || !ticket.Begin(msg) {
+	hooks, ok := ctx.Value(HooksKey{}).(Hooks)
+	if !ok {
 		return Parker{}
 	}
-	p := Parker{ticket: ticket}
-	// A message that had no event ID may get one from its correction.
-	if original := ticket.Retry(); original != nil && original.IsCorrected && original.EventID != "" {
-		p.identity = &event.Claim{Key: event.Key{EventID: original.EventID}, Fingerprint: original.Fingerprint}
+
+	isOwner := hooks.Begin(msg)
+	if !isOwner {
+		return Parker{}
 	}
-	return p
+
+	return Parker{hooks: hooks, identity: originalIdentity(hooks.Retry())}
 }
 
-// Identity returns the event ID and the fingerprint to claim with, or nil if they come from the message. A corrected event has those
-// of its original, so that a later copy of the original is a duplicate.
-func (p *Parker) Identity() *event.Claim { return p.identity }
-
-// End gives the ticket back when the middleware returns.
-func (p *Parker) End(isProcessed bool) {
-	if p.CanPark() {
-		p.ticket.End(isProcessed)
-	}
+// NewAttempt forgets whether the previous attempt reached the handler.
+func (p *Parker) NewAttempt() {
+	p.reachedHandler = false
 }
 
-// CanPark reports whether the subscriber parks events.
-func (p *Parker) CanPark() bool { return p.ticket != nil }
-
-// IsRetry reports whether the message comes from the table.
-func (p *Parker) IsRetry() bool { return p.CanPark() && p.ticket.Retry() != nil }
-
-// Waited returns the time in the table that does not count for the replay horizon. If the event may have had a claim, that has aged
-// meanwhile.
-func (p *Parker) Waited() time.Duration {
-	if !p.IsRetry() || p.ticket.Retry().IsAside || p.ticket.Retry().DespiteClaim {
-		return 0
-	}
-	return p.ticket.Retry().Waited
-}
-
-// NotPublished returns the function that gets the error of a retry's publisher. It returns nil if the message comes from the broker.
-func (p *Parker) NotPublished() func(err error) {
-	if !p.IsRetry() {
-		return nil
-	}
-	return p.ticket.NotPublished
-}
-
-// NewAttempt forgets how far the last attempt got.
-func (p *Parker) NewAttempt() { p.isAdmitted = false }
-
-// AwaitPermit waits until an attempt may take its claim. The caller must call done, even after an error.
-func (p *Parker) AwaitPermit(ctx context.Context, c event.Claim) (done func(), err error) {
+// AwaitPermit blocks until the attempt may claim its event. For a retry, it also saves the event ID
+// that's about to be claimed; see [Table.Identify]. The caller must call done, even after an error.
+func (p *Parker) AwaitPermit(ctx context.Context, claim event.Claim) (done func(), err error) {
 	if !p.CanPark() {
 		return func() {}, nil
 	}
-	done, err = p.ticket.AwaitPermit(ctx, c.SubscriberID)
-	// A conflict never reaches the handler, and a person needs the ID under which it was refused.
-	if err != nil || !p.IsRetry() || p.ticket.Retry().isConflict() {
+
+	done, err = p.hooks.AwaitPermit(ctx, claim.SubscriberID)
+	if err != nil {
 		return done, err
 	}
-	return done, p.ticket.Identify(ctx, c.EventID, c.Fingerprint)
+
+	// A conflict keeps its stored event ID. It never reaches the handler, and an operator needs to
+	// see the ID under which it was refused.
+	retry := p.hooks.Retry()
+	if retry == nil || retry.isConflict() {
+		return done, nil
+	}
+
+	return done, p.hooks.Identify(ctx, claim.EventID, claim.Fingerprint)
 }
 
-// WithGate lets the claim ask whether the key has parked events.
+// WithGate returns a context that makes the store's Claim check a new [Gate].
 func (p *Parker) WithGate(ctx context.Context) context.Context {
-	if p.ticket == nil {
+	if !p.CanPark() {
 		return ctx
 	}
 	return WithGate(ctx, p.NewGate())
 }
 
-// NewGate returns the gate that [Parker.Admit] reads after the next claim. It returns nil without parking.
+// NewGate returns the gate for the next claim, and keeps it so that [Parker.Admit] can read the
+// result. It returns nil if parking isn't enabled.
 func (p *Parker) NewGate() *Gate {
-	if p.CanPark() {
-		p.gate = p.ticket.Gate()
+	if !p.CanPark() {
+		return nil
 	}
+
+	p.gate = p.hooks.Gate()
 	return p.gate
 }
 
-// IsOutdated reports whether the last claim has found that the row of this retry has changed or is gone.
-func (p *Parker) IsOutdated() bool { return p.gate != nil && p.gate.IsOutdated }
-
-// Admit returns an error if the handler must not get the event, although its claim was free.
+// Admit returns an error if the handler must not run even though the claim succeeded. retention is
+// how long claims are kept, or nil if the middleware doesn't delete them.
 func (p *Parker) Admit(retention *time.Duration) error {
-	if p.ticket == nil {
+	if !p.CanPark() {
 		return nil
 	}
-	retry := p.ticket.Retry()
-	switch {
-	case !p.gate.IsAnswered:
-		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one", fault.ErrSetup)
-	// A conflict must not run as a new event after the retention.
-	case retry != nil && retry.isConflict():
-		return fmt.Errorf("%w: the first event's claim is gone; look up this one on the operator page for the next steps", fault.ErrConflict)
-	// Within the retention, a missing claim means that a person wants the event processed again.
-	case retry != nil && retry.DespiteClaim && retention != nil && retry.Waited >= *retention:
-		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; check its effects, and discard it", fault.ErrTooOld)
-	case p.gate.IsClosed && retry == nil:
+
+	if !p.gate.IsAnswered {
+		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one",
+			fault.ErrSetup)
+	}
+
+	if retry := p.hooks.Retry(); retry != nil {
+		if err := checkExpiredClaim(retry, retention); err != nil {
+			return err
+		}
+	} else if p.gate.IsClosed {
 		return ErrBehind
 	}
-	p.isAdmitted = true
+
+	p.reachedHandler = true
 	return nil
 }
 
-// Park stores an event that has failed with cause, and returns what it waits for.
-func (p *Parker) Park(ctx context.Context, c event.Claim, kind fault.Kind, cause error, logger watermill.LoggerAdapter) (State, error) {
+// Park stores an event that failed with cause, and returns the event's new state. Canceling ctx
+// doesn't interrupt it.
+func (p *Parker) Park(
+	ctx context.Context,
+	claim event.Claim,
+	kind fault.Kind,
+	cause error,
+	logger watermill.LoggerAdapter,
+) (State, error) {
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
-	verdict := decide(c, kind, cause, p.isAdmitted)
+
+	verdict := newVerdict(claim, kind, cause, p.reachedHandler)
 	verdict.Logger = logger
-	// The correction may have spoiled the event's time. The event keeps its place, so that the person can correct it again.
-	if p.IsRetry() && p.ticket.Retry().IsCorrected && errors.Is(cause, fault.ErrTooOld) {
+
+	// If a corrected event is too old, the correction may have broken its timestamp. Keep later
+	// events waiting, so that the operator can correct it again.
+	if p.isCorrected() && errors.Is(cause, fault.ErrTooOld) {
 		verdict.IsAside = false
 	}
-	state, err := p.ticket.Park(ctx, verdict)
-	if !errors.Is(err, ErrClaimed) || p.gate != nil {
-		return state, err
+
+	state, err := p.hooks.Park(ctx, verdict)
+
+	failedBeforeClaim := p.gate == nil
+	if errors.Is(err, ErrClaimed) && failedBeforeClaim {
+		return p.parkUnrecognizedDuplicate(ctx, claim, verdict)
 	}
-	// The message has failed before its claim. The function of WithFingerprint may do that for each copy of an event that was
-	// corrected or discarded, so the next attempt leaves it out.
-	if p.identity == nil {
-		p.identity = &c
-		return "", ErrAskAgain
-	}
-	// The message would never be recognised as a duplicate, so it is kept like a conflict.
-	verdict.IsAside, verdict.DespiteClaim = true, true
-	return p.ticket.Park(ctx, verdict)
+	return state, err
 }
 
-// IsFull reports whether an error of [Parker.Park] means that there is no room.
-func IsFull(err error) bool { return errors.Is(err, ErrFull) || errors.Is(err, ErrTooLarge) }
+// End tells package parking that the middleware is returning. See [Hooks.End].
+func (p *Parker) End(isProcessed bool) {
+	if p.CanPark() {
+		p.hooks.End(isProcessed)
+	}
+}
 
-// decide says what the event waits for.
-func decide(c event.Claim, kind fault.Kind, err error, isAdmitted bool) Verdict {
-	v := Verdict{
-		SubscriberID: c.SubscriberID, EventID: c.EventID, Fingerprint: c.Fingerprint,
-		State: Retrying, Err: err, IsUnclear: kind == fault.Unclear,
+// CanPark reports whether parking is enabled for the message.
+func (p *Parker) CanPark() bool {
+	return p.hooks != nil
+}
+
+// IsRetry reports whether the message comes from the parking table rather than the broker.
+func (p *Parker) IsRetry() bool {
+	return p.CanPark() && p.hooks.Retry() != nil
+}
+
+// IsOutdated reports whether the latest claim found that this retry's row has changed or is gone.
+func (p *Parker) IsOutdated() bool {
+	return p.gate != nil && p.gate.IsOutdated
+}
+
+// Identity returns the event ID and fingerprint to claim with, or nil if they should be read from
+// the message.
+func (p *Parker) Identity() *event.Claim {
+	return p.identity
+}
+
+// Waited returns how much of the event's age was spent parked and so doesn't count toward the
+// replay horizon.
+func (p *Parker) Waited() time.Duration {
+	if !p.IsRetry() {
+		return 0
 	}
-	// The database may be unable to store the ID, for example because of its encoding.
-	if errors.Is(err, fault.ErrInvalidKey) && !isAdmitted {
-		v.EventID = ""
+
+	// Such an event may already have had a claim, which kept aging while the event was parked.
+	retry := p.hooks.Retry()
+	if retry.IsAside || retry.DespiteClaim {
+		return 0
 	}
-	switch {
-	case errors.Is(err, ErrBehind):
-		v.State = Behind
-	case kind == fault.Service, kind == fault.Database, kind == fault.Setup:
-		v.State = Unavailable
-	case errors.Is(err, fault.ErrHalfDone):
-		v.State, v.DespiteClaim = Stuck, true
-	case errors.Is(err, fault.ErrUnpublishable):
-		v.DespiteClaim = true
-	// The key stays open, because a replay of old events would otherwise close every key.
-	case kind == fault.Message && !isAdmitted:
-		v.State, v.IsAside, v.DespiteClaim = Stuck, true, errors.Is(err, fault.ErrConflict)
-	// An uncertain call keeps its retries, so the event goes on by itself once the call is settled.
-	case errors.Is(err, fault.ErrPermanent), kind == fault.Message && !errors.Is(err, fault.ErrUncertain):
-		v.State = Stuck
+	return retry.Waited
+}
+
+// NotPublished returns the function to call if the messages that a retry returned can't be
+// published. It returns nil if the message comes from the broker.
+func (p *Parker) NotPublished() func(err error) {
+	if !p.IsRetry() {
+		return nil
 	}
-	return v
+	return p.hooks.NotPublished
+}
+
+// originalIdentity returns the identity that a corrected event had before its correction. Claiming
+// with that identity makes a later copy of the original message a duplicate. The result is nil for
+// any other event.
+func originalIdentity(retry *Leased) *event.Claim {
+	if retry == nil || !retry.IsCorrected {
+		return nil
+	}
+
+	// A message that had no event ID may get one from its correction.
+	if retry.EventID == "" {
+		return nil
+	}
+
+	return &event.Claim{
+		Key:         event.Key{EventID: retry.EventID},
+		Fingerprint: retry.Fingerprint,
+	}
+}
+
+// checkExpiredClaim refuses a retry that only looks like a new event because cleanup has deleted an
+// earlier claim on its event ID.
+func checkExpiredClaim(retry *Leased, retention *time.Duration) error {
+	if retry.isConflict() {
+		return fmt.Errorf("%w: the first event's claim is gone; "+
+			"look up this one on the operator page for the next steps", fault.ErrConflict)
+	}
+
+	// If the claim is missing within the retention period, an operator wants the event to be
+	// processed again.
+	isPastRetention := retention != nil && retry.Waited >= *retention
+	if retry.DespiteClaim && isPastRetention {
+		return fmt.Errorf("%w: its handler has committed before, and its claim is gone; "+
+			"check its effects, and discard it", fault.ErrTooOld)
+	}
+
+	return nil
+}
+
+func (p *Parker) isCorrected() bool {
+	return p.IsRetry() && p.hooks.Retry().IsCorrected
+}
+
+// parkUnrecognizedDuplicate handles a message whose event is already claimed, but that fails too
+// early for the middleware to see the claim and skip it.
+func (p *Parker) parkUnrecognizedDuplicate(ctx context.Context, claim event.Claim, verdict Verdict) (State, error) {
+	// The function passed to WithFingerprint may fail on every copy of an event that was corrected
+	// or discarded. Pin the identity so that the next attempt doesn't call that function.
+	if p.identity == nil {
+		p.identity = &claim
+		return "", ErrAskAgain
+	}
+
+	// The message will never be recognized as a duplicate, so set it aside like a conflict.
+	verdict.IsAside = true
+	verdict.DespiteClaim = true
+	return p.hooks.Park(ctx, verdict)
 }
