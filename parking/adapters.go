@@ -12,9 +12,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// This file has all that the package knows of Watermill's subscribers. It imports none, so that a service compiles only its own.
+// This file contains everything the package knows about Watermill's broker adapters. It recognizes
+// their context keys by reflection instead of importing them, so that a service only has to compile
+// the adapter it uses.
 
-// These are the values of the context keys of watermill-kafka, whose type is not exported.
+// These constants mirror the values of watermill-kafka's context keys, whose type is unexported.
 const (
 	kafkaPartition = iota + 1
 	kafkaOffset
@@ -22,13 +24,18 @@ const (
 	kafkaRecordKey
 )
 
-// kafkaRecordOf returns nil if the message is not from Kafka.
+// kafkaRecordOf reads the values that watermill-kafka put in a message's context. It returns nil if
+// the message isn't from Kafka.
 func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 	keyType := inbound.KafkaKeyType(ctx)
 	if keyType == nil {
 		return nil
 	}
-	value := func(key int) any { return ctx.Value(reflect.ValueOf(key).Convert(keyType).Interface()) }
+
+	value := func(key int) any {
+		return ctx.Value(reflect.ValueOf(key).Convert(keyType).Interface())
+	}
+
 	partition, _ := value(kafkaPartition).(int32)
 	offset, _ := value(kafkaOffset).(int64)
 	timestamp, _ := value(kafkaTimestamp).(time.Time)
@@ -36,31 +43,41 @@ func kafkaRecordOf(ctx context.Context) *parked.KafkaRecord {
 	if !ok {
 		return nil
 	}
-	return &parked.KafkaRecord{Partition: partition, Offset: offset, Timestamp: timestamp.UnixMilli(), Key: key}
-}
 
-func belongsTo(keyType reflect.Type, adapter string) bool {
-	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/"+adapter+"/")
-}
-
-// orderOf returns the key that the record is parked with. Kafka keeps records without one in the order of their partition.
-func orderOf(r *parked.KafkaRecord) string {
-	if len(r.Key) == 0 {
-		return fmt.Sprint("partition ", r.Partition)
+	return &parked.KafkaRecord{
+		Partition: partition,
+		Offset:    offset,
+		Timestamp: timestamp.UnixMilli(),
+		Key:       key,
 	}
-	return string(r.Key)
 }
 
-// retryContext stands in for the context that the subscriber gave to a message.
+// kafkaOrderingKey returns a record's default ordering key. A record without a key uses its
+// partition, since that's the order Kafka guarantees for it.
+func kafkaOrderingKey(record *parked.KafkaRecord) string {
+	if len(record.Key) == 0 {
+		return fmt.Sprint("partition ", record.Partition)
+	}
+	return string(record.Key)
+}
+
+// retryContext replaces the context that the broker's subscriber gave the original message. It
+// restores watermill-kafka's values, and logs a mistake if the handler asks for watermill-sql's
+// transaction, which a retry doesn't have.
 type retryContext struct {
-	context.Context //nolint:containedctx // It is a context itself.
-	record          *parked.KafkaRecord
-	log             *sparseLog
+	context.Context //nolint:containedctx // The type is itself a context.
+
+	// record is nil if the message isn't from Kafka.
+	record *parked.KafkaRecord
+
+	log *throttledLogger
 }
 
-// Value implements context.Context.
+// Value implements [context.Context].
 func (c retryContext) Value(key any) any {
-	if c.record != nil && inbound.IsKafkaKey(reflect.TypeOf(key)) {
+	keyType := reflect.TypeOf(key)
+
+	if c.record != nil && inbound.IsKafkaKey(keyType) {
 		switch reflect.ValueOf(key).Int() {
 		case kafkaPartition:
 			return c.record.Partition
@@ -72,8 +89,16 @@ func (c retryContext) Value(key any) any {
 			return c.record.Key
 		}
 	}
-	if belongsTo(reflect.TypeOf(key), "watermill-sql") {
-		c.log.error(logs.Mistake(logs.RetryWithoutTx, "parking: a retry has no transaction of watermill-sql; use the store's DB() or idempotency.TxFromContext"), nil)
+
+	if isWatermillSQLKey(keyType) {
+		const line = "parking: a retry has no transaction of watermill-sql; " +
+			"use the store's DB() or idempotency.TxFromContext"
+		c.log.throttledError(logs.Mistake(logs.RetryWithoutTx, line), nil)
 	}
+
 	return c.Context.Value(key)
+}
+
+func isWatermillSQLKey(keyType reflect.Type) bool {
+	return keyType != nil && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
 }

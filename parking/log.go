@@ -8,49 +8,59 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// sparseLog logs trouble that each message or each poll would meet again. It is safe for concurrent use.
-type sparseLog struct {
-	logger watermill.LoggerAdapter
+// logInterval is how often a persistent problem is logged: often enough to appear in recent logs,
+// but not enough to flood them.
+const logInterval = 10 * time.Minute
 
+// throttledLogger adds rate limiting to a logger, for problems that would otherwise be logged on
+// every message or poll. The embedded logger's own methods aren't limited. It's safe for concurrent
+// use.
+type throttledLogger struct {
+	watermill.LoggerAdapter
+
+	// mu guards windows, which is keyed by the log line's text.
 	mu      sync.Mutex
-	periods map[string]period
+	windows map[string]logWindow
 }
 
-// period counts the lines with one text.
-type period struct {
-	began time.Time
-	lines int
+// logWindow counts the occurrences of one log line since a point in time.
+type logWindow struct {
+	startedAt time.Time
+	count     int
 }
 
-func newSparseLog(logger watermill.LoggerAdapter) *sparseLog {
-	return &sparseLog{logger: logger, periods: make(map[string]period)}
+func newThrottledLogger(logger watermill.LoggerAdapter) *throttledLogger {
+	return &throttledLogger{LoggerAdapter: logger, windows: make(map[string]logWindow)}
 }
 
-// error logs a text at most once in [logInterval].
-func (l *sparseLog) error(text string, err error) {
-	if l.admit(text, 1, logInterval) {
-		l.logger.Error(text, err, nil)
+// throttledError logs each distinct line at most once per [logInterval].
+func (l *throttledLogger) throttledError(line string, err error) {
+	count := l.countOccurrence(line, logInterval)
+	if count == 1 {
+		l.Error(line, err, nil)
 	}
 }
 
-// use runs statements that a later poll makes up for if they fail.
-func (l *sparseLog) use(ctx context.Context, statements func(ctx context.Context) error) {
-	timed, cancel := context.WithTimeout(ctx, statementTimeout)
-	defer cancel()
-	if err := statements(timed); err != nil && ctx.Err() == nil {
-		l.error("parking: cannot use the table, so retries may be late; trying again", err)
-	}
-}
-
-// admit counts a line, and reports whether it is among the first n of its period.
-func (l *sparseLog) admit(text string, n int, length time.Duration) bool {
+// countOccurrence records an occurrence of line, and returns how many there have been in the
+// current window, including this one.
+func (l *throttledLogger) countOccurrence(line string, windowLength time.Duration) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.periods[text]
-	if time.Since(p.began) >= length {
-		p = period{began: time.Now()}
+
+	window := l.windows[line]
+	if time.Since(window.startedAt) >= windowLength {
+		window = logWindow{startedAt: time.Now()}
 	}
-	p.lines++
-	l.periods[text] = p
-	return p.lines <= n
+
+	window.count++
+	l.windows[line] = window
+	return window.count
+}
+
+// tableError logs a failed background operation on the parking table, unless ctx has been canceled
+// by a shutdown. The error needs no other handling, because a later poll picks the work up again.
+func (l *throttledLogger) tableError(ctx context.Context, err error) {
+	if ctx.Err() == nil {
+		l.throttledError("parking: cannot use the table, so retries may be late; trying again", err)
+	}
 }

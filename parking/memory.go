@@ -10,25 +10,35 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
 )
 
-// isInMemory reports whether the store is an idempotencytest.MemStore, or wraps one.
+// isInMemory reports whether store is an idempotencytest.MemStore, or wraps one. Such a store has
+// no parking table.
 func isInMemory(store parked.Identified) bool {
 	_, ok := stores.Find[parked.MemoryStore](store)
 	return ok
 }
 
-// subscribeInMemory is [subscription.subscribe] without a table.
-func (s *subscription) subscribeInMemory(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
-	s.log.logger.Info("parking: MemStore parks nothing, so events fail as they would without parking; test parking on a database", nil)
+// subscribeInMemory replaces [subscription.subscribe] when there's no parking table.
+func (s *subscription) subscribeInMemory(
+	ctx context.Context,
+	inner message.Subscriber,
+) (<-chan *message.Message, error) {
+	const line = "parking: MemStore parks nothing, so events fail as they would without parking; " +
+		"test parking on a database"
+	s.log.Info(line, nil)
+
 	return pause.Subscribe(ctx, inner, s.topic)
 }
 
-// passThrough is [subscription.run] without a table. Messages get no ticket, so the middleware does not try to park them.
-func (s *subscription) passThrough(_ context.Context, received <-chan *message.Message) {
+// runInMemory replaces [subscription.run] when there's no parking table. It forwards messages
+// without hooks, so the middleware doesn't try to park them.
+func (s *subscription) runInMemory(_ context.Context, received <-chan *message.Message) {
 	for msg := range received {
-		// The ordering key is not needed, but a test should show if the user's function panics.
+		// The ordering key goes unused, but a unit test should still reveal a panic in the function
+		// passed to WithKey.
 		if s.needsOrder {
-			s.keyOf(msg, nil)
+			s.orderingKey(msg, nil)
 		}
+
 		s.out <- msg
 	}
 }

@@ -8,122 +8,225 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ThreeDotsLabs/watermill"
+
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-var pollers shared[pollerKey, *poller]
+// pollers is global so that all subscriptions in the process that use the same table and interval
+// share one poller.
+var pollers registry[pollerKey, *poller]
 
 type pollerKey struct {
 	table    parked.Table
 	interval time.Duration
 }
 
-// poller reads the table for all subscriptions of the process, and wakes the schedulers that have work. So idle handlers cost the same
-// statements and one connection, whatever their number.
+// poller polls a parking table and writes heartbeats on behalf of many subscriptions, and tells
+// each one's [scheduler] what it found. Any number of idle handlers therefore cost one connection
+// and a fixed number of statements.
 type poller struct {
-	pollerKey
-	log  *sparseLog
-	stop func()
+	table    parked.Table
+	interval time.Duration
+	log      *throttledLogger
 
-	mu sync.Mutex
-	// schedulers has those of each name. A name has several if the process runs several instances of its handler.
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	// mu guards schedulers, which is keyed by name. A name has several schedulers if the process
+	// runs several instances of its handler.
+	mu         sync.Mutex
 	schedulers map[string][]*scheduler
 }
 
-// watch wakes the scheduler until the result is called.
-func (s *scheduler) watch(ctx context.Context) (stop func()) {
-	name, key := s.sub.name, pollerKey{s.sub.table, s.sub.interval()}
-	p, leave := pollers.join(key, func() *poller { return startPoller(ctx, key, newSparseLog(s.sub.logger)) })
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.schedulers[name] = append(p.schedulers[name], s)
+// joinPoller sends poll results to s until leave is called. The first scheduler to join starts the
+// poller, and the last one to leave stops it.
+func joinPoller(ctx context.Context, s *scheduler) (leave func()) {
+	key := pollerKey{table: s.sub.table, interval: s.sub.pollInterval()}
+	p, unregister := pollers.join(key, func() *poller {
+		return startPoller(ctx, key, s.sub.logger)
+	})
+	p.add(s)
+
 	return func() {
-		p.mu.Lock()
-		p.schedulers[name] = slices.DeleteFunc(p.schedulers[name], func(other *scheduler) bool { return other == s })
-		if len(p.schedulers[name]) == 0 {
-			delete(p.schedulers, name)
-		}
-		p.mu.Unlock()
-		if leave() {
+		p.remove(s)
+
+		wasLast := unregister()
+		if wasLast {
 			p.stop()
 		}
 	}
 }
 
-// startPoller returns a poller that outlasts ctx, because other subscriptions may join it.
-func startPoller(ctx context.Context, key pollerKey, log *sparseLog) *poller {
+// startPoller starts a poller that keeps running after ctx is canceled, since other subscriptions
+// may have joined it by then.
+func startPoller(ctx context.Context, key pollerKey, logger watermill.LoggerAdapter) *poller {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var running sync.WaitGroup
-	p := &poller{pollerKey: key, log: log, stop: func() { cancel(); running.Wait() }, schedulers: make(map[string][]*scheduler)}
-	running.Go(func() { p.run(ctx) })
+
+	p := &poller{
+		table:      key.table,
+		interval:   key.interval,
+		log:        newThrottledLogger(logger),
+		cancel:     cancel,
+		schedulers: make(map[string][]*scheduler),
+	}
+	p.running.Go(func() {
+		p.run(ctx)
+	})
 	return p
 }
 
+func (p *poller) stop() {
+	p.cancel()
+	p.running.Wait()
+}
+
 func (p *poller) run(ctx context.Context) {
-	polls, rounds := time.NewTicker(p.interval), time.NewTicker(parked.ServeInterval)
-	defer polls.Stop()
-	defer rounds.Stop()
+	pollTicker := time.NewTicker(p.interval)
+	defer pollTicker.Stop()
+
+	heartbeatTicker := time.NewTicker(parked.ServeInterval)
+	defer heartbeatTicker.Stop()
+
 	var backlogs []parked.Backlog
-	for round := 0; ; {
+	round := 0
+
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-polls.C:
-			p.log.use(ctx, func(ctx context.Context) (err error) {
-				backlogs, err = p.table.Poll(ctx)
-				return err
-			})
-			for _, b := range backlogs {
-				p.each(b.Name, func(s *scheduler) { offer(s.polled, b) })
-			}
-		case <-rounds.C:
+		case <-pollTicker.C:
+			backlogs = p.poll(ctx)
+		case <-heartbeatTicker.C:
 			round++
-			p.serve(ctx, backlogs, round)
+			p.maintain(ctx, backlogs, round)
 		}
 	}
 }
 
-// serve leaves signs of life, and logs the events of names that have none. By the first round, all handlers of the service have started.
-func (p *poller) serve(ctx context.Context, backlogs []parked.Backlog, round int) {
-	p.mu.Lock()
-	names := slices.Collect(maps.Keys(p.schedulers))
-	p.mu.Unlock()
-	var withEvents, wanted []string
-	p.log.use(ctx, func(ctx context.Context) (err error) {
-		wanted, err = p.table.ServeAll(ctx, names)
-		return err
-	})
-	for _, b := range backlogs {
-		switch {
-		case b.Events == 0:
-		case slices.Contains(names, b.Name):
-			withEvents = append(withEvents, b.Name)
-		case !b.IsServed:
-			p.log.error(fmt.Sprintf("parking: no subscriber serves %q; start the handler that parked its events, or discard them", b.Name),
-				fmt.Errorf("parked events: %d", b.Events))
-		}
+// poll reads every name's backlog and passes it to the name's schedulers.
+func (p *poller) poll(ctx context.Context) []parked.Backlog {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	backlogs, err := p.table.Poll(queryCtx)
+	if err != nil {
+		p.log.tableError(ctx, err)
 	}
-	// Events seldom need mending, so their names take turns.
-	if slices.Sort(withEvents); len(withEvents) > 0 {
-		wanted = append(wanted, withEvents[round%len(withEvents)])
+
+	for _, backlog := range backlogs {
+		p.sendBacklog(backlog)
 	}
-	for _, name := range wanted {
-		p.each(name, func(s *scheduler) { offer(s.mustServe, struct{}{}) })
+	return backlogs
+}
+
+// maintain does one round of periodic upkeep, based on the backlogs from the latest poll.
+func (p *poller) maintain(ctx context.Context, backlogs []parked.Backlog, round int) {
+	names := p.names()
+
+	skipped := p.writeHeartbeats(ctx, names)
+	p.logUnservedEvents(backlogs, names)
+
+	for _, name := range skipped {
+		p.requestMaintenance(name)
+	}
+
+	// Parked events rarely need repairs, so each round checks only one name.
+	if candidates := namesWithEvents(backlogs, names); len(candidates) > 0 {
+		p.requestMaintenance(candidates[round%len(candidates)])
 	}
 }
 
-func (p *poller) each(name string, do func(s *scheduler)) {
+// writeHeartbeats marks names as running. It returns the names that the table skipped, whose
+// schedulers have to write their own heartbeat.
+func (p *poller) writeHeartbeats(ctx context.Context, names []string) []string {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	skipped, err := p.table.ServeAll(queryCtx, names)
+	if err != nil {
+		p.log.tableError(ctx, err)
+	}
+	return skipped
+}
+
+// logUnservedEvents logs parked events that no instance is retrying. It runs with the heartbeats
+// rather than the polls, which gives all the service's handlers time to start first.
+func (p *poller) logUnservedEvents(backlogs []parked.Backlog, ownNames []string) {
+	const format = "parking: no subscriber serves %q; start the handler that parked its events, or discard them"
+
+	for _, backlog := range backlogs {
+		if backlog.Events == 0 || backlog.IsServed || slices.Contains(ownNames, backlog.Name) {
+			continue
+		}
+		p.log.throttledError(fmt.Sprintf(format, backlog.Name), fmt.Errorf("parked events: %d", backlog.Events))
+	}
+}
+
+// namesWithEvents returns the subset of names that have parked events, sorted.
+func namesWithEvents(backlogs []parked.Backlog, names []string) []string {
+	var found []string
+	for _, backlog := range backlogs {
+		if backlog.Events != 0 && slices.Contains(names, backlog.Name) {
+			found = append(found, backlog.Name)
+		}
+	}
+
+	slices.Sort(found)
+	return found
+}
+
+func (p *poller) add(s *scheduler) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.schedulers[name] {
-		do(s)
+
+	name := s.sub.name
+	p.schedulers[name] = append(p.schedulers[name], s)
+}
+
+func (p *poller) remove(s *scheduler) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	name := s.sub.name
+	p.schedulers[name] = slices.DeleteFunc(p.schedulers[name], func(other *scheduler) bool {
+		return other == s
+	})
+	if len(p.schedulers[name]) == 0 {
+		delete(p.schedulers, name)
 	}
 }
 
-// offer does not wait, because one busy scheduler must not delay the others.
-func offer[T any](to chan<- T, value T) {
+func (p *poller) names() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	return slices.Collect(maps.Keys(p.schedulers))
+}
+
+func (p *poller) sendBacklog(backlog parked.Backlog) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, s := range p.schedulers[backlog.Name] {
+		trySend(s.backlogs, backlog)
+	}
+}
+
+func (p *poller) requestMaintenance(name string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, s := range p.schedulers[name] {
+		trySend(s.maintenanceRequests, struct{}{})
+	}
+}
+
+// trySend drops the value if sending it would block, so that one busy receiver can't delay the
+// others.
+func trySend[T any](ch chan<- T, value T) {
 	select {
-	case to <- value:
+	case ch <- value:
 	default:
 	}
 }

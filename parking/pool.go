@@ -11,110 +11,253 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// pools has the retries on each pool, because several handlers and stores may use one.
-var pools shared[parked.Pool, *connections]
+const (
+	// reservationPeriod is the minimum time that a connection stays reserved for a worker that's
+	// between two events. The worker usually needs only a few statements to get its next event.
+	//
+	// Reservations don't need a timer to expire, because every poll updates the limiter.
+	reservationPeriod = 500 * time.Millisecond
 
-// connections bounds the retries on a pool. A [capacity] is not enough, because that of a batch handler is far above the size of its
-// pool. The handler that has used the least time goes first. In the order of arrival, each quick retry would wait for a slow one.
-type connections struct {
+	// usageDecay is the time constant with which a handler's past use of connections is forgotten.
+	// Without the decay, an old backlog would put the handler behind the others for hours.
+	usageDecay = time.Minute
+)
+
+// poolLimiters is global because several handlers, and even several stores, can use one pool.
+var poolLimiters registry[parked.Pool, *poolLimiter]
+
+// poolLimiter limits how many of a pool's connections are used for retries, and divides them fairly
+// among handlers. A [capacity] isn't enough for this, because a batch handler's concurrency is far
+// larger than its pool. The limiter only counts connections, and never touches the pool itself.
+//
+// A free connection goes to the handler that has recently used the least connection time. If
+// connections were granted in order of arrival, every fast retry would wait for a slow one. For the
+// same reason, a handler briefly keeps a reservation on a connection that it has released, so that
+// a heavier user can't take the connection while the next event is being fetched.
+type poolLimiter struct {
+	// size is the number of connections that retries may use.
+	size int
+
+	// mu guards the fields below, and the mutable fields of every share. Make all changes through
+	// update. A capacity's mutex may be locked while mu is held, but not the other way around.
 	mu        sync.Mutex
-	size      int
-	users     []*user
-	changedAt time.Time
+	shares    []*poolShare
+	updatedAt time.Time
 }
 
-// user is a subscription on a pool. Its scheduler sets workers and hasEvents at each poll, so [keepFor] needs no timer.
-type user struct {
-	*connections
-	share     *share
-	granted   chan struct{}
+// poolShare is one subscription's handle on a [poolLimiter].
+type poolShare struct {
+	limiter       *poolLimiter
+	capacityShare *capacityShare
+
+	// unregister drops the share's reference in [poolLimiters].
+	unregister func() (wasLast bool)
+
+	// granted receives one value for each connection that's granted to a waiting retry.
+	granted chan struct{}
+
+	// hasEvents reports whether the latest poll found events that will need a connection.
 	hasEvents bool
-	// kept counts the connections that stay free for workers between two events.
-	workers, held, waiting, kept int
-	returnedAt                   time.Time
-	// used has the recent seconds of all held and kept connections.
-	used float64
+
+	// workers is the number of workers that the subscription's scheduler is running.
+	workers int
+
+	// waiting is the number of retries that are waiting for a connection.
+	waiting int
+
+	// inUse is the number of connections that have been granted and not yet released.
+	inUse int
+
+	// reserved is the number of connections kept free for workers that are between two events.
+	reserved int
+
+	// releasedAt is when the subscription last released a connection.
+	releasedAt time.Time
+
+	// usage is the time, in seconds, for which connections have recently been in use or reserved.
+	usage float64
 }
 
-// joinPool lets retries use all connections but one, which stays free for the broker's messages. They share a pool that has only one.
-func joinPool(pool parked.Pool, s *share) (u *user, leave func()) {
-	c, leavePool := pools.join(pool, func() *connections { return &connections{size: max(pool.Size-1, 1)} })
-	u = &user{connections: c, share: s, granted: make(chan struct{}, c.size)}
-	c.change(func() { c.users = append(c.users, u) })
-	return u, func() {
-		c.change(func() { c.users = slices.DeleteFunc(c.users, func(other *user) bool { return other == u }) })
-		leavePool()
+// joinPool returns a subscription's share of pool. The caller must call leave when the subscription
+// ends.
+func joinPool(pool parked.Pool, capacityShare *capacityShare) *poolShare {
+	limiter, unregister := poolLimiters.join(pool, func() *poolLimiter {
+		// Leave one connection for the broker's messages, unless it's the only one.
+		return &poolLimiter{size: max(pool.Size-1, 1)}
+	})
+
+	share := &poolShare{
+		limiter:       limiter,
+		capacityShare: capacityShare,
+		unregister:    unregister,
+		granted:       make(chan struct{}, limiter.size),
+	}
+	limiter.update(func() {
+		limiter.shares = append(limiter.shares, share)
+	})
+	return share
+}
+
+// acquire blocks until a retry has both a permit from its [capacity] and a connection, and reports
+// whether it had to wait for the connection. The caller must call release, even after an error.
+func (s *poolShare) acquire(ctx context.Context) (release func(), wasFull bool, err error) {
+	const isRetry = true
+
+	// This only fails if ctx is done, in which case nothing below blocks.
+	releasePermit, err := s.capacityShare.acquire(ctx, isRetry)
+
+	s.requestConnection()
+	select {
+	case <-s.granted:
+		return s.releaseFunc(releasePermit), false, err
+	default:
+	}
+
+	// Give up the permit while waiting, since the broker's messages may need it.
+	releasePermit()
+	select {
+	case <-s.granted:
+	case <-ctx.Done():
+		return s.cancelRequest, true, ctx.Err()
+	}
+
+	releasePermit, err = s.capacityShare.acquire(ctx, isRetry)
+	return s.releaseFunc(releasePermit), true, err
+}
+
+func (s *poolShare) requestConnection() {
+	s.limiter.update(func() {
+		s.waiting++
+	})
+}
+
+// releaseFunc returns a function that releases a retry's connection and then its permit.
+func (s *poolShare) releaseFunc(releasePermit func()) func() {
+	return func() {
+		s.limiter.update(func() {
+			s.inUse--
+			s.releasedAt = time.Now()
+		})
+		releasePermit()
 	}
 }
 
-// take waits for a permit and a connection. The caller must call done, even after an error.
-func (u *user) take(ctx context.Context) (done func(), wasFull bool, err error) {
-	release, err := u.share.take(ctx, true)
-	u.change(func() { u.waiting++ })
-	select {
-	case <-u.granted:
-	default:
-		// The broker's messages may need the permit meanwhile.
-		release()
+// cancelRequest withdraws a request, or gives the connection back if one has been granted in the
+// meantime.
+func (s *poolShare) cancelRequest() {
+	s.limiter.update(func() {
 		select {
-		case <-u.granted:
-		case <-ctx.Done():
-			return func() { u.change(u.withdraw) }, true, ctx.Err()
+		case <-s.granted:
+			s.inUse--
+		default:
+			s.waiting--
 		}
-		wasFull = true
-		release, err = u.share.take(ctx, true)
-	}
-	return func() { u.change(func() { u.held, u.returnedAt = u.held-1, time.Now() }); release() }, wasFull, err
+	})
 }
 
-// withdraw ends a wait, whose connection may have been granted meanwhile.
-func (u *user) withdraw() {
-	select {
-	case <-u.granted:
-		u.held--
-	default:
-		u.waiting--
+func (s *poolShare) setHasEvents(hasEvents bool) {
+	s.limiter.update(func() {
+		s.hasEvents = hasEvents
+	})
+}
+
+func (s *poolShare) setWorkers(workers int) {
+	s.limiter.update(func() {
+		s.workers = workers
+	})
+}
+
+// leave removes the subscription from the limiter.
+func (s *poolShare) leave() {
+	s.limiter.update(func() {
+		s.limiter.shares = slices.DeleteFunc(s.limiter.shares, func(other *poolShare) bool {
+			return other == s
+		})
+	})
+	s.unregister()
+}
+
+// update applies a change under the lock, and then grants any connections that have become
+// available.
+func (l *poolLimiter) update(change func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	l.accrueUsageLocked()
+	change()
+	l.grantLocked()
+}
+
+// accrueUsageLocked charges each share for the connections it has had since the last update.
+func (l *poolLimiter) accrueUsageLocked() {
+	elapsed := time.Since(l.updatedAt).Seconds()
+	l.updatedAt = time.Now()
+
+	decay := math.Exp(-elapsed / usageDecay.Seconds())
+	for _, share := range l.shares {
+		share.usage = share.usage*decay + elapsed*float64(share.inUse+share.reserved)
 	}
 }
 
-// change runs do under the lock, and then grants the connections that fit.
-func (c *connections) change(do func()) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	passed := time.Since(c.changedAt).Seconds()
-	c.changedAt = time.Now()
-	for _, u := range c.users {
-		u.used = u.used*math.Exp(-passed/usageMemory.Seconds()) + passed*float64(u.held+u.kept)
-	}
-	do()
-	slices.SortFunc(c.users, func(a, b *user) int { return cmp.Compare(a.used, b.used) })
-	for _, u := range c.users {
-		// Slow retries can also take all permits of a subscriber that several handlers share.
-		for u.waiting > 0 && u.fits(c.size, nil) && u.fits(u.share.atOnce(), u.share.capacity) {
-			u.waiting, u.held = u.waiting-1, u.held+1
-			u.granted <- struct{}{}
+// grantLocked grants connections to waiting retries and updates the reservations, starting with the
+// share that has the lowest usage.
+func (l *poolLimiter) grantLocked() {
+	slices.SortFunc(l.shares, func(a, b *poolShare) int {
+		return cmp.Compare(a.usage, b.usage)
+	})
+
+	for _, share := range l.shares {
+		for share.waiting > 0 && l.canGrantLocked(share) {
+			share.waiting--
+			share.inUse++
+			share.granted <- struct{}{}
 		}
-		if u.kept = 0; time.Since(u.returnedAt) < keepFor {
-			u.kept = max(min(u.workers-u.waiting, c.size)-u.held, 0)
+
+		share.reserved = 0
+		if time.Since(share.releasedAt) < reservationPeriod {
+			activeWorkers := min(share.workers-share.waiting, l.size)
+			share.reserved = max(activeWorkers-share.inUse, 0)
 		}
 	}
 }
 
-// fits reports whether a further retry may run if at most room retries may run at once. Unless only is nil, it counts only the users
-// of that capacity.
-func (u *user) fits(room int, only *capacity) bool {
-	var kept, last int
-	for _, other := range u.users {
-		if only != nil && other.share.capacity != only {
+// canGrantLocked reports whether share may have another connection.
+func (l *poolLimiter) canGrantLocked(share *poolShare) bool {
+	if !l.hasRoomLocked(share, l.size, nil) {
+		return false
+	}
+
+	// Slow retries could also take every permit of a subscriber that several handlers share, so
+	// apply the same rules among those handlers.
+	scope := share.capacityShare.capacity
+	return l.hasRoomLocked(share, scope.concurrency(), scope)
+}
+
+// hasRoomLocked reports whether share may start another retry, given that at most limit retries may
+// run at once. The limit applies to the shares that use the capacity scope, or to all shares if
+// scope is nil.
+func (l *poolLimiter) hasRoomLocked(share *poolShare, limit int, scope *capacity) bool {
+	free := limit
+	reservedByOthers := 0
+	minFree := 0
+
+	for _, other := range l.shares {
+		if scope != nil && other.capacityShare.capacity != scope {
 			continue
 		}
-		if room -= other.held; other.used < u.used {
-			kept += other.kept
+
+		free -= other.inUse
+		if other.usage < share.usage {
+			reservedByOthers += other.reserved
 		}
-		// A running retry cannot be interrupted, so no handler gets the last connection as its second while another may need a first.
-		if u.held > 0 && other.held == 0 && other.hasEvents {
-			last = 1
+
+		// A running retry can't be interrupted. So a handler that already has a connection doesn't
+		// get the last one while another handler may need its first.
+		mayNeedFirst := other.inUse == 0 && other.hasEvents
+		if share.inUse > 0 && mayNeedFirst {
+			minFree = 1
 		}
 	}
-	return room > max(kept, last)
+
+	return free > reservedByOthers && free > minFree
 }

@@ -12,48 +12,89 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// This file logs parked events. The broker shows no lag for them, so the log may be all that a person sees.
+const (
+	// maxErrorsPerMinute limits how many parked events a subscription logs as errors, per state.
+	// The rest are logged at Info level.
+	maxErrorsPerMinute = 10
 
-var parkedTexts = map[parked.State]string{
+	// suspiciousKeyStreak is the number of consecutive messages with the same ordering key that
+	// suggests the key is too coarse.
+	suspiciousKeyStreak = 20
+)
+
+// parkedLines holds the log line for each state that a failed event can be parked in.
+var parkedLines = map[parked.State]string{
 	parked.Retrying:    "idempotency: event failed and is parked for a retry",
 	parked.Unavailable: "idempotency: event is parked until another service is back",
 	parked.Stuck:       "idempotency: event failed and is parked until you retry or discard it",
 }
 
-// report logs an event that has just been parked. Its first failure is an error, and so is its last.
-func (t *ticket) report(v parked.Verdict, f parked.Failure) {
-	log, text := t.sub.log, parkedTexts[f.State]
-	if t.sub.needsOrder && errors.Is(v.Err, fault.ErrUncertain) {
-		v.Logger = v.Logger.With(watermill.LogFields{"hint": "later events with its ordering key wait behind it until you settle the call"})
+// logParked logs an event that has just been parked. Parked events don't show up as consumer lag,
+// so the log may be the only sign of them. That's why an event's first and last failures are logged
+// as errors.
+func (h *messageHooks) logParked(verdict parked.Verdict, failure parked.Failure) {
+	if failure.State == parked.Behind {
+		h.logCoarseOrderingKey()
+		return
 	}
-	isFirst := t.retry == nil || t.retry.Attempts == 0 || f.State == parked.Retrying && t.retry.Failures == 0
-	switch {
-	case f.State == parked.Behind:
-		t.reportKey()
-	case (isFirst || f.State == parked.Stuck) && log.admit(text, errorsAMinute, time.Minute):
-		v.Logger.Error(text, v.Err, nil)
-	case !isFirst && f.State == parked.Unavailable:
-		log.error("parking: events wait for an unavailable service; they go on when a probe succeeds", v.Err)
-	default:
-		v.Logger.Info(text, watermill.LogFields{"err": v.Err.Error(), "times_parked": f.Attempts})
+
+	logger := verdict.Logger
+	if h.sub.needsOrder && errors.Is(verdict.Err, fault.ErrUncertain) {
+		const hint = "later events with its ordering key wait behind it until you settle the call"
+		logger = logger.With(watermill.LogFields{"hint": hint})
 	}
+
+	isFirst := h.isFirstFailure(failure.State)
+	if !isFirst && failure.State == parked.Unavailable {
+		const line = "parking: events wait for an unavailable service; they go on when a probe succeeds"
+		h.sub.log.throttledError(line, verdict.Err)
+		return
+	}
+
+	line := parkedLines[failure.State]
+	if isFirst || failure.State == parked.Stuck {
+		count := h.sub.log.countOccurrence(line, time.Minute)
+		if count <= maxErrorsPerMinute {
+			logger.Error(line, verdict.Err, nil)
+			return
+		}
+	}
+
+	logger.Info(line, watermill.LogFields{"err": verdict.Err.Error(), "times_parked": failure.Attempts})
 }
 
-// reportKey logs an ordering key that holds up events which probably have nothing to do with each other.
-func (t *ticket) reportKey() {
-	const text = "parking: unrelated events may wait behind a failed one; give them ordering keys with parking.WithKey, or set parking.WithoutOrder"
-	var reason string
-	switch key := t.event.Key; {
-	case key == noKey:
-		reason = "their ordering key is empty"
-	case t.sub.key == nil && t.notes.Kafka != nil && len(t.notes.Kafka.Key) == 0:
-		reason = "their Kafka records have no ordering key, so all of " + key + " waits"
-	case t.sameKeys >= manySameKeys:
-		// A correct program can have one busy ordering key, so this raises no alert.
-		t.sub.log.error(text, fmt.Errorf("the last %d messages all had the ordering key %.100q", t.sameKeys, key))
-		return
-	default:
-		return
+// isFirstFailure reports whether the event has never failed before, or has just had its first
+// failure that counts toward the retry limit.
+func (h *messageHooks) isFirstFailure(newState parked.State) bool {
+	if h.retry == nil || h.retry.Attempts == 0 {
+		return true
 	}
-	t.sub.log.error(logs.Mistake(logs.CoarseOrderingKey, text), errors.New(reason))
+	return newState == parked.Retrying && h.retry.Failures == 0
+}
+
+// logCoarseOrderingKey warns if the event's ordering key is probably making it wait behind an
+// unrelated event.
+func (h *messageHooks) logCoarseOrderingKey() {
+	const line = "parking: unrelated events may wait behind a failed one; " +
+		"give them ordering keys with parking.WithKey, or set parking.WithoutOrder"
+
+	key := h.event.Key
+	record := h.notes.Kafka
+	isOrderedByPartition := h.sub.keyFunc == nil && record != nil && len(record.Key) == 0
+
+	switch {
+	case key == emptyKeyPlaceholder:
+		reason := errors.New("their ordering key is empty")
+		h.sub.log.throttledError(logs.Mistake(logs.CoarseOrderingKey, line), reason)
+
+	case isOrderedByPartition:
+		reason := errors.New("their Kafka records have no ordering key, so all of " + key + " waits")
+		h.sub.log.throttledError(logs.Mistake(logs.CoarseOrderingKey, line), reason)
+
+	case h.keyStreak >= suspiciousKeyStreak:
+		// A correct program can have one busy ordering key, so this isn't reported as a mistake,
+		// which would raise an alert.
+		reason := fmt.Errorf("the last %d messages all had the ordering key %.100q", h.keyStreak, key)
+		h.sub.log.throttledError(line, reason)
+	}
 }

@@ -7,191 +7,245 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// scheduler decides which parked events of a subscription run next. One goroutine owns its fields, and the [poller] writes to
-// its channels.
-type scheduler struct {
-	sub       *subscription
-	polled    chan parked.Backlog
-	mustServe chan struct{}
-	// finished gets a function from each worker, which notes its result.
-	finished chan func()
+const (
+	// rolloutPeriod is how long after startup instances of the previous release may still be
+	// running and failing events.
+	rolloutPeriod = 5 * time.Minute
 
-	running int
-	// isSuspectRunning pauses new retries for an event that may crash the process.
+	// maxLeaseBatch limits how many events one transaction leases, because no event can be parked
+	// for the handler until that transaction ends.
+	maxLeaseBatch = 16
+
+	// maxEventsPerWorker is how many events of one ordering key a worker retries before other keys
+	// get a turn.
+	maxEventsPerWorker = 100
+)
+
+// scheduler decides which of a subscription's parked events to retry next. It leases them and
+// starts a worker goroutine for each.
+//
+// Only the goroutine that calls run changes the scheduler's state, so there's no mutex. The
+// [poller] and the workers reach it through channels.
+type scheduler struct {
+	sub *subscription
+
+	// backlogs and maintenanceRequests are written by the poller.
+	backlogs            chan parked.Backlog
+	maintenanceRequests chan struct{}
+
+	// results receives one value from each worker as it exits.
+	results chan workerResult
+
+	// workers is the number of workers whose result hasn't been received yet.
+	workers int
+
+	// isSuspectRunning is true during the retry of an event that may crash the process. No other
+	// retry starts in the meantime.
 	isSuspectRunning bool
-	// outage probes the events that wait for a service. release probes those that failed before the start, which may have
-	// fixed their bug.
-	outage, release prober
+
+	// hadEvents reports whether the previous poll found any parked events.
+	hadEvents bool
+
+	// outageProber finds out whether an unavailable service has recovered.
+	outageProber prober
+
+	// deployProber finds out whether a new release has fixed the events that failed before it
+	// started.
+	deployProber prober
 }
 
-// prober tries events that will probably fail. Each poll allows one, and each success allows a few more in the same group of errors.
-// So events that can succeed follow at full speed, and a service that is still down gets few calls.
-type prober struct {
-	// waitingAs is the state in which the events stay if they fail as before.
-	waitingAs parked.State
-	take      func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error)
+// workerResult tells the scheduler that a worker has finished.
+type workerResult struct {
+	// leased is the event that the worker was started for.
+	leased *parked.Leased
 
-	running, allowed int
-	// restUntil is when polls allow probes again.
-	last, restUntil time.Time
-	// afterGroup precedes the group whose turn it is.
-	afterGroup string
-	// isDrained reports whether the last search found no event.
-	isDrained bool
+	// probe is nil unless the worker ran a probe.
+	probe *probeResult
 }
 
 func newScheduler(sub *subscription) *scheduler {
-	s := &scheduler{sub: sub, polled: make(chan parked.Backlog, 1), mustServe: make(chan struct{}, 1), finished: make(chan func())}
-	s.outage = prober{waitingAs: parked.Unavailable, take: func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
-		return sub.table.Probe(ctx, sub.name, afterGroup, limit, lease)
-	}}
-	s.release.waitingAs = parked.Retrying
-	s.beginRelease()
+	s := &scheduler{
+		sub:                 sub,
+		backlogs:            make(chan parked.Backlog, 1),
+		maintenanceRequests: make(chan struct{}, 1),
+		results:             make(chan workerResult),
+		outageProber:        prober{state: parked.Unavailable},
+		deployProber:        prober{state: parked.Retrying},
+	}
+	s.deployProber.restart()
 	return s
 }
 
-// beginRelease gives one more try to each event that has failed until now.
-func (s *scheduler) beginRelease() {
-	began := time.Now()
-	s.release.isDrained = false
-	s.release.take = func(ctx context.Context, afterGroup string, limit int) ([]parked.Leased, error) {
-		return s.sub.table.ProbeRetrying(ctx, s.sub.name, afterGroup, limit, time.Since(began), lease)
-	}
-}
-
-// run returns when ctx has ended and all workers have.
+// run schedules retries until ctx is canceled, and then waits for the workers to finish.
 func (s *scheduler) run(ctx context.Context) {
-	defer s.watch(ctx)()
-	rolledOut, hadEvents, pool := time.After(rollout), false, s.sub.connections
+	leavePoller := joinPoller(ctx, s)
+	defer leavePoller()
+
+	rolloutEnded := time.After(rolloutPeriod)
+
 	for ctx.Err() == nil {
-		mayBeDue := false
-		select {
-		case <-ctx.Done():
-		case <-rolledOut:
-			s.beginRelease()
-		case <-s.mustServe:
-			s.sub.log.use(ctx, func(ctx context.Context) error { return s.sub.table.Serve(ctx, s.sub.name) })
-		case note := <-s.finished:
-			note()
-			s.noteOthers()
-			mayBeDue = true
-		case backlog := <-s.polled:
-			if hadEvents && backlog.Events == 0 {
-				s.sub.log.logger.Info("parking: no event is parked any more", nil)
-			}
-			hadEvents = backlog.Events > 0
-			pool.change(func() { pool.hasEvents = backlog.IsDue || backlog.HasRetrying })
-			if mayBeDue = backlog.IsDue; mayBeDue {
-				s.outage.allowOne()
-			} else if s.running == 0 {
-				s.sub.pace.reset()
-			}
-			// No further event can have failed before the release began, so it stays drained.
-			if s.release.isDrained = s.release.isDrained || !backlog.HasRetrying; !s.release.isDrained {
-				s.release.allowOne()
-			}
-		}
-		s.startProbes(ctx, &s.outage)
-		s.startProbes(ctx, &s.release)
+		mayBeDue := s.waitForWork(ctx, rolloutEnded)
+
+		s.startProbes(ctx, &s.outageProber)
+		s.startProbes(ctx, &s.deployProber)
 		if mayBeDue {
-			s.startRetries(ctx)
+			s.startDueRetries(ctx)
 		}
-		// A worker counts until its successor has started, so that its connection stays kept.
-		pool.change(func() { pool.workers = s.running })
+
+		// Report the count only now that finished workers have been replaced, so that their
+		// connections stay reserved in between.
+		s.sub.poolShare.setWorkers(s.workers)
 	}
-	for s.running > 0 {
-		(<-s.finished)()
+
+	for s.workers > 0 {
+		s.handleResult(<-s.results)
 	}
 }
 
-// noteOthers notes the results of all workers that have finished, so that one transaction takes events for all of them.
-func (s *scheduler) noteOthers() {
+// waitForWork waits for the next notification and handles it. It reports whether it's worth
+// querying the table for due events.
+func (s *scheduler) waitForWork(ctx context.Context, rolloutEnded <-chan time.Time) bool {
+	select {
+	case backlog := <-s.backlogs:
+		s.handleBacklog(backlog)
+		return backlog.IsDue
+
+	case result := <-s.results:
+		s.handleResult(result)
+		s.handlePendingResults()
+		return true
+
+	case <-s.maintenanceRequests:
+		s.maintainTable(ctx)
+		return false
+
+	case <-rolloutEnded:
+		// Old instances may have failed more events since this one started.
+		s.deployProber.restart()
+		return false
+
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// handleBacklog updates the scheduler with the result of a poll.
+func (s *scheduler) handleBacklog(backlog parked.Backlog) {
+	if s.hadEvents && backlog.Events == 0 {
+		s.sub.log.Info("parking: no event is parked any more", nil)
+	}
+	s.hadEvents = backlog.Events > 0
+
+	s.sub.poolShare.setHasEvents(backlog.IsDue || backlog.HasRetrying)
+
+	if backlog.IsDue {
+		s.outageProber.allowOne()
+	} else if s.workers == 0 {
+		s.sub.pacer.reset()
+	}
+
+	// The deploy prober only takes events that failed before its cutoff. No more of those can
+	// appear, so once it has run out, polls don't revive it.
+	if !backlog.HasRetrying {
+		s.deployProber.isExhausted = true
+	}
+	if !s.deployProber.isExhausted {
+		s.deployProber.allowOne()
+	}
+}
+
+func (s *scheduler) handleResult(result workerResult) {
+	s.workers--
+
+	if result.leased.MayCrash() {
+		s.isSuspectRunning = false
+	}
+	if result.probe != nil {
+		s.finishProbe(result.leased, result.probe)
+	}
+}
+
+// handlePendingResults collects every other worker that has already finished, so that a single
+// transaction can lease new events for all of them.
+func (s *scheduler) handlePendingResults() {
 	for {
 		select {
-		case note := <-s.finished:
-			note()
+		case result := <-s.results:
+			s.handleResult(result)
 		default:
 			return
 		}
 	}
 }
 
-// room returns how many more events may be taken.
-func (s *scheduler) room() int {
+// maintainTable writes the subscription's heartbeat and repairs its parked events.
+func (s *scheduler) maintainTable(ctx context.Context) {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	if err := s.sub.table.Serve(queryCtx, s.sub.name); err != nil {
+		s.sub.log.tableError(ctx, err)
+	}
+}
+
+// startDueRetries leases due events and starts their workers, until it runs out of events or
+// reaches the worker limit.
+func (s *scheduler) startDueRetries(ctx context.Context) {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	for {
+		limit := s.leaseLimit()
+		if limit <= 0 {
+			return
+		}
+
+		due, err := s.sub.table.Lease(queryCtx, s.sub.name, limit, leaseDuration)
+		if err != nil {
+			s.sub.log.tableError(ctx, err)
+			return
+		}
+
+		for _, leased := range due {
+			s.countWorker(&leased)
+			go s.runRetries(ctx, &leased)
+		}
+		if len(due) < limit {
+			return
+		}
+	}
+}
+
+// leaseLimit returns how many events the next query may lease. It's negative if the worker limit
+// has dropped below the number of running workers.
+func (s *scheduler) leaseLimit() int {
 	if s.isSuspectRunning || s.sub.pause.IsOn() {
 		return 0
 	}
-	return min(s.sub.pace.workers(s.sub.share.atOnce(), s.sub.table.Pool().Size)-s.running, maxLeased)
+
+	workerLimit := s.sub.pacer.workerLimit(s.sub.concurrency(), s.sub.table.Pool().Size)
+	return min(workerLimit-s.workers, maxLeaseBatch)
 }
 
-func (s *scheduler) startProbes(ctx context.Context, p *prober) {
-	s.sub.log.use(ctx, func(timed context.Context) error {
-		for room := s.room(); p.allowed > 0 && room > 0; room = s.room() {
-			events, err := p.take(timed, p.afterGroup, min(p.allowed, room))
-			if len(events) == 0 {
-				p.allowed, p.isDrained = 0, err == nil
-				return err
-			}
-			for _, e := range events {
-				s.startProbe(ctx, p, &e)
-			}
+// countWorker records that a worker is about to start. [scheduler.handleResult] undoes it.
+func (s *scheduler) countWorker(leased *parked.Leased) {
+	s.workers++
+	s.isSuspectRunning = leased.MayCrash()
+}
+
+// runRetries is the worker for a due event. It retries that event and then the ones waiting behind
+// it, until one of them fails.
+func (s *scheduler) runRetries(ctx context.Context, first *parked.Leased) {
+	leased := first
+	for count := 1; leased != nil; count++ {
+		mode := retryAndContinue
+		if count >= maxEventsPerWorker || leased.MayCrash() {
+			mode = retryAndStop
 		}
-		return nil
-	})
-}
 
-func (s *scheduler) startProbe(ctx context.Context, p *prober, e *parked.Leased) {
-	p.allowed, p.running, p.last = p.allowed-1, p.running+1, time.Now()
-	afterGroup := p.afterGroup
-	var state parked.State
-	s.start(e, func() { state = s.sub.probe(ctx, e) }, func() {
-		p.running--
-		if state == p.waitingAs || state == parked.Unavailable {
-			p.fail(e.Group, s.sub.share.atOnce() == 1)
-		} else {
-			p.afterGroup, p.allowed = afterGroup, min(p.allowed+probesPerSuccess, maxProbes)
-		}
-	})
-}
-
-func (s *scheduler) startRetries(ctx context.Context) {
-	s.sub.log.use(ctx, func(timed context.Context) error {
-		for room := s.room(); room > 0; room = s.room() {
-			due, err := s.sub.table.Lease(timed, s.sub.name, room, lease)
-			for _, e := range due {
-				s.start(&e, func() { s.sub.drain(ctx, &e) }, func() {})
-			}
-			if len(due) < room {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-// start runs work on a goroutine of its own, and then note on that of the scheduler.
-func (s *scheduler) start(e *parked.Leased, work, note func()) {
-	s.running, s.isSuspectRunning = s.running+1, e.MayCrash()
-	go func() {
-		work()
-		s.finished <- func() {
-			s.running, s.isSuspectRunning = s.running-1, s.isSuspectRunning && !e.MayCrash()
-			note()
-		}
-	}()
-}
-
-func (p *prober) allowOne() {
-	if p.running == 0 && time.Now().After(p.restUntil) || time.Since(p.last) > probeWait {
-		p.allowed = max(p.allowed, 1)
+		result := s.sub.retry(ctx, leased, mode)
+		leased = result.next
 	}
-}
 
-// fail gives the next turn to another group.
-func (p *prober) fail(group string, isOneAtATime bool) {
-	p.afterGroup = group
-	// A handler that gets one message at a time must not spend all its time on probes that time out.
-	if isOneAtATime {
-		p.restUntil = time.Now().Add(time.Since(p.last))
-	}
+	s.results <- workerResult{leased: first}
 }

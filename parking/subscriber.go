@@ -16,20 +16,25 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber ID. The handler must
-// be protected with Install.
+var errNoHost = errors.New("the idempotency middleware does not protect its handler; " +
+	"call Install on the router before Run, " +
+	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
+
+// Subscriber enables parking for one handler, like [Wrap], and also sets that handler's subscriber
+// ID. The handler must be protected with Install.
 //
-// If the setup is invalid, router.Run returns an error wrapping [idempotency.ErrSetup]. That includes a subscriberID
-// that conflicts with the middleware's options, and a new subscriberID for a handler that already has claims under its
-// default ID or parked events in a [Lot].
+// If the setup is invalid, router.Run returns an error wrapping [idempotency.ErrSetup]. That
+// includes a subscriberID that conflicts with the middleware's options, and a new subscriberID for
+// a handler that already has claims under its default ID or parked events in a [Lot].
 //
-// Deprecated: Use [Wrap]. Keep the same subscriber ID, or old events will be treated as new and parked events won't be
-// retried. If the middleware's options don't already give the handler that ID, assign it with
-// [idempotency.WithSubscriberIDs]; unless you also set a subscriber prefix, the map must list every protected handler.
-// Old and new instances can then run side by side.
+// Deprecated: Use [Wrap]. Keep the same subscriber ID, or old events will be treated as new and
+// parked events won't be retried. If the middleware's options don't already give the handler that
+// ID, assign it with [idempotency.WithSubscriberIDs]; unless you also set a subscriber prefix, the
+// map must list every protected handler. Old and new instances can then run side by side.
 func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) message.Subscriber {
 	tag := parked.NewTag(subscriberID)
-	return &subscriber{name: subscriberID, inner: sub, tag: tag, lot: func(ctx context.Context) (*Lot, error) {
+
+	openBackend := func(ctx context.Context) (*backend, error) {
 		host, err := parked.FindHost(ctx, tag)
 		if err != nil {
 			return nil, err
@@ -37,60 +42,53 @@ func Subscriber(subscriberID string, sub message.Subscriber, opts ...Option) mes
 		if host == nil {
 			return nil, errNoHost
 		}
-		return hostedLot(ctx, host, subscriberID, opts)
-	}}
-}
-
-// hostedLot returns the lot of a handler in the store of its middleware.
-func hostedLot(ctx context.Context, host *parked.Host, subscriberID string, opts []Option) (*Lot, error) {
-	lot, err := newLot(ctx, host, opts)
-	if err != nil || lot.table == nil {
-		return lot, err
+		return newHandlerBackend(ctx, host, subscriberID, opts)
 	}
-	return lot, lot.checkMove(ctx, host, subscriberID)
+
+	return &subscriber{name: subscriberID, inner: sub, tag: tag, openBackend: openBackend}
 }
 
-var errNoHost = errors.New("the idempotency middleware does not protect its handler; call Install on the router before Run, " +
-	"and if you wrap this subscriber, keep it in a field of type message.Subscriber")
-
+// subscriber adds parking to the broker's subscriber for one handler. It validates the setup, and
+// leaves the rest to a [subscription].
 type subscriber struct {
-	_     compat.Boundary
-	name  string
+	// This marker keeps outer wrappers from inspecting inner, which Subscribe does itself. It must
+	// be the first field.
+	_ compat.Boundary
+
+	// name is the name that the handler's events are parked under.
+	name string
+
+	// inner is the broker's subscriber.
 	inner message.Subscriber
-	// tag is zero unless the name is the subscriber ID.
+
+	// tag is set if name is the handler's subscriber ID, and zero for a Lot's subscriber. Install
+	// finds it by reflection.
 	tag parked.Tag
-	lot func(ctx context.Context) (*Lot, error)
+
+	// openBackend is called by Subscribe, since the middleware's store isn't known any earlier.
+	openBackend func(ctx context.Context) (*backend, error)
 }
 
 // Subscribe implements [message.Subscriber].
 func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	lot, err := s.reserveName(ctx)
+	if err := s.validate(); err != nil {
+		return nil, s.setupError(err)
+	}
+
+	b, err := s.openBackend(ctx)
 	if err != nil {
-		if !errors.Is(err, idempotency.ErrSetup) {
-			err = fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
-		}
-		return nil, fmt.Errorf("parking: subscriber %q: %w", s.name, err)
+		return nil, s.setupError(err)
 	}
-	sub := newSubscription(lot, s, topic, pause.From(ctx))
-	subscribe, run := sub.subscribe, sub.run
-	if lot.table == nil {
-		subscribe, run = sub.subscribeInMemory, sub.passThrough
+
+	if err := s.reserveName(b); err != nil {
+		return nil, s.setupError(err)
 	}
-	ctx = settings.Check(ctx, settings.Handler{Name: s.name, SubscriberID: s.name, Logger: lot.logger}, s.inner, topic)
-	received, err := subscribe(ctx, s.inner)
-	if err != nil {
-		lot.subscribed.Delete(s.name)
-		return nil, err
-	}
-	go func() {
-		run(ctx, received)
-		lot.subscribed.Delete(s.name)
-		close(sub.out)
-	}()
-	return sub.out, nil
+
+	return s.startSubscription(ctx, b, topic)
 }
 
-// SubscribeInitialize implements [message.SubscribeInitializer]. It does nothing if the wrapped subscriber has no such method.
+// SubscribeInitialize implements [message.SubscribeInitializer]. It does nothing if the broker's
+// subscriber doesn't implement that interface.
 func (s *subscriber) SubscribeInitialize(topic string) error {
 	if initializer, ok := s.inner.(message.SubscribeInitializer); ok {
 		return initializer.SubscribeInitialize(topic)
@@ -106,7 +104,8 @@ func (s *subscriber) Close() error {
 	return s.inner.Close()
 }
 
-// String returns the router's name for the wrapped subscriber, so that the labels of Watermill's metrics stay.
+// String returns the name that the router would give the broker's subscriber, so that enabling
+// parking doesn't change the labels of Watermill's metrics.
 func (s *subscriber) String() string {
 	if stringer, ok := s.inner.(fmt.Stringer); ok {
 		return stringer.String()
@@ -114,34 +113,79 @@ func (s *subscriber) String() string {
 	return strings.TrimPrefix(fmt.Sprintf("%T", s.inner), "*")
 }
 
-// reserveName returns the lot in which the name is now in use.
-func (s *subscriber) reserveName(ctx context.Context) (*Lot, error) {
+// validate checks the arguments that the subscriber was created with.
+func (s *subscriber) validate() error {
 	switch s.inner.(type) {
 	case nil:
-		return nil, errors.New("it wraps nil; pass the broker's subscriber")
+		return errors.New("it wraps nil; pass the broker's subscriber")
 	case *subscriber, *wrapped:
-		return nil, errors.New("it is wrapped twice; pass the broker's subscriber")
+		return errors.New("it is wrapped twice; pass the broker's subscriber")
 	}
+
 	if err := event.CheckID(s.name, idempotency.MaxSubscriberIDLength); err != nil {
-		return nil, fmt.Errorf("the %s is invalid: %w", s.term(), err)
-	}
-	lot, err := s.lot(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if _, isTaken := lot.subscribed.LoadOrStore(s.name, true); isTaken {
-		if s.tag == (parked.Tag{}) {
-			return nil, errors.New("two handlers would get each other's events; give each its own name in the Lot")
+		term := "name"
+		if s.nameIsSubscriberID() {
+			term = "subscriber ID"
 		}
-		return nil, errors.New("two handlers would get each other's events; if they must share their subscriber ID, use a Lot, and give each its own name there")
+		return fmt.Errorf("the %s is invalid: %w", term, err)
 	}
-	return lot, nil
+
+	return nil
 }
 
-// term returns what errors call the subscriber's name.
-func (s *subscriber) term() string {
-	if s.tag == (parked.Tag{}) {
-		return "name"
+// reserveName marks the subscriber's name as in use, or fails if another handler already has it.
+func (s *subscriber) reserveName(b *backend) error {
+	_, isTaken := b.namesInUse.LoadOrStore(s.name, true)
+	if !isTaken {
+		return nil
 	}
-	return "subscriber ID"
+
+	if s.nameIsSubscriberID() {
+		return errors.New("two handlers would get each other's events; " +
+			"if they must share their subscriber ID, use a Lot, and give each its own name there")
+	}
+	return errors.New("two handlers would get each other's events; give each its own name in the Lot")
+}
+
+// startSubscription subscribes to the broker and starts delivering messages. It frees the reserved
+// name when the subscription fails or ends.
+func (s *subscriber) startSubscription(ctx context.Context, b *backend, topic string) (<-chan *message.Message, error) {
+	sub := newSubscription(b, s, topic, pause.From(ctx))
+
+	subscribe := sub.subscribe
+	run := sub.run
+	if b.table == nil {
+		subscribe = sub.subscribeInMemory
+		run = sub.runInMemory
+	}
+
+	handler := settings.Handler{Name: s.name, SubscriberID: s.name, Logger: b.logger}
+	ctx = settings.Check(ctx, handler, s.inner, topic)
+
+	received, err := subscribe(ctx, s.inner)
+	if err != nil {
+		b.namesInUse.Delete(s.name)
+		return nil, err
+	}
+
+	go func() {
+		run(ctx, received)
+		b.namesInUse.Delete(s.name)
+		close(sub.out)
+	}()
+
+	return sub.out, nil
+}
+
+// setupError adds the subscriber's name to err, and makes sure that it wraps
+// [idempotency.ErrSetup].
+func (s *subscriber) setupError(err error) error {
+	if !errors.Is(err, idempotency.ErrSetup) {
+		err = fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+	}
+	return fmt.Errorf("parking: subscriber %q: %w", s.name, err)
+}
+
+func (s *subscriber) nameIsSubscriberID() bool {
+	return s.tag != parked.Tag{}
 }

@@ -2,9 +2,7 @@ package parking
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"sync"
 
@@ -14,132 +12,184 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// noKey stands for the empty key, which would keep no order in the table.
-const noKey = "(no key)"
-
-// subscription merges the broker's messages with the retries of one name.
+// subscription merges the broker's messages with the retries of one handler's parked events, and
+// delivers both to the router on a single channel. It's the center of the package:
+//
+//   - Every message gets [messageHooks], through which the middleware parks the event if it fails.
+//     That path starts at [messageHooks.Park].
+//   - A [poller] watches the table, and a [scheduler] leases the events that are ready for another
+//     attempt. That path continues in [subscription.retry].
+//   - A [capacity], a [poolLimiter] and a [pacer] keep retries and new messages from starving each
+//     other.
 type subscription struct {
-	*Lot
-	name, topic string
-	// isNameID reports whether the name must be the subscriber ID.
-	isNameID bool
-	out      chan *message.Message
-	log      *sparseLog
-	// pause is nil unless a person can pause the handler.
+	*backend
+
+	// name is the name that the handler's events are parked under.
+	name string
+
+	// nameIsSubscriberID reports whether the middleware has to use name as the subscriber ID.
+	nameIsSubscriberID bool
+
+	topic string
+	log   *throttledLogger
+	pacer *pacer
+
+	// out is the channel that the router reads.
+	out chan *message.Message
+
+	// pause is nil unless an operator can pause the handler.
 	pause *pause.Switch
 
-	share       *share
-	pace        *pace
-	connections *user
+	// capacityShare is set by subscribe and poolShare by run, both before the first message is
+	// delivered.
+	capacityShare *capacityShare
+	poolShare     *poolShare
 
-	// lastKey is the ordering key of the broker's last message, and sameKeys counts the messages in a row that had it.
-	lastKey  string
-	sameKeys int
+	// keyStreak is only used by the goroutine that calls run.
+	keyStreak streakCounter
 }
 
-func newSubscription(l *Lot, s *subscriber, topic string, p *pause.Switch) *subscription {
+func newSubscription(b *backend, s *subscriber, topic string, pauseSwitch *pause.Switch) *subscription {
+	logger := b.logger.With(watermill.LogFields{"subscriber": s.name, "name": s.name, "topic": topic})
+
 	return &subscription{
-		Lot: l, name: s.name, topic: topic, isNameID: s.tag != parked.Tag{}, out: make(chan *message.Message), pace: newPace(), pause: p,
-		log: newSparseLog(l.logger.With(watermill.LogFields{"subscriber": s.name, "name": s.name, "topic": topic})),
+		backend:            b,
+		name:               s.name,
+		nameIsSubscriberID: s.nameIsSubscriberID(),
+		topic:              topic,
+		log:                newThrottledLogger(logger),
+		pacer:              newPacer(),
+		out:                make(chan *message.Message),
+		pause:              pauseSwitch,
 	}
 }
 
-// subscribe returns the broker's messages.
+// subscribe subscribes to the broker and returns its messages.
 func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
-	// Only the outermost subscriber counts, because it may subscribe several times to another.
-	var once sync.Once
-	//nolint:unconvert // The compiler checks the contract.
-	announce := contract.CapacityFunc(func(owner message.Subscriber, n int) { once.Do(func() { s.share = newShare(owner, n) }) })
-	received, err := pause.Subscribe(context.WithValue(ctx, contract.CapacityKey{}, announce), inner, s.topic)
+	// The parallel subscribers in kafkamessage and amqpmessage announce their concurrency limit
+	// during Subscribe. Watermill's interface has no way to return it, so they look for a callback
+	// in the context.
+	announce := s.newCapacityCallback()
+	subscribeCtx := context.WithValue(ctx, contract.CapacityKey{}, announce)
+	received, err := pause.Subscribe(subscribeCtx, inner, s.topic)
+
+	// If the subscriber announced nothing, fall back to a capacity that's learned from its
+	// messages.
 	announce(nil, 0)
+
 	if err != nil {
-		s.share.leave()
+		s.capacityShare.leave()
 		return nil, err
 	}
-	s.log.logger.Debug("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
-	// The subscriptions of a router start one after the other, so they need only one connection for this. If the table is busy, the
-	// poller makes up for it.
-	soon, cancel := context.WithTimeout(ctx, pollInterval)
-	defer cancel()
-	if err := s.table.Serve(soon, s.name); err != nil {
-		s.log.logger.Debug("parking: cannot note in the table that the subscriber is running", watermill.LogFields{"err": err.Error()})
-	}
+
+	s.log.Debug("parking: subscribed; events stay in order only if all instances of the handler use parking", nil)
+	s.writeFirstHeartbeat(ctx)
 	return received, nil
 }
 
-// run gives each message a ticket, until the broker's subscription ends.
+// run forwards the broker's messages and retries parked events, until received is closed.
 //
 //nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
-	defer s.share.leave()
-	var leavePool func()
-	s.connections, leavePool = joinPool(s.table.Pool(), s.share)
-	defer leavePool()
-	var jobs sync.WaitGroup
-	defer jobs.Wait()
+	defer s.capacityShare.leave()
+
+	s.poolShare = joinPool(s.table.Pool(), s.capacityShare)
+	defer s.poolShare.leave()
+
+	var background sync.WaitGroup
+	defer background.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	jobs.Go(func() { newScheduler(s).run(ctx) })
+
+	background.Go(func() {
+		newScheduler(s).run(ctx)
+	})
 
 	for msg := range received {
-		s.share.noteOpen(msg)
-		t := s.ticketFor(msg)
-		msg.SetContext(context.WithValue(msg.Context(), parked.HooksKey{}, t))
+		s.capacityShare.capacity.observe(msg)
+
+		hooks := s.newBrokerHooks(msg)
+		msg.SetContext(context.WithValue(msg.Context(), parked.HooksKey{}, hooks))
 		s.out <- msg
-		jobs.Go(func() { s.logBypass(ctx, msg, t) })
+
+		background.Go(func() {
+			s.watchForBypass(ctx, msg, hooks)
+		})
 	}
 }
 
-// ticketFor copies the message, because outer middleware may change it and runs again in a retry.
-func (s *subscription) ticketFor(msg *message.Message) *ticket {
-	t := newTicket(s)
-	t.notes.Kafka = kafkaRecordOf(msg.Context())
-	t.event = parked.Event{
-		Name: s.name, Topic: s.topic,
-		Message: &message.Message{UUID: msg.UUID, Metadata: maps.Clone(msg.Metadata), Payload: bytes.Clone(msg.Payload)},
+// newCapacityCallback returns the function that sets s.capacityShare. Only its first call counts,
+// because the outermost subscriber may subscribe several times to an inner one that announces a
+// limit of its own.
+func (s *subscription) newCapacityCallback() contract.CapacityFunc {
+	var once sync.Once
+
+	return func(owner message.Subscriber, concurrency int) {
+		once.Do(func() {
+			s.capacityShare = joinCapacity(owner, concurrency)
+		})
 	}
+}
+
+// writeFirstHeartbeat records in the table that the handler is running. A router subscribes its
+// handlers one after another, so doing this synchronously takes only one connection for all of
+// them. If the table is busy, the poller writes the heartbeat later.
+func (s *subscription) writeFirstHeartbeat(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, defaultPollInterval)
+	defer cancel()
+
+	if err := s.table.Serve(ctx, s.name); err != nil {
+		const line = "parking: cannot note in the table that the subscriber is running"
+		s.log.Debug(line, watermill.LogFields{"err": err.Error()})
+	}
+}
+
+// newBrokerHooks returns the hooks for a message from the broker.
+func (s *subscription) newBrokerHooks(msg *message.Message) *messageHooks {
+	// Outer middleware may modify the message, and runs again on a retry, so what gets parked has
+	// to be a copy of the message as it arrived.
+	original := &message.Message{
+		UUID:     msg.UUID,
+		Metadata: maps.Clone(msg.Metadata),
+		Payload:  bytes.Clone(msg.Payload),
+	}
+
+	hooks := newMessageHooks(s, parked.Event{Name: s.name, Topic: s.topic, Message: original})
+	hooks.notes.Kafka = kafkaRecordOf(msg.Context())
+
 	if s.needsOrder {
-		t.event.Key = cmp.Or(s.keyOf(msg, t.notes.Kafka), noKey)
-		if t.event.Key != s.lastKey {
-			s.lastKey, s.sameKeys = t.event.Key, 0
+		key := s.orderingKey(msg, hooks.notes.Kafka)
+		if key == "" {
+			key = emptyKeyPlaceholder
 		}
-		s.sameKeys++
-		t.sameKeys = s.sameKeys
+
+		hooks.event.Key = key
+		hooks.keyStreak = s.keyStreak.add(key)
 	}
-	return t
+
+	return hooks
 }
 
-func (s *subscription) keyOf(msg *message.Message, record *parked.KafkaRecord) string {
-	if s.key != nil {
-		defer func() {
-			if r := recover(); r != nil {
-				s.log.error(logs.Mistake(logs.ParkingKeyPanic, "parking: the function of WithKey panicked, so the event has the empty ordering key; let it accept every message"), fmt.Errorf("%v", r))
-			}
-		}()
-		return s.key(msg)
-	}
-	if key, ok := msg.Context().Value(contract.OrderKey{}).(string); ok {
-		return key
-	}
-	if record != nil {
-		return orderOf(record)
-	}
-	return ""
-}
-
-// logBypass logs a message that is settled before it reaches the middleware.
-func (s *subscription) logBypass(ctx context.Context, msg *message.Message, t *ticket) {
+// watchForBypass logs a mistake if msg is acked or nacked before it reaches the middleware.
+func (s *subscription) watchForBypass(ctx context.Context, msg *message.Message, hooks *messageHooks) {
 	select {
-	case <-t.begun:
+	case <-hooks.begun:
 	case <-ctx.Done():
 	case <-msg.Acked():
 	case <-msg.Nacked():
 	}
-	if !wait.IsClosed(t.begun) && ctx.Err() == nil {
-		s.log.error(logs.Mistake(logs.CannotPark, "parking: a message cannot be parked, so later events may overtake it"), errBypassed)
+
+	if !hooks.hasBegun() && ctx.Err() == nil {
+		const line = "parking: a message cannot be parked, so later events may overtake it"
+		s.log.throttledError(logs.Mistake(logs.CannotPark, line), errBypassed)
 	}
+}
+
+// concurrency returns how many messages the broker's subscriber normally delivers at once.
+func (s *subscription) concurrency() int {
+	return s.capacityShare.capacity.concurrency()
 }

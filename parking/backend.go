@@ -1,0 +1,83 @@
+package parking
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables/stores"
+)
+
+// backend is a parking table together with the options for using it. [Wrap] and [Subscriber] create
+// one for each handler when it subscribes, while all the subscribers of a [Lot] share one.
+type backend struct {
+	config
+
+	// table is nil if the store is an idempotencytest.MemStore.
+	table parked.Table
+
+	// namesInUse is the set of names that have a running subscription. It's shared by the handlers
+	// of one router or one Lot.
+	namesInUse *sync.Map
+}
+
+// newBackend applies and validates the options, and checks that the host's store has a usable
+// parking table.
+func newBackend(ctx context.Context, host *parked.Host, opts []Option) (*backend, error) {
+	cfg, err := newConfig(host.Logger, opts)
+	if err != nil {
+		return nil, err
+	}
+
+	if isInMemory(host.Store) {
+		if err := cfg.validate(); err != nil {
+			return nil, err
+		}
+		return &backend{config: cfg, namesInUse: host.Subscribed}, nil
+	}
+
+	// Report an unsuitable store and invalid options together, so the user can fix both at once.
+	table, storeErr := findTable(host.Store)
+	optionsErr := cfg.validate()
+	if storeErr != nil || optionsErr != nil {
+		return nil, errors.Join(storeErr, optionsErr)
+	}
+
+	if err := table.Check(ctx); err != nil {
+		return nil, err
+	}
+	return &backend{config: cfg, table: table, namesInUse: host.Subscribed}, nil
+}
+
+// newHandlerBackend returns the backend for a handler that parks events under its subscriber ID, in
+// its middleware's store.
+func newHandlerBackend(ctx context.Context, host *parked.Host, subscriberID string, opts []Option) (*backend, error) {
+	b, err := newBackend(ctx, host, opts)
+	if err != nil {
+		return nil, err
+	}
+	if b.table == nil {
+		return b, nil
+	}
+
+	if err := checkOrphanedEvents(ctx, b.table, subscriberID); err != nil {
+		return nil, err
+	}
+	if err := checkOrphanedClaims(ctx, b.table, subscriberID, host.DefaultID); err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// findTable returns the parking table of store, or of a store that it wraps.
+func findTable(store any) (parked.Table, error) {
+	found, ok := stores.Find[parked.Store](store)
+	if !ok {
+		return nil, fmt.Errorf("%w: a %T cannot park events; "+
+			"use a store of postgres or sqlstore, or add the method Unwrap() idempotency.Store",
+			errors.ErrUnsupported, store)
+	}
+	return found.ParkingTable(), nil
+}

@@ -1,0 +1,115 @@
+package parking
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// This file has the startup checks for a changed setup that would orphan a handler's parked events
+// or claims, leaving them under a name that the handler no longer uses.
+
+// checkOrphanedEvents refuses to start a handler that has switched from a [Lot] to [Wrap] or
+// [Subscriber] while it still has events parked under another name. It also refuses a subscriber ID
+// that's the name of another handler's parked events.
+func checkOrphanedEvents(ctx context.Context, table parked.Table, subscriberID string) error {
+	names, err := table.Names(ctx)
+	if err != nil {
+		return err
+	}
+
+	// Old instances may park more events under the old name during the rollout. That mustn't keep
+	// later instances from starting, so the poller logs those events instead.
+	isFirstStart := !slices.ContainsFunc(names, func(name parked.Name) bool {
+		return name.Name == subscriberID
+	})
+
+	for _, name := range names {
+		hasEvents := name.SubscriberID != ""
+		if !hasEvents || name.SubscriberID == name.Name {
+			continue
+		}
+
+		takesOthersEvents := name.Name == subscriberID
+		leavesOwnEvents := name.SubscriberID == subscriberID && isFirstStart
+		if takesOthersEvents || leavesOwnEvents {
+			return fmt.Errorf("subscriber ID %q has parked events under the name %q; "+
+				"keep Lot.Subscriber until they are processed or discarded, "+
+				"and then use parking.Wrap with subscriber ID %[1]q", name.SubscriberID, name.Name)
+		}
+	}
+
+	return nil
+}
+
+// checkOrphanedClaims refuses to give a handler a new subscriber ID if it has claims under its
+// default ID. The middleware itself logs any other IDs that the handler may have had.
+func checkOrphanedClaims(ctx context.Context, table parked.Table, subscriberID, defaultID string) error {
+	if subscriberID == defaultID {
+		return nil
+	}
+
+	isAlreadyInUse, err := table.HasClaims(ctx, subscriberID)
+	if err != nil {
+		return err
+	}
+	if isAlreadyInUse {
+		return nil
+	}
+
+	hasOldClaims, err := table.HasClaims(ctx, defaultID)
+	if err != nil {
+		return err
+	}
+	if hasOldClaims {
+		return fmt.Errorf("the handler's claims have subscriber ID %q, so their events would be processed again; "+
+			"use parking.Wrap, which keeps that ID, "+
+			"or rename the handler if the claims are another handler's", defaultID)
+	}
+
+	return nil
+}
+
+// logOrphanedEvents logs a mistake if an unprotected handler still has parked events from when it
+// was protected, since nothing will retry them.
+func logOrphanedEvents(ctx context.Context, host *parked.Host) {
+	// WithSubscriberID maps every handler name to the same ID, so any parked events may belong to
+	// the protected handler that's running with that ID.
+	if host.IsRunning(host.DefaultID) {
+		return
+	}
+
+	fields := watermill.LogFields{"subscriber": host.DefaultID}
+
+	hasEvents, err := hasParkedEvents(ctx, host.Store, host.DefaultID)
+	if err != nil {
+		// An unprotected handler doesn't need the table, so it starts anyway.
+		const line = "parking: cannot look for parked events of a handler that is left out"
+		host.Logger.Debug(line, fields.Add(watermill.LogFields{"err": err.Error()}))
+	}
+
+	if hasEvents {
+		const line = "parking: a handler that is left out has parked events, and later events overtake them; " +
+			"protect it again until they are processed, or discard them"
+		host.Logger.Error(logs.Mistake(logs.ParkedAndLeftOut, line), nil, fields)
+	}
+}
+
+// hasParkedEvents reports whether it found events with the given subscriber ID, under any name.
+func hasParkedEvents(ctx context.Context, store parked.Identified, subscriberID string) (bool, error) {
+	table, err := findTable(store)
+	if err != nil {
+		return false, err
+	}
+
+	names, err := table.Names(ctx)
+	hasEvents := slices.ContainsFunc(names, func(name parked.Name) bool {
+		return name.SubscriberID == subscriberID
+	})
+	return hasEvents, err
+}

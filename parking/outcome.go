@@ -1,0 +1,137 @@
+package parking
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// These errors describe a delivery that went wrong outside the middleware.
+var (
+	errBypassed = errors.New("the message was acked or nacked before it reached the idempotency middleware; " +
+		"install that on the handler, and check outer middleware")
+
+	errIncomplete = errors.New("the retry was not completed; " +
+		"see the log for errors of outer middleware, the publisher or the database")
+
+	errCrashLoop = errors.New("several retries in a row never ended, so this event may crash the process, " +
+		"or the database did not save their results; " +
+		"look for fatal errors, a lack of memory, or errors of the database")
+)
+
+// retryOutcome combines what the middleware reported about a retry with what the router did with
+// its message.
+type retryOutcome struct {
+	deliveryStatus
+
+	isAcked bool
+}
+
+// succeeded reports whether the event is finished and can be deleted. It takes the ack to show that
+// the handler's returned messages were published, but an ack alone isn't enough, because outer
+// middleware can ack too.
+func (o retryOutcome) succeeded() bool {
+	return o.isProcessed && o.isAcked
+}
+
+// adjustPace tells the pacer how a retry went.
+func (s *subscription) adjustPace(hooks *messageHooks, outcome retryOutcome) {
+	if outcome.succeeded() {
+		s.pacer.recordSuccess(hooks.wasPoolFull.Load())
+	} else {
+		s.pacer.recordFailure()
+	}
+}
+
+// saveOutcome deletes, releases or reschedules an event after its retry. It returns the next event
+// of the ordering key if it has leased one.
+//
+// The statements run on graceCtx, and ctx only shows whether the subscription is shutting down.
+func (s *subscription) saveOutcome(
+	ctx, graceCtx context.Context,
+	hooks *messageHooks,
+	outcome retryOutcome,
+	mode retryMode,
+) (next *parked.Leased, err error) {
+	// If the middleware has parked the event again, the table is already up to date.
+	if outcome.parkedAs != "" {
+		return nil, nil
+	}
+
+	queryCtx, cancel := context.WithTimeout(graceCtx, statementTimeout)
+	defer cancel()
+
+	isShuttingDown := ctx.Err() != nil
+
+	if outcome.succeeded() {
+		var nextLease time.Duration
+		if mode == retryAndContinue && !isShuttingDown && !s.pause.IsOn() {
+			nextLease = leaseDuration
+		}
+		return s.table.Finish(queryCtx, hooks.currentRow(), nextLease)
+	}
+
+	// An interruption isn't the event's fault, so end the lease without using up a retry. If the
+	// middleware was added without Install, an outer timeout can interrupt the wait for a permit.
+	if isShuttingDown || hooks.missedPermit.Load() {
+		return nil, s.table.Hold(queryCtx, *hooks.retry, 0)
+	}
+
+	return nil, hooks.parkIncompleteRetry(queryCtx, outcome.isAcked)
+}
+
+// parkIncompleteRetry parks an event whose retry neither succeeded nor was parked by the
+// middleware.
+func (h *messageHooks) parkIncompleteRetry(ctx context.Context, isAcked bool) error {
+	verdict := h.incompleteRetryVerdict()
+
+	switch {
+	case isCrashLooping(h.retry):
+		verdict.State = parked.Stuck
+		verdict.Err = errCrashLoop
+
+	case isAcked && !h.hasBegun():
+		// The handler may have run without a claim, so only an operator can decide to run it again.
+		verdict.State = parked.Stuck
+		verdict.Err = errBypassed
+	}
+
+	_, err := h.Park(ctx, verdict)
+	return err
+}
+
+// incompleteRetryVerdict builds a verdict from whatever the middleware has reported about the
+// retry.
+func (h *messageHooks) incompleteRetryVerdict() parked.Verdict {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	verdict := parked.Verdict{
+		State:        parked.Retrying,
+		Err:          errIncomplete,
+		DespiteClaim: h.status.isProcessed,
+		Logger:       h.sub.log.With(watermill.LogFields{"event_id": h.event.EventID}),
+	}
+
+	// Prefer a verdict that the middleware failed to save. The event mustn't use up a retry just
+	// because the database was down at that moment.
+	if unsaved := h.unsavedVerdict.Load(); unsaved != nil && !h.status.isProcessed {
+		verdict = *unsaved
+	}
+
+	if h.publishErr != nil {
+		verdict.Err = fmt.Errorf("%w: %w", fault.ErrUnpublishable, h.publishErr)
+		verdict.IsUnclear = true
+		if fault.IsUnavailable(h.publishErr) {
+			verdict.State = parked.Unavailable
+		}
+	}
+
+	return verdict
+}

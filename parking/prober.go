@@ -1,0 +1,163 @@
+package parking
+
+import (
+	"context"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+const (
+	// probesPerSuccess is how many more probes each success allows. It lets a recovered service's
+	// events ramp up to full speed, unless two thirds of them still fail.
+	probesPerSuccess = 3
+
+	// maxProbeBudget limits the number of calls made to a service that goes down again.
+	maxProbeBudget = 16
+
+	// hungProbeWait is the longest that a hanging probe can delay the next one.
+	hungProbeWait = time.Minute
+)
+
+// prober rations probes, which are retries of events that will probably fail again but might not:
+// the service they need may have recovered, or a new release may have fixed their bug.
+//
+// Each poll allows one probe. A success allows a few more from the same error group, while a
+// failure moves on to the next group. Events that can succeed therefore soon run at full speed, and
+// a service that's still down gets few calls.
+//
+// A prober is only used by its [scheduler]'s goroutine.
+type prober struct {
+	// state is the state of the events to probe, either Unavailable or Retrying.
+	state parked.State
+
+	// cutoff restricts a prober of Retrying events to those that last failed before this time.
+	cutoff time.Time
+
+	// afterGroup is a cursor over the error groups. The next probe comes from the group that
+	// follows it.
+	afterGroup string
+
+	// isExhausted reports whether the prober has run out of events.
+	isExhausted bool
+
+	// budget is the number of probes that may still be started.
+	budget int
+
+	// running is the number of probes in progress.
+	running int
+
+	// lastStartedAt is when the most recent probe was started.
+	lastStartedAt time.Time
+
+	// cooldownUntil is when polls start allowing probes again.
+	cooldownUntil time.Time
+}
+
+// probeResult describes a finished probe.
+type probeResult struct {
+	prober *prober
+
+	// afterGroup is the cursor with which the event was found.
+	afterGroup string
+
+	// parkedAs is the event's new state. It's empty unless the event was parked again.
+	parkedAs parked.State
+}
+
+// startProbes leases events and starts their workers, until it runs out of events, uses up the
+// prober's budget or reaches the worker limit.
+func (s *scheduler) startProbes(ctx context.Context, p *prober) {
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
+	defer cancel()
+
+	for {
+		limit := min(p.budget, s.leaseLimit())
+		if limit <= 0 {
+			return
+		}
+
+		events, err := p.lease(queryCtx, s.sub, limit)
+		if err != nil {
+			p.budget = 0
+			p.isExhausted = false
+			s.sub.log.tableError(ctx, err)
+			return
+		}
+		if len(events) == 0 {
+			p.budget = 0
+			p.isExhausted = true
+			return
+		}
+
+		for _, leased := range events {
+			s.startProbe(ctx, p, &leased)
+		}
+	}
+}
+
+// startProbe starts a worker that retries a single event.
+func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Leased) {
+	p.budget--
+	p.running++
+	p.lastStartedAt = time.Now()
+	s.countWorker(leased)
+
+	// The cursor may move while the probe runs.
+	afterGroup := p.afterGroup
+
+	go func() {
+		result := s.sub.retry(ctx, leased, retryAsProbe)
+		s.results <- workerResult{
+			leased: leased,
+			probe:  &probeResult{prober: p, afterGroup: afterGroup, parkedAs: result.parkedAs},
+		}
+	}()
+}
+
+// finishProbe stays with the event's error group if the probe got through, and moves on to the next
+// group otherwise.
+func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
+	p := result.prober
+	p.running--
+
+	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
+	if !isStillFailing {
+		p.afterGroup = result.afterGroup
+		p.budget = min(p.budget+probesPerSuccess, maxProbeBudget)
+		return
+	}
+
+	p.afterGroup = leased.Group
+
+	// A handler that gets one message at a time mustn't spend all its time on probes that time out,
+	// so pause for as long as the probe took.
+	if s.sub.concurrency() == 1 {
+		p.cooldownUntil = time.Now().Add(time.Since(p.lastStartedAt))
+	}
+}
+
+// lease leases up to limit events from the next error group.
+func (p *prober) lease(ctx context.Context, sub *subscription, limit int) ([]parked.Leased, error) {
+	if p.state == parked.Unavailable {
+		return sub.table.Probe(ctx, sub.name, p.afterGroup, limit, leaseDuration)
+	}
+	return sub.table.ProbeRetrying(ctx, sub.name, p.afterGroup, limit, time.Since(p.cutoff), leaseDuration)
+}
+
+// allowOne makes sure that the budget covers one probe, unless a recent probe is still running or
+// cooling down.
+func (p *prober) allowOne() {
+	isIdle := p.running == 0 && time.Now().After(p.cooldownUntil)
+	isOverdue := time.Since(p.lastStartedAt) > hungProbeWait
+
+	if isIdle || isOverdue {
+		p.budget = max(p.budget, 1)
+	}
+}
+
+// restart moves the cutoff to now, which gives every event that has failed so far one more probe.
+func (p *prober) restart() {
+	p.cutoff = time.Now()
+	p.isExhausted = false
+}
