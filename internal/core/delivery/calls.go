@@ -25,7 +25,7 @@ func (d *delivery) attemptWithCall() attemptResult {
 	return result
 }
 
-// closeCalls makes a last try at saving the result of a call that only this delivery knows.
+// closeCalls tries once more to save any unsaved call result, which is lost when the delivery ends.
 func (d *delivery) closeCalls() {
 	if err := d.calls.Close(d.Ctx); err != nil {
 		const line = "idempotency: cannot save the result of a call; settle it if it is listed as uncertain"

@@ -26,8 +26,8 @@ func (d *delivery) classifyFailure(tx transaction.Tx, err error, isWitnessAlive 
 	}
 
 	session := retry.Session{
-		IsInDoubt:   d.unknownCommit != nil,
-		IsWitnessed: isWitnessAlive != nil,
+		IsCommitUnknown: d.unknownCommit != nil,
+		IsWitnessed:     isWitnessAlive != nil,
 	}
 	if conn := tx.Session(); conn != nil {
 		d.result.IsDeadlock = conn.HasDeadlocked()

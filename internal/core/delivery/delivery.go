@@ -174,6 +174,7 @@ func (d *delivery) finish(outcome event.Outcome, messages []*message.Message) at
 		d.Redeliveries.Forget(d.claim.Key)
 	}
 
+	// A success ends any outage that no message is still waiting for, except the publisher's.
 	d.watch.StopWaiting()
 	d.Outages.CloseRecovered(false)
 

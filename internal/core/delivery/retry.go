@@ -64,7 +64,7 @@ func (d *delivery) nextStep(kind fault.Kind, err error) retry.Step {
 // situation describes the current state of the delivery to the retry policy.
 func (d *delivery) situation() retry.Situation {
 	return retry.Situation{
-		IsOver:           d.Ctx.Err() != nil,
+		IsContextDone:    d.Ctx.Err() != nil,
 		IsRecalled:       d.IsRecalled(),
 		IsNacked:         wait.IsClosed(d.msg.Nacked()) || d.arrival.IsNacked(),
 		IsNested:         d.caller.IsRunning(),
@@ -97,13 +97,13 @@ func (d *delivery) waitForRetry(step retry.Step, err error) bool {
 func (d *delivery) waitLong(delay retry.Wait, err error) (shouldRetry bool) {
 	d.report(event.Retried, err)
 
-	if !wait.Sleep(d.Ctx, delay.Asked) {
+	if !wait.Sleep(d.Ctx, delay.Requested) {
 		return false
 	}
 	if delay.EndsHold {
 		return false
 	}
-	return wait.Backoff(d.Ctx, delay.First, delay.N)
+	return wait.Backoff(d.Ctx, delay.BaseBackoff, delay.Attempt)
 }
 
 // waitBriefly reports the retry after the backoff, when it's certain that the retry will happen.
@@ -116,7 +116,7 @@ func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
 		d.Logger.Info("idempotency: handler failed; retrying", fields)
 	}
 
-	if !wait.Backoff(d.Ctx, delay.First, delay.N) {
+	if !wait.Backoff(d.Ctx, delay.BaseBackoff, delay.Attempt) {
 		return false
 	}
 
@@ -127,8 +127,8 @@ func (d *delivery) waitBriefly(delay retry.Wait, err error) (shouldRetry bool) {
 // giveUp sends the message where step says. It asks for another attempt only if the event should
 // have been parked but wasn't.
 func (d *delivery) giveUp(step retry.Step, cause error) (shouldRetry bool, err error) {
-	// The handler swallowed a constraint violation, so it may have told its client that the command
-	// was refused. A later retry must not execute the command after all.
+	// The handler swallowed a data error, such as a constraint violation, so it may have told its
+	// client that the command was refused. A later retry must not execute the command after all.
 	if fault.IsHiddenRefusal(cause) {
 		cause = fault.Permanent(cause)
 	}

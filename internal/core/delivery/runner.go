@@ -56,6 +56,7 @@ func (r *Runner) Deliver(
 	subscription inbound.Subscription,
 	next message.HandlerFunc,
 ) ([]*message.Message, error) {
+	// Count the delivery as in flight, so that a shutdown waits for any messages it returns.
 	r.Produced.Expect(arrival, 1)
 	defer r.Produced.Expect(arrival, -1)
 
@@ -90,8 +91,8 @@ func (r *Runner) Deliver(
 	defer cancel()
 	defer batch.Leave(d.Ctx)
 
-	// A tombstone needs no handling, but parking has to hear about it or it would report that the
-	// message bypassed the middleware.
+	// A tombstone needs no handling, but parking has to be told that it was processed, or it would
+	// report that the message bypassed the middleware.
 	if r.Events.IsTombstone(msg) {
 		d.parker.End(true)
 		return nil, nil

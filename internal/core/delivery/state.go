@@ -20,6 +20,8 @@ import (
 // its state in its own package, and appears here as one field at most.
 type delivery struct {
 	*Runner
+
+	// Deadlines provides Ctx, the context that spans all the delivery's attempts.
 	inbound.Deadlines
 
 	msg          *message.Message
@@ -32,6 +34,7 @@ type delivery struct {
 	// receive its error.
 	caller *handlerctx.Context
 
+	// claim is filled in by identify at the start of each attempt.
 	claim event.Claim
 
 	// plainID is the event ID without its shard key.
@@ -43,10 +46,17 @@ type delivery struct {
 	// unknownCommit is set if an earlier attempt's COMMIT got no response.
 	unknownCommit *transaction.UnknownCommit
 
+	// history is the retry policy's record of the failed attempts.
 	history retry.History
-	parker  parked.Parker
-	calls   calls.Calls
-	watch   progress.Watch
+
+	// parker connects the delivery to parking. The zero value can't park.
+	parker parked.Parker
+
+	// calls tracks the external calls that the handler requests through Call.Once.
+	calls calls.Calls
+
+	// watch times the steps of an attempt and reports long waits.
+	watch progress.Watch
 }
 
 // setUp prepares the state that lasts across attempts. outer is the handler context that the

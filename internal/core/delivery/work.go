@@ -40,8 +40,8 @@ func (d *delivery) Admit() error {
 		return inbound.ErrLost
 	}
 
-	// This check comes first so that an event isn't refused as too old because of a payload that an
-	// operator has since replaced.
+	// This comes before the age check so that an event isn't refused as too old because of a
+	// payload that an operator has since replaced.
 	if d.parker.IsOutdated() {
 		return fault.ErrCorrected
 	}

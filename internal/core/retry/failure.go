@@ -23,8 +23,8 @@ type Failure struct {
 
 // Situation describes the state of a delivery at the moment of a decision.
 type Situation struct {
-	// IsOver reports whether the delivery's context is done, for any reason.
-	IsOver bool
+	// IsContextDone reports whether the delivery's context is done, for any reason.
+	IsContextDone bool
 
 	// IsRecalled reports whether the context is done because the broker wants the message back.
 	IsRecalled bool
@@ -60,6 +60,6 @@ type Session struct {
 	// IsWitnessLost reports whether the witness broke too, which points to an outage.
 	IsWitnessLost bool
 
-	// IsInDoubt reports whether COMMIT got no response.
-	IsInDoubt bool
+	// IsCommitUnknown reports whether COMMIT got no response.
+	IsCommitUnknown bool
 }

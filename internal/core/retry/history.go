@@ -16,14 +16,14 @@ type History struct {
 	// retries counts only the retries after errors from the handler.
 	retries int
 
-	// hasHiddenRefusal reports whether one of those retries followed a swallowed constraint
-	// violation.
+	// hasHiddenRefusal reports whether one of those retries followed a data error that the handler
+	// swallowed. See [fault.HiddenRefusal].
 	hasHiddenRefusal bool
 }
 
 // Judge records what happened to the connection of a transaction that failed with err. It returns
-// who is at fault and the error to report, which differ from kind and err if the connection tells
-// another story.
+// who is at fault and the error to report, which differ from kind and err if a lost connection
+// shifts the blame.
 func (h *History) Judge(kind fault.Kind, err error, session Session, now time.Time) (fault.Kind, error) {
 	if session.IsLost && session.IsWitnessLost {
 		h.streak = streak{}

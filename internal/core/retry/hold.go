@@ -23,11 +23,11 @@ func (h hold) longWait(requested time.Duration, attempt int) Wait {
 	remaining := h.limit - h.elapsed
 
 	return Wait{
-		Asked:     min(requested, remaining),
-		EndsHold:  requested >= remaining,
-		First:     limits.FirstHandlerBackoff,
-		N:         attempt,
-		MayBeLong: true,
+		Requested:   min(requested, remaining),
+		EndsHold:    requested >= remaining,
+		BaseBackoff: limits.FirstHandlerBackoff,
+		Attempt:     attempt,
+		MayBeLong:   true,
 	}
 }
 
@@ -53,7 +53,7 @@ func holdForDatabase(step Step, held hold, attempt int) Step {
 	}
 
 	step.Action = Again
-	step.Wait = Wait{First: limits.FirstBackoff, N: attempt}
+	step.Wait = Wait{BaseBackoff: limits.FirstBackoff, Attempt: attempt}
 
 	if step.Fault == fault.Setup {
 		// A wrong setup won't fix itself, so it's logged right away.

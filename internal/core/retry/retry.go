@@ -46,7 +46,7 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 		step.Action = PassUp
 	case isSuspect && step.Action == Park:
 		step.Fault = fault.Unclear
-	case situation.IsOver, situation.IsNacked, kind == fault.Message:
+	case situation.IsContextDone, situation.IsNacked, kind == fault.Message:
 		// Another attempt is either impossible or pointless.
 	case kind == fault.Service, kind == fault.Database && requested > 0:
 		step = holdForService(step, held, requested, failure.Attempt)
@@ -56,7 +56,7 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 	case p.hasRetryLeft(history, failure.Err, situation):
 		history.countRetry(failure.Err)
 		step.Action = Again
-		step.Wait = Wait{First: limits.FirstHandlerBackoff, N: history.retries, UsesRetry: true}
+		step.Wait = Wait{BaseBackoff: limits.FirstHandlerBackoff, Attempt: history.retries, UsesRetry: true}
 	}
 
 	return step
@@ -121,8 +121,8 @@ func (p Policy) hasRetryLeft(history *History, err error, situation Situation) b
 
 	isBelowLimit := situation.SpentRetries+history.retries < p.Retries
 
-	// An event whose handler swallowed a constraint violation is never retried later. It may only
-	// have lost a race, so it gets at least one retry now.
+	// An event whose handler swallowed a data error, such as a constraint violation, is never
+	// retried later. It may only have lost a race, so it gets at least one retry now.
 	if fault.IsHiddenRefusal(err) {
 		return isBelowLimit || !history.hasHiddenRefusal
 	}
@@ -156,5 +156,5 @@ func shouldWaitParked(kind fault.Kind, situation Situation) bool {
 	}
 
 	// An event that came from the table has no broker to go back to when its hold expires.
-	return situation.IsParkedRetry && !situation.IsOver
+	return situation.IsParkedRetry && !situation.IsContextDone
 }

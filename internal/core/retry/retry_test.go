@@ -24,7 +24,7 @@ func TestNext(t *testing.T) {
 	}{
 		"Handler":            {fault.Handler, broken, retry.Situation{}, retry.Again, retry.Fail},
 		"HandlerWithParking": {fault.Handler, broken, retry.Situation{CanPark: true}, retry.Again, retry.Park},
-		"HandlerAtShutdown":  {fault.Handler, broken, retry.Situation{IsOver: true, IsRecalled: true}, retry.Return, retry.Return},
+		"HandlerAtShutdown":  {fault.Handler, broken, retry.Situation{IsContextDone: true, IsRecalled: true}, retry.Return, retry.Return},
 		"Nacked":             {fault.Handler, broken, retry.Situation{IsNacked: true}, retry.Return, retry.Return},
 		"Permanent":          {fault.Handler, fault.Permanent(broken), retry.Situation{}, retry.Fail, retry.Fail},
 		"Conflict":           {fault.Database, fault.ErrConflict, retry.Situation{}, retry.Fail, retry.Fail},

@@ -46,17 +46,17 @@ const (
 	PassUp
 )
 
-// Wait is the delay before another attempt: first Asked, and then an exponential backoff.
+// Wait is the delay before another attempt: first Requested, and then an exponential backoff.
 type Wait struct {
-	// Asked is the delay that the handler's error requested, capped at the rest of
-	// [Policy.MaxHold].
-	Asked time.Duration
+	// Requested is the delay that the error asked for, capped at how much longer the message may be
+	// held.
+	Requested time.Duration
 
-	// The backoff is First, doubled N-1 times.
-	First time.Duration
-	N     int
+	// The backoff is BaseBackoff doubled Attempt-1 times, before any cap and jitter.
+	BaseBackoff time.Duration
+	Attempt     int
 
-	// EndsHold means that no attempt follows after all, because Asked uses up [Policy.MaxHold].
+	// EndsHold means that no attempt follows after all, because Requested reaches the hold limit.
 	EndsHold bool
 
 	// MayBeLong means that logs and metrics should show the wait as soon as it starts.

@@ -75,7 +75,8 @@ func (s *streak) blame(kind fault.Kind, err error, now time.Time) fault.Kind {
 	}
 }
 
-// blameUnclear blames the database until the streak has gone on for too long.
+// blameUnclear blames the database until the streak has gone on for too long, and the handler after
+// that.
 func (s *streak) blameUnclear(now time.Time) fault.Kind {
 	if s.since.IsZero() {
 		s.since = now
@@ -107,7 +108,7 @@ func (s *streak) judgeLoss(err error, session Session, now time.Time) (fault.Kin
 	err = fmt.Errorf("%w: %w", errBreaksConnection, err)
 
 	// The event may have committed, so it can't be failed until the next claim rules that out.
-	if session.IsInDoubt {
+	if session.IsCommitUnknown {
 		s.pendingErr = err
 		return fault.Database, err
 	}
