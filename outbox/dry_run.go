@@ -29,8 +29,9 @@ func (o *Outbox) dryRun(ctx context.Context) error {
 		ctx = OnShard(ctx, dryRunShardKey)
 
 	case postgreSQL, postgreSQLUnleased:
-		// Only PostgreSQL needs checkSequence. Read the offset before the transaction begins, since
-		// a transaction that reads and then writes can deadlock with another instance's migration.
+		// Only on PostgreSQL can a sequence fall behind its table. Read the highest offset before
+		// the transaction begins, since a transaction that reads and then writes can deadlock with
+		// another instance's migration.
 		var err error
 		highestOffset, err = d.lastOffset(ctx, o.db)
 		if err != nil {

@@ -136,8 +136,8 @@ func (idx *index) promoteDueRetries() {
 	idx.delayed = stillDelayed
 }
 
-// needsReadyQueues reports whether it would take more ready queues to keep the broker busy. Their
-// number proves nothing if a large message is next, since the queues may all be waiting for memory.
+// needsReadyQueues reports whether it would take more ready queues to keep the broker busy. It's
+// always true if a large message is next, since the ready queues may all be waiting for memory.
 func (idx *index) needsReadyQueues() bool {
 	return len(idx.ready) < targetReadyQueues || idx.ready[0].startsWithLargeMessage()
 }

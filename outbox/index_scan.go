@@ -20,8 +20,8 @@ const (
 // removes deleted ones. A scan advances by at most one step per poll.
 //
 // Transactions don't commit in offset order, so a new message can appear anywhere, and every scan
-// has to start from the beginning. It stops at the message that was last when it started. A later
-// message might have to follow one that was still uncommitted when the scan went past.
+// has to start from the beginning. It stops at the message that was last when it started, or a
+// later message could overtake one that was still uncommitted when the scan went past.
 type tableScan struct {
 	// The scan has yet to list the offsets in the range (after, last]. Both are zero before its
 	// first step.
@@ -31,6 +31,7 @@ type tableScan struct {
 	// startAt is when the scan started or, before its first step, when it's due.
 	startAt time.Time
 
+	// hasFoundNew is set once the scan has found a message to add to the index.
 	hasFoundNew bool
 
 	// skipsNew is set when the index is full. It stays set for the rest of the scan, or a later
@@ -168,8 +169,8 @@ func (idx *index) removeUnscanned() {
 	for _, queue := range idx.queues {
 		isPublishingDeleted := queue.run != nil && len(queue.entries) > 0 && isDeleted(queue.entries[0])
 		if isPublishingDeleted {
-			// The call may never return, and the key's other messages no longer have to wait for
-			// it.
+			// The publisher may never return, and the key's other messages no longer have to wait
+			// for it.
 			queue.run.abandon()
 			idx.ready = append(idx.ready, queue)
 		}

@@ -24,7 +24,7 @@ const (
 	// large message that hangs doesn't take memory away from small ones.
 	maxLargeBytes = 32 << 20
 
-	// maxRunTime is how long a run may keep starting to publish messages. The remaining ones then
+	// maxRunTime is the age at which a run stops after its current message. The remaining ones then
 	// have to be read again, in case an operator has discarded any.
 	maxRunTime = outboxes.FreshFor
 )

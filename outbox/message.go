@@ -35,7 +35,8 @@ func (m storedMessage) exists() bool {
 	return m.offset != 0
 }
 
-// entry describes a stored message without keeping its contents in memory.
+// entry describes a stored message without keeping its contents in memory. Its stamp is zero if it
+// comes from [dialect.list], which doesn't read stamps.
 type entry struct {
 	rowID
 

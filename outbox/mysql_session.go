@@ -6,13 +6,13 @@ import (
 )
 
 const (
-	// mySQLOverrideSettings saves and overrides the session settings that could get in the way of
-	// forwarding:
+	// mySQLOverrideSettings overrides the session settings that could get in the way of forwarding,
+	// and saves all of them but timestamp:
 	//
-	//   - lock_wait_timeout makes a locked table cause an error rather than a silent stall.
-	//   - wait_timeout frees the locks of an instance whose host has disappeared.
-	//   - sql_safe_updates would make MariaDB reject the join in [mySQL.delete].
-	//   - timestamp would freeze the clock that the lease depends on.
+	//   - A short lock_wait_timeout makes a locked table cause an error rather than a silent stall.
+	//   - A short wait_timeout frees the locks of an instance whose host has disappeared.
+	//   - sql_safe_updates is off, or MariaDB would reject the join in [mySQL.delete].
+	//   - timestamp is reset, since a fixed value would freeze the lease's clock.
 	mySQLOverrideSettings = `set @idempotency_lock_wait = @@lock_wait_timeout, ` +
 		`@idempotency_wait = @@wait_timeout, @idempotency_safe = @@sql_safe_updates,
 			lock_wait_timeout = 5, wait_timeout = 10, sql_safe_updates = 0, timestamp = default`

@@ -76,10 +76,12 @@ func (p postgreSQL) tableName() string {
 const pgLocationColumns = "(extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint::text, " +
 	"current_database()::text"
 
-// pgInsertQuery stores messages and returns their location. It stores nothing if it runs outside
-// the outbox's database ($1) and the sequence of the table ($2) there is unused. The dry run in
-// [New] always advances the sequence, so nobody has opened that outbox, and nothing would forward
-// the messages.
+// pgInsertQuery stores messages and returns their location. $1 is the outbox's database and $2 its
+// table.
+//
+// In any other database, the query stores the messages only if that table's sequence has been used.
+// The dry run in [New] always advances the sequence, so an unused one means that nobody has opened
+// an outbox there, and nothing would forward the messages.
 const pgInsertQuery = `insert into {table} (uuid, payload, metadata, transaction_id)
 	select gen_random_uuid(), payload, '{}', pg_current_xact_id() from (values %s) message (payload)
 	where (select case when current_database() = $1::text then true

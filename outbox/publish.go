@@ -116,7 +116,8 @@ func (o *Outbox) insert(ctx context.Context, tx any, envelopes [][]byte) error {
 // error from Publish, so without this their event would silently commit without its messages.
 //
 // Normally, the attempt is rolled back. Where a retry would be useless or harmful, the middleware
-// logs the error instead.
+// logs the error instead. joinedEventTx says whether any statement ran in the event's transaction,
+// as it does if the transaction given to InTx is a savepoint.
 func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEventTx bool, err error) {
 	if handler == nil && errors.Is(err, errNoTx) {
 		// The caller may still be a handler, one that forgot to set the message's context.

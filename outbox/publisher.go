@@ -144,8 +144,9 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 		return p.publishDirectly(topic, direct)
 	}
 
-	// A repository's transaction is a savepoint in the event's transaction. Callers don't
-	// expect its rollback to undo a message, so Beside keeps that from happening silently.
+	// A transaction that a handler begins on store.DB() is really a savepoint in the event's
+	// transaction. Callers don't expect its rollback to undo a message, so this context keeps that
+	// from happening silently.
 	ctx := handlertx.Beside(transactional[0].Context())
 
 	if isDeadLetterAfterHandler(ctx, transactional[0]) {

@@ -128,7 +128,7 @@ func (f *sequentialForwarder) takeBatchIfNeeded(ctx context.Context, conn *sql.C
 
 // recordProgress compares the table's first offset with the previous one and logs what has changed.
 // It reports whether this instance should stand by and leave the messages to the others.
-func (f *sequentialForwarder) recordProgress(first sql.NullInt64) bool {
+func (f *sequentialForwarder) recordProgress(first sql.NullInt64) (shouldStandBy bool) {
 	isFailedMessageGone := !first.Valid || first.Int64 > f.failedOffset
 	if isFailedMessageGone {
 		f.brokerFailures.resolve()

@@ -16,7 +16,7 @@ const (
 	// shutdownGrace is the total time that the outbox may take when the service stops.
 	shutdownGrace = limits.OutboxGrace
 
-	// drainTime is how long Shutdown keeps starting to publish messages.
+	// drainTime is how long Shutdown may hand new messages to the broker's publisher.
 	drainTime = shutdownGrace - lastMessageTime - cleanupTime
 
 	// lastMessageTime is how long the last in-flight message then gets to finish.

@@ -176,8 +176,8 @@ func (v vitess) takeBatch(ctx context.Context, q querier) ([]storedMessage, erro
 	const takeQuery = `update {table}_lease set message_id = %d, held_until = utc_timestamp(6) + interval %d second
 		where id = 1 and held_until <= utc_timestamp(6)`
 
-	// Shards respond at different times, so stop at the message that's last right now. A later
-	// message might have to follow one that was still uncommitted when its shard responded.
+	// Shards respond at different times, so stop at the message that's last right now. Otherwise, a
+	// later message could overtake one that was still uncommitted when its shard responded.
 	last, err := v.lastOffset(ctx, q)
 	if err != nil {
 		return nil, err
