@@ -13,31 +13,50 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// Config is what users choose. It has pointers to functions and maps, so that released types stay comparable.
+// otherSubscribers is the key of the isolation level for subscribers that don't have their own.
+const otherSubscribers = ""
+
+// Config collects a store's options. It holds functions, maps and slices by pointer, so that the
+// public types that contain it stay comparable.
 type Config struct {
+	// Schema is the unquoted name of the tables' schema, or empty for the default.
 	Schema string
-	// ForOperators says that the store writes no claims.
-	ForOperators  bool
+
+	// ForOperators is set for a store that doesn't write claims.
+	ForOperators bool
+
+	// RequireLatest makes optional migrations mandatory.
 	RequireLatest bool
-	ShardKey      *func(msg *message.Message) string
-	// Logger is nil for the default.
+
+	// ShardKey is the function passed to WithShardKey, if any.
+	ShardKey *func(msg *message.Message) string
+
+	// Logger is the store's logger, or nil for the default.
 	Logger watermill.LoggerAdapter
 
-	levels     *map[string]sql.IsolationLevel
+	// levels holds the isolation levels passed to WithIsolation, by subscriber ID.
+	levels *map[string]sql.IsolationLevel
+
+	// hasEmptyID records that WithIsolation was given an empty subscriber ID. Options can't return
+	// errors, so NamedLevels reports it.
 	hasEmptyID bool
-	outboxes   *[]string
+
+	// outboxes holds the names passed to WithOutboxMigration.
+	outboxes *[]string
 }
 
-// Log returns the logger for lines of the start.
-func (c *Config) Log() *slog.Logger { return logs.To(c.Logger) }
+// Log returns the logger to use at startup.
+func (c *Config) Log() *slog.Logger {
+	return logs.To(c.Logger)
+}
 
-// AddOutbox is the option WithOutboxMigration.
+// AddOutbox implements the WithOutboxMigration option.
 func (c *Config) AddOutbox(name string) {
 	names := append(c.Outboxes(), name)
 	c.outboxes = &names
 }
 
-// Outboxes returns the names of WithOutboxMigration.
+// Outboxes returns the names passed to WithOutboxMigration.
 func (c *Config) Outboxes() []string {
 	if c.outboxes == nil {
 		return nil
@@ -45,31 +64,40 @@ func (c *Config) Outboxes() []string {
 	return *c.outboxes
 }
 
-// NameLevel is the option WithIsolation.
+// NameLevel implements the WithIsolation option. With no subscriber IDs, the level applies to every
+// subscriber that doesn't have its own.
 func (c *Config) NameLevel(level sql.IsolationLevel, subscriberIDs []string) {
+	if slices.Contains(subscriberIDs, "") {
+		c.hasEmptyID = true
+	}
+	if len(subscriberIDs) == 0 {
+		subscriberIDs = []string{otherSubscribers}
+	}
+
 	if c.levels == nil {
 		c.levels = &map[string]sql.IsolationLevel{}
-	}
-	c.hasEmptyID = c.hasEmptyID || slices.Contains(subscriberIDs, "")
-	if len(subscriberIDs) == 0 {
-		subscriberIDs = []string{""}
 	}
 	for _, id := range subscriberIDs {
 		(*c.levels)[id] = level
 	}
 }
 
-// NamedLevels returns the levels of WithIsolation by subscriber ID. The empty ID stands for all other subscribers.
+// NamedLevels validates the levels passed to WithIsolation and returns them by subscriber ID. The
+// empty ID stands for all other subscribers.
 func (c *Config) NamedLevels() (map[string]sql.IsolationLevel, error) {
 	if c.levels == nil {
 		return nil, nil
 	}
 	if c.hasEmptyID {
-		return nil, fmt.Errorf("%w: WithIsolation: a subscriber ID is empty; for all subscribers, give no ID", idempotency.ErrSetup)
+		return nil, fmt.Errorf("%w: WithIsolation: a subscriber ID is empty; "+
+			"for all subscribers, give no ID", idempotency.ErrSetup)
 	}
+
+	supported := []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
 	for _, level := range *c.levels {
-		if level != sql.LevelReadCommitted && level != sql.LevelRepeatableRead && level != sql.LevelSerializable {
-			return nil, fmt.Errorf("%w: WithIsolation: the level is not supported; name Read Committed, Repeatable Read or Serializable", idempotency.ErrSetup)
+		if !slices.Contains(supported, level) {
+			return nil, fmt.Errorf("%w: WithIsolation: the level is not supported; "+
+				"name Read Committed, Repeatable Read or Serializable", idempotency.ErrSetup)
 		}
 	}
 	return *c.levels, nil

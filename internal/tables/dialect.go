@@ -3,67 +3,65 @@ package tables
 import (
 	"context"
 	"database/sql"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Dialect is how PostgreSQL, MySQL or SQLite takes statements and runs transactions. Each subject has its own SQL for them, see [Choose].
+// Dialect covers the ways in which databases differ in accepting statements, running transactions
+// and reporting errors. It doesn't translate SQL: each subpackage has its own statements for each
+// database, and picks them with [Choose].
 type Dialect interface {
-	// prepare returns a text and its arguments as drivers take them. It executes all statements of the text but the last one if
-	// they cannot be sent at once. In a text, arguments must first appear in ascending order, because some drivers of SQLite bind
-	// them in that order.
-	prepare(ctx context.Context, conn *sql.Conn, text string, args []any) (string, []any, error)
+	// prepare converts a query and its arguments to the form that the driver accepts. If the query
+	// has several statements and they can't be sent together, prepare runs all but the last, and
+	// returns that one.
+	//
+	// A query's parameters must first appear in ascending order, because some SQLite drivers bind
+	// them by order of appearance.
+	prepare(ctx context.Context, conn *sql.Conn, query string, args []any) (string, []any, error)
 
-	// Begin begins a transaction for the store itself.
+	// Begin begins one of the store's own transactions.
 	Begin(ctx context.Context, conn *sql.Conn) error
-	// Rollback returns a statement that undoes the transaction and releases what its handler has locked. IsEnded reports whether it
-	// failed because there was no transaction.
+
+	// Rollback returns the SQL that rolls back a transaction and releases any locks that its
+	// handler took.
 	Rollback() string
+
+	// IsEnded reports whether a rollback failed only because there was no transaction.
 	IsEnded(err error) bool
-	// Committed returns when a successful COMMIT that began at that time surely survives a failover.
+
+	// Committed is called after a successful COMMIT that was sent at began. It waits until the
+	// transaction is sure to survive a failover.
 	Committed(ctx context.Context, began time.Time, exec Exec) error
 
-	// IsDuplicate reports whether err says that there is a row with the same key. Most databases return no row instead.
+	// IsDuplicate reports whether an insert failed because its key already exists. Only MySQL
+	// reports that as an error; on other databases, the library's inserts return no row instead.
 	IsDuplicate(err error) bool
-	// Judge returns who caused an error.
+
+	// Judge decides whether the handler or the database caused an error.
 	Judge(err error) idempotency.Fault
-	// IsEmbedded reports whether the database runs in this process. Then it always answers, and one transaction writes at a time.
+
+	// IsEmbedded reports whether the database runs inside this process. An embedded database always
+	// responds, and allows one writer at a time.
 	IsEmbedded() bool
 }
 
-// Exec executes a statement on the connection that wrote or read a claim, and returns the number of rows. After a failover,
-// another connection may lead to a server that never had the claim.
+// Exec runs a statement and returns its row count. It must use the connection that wrote or read
+// the claim, because after a failover another connection could reach a server that never had the
+// claim.
 type Exec func(ctx context.Context, statement string) (rows int64, err error)
 
-// Choose returns the value for a dialect. Vitess gets that of MySQL.
-func Choose[T any](d Dialect, postgreSQL, mySQL, sqlite T) (chosen T) {
+// Choose returns the argument that corresponds to the dialect. Vitess counts as MySQL.
+func Choose[T any](d Dialect, postgreSQL, mySQL, sqlite T) T {
 	switch d.(type) {
 	case PostgreSQL:
-		chosen = postgreSQL
+		return postgreSQL
 	case MySQL, Vitess:
-		chosen = mySQL
+		return mySQL
 	case SQLite:
-		chosen = sqlite
+		return sqlite
+	default:
+		var zero T
+		return zero
 	}
-	return chosen
-}
-
-// LevelName returns a level as SQL and pgx spell it, or "" for [sql.LevelDefault].
-func LevelName(level sql.IsolationLevel) string {
-	if level == sql.LevelDefault {
-		return ""
-	}
-	return strings.ToLower(level.String())
-}
-
-// ParseLevel returns the level that has this name in a database, or [sql.LevelDefault].
-func ParseLevel(name string) sql.IsolationLevel {
-	for level := range sql.LevelLinearizable {
-		if strings.EqualFold(level.String(), strings.ReplaceAll(name, "-", " ")) {
-			return level
-		}
-	}
-	return sql.LevelDefault
 }

@@ -5,71 +5,97 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 )
 
-// Marks has the SQL for the places in which statements vary, by name. A statement marks such a place with {name}, or with
-// {name text} if the SQL has {arg} for that text.
+// schemaMark stands for the quoted schema and its trailing dot.
+const schemaMark = "{schema}"
+
+// markPattern matches {name} and {name argument}. Its first group is the name.
+var markPattern = regexp.MustCompile(`\{([a-zA-Z]\w*) ?([^{}]*)\}`)
+
+// Marks maps the names of marks to the SQL that replaces them. A mark is a placeholder for a part
+// of a statement that varies between databases, and is written {name} or {name argument}. The
+// argument replaces {arg} in the mark's SQL, so Marks{"bytes": "hex({arg})"} turns "{bytes
+// payload}" into "hex(payload)".
 //
-// Two further marks stand for texts of users, which may contain braces. So they are filled in last: {schema} by [In], and
-// {shardKey} by [Bind].
+// Two more marks stand for user-supplied values, which could themselves contain braces. They're
+// therefore filled in after all the others: {schema} by [In], and {shardKey} by [Bind].
 type Marks map[string]string
 
-var mark = regexp.MustCompile(`\{([a-zA-Z]\w*) ?([^{}]*)\}`)
+// Filler fills in a statement's marks and schema. List a mark as required if the statement would
+// still run without it but be wrong on some servers, so that deleting the mark by accident is an
+// error everywhere.
+type Filler func(statement string, required ...string) string
 
-// Fill replaces the marks of a statement. It returns an error if one is unknown, or if the statement lacks a required one.
+// Build calls statements with a [Filler] for the tables, and returns the result along with every
+// error that the Filler found. Statements can use the shard key's marks (see [Sharding.marks]) as
+// well as those in own.
+func Build[S any](t *Tables, own Marks, statements func(fill Filler) S) (S, error) {
+	marks := t.Sharding.marks()
+	maps.Copy(marks, own)
+	fillSchema := In(t.Schema)
+
+	var errs []error
+	built := statements(func(statement string, required ...string) string {
+		filled, err := marks.Fill(statement, required...)
+		if err != nil {
+			errs = append(errs, err)
+		}
+		return fillSchema(filled)
+	})
+	return built, errors.Join(errs...)
+}
+
+// Fill replaces a statement's marks. It returns an error if a mark is unknown or a required one is
+// missing.
 func (m Marks) Fill(statement string, required ...string) (string, error) {
 	filled := m.Expand(statement)
-	for _, left := range mark.FindAllString(filled, -1) {
-		if left != "{schema}" && left != shardKeyMark {
-			return "", fmt.Errorf("unknown mark %s in this statement of the library: %s", left, statement)
+
+	for _, mark := range markPattern.FindAllString(filled, -1) {
+		if mark != schemaMark && mark != shardKeyMark {
+			return "", fmt.Errorf("unknown mark %s in this statement of the library: %s", mark, statement)
 		}
 	}
-	found := mark.FindAllStringSubmatch(statement, -1)
+
 	for _, name := range required {
-		if !slices.ContainsFunc(found, func(parts []string) bool { return parts[1] == name }) {
+		if !hasMark(statement, name) {
 			return "", fmt.Errorf("missing mark {%s} in this statement of the library: %s", name, statement)
 		}
 	}
 	return filled, nil
 }
 
-// Expand is [Marks.Fill] for a statement that is assembled for each call. An unknown mark stays in the text, where it is a syntax
-// error for the database, and fails TestGolden.
+// Expand is like [Marks.Fill] without the checks, for statements that are assembled on each call.
+// An unknown mark is left in place, where it causes a syntax error and fails TestGolden.
 func (m Marks) Expand(statement string) string {
-	return mark.ReplaceAllStringFunc(statement, func(found string) string {
-		name, arg, _ := strings.Cut(found[1:len(found)-1], " ")
-		if text, ok := m[name]; ok {
-			return strings.ReplaceAll(text, "{arg}", arg)
+	return markPattern.ReplaceAllStringFunc(statement, func(mark string) string {
+		name, arg, _ := strings.Cut(strings.Trim(mark, "{}"), " ")
+
+		replacement, ok := m[name]
+		if !ok {
+			return mark
 		}
-		return found
+		return strings.ReplaceAll(replacement, "{arg}", arg)
 	})
 }
 
-// Numbered turns the question marks of a statement into $1, $2 and so on.
-func Numbered(text string) string {
-	parts := strings.Split(text, "?")
-	for i := 1; i < len(parts); i++ {
-		parts[i] = "$" + strconv.Itoa(i) + parts[i]
+func hasMark(statement, name string) bool {
+	for _, match := range markPattern.FindAllStringSubmatch(statement, -1) {
+		if match[1] == name {
+			return true
+		}
 	}
-	return strings.Join(parts, "")
+	return false
 }
 
-// Filler fills in the schema and the marks of a statement. Name the marks as required without which the statement would still
-// run, but be wrong on some servers.
-type Filler func(statement string, required ...string) string
+// In returns a function that replaces {schema} in a statement. Where the mark opens a string
+// literal, as in to_regclass('{schema}idempotency_claim'), the schema's single quotes are escaped.
+func In(schema string) func(text string) string {
+	escaped := strings.ReplaceAll(schema, "'", "''")
 
-// Build returns the statements of a subject, and all errors in their marks. They can use the marks of the shard key besides their own.
-func Build[S any](t *Tables, own Marks, statements func(in Filler) S) (S, error) {
-	marks, inSchema := t.Sharding.marks(), In(t.Schema)
-	maps.Copy(marks, own)
-	var errs []error
-	built := statements(func(statement string, required ...string) string {
-		filled, err := marks.Fill(statement, required...)
-		errs = append(errs, err)
-		return inSchema(filled)
-	})
-	return built, errors.Join(errs...)
+	return strings.NewReplacer(
+		"'"+schemaMark, "'"+escaped,
+		schemaMark, schema,
+	).Replace
 }

@@ -1,7 +1,6 @@
 package tables
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -11,56 +10,94 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-// Vitess is the dialect of MySQL behind vtgate. Settings last for the whole session there, so each use of a connection ends with
-// [Conn.Restore].
+// StreamResults switches a vtgate session to streaming, which lifts the limits of 10,000 rows and
+// 16 MB that a tablet otherwise puts on a result.
+const StreamResults = "set autocommit = 1, workload = 'olap'"
+
+// ErrClaimLost means that vtgate has rolled back an event's transaction.
+var ErrClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
+
+// Vitess is the dialect for MySQL behind vtgate, the Vitess proxy. Settings there last for the
+// whole session rather than one transaction, so code that changes them must call [Conn.Restore]
+// before it returns the connection to the pool.
 type Vitess struct {
 	MySQL
-	// These statements give a session the settings of the pool again. Only ResetLevel needs a tablet.
-	Reset, ResetLevel string
-	// Level is the isolation level of the pool, as the server spells it.
+
+	// Reset is the statement that restores the pool's session settings, except for the isolation
+	// level.
+	Reset string
+
+	// ResetLevel is the statement that restores the pool's isolation level. Unlike Reset, it needs
+	// a round trip from vtgate to a tablet.
+	ResetLevel string
+
+	// Level is the pool's isolation level, as the server spells it.
 	Level string
 }
 
-// FindVitess reports whether a pool for MySQL leads to vtgate. It reads variables that only vtgate has, because a flag sets the
-// version.
-func FindVitess(ctx context.Context, db *sql.DB) (d Vitess, isFound bool, err error) {
-	var mode, workload string
-	var takesSettings bool
-	err = db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings").Scan(&mode, &workload, &takesSettings)
+// FindVitess reports whether a MySQL pool connects to vtgate, and if so returns a dialect that
+// remembers the pool's session settings.
+func FindVitess(ctx context.Context, db *sql.DB) (Vitess, bool, error) {
+	// vtgate's version string is configurable, so recognize it by variables that only it has.
+	var (
+		transactionMode string
+		workload        string
+		acceptsSettings bool
+	)
+	row := db.QueryRowContext(ctx, "select @@transaction_mode, @@workload, @@enable_system_settings")
+	err := row.Scan(&transactionMode, &workload, &acceptsSettings)
 	if number, _ := drivers.MySQLCode(err); number != 0 {
-		return d, false, nil
+		// The server itself rejected the query, so it isn't vtgate.
+		return Vitess{}, false, nil
 	}
-	if err == nil && !takesSettings {
-		err = fmt.Errorf("%w: vtgate would ignore isolation levels; start it with --enable-system-settings", idempotency.ErrSetup)
+	if err != nil {
+		return Vitess{}, false, err
 	}
-	if err == nil {
-		err = db.QueryRowContext(ctx, "select @@transaction_isolation").Scan(&d.Level)
+
+	if !acceptsSettings {
+		return Vitess{}, false, fmt.Errorf("%w: vtgate would ignore isolation levels; "+
+			"start it with --enable-system-settings", idempotency.ErrSetup)
 	}
-	d.Reset = fmt.Sprintf("set autocommit = 1, transaction_mode = '%s', workload = '%s'", mode, cmp.Or(workload, "unspecified"))
-	d.ResetLevel = "set session transaction isolation level " + ParseLevel(d.Level).String()
-	return d, err == nil, err
+	if workload == "" {
+		workload = "unspecified"
+	}
+
+	var level string
+	if err := db.QueryRowContext(ctx, "select @@transaction_isolation").Scan(&level); err != nil {
+		return Vitess{}, false, err
+	}
+
+	reset := fmt.Sprintf("set autocommit = 1, transaction_mode = '%s', workload = '%s'", transactionMode, workload)
+	return Vitess{
+		Reset:      reset,
+		ResetLevel: "set session transaction isolation level " + ParseLevel(level).String(),
+		Level:      level,
+	}, true, nil
 }
 
-// On returns a connection to vtgate.
-func (d Vitess) On(conn *sql.Conn) Conn { return Conn{conn, d} }
+// On wraps a vtgate connection so that it can run the library's statements.
+func (d Vitess) On(conn *sql.Conn) Conn {
+	return Conn{Conn: conn, dialect: d}
+}
 
-// StreamResults lifts the limits of 10,000 rows and 16 MB that a tablet has for other results.
-const StreamResults = "set autocommit = 1, workload = 'olap'"
-
-// Begin implements [Dialect]. The count of dropped failures may be on another shard than they are.
+// Begin implements [Dialect]. The transaction may span shards, because the failure log's count of
+// dropped failures can be on a different shard from the failures themselves.
 func (d Vitess) Begin(ctx context.Context, conn *sql.Conn) error {
-	_, err := d.On(conn).ExecContext(ctx, "set transaction_mode = 'multi';\nset session transaction isolation level read committed;\nstart transaction read write")
+	const begin = "set transaction_mode = 'multi';\n" +
+		"set session transaction isolation level read committed;\n" +
+		"start transaction read write"
+
+	_, err := d.On(conn).ExecContext(ctx, begin)
 	return err
 }
 
 // Rollback implements [Dialect].
-func (Vitess) Rollback() string { return "rollback" }
+func (Vitess) Rollback() string {
+	return "rollback"
+}
 
-// ErrClaimLost says that vtgate has rolled back the transaction of an event.
-var ErrClaimLost = errors.New("vtgate has lost the claim, because of a timeout, a restart or resharding")
-
-// Judge implements [Dialect]. If vtgate has rolled back the event's transaction, it is unclear who caused that. The handler may have
-// ignored an error, or the data may have moved to another shard.
+// Judge implements [Dialect]. When vtgate rolls back an event's transaction, either side could be
+// at fault: the handler may have swallowed an error, or the data may have moved to another shard.
 func (d Vitess) Judge(err error) idempotency.Fault {
 	if errors.Is(err, ErrClaimLost) {
 		return idempotency.FaultUnclear
@@ -68,35 +105,44 @@ func (d Vitess) Judge(err error) idempotency.Fault {
 	return d.MySQL.Judge(err)
 }
 
-// IsVitess reports whether the connection leads to vtgate.
+// IsVitess reports whether this is a connection to vtgate.
 func (c Conn) IsVitess() bool {
-	_, is := c.dialect.(Vitess)
-	return is
+	_, ok := c.dialect.(Vitess)
+	return ok
 }
 
-// Restore undoes what the store has set in a session of vtgate, or else lets the pool close the connection. It would commit an open
-// transaction.
+// Restore resets a vtgate session to the pool's settings, including the isolation level if
+// hasSetLevel is true. If that fails, it discards the connection. On other databases, it does
+// nothing.
+//
+// End any transaction first, because turning autocommit back on would commit it.
 func (c Conn) Restore(ctx context.Context, hasSetLevel bool) {
-	d, is := c.dialect.(Vitess)
-	if !is {
+	vitess, ok := c.dialect.(Vitess)
+	if !ok {
 		return
 	}
-	text := d.Reset
+
+	reset := vitess.Reset
 	if hasSetLevel {
-		text += ";\n" + d.ResetLevel
+		reset += statementSeparator + vitess.ResetLevel
 	}
-	if _, err := c.ExecContext(ctx, text); err != nil {
+	if _, err := c.ExecContext(ctx, reset); err != nil {
 		drivers.Discard(c.Conn)
 	}
 }
 
-// Unlimited runs queries whose results may be of any size, outside of transactions.
-func (c Conn) Unlimited(ctx context.Context, queries func() error) error {
-	if c.IsVitess() {
-		defer c.Restore(ctx, false)
-		if _, err := c.ExecContext(ctx, StreamResults); err != nil {
-			return err
-		}
+// Unlimited calls do with Vitess's limits on result size lifted. On Vitess, it must not be called
+// in a transaction, which it would commit.
+func (c Conn) Unlimited(ctx context.Context, do func() error) error {
+	if !c.IsVitess() {
+		return do()
 	}
-	return queries()
+
+	const hasSetLevel = false
+	defer c.Restore(ctx, hasSetLevel)
+
+	if _, err := c.ExecContext(ctx, StreamResults); err != nil {
+		return err
+	}
+	return do()
 }

@@ -2,102 +2,105 @@ package queries
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+const (
+	// beforeAllClaims precedes every claim, whether the database compares it as a time or as a
+	// string.
+	beforeAllClaims = "0001-01-01"
+
+	// noSubscriber is the subscriber ID of audit entries about calls and outboxes.
+	noSubscriber = ""
+)
+
 // Forget implements [idempotency.Operator].
 func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	keepsFailures, err := q.failures.Exists(ctx)
+	hasFailureLog, err := q.failures.Exists(ctx)
 	if err != nil {
 		return false, tables.Describe("forget an event", err)
 	}
+
+	var deleted int64
 	err = q.tables.Write(ctx, func(conn tables.Conn) error {
-		if keepsFailures {
+		if hasFailureLog {
 			if err := q.failures.ForgetIn(ctx, conn, key); err != nil {
 				return err
 			}
 		}
-		if _, err := conn.ExecContext(ctx, q.forgetProduced, key.SubscriberID, key.EventID); err != nil {
+
+		_, err := conn.ExecContext(ctx, q.forgetProduced, key.SubscriberID, key.EventID)
+		if err != nil {
 			return err
 		}
-		deleted, err := tables.Affected(conn.ExecContext(ctx, q.forgetClaim, key.SubscriberID, key.EventID))
-		existed = deleted > 0
+
+		deleted, err = tables.Affected(conn.ExecContext(ctx, q.forgetClaim, key.SubscriberID, key.EventID))
 		return err
 	})
-	return existed && err == nil, tables.Describe("forget an event", err)
+	if err != nil {
+		return false, tables.Describe("forget an event", err)
+	}
+	return deleted > 0, nil
 }
 
-// Purge implements [idempotency.Operator].
-func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
-	// Failures go first, because only a claim shows that their event was processed after all.
+// Purge implements [idempotency.Operator]. It returns the number of claims deleted, even on error.
+func (q *Queries) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
+	// Purge failures first, because only the claim shows that a failed event was processed in the
+	// end.
 	if err := q.failures.Purge(ctx, subscriberID, olderThan); err != nil {
 		return 0, err
 	}
-	deleted, err = q.purgeClaims(ctx, subscriberID, olderThan)
-	if _, skipsLocked := q.tables.Dialect.(tables.MySQL); err == nil && skipsLocked {
-		// Instances that purge at once can all skip the same claim, so a second pass collects it.
-		var skipped int64
-		skipped, err = q.purgeClaims(ctx, subscriberID, olderThan)
-		deleted += skipped
-	}
+
+	deleted, err := q.purgeClaims(ctx, subscriberID, olderThan)
 	if err != nil {
 		return deleted, err
 	}
-	return deleted, q.purgeChanges(ctx, subscriberID, olderThan)
+
+	// MySQL's statement skips locked claims, and instances that purge at the same time can all skip
+	// the same one. A second pass picks those up.
+	if _, isMySQL := q.tables.Dialect.(tables.MySQL); isMySQL {
+		skipped, err := q.purgeClaims(ctx, subscriberID, olderThan)
+		deleted += skipped
+		if err != nil {
+			return deleted, err
+		}
+	}
+
+	if err := q.audit.Purge(ctx, subscriberID, olderThan); err != nil {
+		return deleted, err
+	}
+	return deleted, q.purgeSharedAuditEntries(ctx, olderThan)
 }
 
-// purgeChanges also deletes old changes of calls and outboxes. Those belong to no subscriber, so they last as long as the oldest claim.
-func (q *Queries) purgeChanges(ctx context.Context, subscriberID string, olderThan time.Duration) error {
-	if err := q.audit.Purge(ctx, subscriberID, olderThan); err != nil {
+func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
+	purgeBatch := func(conn tables.Conn, from, to string) (int64, error) {
+		return tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, to))
+	}
+
+	deleted, err := q.inBatches(ctx, subscriberID, beforeAllClaims, olderThan, purgeBatch)
+	return deleted, tables.Describe("purge claims", err)
+}
+
+// purgeSharedAuditEntries deletes old audit entries about calls and outboxes. These don't belong to
+// any one subscriber, so they're kept for as long as the oldest claim of any subscriber.
+func (q *Queries) purgeSharedAuditEntries(ctx context.Context, olderThan time.Duration) error {
+	hasOld, err := q.audit.HasOld(ctx, noSubscriber, olderThan)
+	if !hasOld {
+		// Either the check failed, or there's nothing to delete and err is nil.
 		return err
 	}
-	if hasOld, err := q.audit.HasOld(ctx, "", olderThan); !hasOld {
-		return err
-	}
+
 	subscribers, err := q.Stats(ctx)
 	if err != nil {
 		return err
 	}
-	for _, s := range subscribers {
-		olderThan = max(olderThan, time.Since(s.Oldest))
+
+	retention := olderThan
+	for _, subscriber := range subscribers {
+		retention = max(retention, time.Since(subscriber.Oldest))
 	}
-	return q.audit.Purge(ctx, "", olderThan)
-}
-
-func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
-	// This date precedes all claims, whether it is compared as a time or as a text.
-	deleted, err = q.inBatches(ctx, subscriberID, "0001-01-01", olderThan, func(conn tables.Conn, from, to string) (int64, error) {
-		return tables.Affected(conn.ExecContext(ctx, q.purge, subscriberID, from, to))
-	})
-	return deleted, tables.Describe("purge claims", err)
-}
-
-// batchFunc works on the claims after from and up to to, and returns a number of claims.
-type batchFunc func(conn tables.Conn, from, to string) (int64, error)
-
-// inBatches passes the claims after a time to do, in small transactions. It adds up the results of those that have committed.
-func (q *Queries) inBatches(ctx context.Context, subscriberID, from string, olderThan time.Duration, do batchFunc) (total int64, err error) {
-	for {
-		// to stays nil if no old claim is left.
-		var to *string
-		var n int64
-		err := q.tables.Write(ctx, func(conn tables.Conn) error {
-			err := conn.Scan(ctx, q.oldest, []any{subscriberID, olderThan.Seconds(), from}, &to)
-			if err == nil && to != nil {
-				// PostgreSQL returns the time as JSON.
-				*to = strings.Trim(*to, `"`)
-				n, err = do(conn, from, *to)
-			}
-			return err
-		})
-		if err != nil || to == nil {
-			return total, err
-		}
-		total += n
-		from = *to
-	}
+	return q.audit.Purge(ctx, noSubscriber, retention)
 }

@@ -2,28 +2,34 @@ package queries
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
-// OFFSET 0 keeps the planner from turning a subquery into a join, which may read a whole table.
-func postgreSQLStatements(in tables.Filler) Statements {
+// postgreSQLStatements returns the SQL for PostgreSQL. OFFSET 0 keeps the planner from turning a
+// subquery into a join, which could scan a whole table.
+func postgreSQLStatements(fill tables.Filler) Statements {
 	const (
 		inBatch     = `from {schema}idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from {schema}idempotency_produced_message p
 				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id offset 0)`
 	)
-	return Statements{
-		forgetProduced: in(`delete from {schema}idempotency_produced_message where subscriber_id = $1 and event_id = $2`),
-		forgetClaim:    in(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
 
-		// The subqueries look each claim up by its key. A join may read the whole table, depending on statistics.
-		unpublished: in(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
+	return Statements{
+		forgetProduced: fill(`delete from {schema}idempotency_produced_message ` +
+			`where subscriber_id = $1 and event_id = $2`),
+
+		forgetClaim: fill(`delete from {schema}idempotency_claim where subscriber_id = $1 and event_id = $2`),
+
+		// The subqueries look up each claim by its key. Depending on the statistics, a join could
+		// scan the whole table.
+		unpublished: fill(`select subscriber_id, event_id, topic, to_json(claimed_at), messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
 					(select c.topic from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as topic,
 					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id) as claimed_at
 				from {schema}idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= now() - make_interval(secs => $2) order by claimed_at limit $3`),
 
-		// The recursion jumps from one subscriber to the next in the index. Counting millions of claims takes seconds. From 1,000
-		// on, the planner's statistics are good enough.
-		stats: in(`with recursive subscriber (id) as (
+		// The recursive CTE skips through the index from one subscriber to the next. Counting
+		// millions of claims takes seconds, so from 1,000 claims up, the query uses the planner's
+		// statistics instead.
+		stats: fill(`with recursive subscriber (id) as (
 				select min(subscriber_id) from {schema}idempotency_claim
 				union all
 				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
@@ -46,24 +52,28 @@ func postgreSQLStatements(in tables.Filler) Statements {
 				coalesce(u.events, 0), to_json(u.oldest)
 			from subscriber s left join unpublished u on u.subscriber_id = s.id where s.id is not null order by s.id`),
 
-		oldest: in(`select to_json(max(claimed_at)) from (
+		oldest: fill(`select to_json(max(claimed_at)) from (
 				select claimed_at from {schema}idempotency_claim
 				where subscriber_id = $1 and claimed_at < now() - make_interval(secs => $2) and claimed_at > $3 order by claimed_at limit 1000
 			) batch`),
-		purge:       in(`delete ` + inBatch + ` and not ` + hasMessages),
-		forgetBatch: in(`delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages),
-		countBatch:  in(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`),
 
-		subscribersOf: in(`with recursive subscriber (id) as (
+		purge:       fill(`delete ` + inBatch + ` and not ` + hasMessages),
+		forgetBatch: fill(`delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages),
+
+		countBatch: fill(`select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
+			inBatch + ` and topic not like $4`),
+
+		subscribersOf: fill(`with recursive subscriber (id) as (
 				select min(subscriber_id) from {schema}idempotency_claim
 				union all
 				select (select min(c.subscriber_id) from {schema}idempotency_claim c where c.subscriber_id > s.id) from subscriber s where s.id is not null
 			)
 			select s.id from subscriber s where exists (select 1 from {schema}idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1 offset 0)`),
 
-		// Each part of the period is counted only up to 60. If its 30th claim from the start is older than its 30th from the end, it
-		// has at least 60, so the query skips the count.
-		parts: in(`with part as materialized (
+		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
+		// older than its 30th from the end, it has at least that many, so the query skips the
+		// count.
+		parts: fill(`with part as materialized (
 				select part.first, part.last,
 					(select c.claimed_at from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
 						order by c.claimed_at limit 1 offset 29) as early,
@@ -75,7 +85,10 @@ func postgreSQLStatements(in tables.Filler) Statements {
 				select 1 from {schema}idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
 			) few) end, to_json(early), to_json(late)
 			from part order by first`),
-		name:          `select current_database()::text`,
-		lastProcessed: in(`select to_json(claimed_at) from {schema}idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
+
+		name: `select current_database()::text`,
+
+		lastProcessed: fill(`select to_json(claimed_at) from {schema}idempotency_claim ` +
+			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`),
 	}
 }

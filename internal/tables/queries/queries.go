@@ -1,28 +1,30 @@
 // Package queries lets operators find, count and delete claims.
 //
-// # Rows that each call reads
+// # Query costs
 //
-// No call of a store may read more rows as claims or answered calls pile up. Package costtest checks these bounds, including those of
-// packages claims, ledger and failurelog:
+// No store method may read more rows as claims or completed calls accumulate. The costtest package
+// enforces the following bounds, which also cover the claims, ledger and failurelog packages:
 //
-//   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only the rows with their IDs.
+//   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only their own rows.
 //   - Find reads a few rows for each subscriber.
-//   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate has added their index.
-//   - Purge reads the expired claims and changes, and the subscriber's failures.
-//   - CountSince and ForgetSince read the claims since their time.
-//   - SaveFailure and Failed read the failures, of which a subscriber keeps 1,000.
+//   - OpenCalls reads the open calls. On MySQL, it reads all calls until Migrate adds their index.
+//   - Purge reads the expired claims and audit entries, and the subscriber's failures.
+//   - CountSince and ForgetSince read the claims made since the given time.
+//   - SaveFailure and Failed read the failures, which are limited to 1,000 per subscriber.
 //   - Unpublished reads all unpublished messages.
 //   - Activity and CountBetween read up to 120 claims for each part of the period.
-//   - LastProcessed reads one claim, and those of the events that people have discarded since.
+//   - LastProcessed reads one claim, plus those of any events that operators have discarded since.
 //   - Stats reads all unpublished messages, and up to 20,000 claims for each subscriber.
 //
-// If the statistics say that a table is empty, PostgreSQL and MariaDB may scan it until they renew them. So ANALYZE should follow an
-// import of claims.
+// Run ANALYZE after importing claims, because PostgreSQL and MariaDB may scan a whole table for as
+// long as their statistics say that it's empty.
 //
-// No statement waits for the handler of another event. SQLite is the exception, because one transaction writes at a time.
+// No statement waits for another event's handler, except on SQLite, which allows one writer at a
+// time.
 package queries
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"strings"
@@ -36,48 +38,41 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
 
-// Queries has the methods of [idempotency.Operator] that concern claims. It is safe for concurrent use.
+// Queries implements the methods of [idempotency.Operator] that concern claims. It's safe for
+// concurrent use.
 type Queries struct {
 	Statements
+
 	tables   *tables.Tables
 	claims   *claims.Table
 	failures *failurelog.Table
 	audit    *audit.Table
 }
 
-// Statements are the texts of the queries. Package costtest must execute each of them.
-type Statements struct {
-	forgetProduced, forgetClaim string
-	unpublished                 string
-	stats                       string
-	// statsLimit is the number at which stats stops counting the claims of a subscriber. It is 0 if there is no limit.
-	statsLimit int64
-
-	// oldest returns when the last claim of the next batch was made, and purge deletes up to there. The next batch begins there,
-	// so that none reads again what the others have left or deleted.
-	oldest, purge string
-	// forgetBatch is purge that also takes the pattern of the topics that it keeps. countBatch takes the same arguments. It returns the
-	// number of claims with other topics, and how many of those have unpublished messages.
-	forgetBatch, countBatch string
-
-	// subscribersOf takes an event ID.
-	subscribersOf string
-	// parts takes a [tables.BoundList]. Its rows hold the number of claims up to 60, and the times of the 30th and the 30th last.
-	parts string
-	// lastProcessed takes the pattern of the topics that it leaves out.
-	lastProcessed string
-	// name is empty for MySQL, whose schema is the database.
-	name string
-}
-
-// New returns the queries on the tables. If those have a shard key, wrap the result in [Sharded].
-func New(t *tables.Tables, c *claims.Table, f *failurelog.Table, a *audit.Table) (*Queries, error) {
-	statements := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
+// New returns the queries for t. If the tables have a shard key, wrap the result in [Sharded].
+func New(
+	t *tables.Tables,
+	claimTable *claims.Table,
+	failureTable *failurelog.Table,
+	auditTable *audit.Table,
+) (*Queries, error) {
+	build := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
 	if _, isVitess := t.Dialect.(tables.Vitess); isVitess {
-		statements = vitessStatements
+		build = vitessStatements
 	}
-	s, err := tables.Build(t, nil, statements)
-	return &Queries{s, t, c, f, a}, err
+
+	statements, err := tables.Build(t, nil, build)
+	if err != nil {
+		return nil, err
+	}
+
+	return &Queries{
+		Statements: statements,
+		tables:     t,
+		claims:     claimTable,
+		failures:   failureTable,
+		audit:      auditTable,
+	}, nil
 }
 
 // Lookup implements [idempotency.Operator].
@@ -85,46 +80,80 @@ func (q *Queries) Lookup(ctx context.Context, key idempotency.Key) (*idempotency
 	return q.claims.Lookup(ctx, key)
 }
 
-// Find implements [idempotency.Operator].
-func (q *Queries) Find(ctx context.Context, eventID string) (records []*idempotency.Record, err error) {
+// Find implements [idempotency.Operator]. If listing the event's subscribers fails partway, it
+// returns the records of those listed so far along with the error.
+func (q *Queries) Find(ctx context.Context, eventID string) ([]*idempotency.Record, error) {
 	if !utf8.ValidString(eventID) || strings.ContainsRune(eventID, 0) {
-		// No event has such an ID, and the database may refuse the text.
+		// No event can have such an ID, and the database might reject the query.
 		return nil, nil
 	}
+
 	var subscriberIDs []string
-	err = q.tables.Read(ctx, q.subscribersOf, []any{eventID}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var id string
-			if err := rows.Scan(&id); err != nil {
-				return err
-			}
-			subscriberIDs = append(subscriberIDs, id)
+	listErr := q.tables.Read(ctx, q.subscribersOf, []any{eventID}, tables.EachRow(func(row *sql.Rows) error {
+		var subscriberID string
+		if err := row.Scan(&subscriberID); err != nil {
+			return err
 		}
-		return rows.Err()
-	})
-	for _, id := range subscriberIDs {
-		record, lookupErr := q.Lookup(ctx, idempotency.Key{SubscriberID: id, EventID: eventID})
-		if lookupErr != nil {
-			return nil, lookupErr
+		subscriberIDs = append(subscriberIDs, subscriberID)
+		return nil
+	}))
+
+	var records []*idempotency.Record
+	for _, subscriberID := range subscriberIDs {
+		record, err := q.Lookup(ctx, idempotency.Key{SubscriberID: subscriberID, EventID: eventID})
+		if err != nil {
+			return nil, err
 		}
 		if record != nil {
 			records = append(records, record)
 		}
 	}
-	return records, tables.Describe("find an event", err)
+	return records, tables.Describe("find an event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].
-func (q *Queries) Unpublished(ctx context.Context, subscriberID string, olderThan time.Duration, limit int) (events []idempotency.UnpublishedEvent, err error) {
-	err = q.tables.Read(ctx, q.unpublished, []any{subscriberID, olderThan.Seconds(), limit}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var e idempotency.UnpublishedEvent
-			if err := rows.Scan(&e.SubscriberID, &e.EventID, &e.Topic, tables.Timestamp{To: &e.ClaimedAt}, &e.Messages); err != nil {
-				return err
-			}
-			events = append(events, e)
+func (q *Queries) Unpublished(
+	ctx context.Context,
+	subscriberID string,
+	olderThan time.Duration,
+	limit int,
+) ([]idempotency.UnpublishedEvent, error) {
+	args := []any{subscriberID, olderThan.Seconds(), limit}
+
+	var events []idempotency.UnpublishedEvent
+	err := q.tables.Read(ctx, q.unpublished, args, tables.EachRow(func(row *sql.Rows) error {
+		var e idempotency.UnpublishedEvent
+		err := row.Scan(&e.SubscriberID, &e.EventID, &e.Topic, tables.Timestamp{To: &e.ClaimedAt}, &e.Messages)
+		if err != nil {
+			return err
 		}
-		return rows.Err()
-	})
+		events = append(events, e)
+		return nil
+	}))
 	return events, tables.Describe("list unpublished events", err)
+}
+
+// Name returns a display name for the database, without the host or user. On error, it returns a
+// placeholder that can be displayed instead.
+func (q *Queries) Name(ctx context.Context) (string, error) {
+	var database string
+	if q.name != "" {
+		err := q.tables.Read(ctx, q.name, nil, tables.EachRow(func(row *sql.Rows) error {
+			return row.Scan(&database)
+		}))
+		if err != nil {
+			return "unknown database", tables.Describe("read the database's name", err)
+		}
+	}
+
+	schema := tables.Unquote(q.tables.Schema)
+	switch q.tables.Dialect.(type) {
+	case tables.PostgreSQL:
+		return database + ", schema " + schema, nil
+	case tables.SQLite:
+		return cmp.Or(database, "SQLite in memory"), nil
+	default:
+		// On MySQL and Vitess, the schema is the database.
+		return schema, nil
+	}
 }

@@ -9,29 +9,38 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Sharded are the queries on tables with a shard key. These methods ask each shard and combine the answers. If a shard is down, the
-// answers of the others come with an error.
-type Sharded struct{ *Queries }
-
-// These queries are simple enough for vtgate to combine the answers of all shards.
+// These queries are simple enough for vtgate to run across all shards by itself.
 const (
 	shardedSubscribers = `select distinct subscriber_id from {schema}idempotency_claim order by subscriber_id`
-	// The letter A follows the character @.
+
+	// shardedEventIDs finds the event IDs that equal $2 with or without their shard key. "A" is the
+	// character after "@", so the range covers every ID that starts with $2 and "@".
 	shardedEventIDs = `select event_id from {schema}idempotency_claim
 		where subscriber_id = $1 and (event_id = $2 or event_id > concat($2, '@') and event_id < concat($2, 'A') and ` + tables.PlainID + ` = $2)
 		order by event_id limit 100`
 )
 
-// Find implements [idempotency.Operator]. The event ID may lack its shard key.
-func (s Sharded) Find(ctx context.Context, eventID string) (records []*idempotency.Record, err error) {
-	subscriberIDs, err := s.tables.ReadTexts(ctx, shardedSubscribers)
+// Sharded adapts [Queries] to tables with a shard key. Except for Find, its methods query each
+// shard and combine the results. If a shard is down, they return the other shards' results along
+// with the error.
+type Sharded struct {
+	*Queries
+}
+
+// Find implements [idempotency.Operator]. It accepts an event ID with or without its shard key, and
+// returns partial results in the same way as [Queries.Find].
+func (s Sharded) Find(ctx context.Context, eventID string) ([]*idempotency.Record, error) {
+	subscriberIDs, listErr := s.tables.ReadTexts(ctx, shardedSubscribers)
+
+	var records []*idempotency.Record
 	for _, subscriberID := range subscriberIDs {
-		ids, err := s.tables.ReadTexts(ctx, shardedEventIDs, subscriberID, eventID)
+		fullIDs, err := s.tables.ReadTexts(ctx, shardedEventIDs, subscriberID, eventID)
 		if err != nil {
 			return nil, tables.Describe("find an event", err)
 		}
-		for _, id := range ids {
-			record, err := s.Lookup(ctx, idempotency.Key{SubscriberID: subscriberID, EventID: id})
+
+		for _, fullID := range fullIDs {
+			record, err := s.Lookup(ctx, idempotency.Key{SubscriberID: subscriberID, EventID: fullID})
 			if err != nil {
 				return nil, err
 			}
@@ -40,25 +49,39 @@ func (s Sharded) Find(ctx context.Context, eventID string) (records []*idempoten
 			}
 		}
 	}
-	return records, tables.Describe("find an event", err)
+	return records, tables.Describe("find an event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].
-func (s Sharded) Unpublished(ctx context.Context, subscriberID string, olderThan time.Duration, limit int) (events []idempotency.UnpublishedEvent, err error) {
-	err = s.each(ctx, func(shard *Queries) error {
-		some, err := shard.Unpublished(ctx, subscriberID, olderThan, limit)
-		events = append(events, some...)
+func (s Sharded) Unpublished(
+	ctx context.Context,
+	subscriberID string,
+	olderThan time.Duration,
+	limit int,
+) ([]idempotency.UnpublishedEvent, error) {
+	var all []idempotency.UnpublishedEvent
+	err := s.eachShard(ctx, func(shard *Queries) error {
+		events, err := shard.Unpublished(ctx, subscriberID, olderThan, limit)
+		all = append(all, events...)
 		return err
 	})
-	slices.SortStableFunc(events, func(a, b idempotency.UnpublishedEvent) int { return a.ClaimedAt.Compare(b.ClaimedAt) })
-	return events[:max(0, min(limit, len(events)))], err
+
+	// Each shard applied the limit separately, so keep only the oldest events overall.
+	slices.SortStableFunc(all, func(a, b idempotency.UnpublishedEvent) int {
+		return a.ClaimedAt.Compare(b.ClaimedAt)
+	})
+	if len(all) > limit {
+		all = all[:max(limit, 0)]
+	}
+	return all, err
 }
 
 // Stats implements [idempotency.Operator].
-func (s Sharded) Stats(ctx context.Context) (all []idempotency.SubscriberStats, err error) {
-	err = s.each(ctx, func(shard *Queries) error {
-		some, err := shard.Stats(ctx)
-		all = append(all, some...)
+func (s Sharded) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
+	var all []idempotency.SubscriberStats
+	err := s.eachShard(ctx, func(shard *Queries) error {
+		stats, err := shard.Stats(ctx)
+		all = append(all, stats...)
 		return err
 	})
 	return SumStats(all), err
@@ -67,30 +90,41 @@ func (s Sharded) Stats(ctx context.Context) (all []idempotency.SubscriberStats, 
 // Activity implements [idempotency.Operator].
 func (s Sharded) Activity(ctx context.Context, subscriberID string, period time.Duration, parts int) ([]int64, error) {
 	sums := make([]int64, parts)
-	return sums, s.each(ctx, func(shard *Queries) error {
+	err := s.eachShard(ctx, func(shard *Queries) error {
 		counts, err := shard.Activity(ctx, subscriberID, period, parts)
-		for i, n := range counts {
-			sums[i] += n
+		for i, count := range counts {
+			sums[i] += count
 		}
 		return err
 	})
+	return sums, err
 }
 
 // Purge implements [idempotency.Operator].
-func (s Sharded) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error) {
-	err = s.each(ctx, func(shard *Queries) error {
-		n, err := shard.Purge(ctx, subscriberID, olderThan)
-		deleted += n
+func (s Sharded) Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (int64, error) {
+	var total int64
+	err := s.eachShard(ctx, func(shard *Queries) error {
+		deleted, err := shard.Purge(ctx, subscriberID, olderThan)
+		total += deleted
 		return err
 	})
-	return deleted, err
+	return total, err
 }
 
-func (q *Queries) each(ctx context.Context, do func(shard *Queries) error) error {
+// eachShard calls do with the queries for each shard in turn. Tables without a shard key count as a
+// single shard.
+func (q *Queries) eachShard(ctx context.Context, do func(shard *Queries) error) error {
 	if q.tables.Sharding == nil {
 		return do(q)
 	}
+
 	return q.tables.EachShard(ctx, func(shard *tables.Tables) error {
-		return do(&Queries{q.Statements, shard, q.claims, q.failures.On(shard), q.audit.On(shard)})
+		return do(&Queries{
+			Statements: q.Statements,
+			tables:     shard,
+			claims:     q.claims,
+			failures:   q.failures.On(shard),
+			audit:      q.audit.On(shard),
+		})
 	})
 }

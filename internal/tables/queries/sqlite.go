@@ -2,15 +2,18 @@ package queries
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
+// sqliteStatements returns the SQL for SQLite, where the tables are always in the main schema.
 func sqliteStatements(tables.Filler) Statements {
 	const (
 		inBatch     = `from main.idempotency_claim where subscriber_id = $1 and claimed_at > $2 and claimed_at <= $3`
 		hasMessages = `exists (select 1 from main.idempotency_produced_message p
 				where p.subscriber_id = idempotency_claim.subscriber_id and p.event_id = idempotency_claim.event_id)`
 	)
+
 	return Statements{
 		forgetProduced: `delete from main.idempotency_produced_message where subscriber_id = $1 and event_id = $2`,
-		forgetClaim:    `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,
+
+		forgetClaim: `delete from main.idempotency_claim where subscriber_id = $1 and event_id = $2`,
 
 		unpublished: `select subscriber_id, event_id, topic, claimed_at, messages from (
 				select p.subscriber_id, p.event_id, count(*) as messages,
@@ -19,7 +22,7 @@ func sqliteStatements(tables.Filler) Statements {
 				from main.idempotency_produced_message p where $1 in ('', p.subscriber_id) group by p.subscriber_id, p.event_id
 			) event where claimed_at <= strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') order by claimed_at limit $3`,
 
-		// The recursion jumps from one subscriber to the next in the index.
+		// The recursive CTE skips through the index from one subscriber to the next.
 		stats: `with recursive subscriber (id) as (
 				select min(subscriber_id) from main.idempotency_claim
 				union all
@@ -42,9 +45,12 @@ func sqliteStatements(tables.Filler) Statements {
 				where subscriber_id = $1 and claimed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds') and claimed_at > $3
 				order by claimed_at limit 1000
 			) batch`,
+
 		purge:       `delete ` + inBatch + ` and not ` + hasMessages,
 		forgetBatch: `delete ` + inBatch + ` and topic not like $4 and not ` + hasMessages,
-		countBatch:  `select count(*), count(case when ` + hasMessages + ` then 1 end) ` + inBatch + ` and topic not like $4`,
+
+		countBatch: `select count(*), count(case when ` + hasMessages + ` then 1 end) ` +
+			inBatch + ` and topic not like $4`,
 
 		subscribersOf: `with recursive subscriber (id) as (
 				select min(subscriber_id) from main.idempotency_claim
@@ -53,8 +59,9 @@ func sqliteStatements(tables.Filler) Statements {
 			)
 			select s.id from subscriber s where exists (select 1 from main.idempotency_claim c where c.subscriber_id = s.id and c.event_id = $1)`,
 
-		// Each part of the period is counted only up to 60. If its 30th claim from the start is older than its 30th from the end, it
-		// has at least 60, so the query skips the count.
+		// Each part is counted only up to 60 (sampleSize). If its 30th claim from the start is
+		// older than its 30th from the end, it has at least that many, so the query skips the
+		// count.
 		parts: `with part as materialized (
 				select part.first, part.last,
 					(select c.claimed_at from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last
@@ -67,7 +74,10 @@ func sqliteStatements(tables.Filler) Statements {
 				select 1 from main.idempotency_claim c where c.subscriber_id = $1 and c.claimed_at >= part.first and c.claimed_at < part.last limit 60
 			) few) end, early, late
 			from part order by first`,
-		name:          `select file from pragma_database_list where name = 'main'`,
-		lastProcessed: `select claimed_at from main.idempotency_claim where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,
+
+		name: `select file from pragma_database_list where name = 'main'`,
+
+		lastProcessed: `select claimed_at from main.idempotency_claim ` +
+			`where subscriber_id = $1 and topic not like $2 order by claimed_at desc limit 1`,
 	}
 }

@@ -11,121 +11,121 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Stats implements [idempotency.Operator].
-func (q *Queries) Stats(ctx context.Context) (stats []idempotency.SubscriberStats, err error) {
-	err = q.readStats(ctx, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var s idempotency.SubscriberStats
-			err := rows.Scan(&s.SubscriberID, &s.Claims, tables.Timestamp{To: &s.Oldest}, tables.Timestamp{To: &s.Newest}, &s.Unpublished, tables.Timestamp{To: &s.OldestUnpublished})
-			if err != nil {
-				return err
-			}
-			stats = append(stats, s)
-		}
-		return rows.Err()
-	})
+// estimateParts is the number of parts into which a subscriber's history is divided to estimate its
+// total number of claims.
+const estimateParts = 50
+
+// Stats implements [idempotency.Operator]. On error, it also returns the statistics read so far.
+func (q *Queries) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
+	stats, err := q.readStats(ctx)
+	if err != nil {
+		return stats, tables.Describe("count claims", err)
+	}
+
 	for i := range stats {
-		if err == nil {
-			err = q.estimate(ctx, &stats[i])
+		if err := q.estimateIfCapped(ctx, &stats[i]); err != nil {
+			return stats, tables.Describe("count claims", err)
 		}
 	}
-	return stats, tables.Describe("count claims", err)
+	return stats, nil
 }
 
-func (q *Queries) readStats(ctx context.Context, scan func(rows *sql.Rows) error) error {
-	return q.tables.Lend(ctx, nil, func(conn *sql.Conn) error {
-		// PostgreSQL overrates the cost of this query, and would compile it each time.
-		if q.tables.Dialect == (tables.PostgreSQL{}) {
-			tx, err := conn.BeginTx(ctx, nil)
-			if err != nil {
-				return err
-			}
-			defer func() { _ = tx.Rollback() }()
-			if _, err := tx.ExecContext(ctx, "set local jit = off"); err != nil {
-				return err
-			}
+func (q *Queries) readStats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
+	var stats []idempotency.SubscriberStats
+	err := q.readWithoutJIT(ctx, q.stats, tables.EachRow(func(row *sql.Rows) error {
+		var s idempotency.SubscriberStats
+		err := row.Scan(
+			&s.SubscriberID,
+			&s.Claims,
+			tables.Timestamp{To: &s.Oldest},
+			tables.Timestamp{To: &s.Newest},
+			&s.Unpublished,
+			tables.Timestamp{To: &s.OldestUnpublished},
+		)
+		if err != nil {
+			return err
 		}
-		return q.tables.On(conn).Read(ctx, q.stats, nil, scan)
+		stats = append(stats, s)
+		return nil
+	}))
+	return stats, err
+}
+
+// readWithoutJIT runs a query with PostgreSQL's JIT compiler turned off. PostgreSQL overestimates
+// the cost of the stats query, and would otherwise compile it on every run.
+func (q *Queries) readWithoutJIT(ctx context.Context, query string, scan func(rows *sql.Rows) error) error {
+	if _, isPostgreSQL := q.tables.Dialect.(tables.PostgreSQL); !isPostgreSQL {
+		return q.tables.Read(ctx, query, nil, scan)
+	}
+
+	return q.tables.Lend(ctx, nil, func(conn *sql.Conn) error {
+		// The transaction only limits the scope of the setting. The query runs in it because it
+		// uses the same connection.
+		tx, err := conn.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = tx.Rollback() }()
+
+		if _, err := tx.ExecContext(ctx, "set local jit = off"); err != nil {
+			return err
+		}
+		return q.tables.On(conn).Read(ctx, query, nil, scan)
 	})
 }
 
-// Activity implements [idempotency.Operator].
-func (q *Queries) Activity(ctx context.Context, subscriberID string, period time.Duration, parts int) ([]int64, error) {
-	// The database's clock may be ahead.
-	now := time.Now().Add(time.Second)
-	counts, err := q.count(ctx, subscriberID, now.Add(-period), now, parts)
-	return counts, tables.Describe("count claims by time", err)
-}
-
-// estimate replaces the number of claims if [Statements] have not counted all of them.
-func (q *Queries) estimate(ctx context.Context, s *idempotency.SubscriberStats) error {
-	if q.statsLimit == 0 || s.Claims < q.statsLimit {
+// estimateIfCapped raises stats.Claims to an estimate if the stats query stopped counting at its
+// limit. After an error, the estimate covers only the parts that were read.
+func (q *Queries) estimateIfCapped(ctx context.Context, stats *idempotency.SubscriberStats) error {
+	if q.statsLimit == 0 || stats.Claims < q.statsLimit {
 		return nil
 	}
-	parts, err := q.count(ctx, s.SubscriberID, s.Oldest, s.Newest, 50)
-	total := int64(0)
-	for _, n := range parts {
-		total += n
+
+	counts, err := q.estimateCounts(ctx, stats.SubscriberID, stats.Oldest, stats.Newest, estimateParts)
+
+	var total int64
+	for _, count := range counts {
+		total += count
 	}
-	s.Claims = max(s.Claims, total)
+	stats.Claims = max(stats.Claims, total)
+
 	return err
 }
 
-// sqliteTime is the format of times in SQLite, which compares them as texts. The other databases can read it.
-const sqliteTime = "2006-01-02T15:04:05.000Z"
-
-// count estimates the number of claims in equal parts of a time. Reading all of them takes seconds if there are millions. So it
-// counts up to 60, and concludes the rest from how long the first 30 and the last 30 took. With only one of them, a burst at that
-// end would count for the whole part.
-func (q *Queries) count(ctx context.Context, subscriberID string, from, to time.Time, parts int) ([]int64, error) {
-	length := to.Sub(from) / time.Duration(parts)
-	bounds := make(tables.BoundList, parts)
-	for i := range bounds {
-		first := from.Add(time.Duration(i) * length).UTC()
-		bounds[i] = [2]string{first.Format(sqliteTime), first.Add(length).Format(sqliteTime)}
-	}
-	counts := make([]int64, 0, parts)
-	err := q.tables.Read(ctx, q.parts, []any{subscriberID, bounds}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var n int64
-			var early, late time.Time
-			if err := rows.Scan(&n, tables.Timestamp{To: &early}, tables.Timestamp{To: &late}); err != nil {
-				return err
-			}
-			if n == 60 {
-				first := from.Add(time.Duration(len(counts)) * length)
-				sampled := early.Sub(first) + first.Add(length).Sub(late)
-				n = max(n, int64(60*float64(length)/float64(max(sampled, time.Millisecond))))
-			}
-			counts = append(counts, n)
-		}
-		return rows.Err()
+// SumStats merges the statistics of several shards into one entry per subscriber, ordered by
+// subscriber ID. It sorts all in place.
+func SumStats(all []idempotency.SubscriberStats) []idempotency.SubscriberStats {
+	slices.SortStableFunc(all, func(a, b idempotency.SubscriberStats) int {
+		return cmp.Compare(a.SubscriberID, b.SubscriberID)
 	})
-	return counts, err
-}
 
-// SumStats combines the statistics of several shards, ordered by subscriber ID.
-func SumStats(all []idempotency.SubscriberStats) (stats []idempotency.SubscriberStats) {
-	slices.SortStableFunc(all, func(a, b idempotency.SubscriberStats) int { return cmp.Compare(a.SubscriberID, b.SubscriberID) })
+	var sums []idempotency.SubscriberStats
 	for _, next := range all {
-		if len(stats) == 0 || stats[len(stats)-1].SubscriberID != next.SubscriberID {
-			stats = append(stats, next)
+		isNewSubscriber := len(sums) == 0 || sums[len(sums)-1].SubscriberID != next.SubscriberID
+		if isNewSubscriber {
+			sums = append(sums, next)
 			continue
 		}
-		sum := &stats[len(stats)-1]
+
+		sum := &sums[len(sums)-1]
 		sum.Claims += next.Claims
 		sum.Unpublished += next.Unpublished
-		sum.Oldest, sum.OldestUnpublished = earlier(sum.Oldest, next.Oldest), earlier(sum.OldestUnpublished, next.OldestUnpublished)
+		sum.Oldest = earlier(sum.Oldest, next.Oldest)
+		sum.OldestUnpublished = earlier(sum.OldestUnpublished, next.OldestUnpublished)
 		if next.Newest.After(sum.Newest) {
 			sum.Newest = next.Newest
 		}
 	}
-	return stats
+	return sums
 }
 
-// earlier returns the earlier time. It ignores the zero time, which a shard without such events reports.
+// earlier returns the earlier of two times. It ignores the zero time, which a shard reports if it
+// has no matching events.
 func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() {
+		return b
+	}
+	if !b.IsZero() && b.Before(a) {
 		return b
 	}
 	return a

@@ -1,0 +1,58 @@
+package queries
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// batchFunc processes the claims made after from, up to and including to. It returns the number of
+// claims that it counted or deleted.
+type batchFunc func(conn tables.Conn, from, to string) (int64, error)
+
+// inBatches walks through a subscriber's claims that were made after from and are older than
+// olderThan, calling do for each batch in a short transaction of its own. It returns the total for
+// the batches that committed, even on error.
+//
+// Each batch starts where the previous one ended, so it doesn't reread the rows that earlier
+// batches kept or deleted.
+func (q *Queries) inBatches(
+	ctx context.Context,
+	subscriberID, from string,
+	olderThan time.Duration,
+	do batchFunc,
+) (int64, error) {
+	var total int64
+	for {
+		var (
+			to    *string // nil if no claims are left
+			count int64
+		)
+		err := q.tables.Write(ctx, func(conn tables.Conn) error {
+			err := conn.Scan(ctx, q.oldest, []any{subscriberID, olderThan.Seconds(), from}, &to)
+			if err != nil {
+				return err
+			}
+			if to == nil {
+				return nil
+			}
+
+			// PostgreSQL returns the time as a JSON string.
+			*to = strings.Trim(*to, `"`)
+
+			count, err = do(conn, from, *to)
+			return err
+		})
+		if err != nil {
+			return total, err
+		}
+		if to == nil {
+			return total, nil
+		}
+
+		total += count
+		from = *to
+	}
+}

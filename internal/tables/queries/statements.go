@@ -1,0 +1,66 @@
+package queries
+
+import "github.com/watermill-idempotency/idempotency/internal/core/event"
+
+// discardedTopics is a LIKE pattern for the topics of claims that were written when an operator
+// discarded or skipped an event.
+const discardedTopics = event.DiscardedPrefix + "%"
+
+// These layouts format a UTC time with the precision of each database's claimed_at column. SQLite
+// compares times as strings, so its layout must match the stored values exactly.
+const (
+	postgreSQLTimeLayout = "2006-01-02T15:04:05.000000Z"
+	mySQLTimeLayout      = "2006-01-02 15:04:05.000000"
+	sqliteTimeLayout     = "2006-01-02T15:04:05.000Z"
+)
+
+// Statements holds the SQL for one dialect. If you add a statement, also add an operation that runs
+// it to the costtest package.
+type Statements struct {
+	// forgetProduced deletes an event's stored messages. It takes the subscriber ID and event ID.
+	forgetProduced string
+
+	// forgetClaim deletes an event's claim. It takes the subscriber ID and event ID.
+	forgetClaim string
+
+	// unpublished lists events with stored messages, oldest first. It takes a subscriber ID ("" for
+	// all), a minimum age in seconds and a limit.
+	unpublished string
+
+	// stats returns a row of [idempotency.SubscriberStats] for each subscriber.
+	stats string
+
+	// statsLimit is the number at which stats stops counting a subscriber's claims, or 0 if stats
+	// estimates large numbers itself.
+	statsLimit int64
+
+	// oldest finds the end of the next batch for [Queries.inBatches]. It takes the subscriber ID, a
+	// minimum age in seconds and the end of the previous batch. It returns the time of the batch's
+	// last claim, or NULL if no claims are left.
+	oldest string
+
+	// purge deletes a batch's claims, except those with unpublished messages. It takes the
+	// subscriber ID, the batch's exclusive start and its inclusive end.
+	purge string
+
+	// forgetBatch is like purge, with a fourth argument: a LIKE pattern for topics to exclude.
+	forgetBatch string
+
+	// countBatch takes the same arguments as forgetBatch. It returns the number of claims whose
+	// topic isn't excluded, and how many of those have unpublished messages.
+	countBatch string
+
+	// subscribersOf takes an event ID and lists the subscribers that have claimed it.
+	subscribersOf string
+
+	// parts returns a [partSample] for each part of a period. Its arguments depend on the dialect;
+	// see [Queries.partsQuery].
+	parts string
+
+	// lastProcessed returns the time of a subscriber's newest claim. It takes the subscriber ID and
+	// a LIKE pattern for topics to exclude.
+	lastProcessed string
+
+	// name returns the database's name. It's empty on MySQL, where the schema is the database.
+	name string
+}

@@ -1,0 +1,76 @@
+package tables
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+)
+
+// InTx runs do in one of the store's own transactions, as opposed to a handler's. It commits if do
+// succeeds, and rolls back after any error.
+func InTx(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
+	err := runAndCommit(ctx, d, conn, do)
+	if err != nil {
+		// A failed rollback discards the connection, which also ends the transaction.
+		_ = Rollback(ctx, d, conn)
+	}
+
+	// On Vitess, Begin sets the isolation level for the whole session.
+	const hasSetLevel = true
+	Conn{Conn: conn, dialect: d}.Restore(ctx, hasSetLevel)
+
+	return err
+}
+
+func runAndCommit(ctx context.Context, d Dialect, conn *sql.Conn, do func() error) error {
+	if err := d.Begin(ctx, conn); err != nil {
+		return err
+	}
+	if err := do(); err != nil {
+		return err
+	}
+
+	_, err := conn.ExecContext(ctx, "commit")
+	return err
+}
+
+// Rollback rolls back the transaction on conn, if there is one, even if ctx is already canceled. If
+// the rollback fails, the connection is discarded.
+func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
+	// A server may never respond, so a context that is still live keeps its power to interrupt the
+	// rollback. An embedded database always responds.
+	if ctx.Err() != nil || d.IsEmbedded() {
+		ctx = context.WithoutCancel(ctx)
+	}
+
+	_, err := Conn{Conn: conn, dialect: d}.ExecContext(ctx, d.Rollback())
+	if err != nil && !d.IsEnded(err) {
+		drivers.Discard(conn)
+		return err
+	}
+	return nil
+}
+
+// LevelName returns an isolation level's name as SQL and pgx spell it, or "" for
+// [sql.LevelDefault].
+func LevelName(level sql.IsolationLevel) string {
+	if level == sql.LevelDefault {
+		return ""
+	}
+	return strings.ToLower(level.String())
+}
+
+// ParseLevel parses an isolation level as a database reports it, such as "read committed" or
+// "REPEATABLE-READ". It returns [sql.LevelDefault] for an unknown name.
+func ParseLevel(name string) sql.IsolationLevel {
+	name = strings.ReplaceAll(name, "-", " ")
+
+	for level := sql.LevelDefault; level <= sql.LevelSerializable; level++ {
+		if strings.EqualFold(level.String(), name) {
+			return level
+		}
+	}
+	return sql.LevelDefault
+}
