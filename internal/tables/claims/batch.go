@@ -2,7 +2,6 @@ package claims
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"time"
 
@@ -12,135 +11,105 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// lookTimeout is far more than a healthy database needs to look for the duplicates of a batch.
-const lookTimeout = 5 * time.Second
+// precheckTimeout is far longer than a healthy database needs to find a batch's duplicates.
+const precheckTimeout = 5 * time.Second
 
-// OthersInserter inserts the further claims of a batch into the transaction of its first. It reports whether all were new.
-type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (areNew bool, err error)
+// OthersInserter inserts the remaining claims of a batch in the transaction that holds the first.
+// It reports whether all of them were new.
+type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (allNew bool, err error)
 
-// ClaimBatch implements [idempotency.BatchStore] for a store. The first claim is an ordinary one. So a batch gets its connection, its
-// isolation level and its checks in the same way as an event.
-func (t *Table) ClaimBatch(ctx context.Context, store idempotency.Store, batch []idempotency.Claim, insert OthersInserter) (idempotency.Tx, []*idempotency.Record, error) {
+// ClaimBatch implements [idempotency.BatchStore] on behalf of store. If every event is new, it
+// returns a transaction that holds all the claims. Otherwise it claims nothing, and returns the
+// records of the duplicates.
+func (t *Table) ClaimBatch(
+	ctx context.Context,
+	store idempotency.Store,
+	batch []idempotency.Claim,
+	insertOthers OthersInserter,
+) (idempotency.Tx, []*idempotency.Record, error) {
 	if len(batch) == 0 {
 		return nil, nil, errors.New("the batch is empty")
 	}
+
 	if transaction.ExpectsDuplicates(ctx) {
-		if records := t.lookFirst(ctx, batch); len(records) > 0 {
+		records := t.precheckDuplicates(ctx, batch)
+		if len(records) > 0 {
 			return nil, records, nil
 		}
 	}
-	tx, _, err := store.Claim(ctx, batch[0])
-	if tx != nil {
-		var areNew bool
-		if areNew, err = insert(tx, batch[1:]); areNew && err == nil {
-			return tx, nil, nil
-		}
-		cleanup, cancel := wait.Detached(ctx)
-		defer cancel()
-		// If ROLLBACK fails, the store closes the connection, which rolls back as well.
-		_ = tx.Rollback(cleanup)
-	}
+
+	tx, err := claimAll(ctx, store, batch, insertOthers)
 	if err != nil {
 		return nil, nil, err
 	}
-	records, err := t.readRecords(ctx, batch)
-	if err == nil && len(records) == 0 {
-		err = errPurged
+	if tx != nil {
+		return tx, nil, nil
 	}
-	return nil, records, err
+
+	records, err := t.readDuplicates(ctx, batch)
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(records) == 0 {
+		return nil, nil, errPurged
+	}
+	return nil, records, nil
 }
 
-// InsertOthers is an [OthersInserter] for database/sql. It takes the mark of the first claim.
-func (t *Table) InsertOthers(ctx context.Context, conn tables.Conn, others []idempotency.Claim, mark string) (areNew bool, err error) {
+// InsertOthers does the work of an [OthersInserter] for database/sql. mark is the first claim's
+// [Claimed.Mark].
+func (t *Table) InsertOthers(
+	ctx context.Context,
+	conn tables.Conn,
+	others []idempotency.Claim,
+	mark string,
+) (allNew bool, err error) {
 	if len(others) == 0 {
 		return true, nil
 	}
-	inserted, err := t.insertOthers(ctx, conn, t.ClaimOthers, others, mark)
+
+	inserted, err := t.insertClaims(ctx, conn, t.ClaimOthers, others, mark)
 	if t.tables.IsDuplicate(err) {
 		return false, nil
 	}
 	return inserted == int64(len(others)), err
 }
 
-// lookFirst only saves time. It leaves all trouble to the claim that follows, which can say what is wrong with the pool or the server.
-func (t *Table) lookFirst(ctx context.Context, batch []idempotency.Claim) []*idempotency.Record {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+// precheckDuplicates looks for duplicates up front, to avoid inserts that would only be rolled
+// back.
+func (t *Table) precheckDuplicates(ctx context.Context, batch []idempotency.Claim) []*idempotency.Record {
+	ctx, cancel := context.WithTimeout(ctx, precheckTimeout)
 	defer cancel()
-	records, _ := t.readRecords(ctx, batch)
+
+	// This is only an optimization. If the pool or the server has a problem, the claim that follows
+	// reports it with a better error.
+	records, _ := t.readDuplicates(ctx, batch)
 	return records
 }
 
-// readRecords returns the records of those events that have one.
-//
-// It reads in a transaction that could write, which a proxy sends to the primary and a replica refuses. A replica may still have a claim
-// that an operator has deleted. The wait for standbys uses the same connection. After a failover, a new one would lead to a server
-// that may lack the claims.
-func (t *Table) readRecords(ctx context.Context, batch []idempotency.Claim) (records []*idempotency.Record, err error) {
-	err = t.tables.Lend(ctx, t.tables.Writers, func(conn *sql.Conn) error {
-		var hasStandbys bool
-		err := tables.InTx(ctx, t.tables.Dialect, conn, func() (err error) {
-			records, hasStandbys, err = t.queryRecords(ctx, t.tables.On(conn), batch)
-			return err
-		})
-		if err != nil || !hasStandbys {
-			return err
-		}
-		return tables.AwaitStandbys(ctx, func(ctx context.Context, statement string) (int64, error) {
-			return tables.Affected(conn.ExecContext(ctx, statement))
-		})
-	})
-	if err != nil {
+// claimAll inserts all of a batch's claims in one transaction. If any event is a duplicate, it
+// rolls back and returns a nil transaction without an error.
+func claimAll(
+	ctx context.Context,
+	store idempotency.Store,
+	batch []idempotency.Claim,
+	insertOthers OthersInserter,
+) (idempotency.Tx, error) {
+	// The first claim is an ordinary one, so that a batch gets its connection, isolation level and
+	// checks in the same way as a single event.
+	tx, _, err := store.Claim(ctx, batch[0])
+	if tx == nil {
 		return nil, err
 	}
-	return records, nil
-}
 
-func (t *Table) queryRecords(ctx context.Context, conn tables.Conn, batch []idempotency.Claim) (records []*idempotency.Record, hasStandbys bool, err error) {
-	keys := make(tables.KeyList, len(batch))
-	for i, c := range batch {
-		keys[i] = [2]string{c.SubscriberID, c.EventID}
-	}
-	rows, err := conn.QueryContext(ctx, t.records, keys)
-	if err != nil {
-		return nil, false, err
-	}
-	defer func() { _ = rows.Close() }()
-	var withMessages []idempotency.Key
-	for rows.Next() {
-		r := &idempotency.Record{Claim: idempotency.Claim{Key: batch[0].Key}}
-		var hasMessages bool
-		if err := rows.Scan(&r.EventID, tables.Timestamp{To: &r.ClaimedAt}, &r.Topic, tables.Bytes{To: &r.Fingerprint}, &hasMessages, &hasStandbys); err != nil {
-			return nil, false, err
-		}
-		if hasMessages {
-			withMessages = append(withMessages, r.Key)
-		} else {
-			records = append(records, r)
-		}
-	}
-	if err := rows.Err(); err != nil {
-		return nil, false, err
-	}
-	// Only an earlier version of a handler can have stored messages, so a query for each is quick enough.
-	for _, key := range withMessages {
-		record, err := t.queryRecord(ctx, conn, key)
-		if err != nil {
-			return nil, false, err
-		}
-		if record != nil {
-			records = append(records, record)
-		}
-	}
-	return records, hasStandbys, nil
-}
+	allNew, err := insertOthers(tx, batch[1:])
+	if err != nil || !allNew {
+		rollbackCtx, cancel := wait.Detached(ctx)
+		defer cancel()
 
-// queryRecord sends only the last statement of [Statements.Record], because the one before would roll back.
-func (t *Table) queryRecord(ctx context.Context, conn tables.Conn, key idempotency.Key) (*idempotency.Record, error) {
-	rows, err := conn.QueryContext(ctx, tables.LastStatement(t.Record), key.SubscriberID, key.EventID) //nolint:rowserrcheck // ReadRecord checks it.
-	if err != nil {
+		// If the rollback fails, the store closes the connection, which also ends the transaction.
+		_ = tx.Rollback(rollbackCtx)
 		return nil, err
 	}
-	defer func() { _ = rows.Close() }()
-	record, _, err := ReadRecord(rows, key)
-	return record, err
+	return tx, nil
 }

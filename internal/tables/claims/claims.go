@@ -1,8 +1,18 @@
-// Package claims runs the transaction of an event, from the insert of its claim to the commit with the messages that it produced.
+// Package claims provides the steps of an event's transaction. A store puts them together in this
+// order:
+//
+//  1. [Table.Insert] begins the transaction and inserts the claim. If the event is a duplicate, the
+//     store reads the existing claim with [ReadRecord] and stops.
+//  2. The handler runs in the transaction.
+//  3. [Claimed.Prove] and Table.Check verify that the transaction still holds the claim, since the
+//     handler or the database may have ended it.
+//  4. [Statements.Produce] stores the messages that the handler returned.
+//  5. Table.Commit commits.
+//
+// With pgx, the stores send the same [Statements] themselves, in batches that save round trips.
 package claims
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -10,143 +20,118 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
 	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Table holds the claims of a store. It is safe for concurrent use.
+// Table gives access to a store's claims. It's safe for concurrent use.
 type Table struct {
 	dialect
 	Statements
+
 	tables  *tables.Tables
-	replays replays
-	hotRows hotRows
+	replays replayDetector
+	hotRows hotRowDetector
 }
 
-// New returns the claims in the tables.
+// New returns the claim table in t, with statements for t's dialect and schema.
 func New(t *tables.Tables) (*Table, error) {
 	d := dialectOf(t.Dialect)
-	s, err := tables.Build(t, d.marks(), func(in tables.Filler) Statements {
-		s := d.statements(in)
+
+	statements, err := tables.Build(t, d.marks(), func(fill tables.Filler) Statements {
+		s := d.statements(fill)
 		if t.Sharding != nil {
-			s.Produce = in(shardedProduce, "onShard")
+			s.Produce = fill(shardedProduce, "onShard")
 		}
 		return s
 	})
-	return &Table{dialect: d, Statements: s, tables: t}, err
-}
-
-// Rehearse returns an error that wraps [idempotency.ErrSetup] if the database would refuse the statements of an event.
-func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, onlyReads bool) error {
-	type statement struct {
-		text string
-		args []any
+	if err != nil {
+		return nil, err
 	}
-	// The database checks columns, keys and privileges when it plans a statement. That is the last one of a text.
-	statements := []statement{
-		{t.Record, []any{"", ""}},
-		{t.Claim, []any{"", "", "", nil}},
-		// The mark must be a date, because some dialects read it as one.
-		{t.Produce, t.ProducedArgs(idempotency.Key{}, "2000-01-01", []*message.Message{{}})[0]},
-		{t.deleteProduced, []any{tables.KeyList{{"", ""}}}},
-	}
-	if onlyReads {
-		statements = statements[:1]
-	}
-	for _, statement := range statements {
-		err := tables.UntilFree(ctx, func() error {
-			_, err := conn.ExecContext(ctx, "explain "+tables.LastStatement(statement.text), statement.args...)
-			return err
-		})
-		if err != nil {
-			return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
-		}
-	}
-	return nil
+
+	return &Table{dialect: d, Statements: statements, tables: t}, nil
 }
 
-// HasAny reports whether a subscriber has a claim in a quoted schema.
-func (t *Table) HasAny(ctx context.Context, quoted, subscriberID string) (bool, error) {
-	// Without the order, PostgreSQL may scan the table for the first match.
-	query := tables.In(quoted)("select topic from {schema}idempotency_claim where subscriber_id = $1 order by claimed_at desc limit 1")
-	topics, err := t.tables.ReadTexts(ctx, query, subscriberID)
-	return len(topics) > 0, tables.Describe("look for a subscriber's claims", err)
-}
+// Insert begins a handler's transaction and inserts the claim. If another transaction is inserting
+// the same claim, it waits for that one to end. It returns [sql.ErrNoRows] if the event is a
+// duplicate.
+//
+// The caller must end the transaction, even after an error.
+func (t *Table) Insert(
+	ctx context.Context,
+	conn tables.Conn,
+	claim idempotency.Claim,
+	level sql.IsolationLevel,
+) (Claimed, error) {
+	args := Args(claim)
 
-// Levels returns what chooses the isolation level of handlers' transactions.
-func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel) (levels *handlertx.Levels, err error) {
-	err = t.tables.Access(func(db *sql.DB) error {
-		levels, err = t.levels(ctx, db, named)
-		return err
-	})
-	return levels, tables.Describe("read the isolation level", err)
-}
-
-// Claimed is what the database returns for a new claim, see [Statements].
-type Claimed struct {
-	// Mark is At as a text that the database reads in any session. It identifies the transaction that has inserted the claim.
-	Mark         string
-	At           time.Time
-	IsNewSession bool
-
-	// These fields are the query of [Claimed.Prove].
-	proof string
-	args  []any
-}
-
-// Columns returns the destinations for the row of [Statements.Claim].
-func (c *Claimed) Columns() []any { return []any{c, &c.IsNewSession} }
-
-// Scan implements [sql.Scanner] for the time of the claim.
-func (c *Claimed) Scan(value any) error {
-	var text sql.NullString
-	err := text.Scan(value)
-	c.Mark = strings.Trim(text.String, `"`)
-	return cmp.Or(err, tables.Timestamp{To: &c.At}.Scan(c.Mark))
-}
-
-// Insert begins a handler's transaction and executes [Statements.Claim]. It returns [sql.ErrNoRows] for a duplicate.
-func (t *Table) Insert(ctx context.Context, conn tables.Conn, c idempotency.Claim, level sql.IsolationLevel) (Claimed, error) {
-	args := Args(c)
 	claimed, err := t.beginWithClaim(ctx, conn, t.Claim, args, level)
-	claimed.proof, claimed.args = t.proof, args
+	claimed.proofQuery = t.proof
+	claimed.proofArgs = args
+
 	if t.tables.IsDuplicate(err) {
-		err = sql.ErrNoRows
+		return claimed, sql.ErrNoRows
 	}
 	return claimed, err
 }
 
-// isolation returns the clause that sets a level, or "" for the pool's.
-func isolation(level sql.IsolationLevel) string {
-	if level == sql.LevelDefault {
-		return ""
-	}
-	return " isolation level " + tables.LevelName(level)
+// Args returns the arguments for [Statements.Claim].
+func Args(claim idempotency.Claim) []any {
+	return []any{claim.SubscriberID, claim.EventID, claim.Topic, tables.Nullable(claim.Fingerprint)}
 }
 
-func scanClaim(ctx context.Context, conn tables.Conn, text string, args []any) (c Claimed, err error) {
-	err = conn.Scan(ctx, text, args, c.Columns()...)
-	return c, err
-}
-
-// Args returns the arguments of [Statements.Claim].
-func Args(c idempotency.Claim) []any {
-	return []any{c.SubscriberID, c.EventID, c.Topic, tables.Nullable(c.Fingerprint)}
-}
-
+// errPurged means that an insert found an existing claim, but the claim was deleted before it could
+// be read.
 var errPurged = errors.New("the claim was purged while it was being read")
 
-// Explain returns why an event is neither new nor has a record.
+// Explain returns the error that a store should report for an event that it didn't claim, given the
+// existing record and any error from inserting or reading. It returns nil for an ordinary
+// duplicate.
 func Explain(record *idempotency.Record, err error) error {
 	if sqlstate.IsDataException(err) {
 		return fmt.Errorf("%w: the database cannot store it: %w", idempotency.ErrInvalidKey, err)
 	}
-	if err == nil && record == nil {
+	if err != nil {
+		return err
+	}
+	if record == nil {
 		return errPurged
 	}
-	return err
+	return nil
+}
+
+// Claimed describes a claim that has just been inserted.
+type Claimed struct {
+	// Mark is At in a text format that the database can parse whatever the session's settings.
+	// Later statements use it to recognize the transaction that inserted the claim.
+	Mark string
+
+	// At is the time of the claim, by the database's clock.
+	At time.Time
+
+	// IsNewSession is set if the connection still needs [Statements.PrepareSession].
+	IsNewSession bool
+
+	// proofQuery and proofArgs are what [Claimed.Prove] runs. The query is empty except on Vitess.
+	proofQuery string
+	proofArgs  []any
+}
+
+// Columns returns the scan destinations for the row that [Statements.Claim] returns. The first is c
+// itself, because one column sets both Mark and At.
+func (c *Claimed) Columns() []any {
+	return []any{c, &c.IsNewSession}
+}
+
+// Scan implements [sql.Scanner] for the time of the claim.
+func (c *Claimed) Scan(value any) error {
+	var text sql.NullString
+	if err := text.Scan(value); err != nil {
+		return err
+	}
+
+	// PostgreSQL returns the time as a JSON string.
+	c.Mark = strings.Trim(text.String, `"`)
+	return tables.Timestamp{To: &c.At}.Scan(c.Mark)
 }

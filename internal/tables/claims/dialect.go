@@ -9,68 +9,67 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// dialect holds what the transaction of an event does differently on each database.
+// dialect covers the parts of an event's transaction that differ between databases. [Table] embeds
+// it, so the stores call its exported methods directly.
 type dialect interface {
-	// marks returns the SQL for the marks in statements.
+	// marks returns the SQL for the placeholders in the dialect's statements.
 	marks() tables.Marks
-	statements(in tables.Filler) Statements
-	// levels returns how the pool isolates transactions, together with the named levels.
-	levels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error)
-	// beginWithClaim begins a handler's transaction, executes [Statements.Claim] and reads what it returns.
-	beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error)
-	// insertOthers executes [Statements.ClaimOthers], and returns how many claims it has inserted.
-	insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, mark string) (int64, error)
 
-	// Check takes the mark that Claim returned, and Commit ends the transaction. One of them returns [handlertx.ErrEnded] unless the
-	// current transaction holds the claim.
+	// statements returns the dialect's SQL.
+	statements(fill tables.Filler) Statements
+
+	// readLevels reads the pool's default isolation level and combines it with the named levels.
+	readLevels(ctx context.Context, db *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error)
+
+	// beginWithClaim begins a handler's transaction and runs query, which is [Statements.Claim].
+	beginWithClaim(
+		ctx context.Context, conn tables.Conn, query string, args []any, level sql.IsolationLevel,
+	) (Claimed, error)
+
+	// insertClaims runs query, which is [Statements.ClaimOthers], and returns the number of claims
+	// inserted.
+	insertClaims(
+		ctx context.Context, conn tables.Conn, query string, others []idempotency.Claim, mark string,
+	) (int64, error)
+
+	// Check returns [handlertx.ErrEnded] if the current transaction isn't the one that inserted the
+	// claim with the given [Claimed.Mark]. A dialect may leave this check to Commit.
 	Check(ctx context.Context, conn *sql.Conn, mark string) error
+
+	// Commit commits the transaction. Call Check first, and expect [handlertx.ErrEnded] from
+	// either.
 	Commit(ctx context.Context, conn *sql.Conn) error
-	// IsGone reports whether a failed statement has rolled back the transaction, so that the next one would commit by itself.
+
+	// IsGone reports whether a failed statement has rolled back the whole transaction. If so, the
+	// handler's next statement would be committed on its own, without the claim.
 	IsGone(ctx context.Context, conn *sql.Conn) bool
 }
 
 func dialectOf(d tables.Dialect) dialect {
 	switch d := d.(type) {
 	case tables.MySQL:
-		return mySQL{d}
+		return mySQL{MySQL: d}
 	case tables.Vitess:
-		return vitess{mySQL{d.MySQL}, d}
+		return vitess{mySQL: mySQL{MySQL: d.MySQL}, server: d}
 	case tables.SQLite:
-		return sqlite{d}
+		return sqlite{SQLite: d}
+	default:
+		return postgreSQL{}
 	}
-	return postgreSQL{}
 }
 
-// Statements are the texts that stores send for events. Package costtest must execute each of them.
-type Statements struct {
-	// Claim takes subscriber ID, event ID, topic and fingerprint. It returns the time of the claim and whether
-	// the session needs PrepareSession, or no row for a duplicate.
-	Claim, PrepareSession string
-	// ClaimOthers inserts the further claims of a batch, with the time of the first. On PostgreSQL, it takes what [OthersArgs] returns.
-	ClaimOthers string
-	// records takes a [tables.KeyList]. For each claim, it returns event ID, time, topic and fingerprint, whether the event has stored
-	// messages, and whether the server has synchronous standbys.
-	records string
-	// proof takes the arguments of Claim, and returns the mark of the claim. Only Vitess has it.
-	proof string
-	// Record takes subscriber ID and event ID, and returns rows for [ReadRecord]. RecordEndsTx says that it rolls back first, which saves
-	// a round trip.
-	Record       string
-	RecordEndsTx bool
-	// peek is Record for [Table.Peek]. It returns no row on a replica, which may still have a claim that an operator has deleted.
-	// It is empty if the dialect cannot promise that.
-	peek string
-	// Produce takes what [Table.ProducedArgs] returns. It inserts nothing if the marked transaction was rolled back.
-	Produce string
-	// produceSize is how many messages Produce inserts at once.
-	produceSize int
-	// deleteProduced takes a [tables.KeyList].
-	deleteProduced string
+// isolationClause returns the clause that selects an isolation level, with a leading space, or ""
+// for the pool's default.
+func isolationClause(level sql.IsolationLevel) string {
+	if level == sql.LevelDefault {
+		return ""
+	}
+	return " isolation level " + tables.LevelName(level)
+}
 
-	// selfWait finds a session that waits for a lock of an idle transaction, which holds the claim with the mark. It is empty
-	// if the dialect has no such query.
-	selfWait string
-	// rowWaits counts the open transactions of events and those that wait for a row, and returns the most frequent statement of
-	// the latter. It may be empty.
-	rowWaits string
+// scanClaim runs [Statements.Claim] on a database that supports RETURNING.
+func scanClaim(ctx context.Context, conn tables.Conn, query string, args []any) (Claimed, error) {
+	var claimed Claimed
+	err := conn.Scan(ctx, query, args, claimed.Columns()...)
+	return claimed, err
 }

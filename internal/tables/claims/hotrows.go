@@ -7,46 +7,98 @@ import (
 )
 
 const (
-	// crowd is how many events must wait for rows. PostgreSQL may wake them all after each commit, which costs little if they
-	// are fewer.
-	crowd = 8
-	// The crowd must last for 1,000 events, so that neither a burst nor one long transaction is logged.
-	claimsPerLook, looksInARow = 200, 5
-	// lookRest is the time without looks after one has found no crowd, because each reads all locks of the server.
-	lookRest = 10 * time.Second
+	// minWaiters is how many events must be waiting for row locks to count as contention.
+	// PostgreSQL may wake every waiter after each commit, which is cheap when there are fewer.
+	minWaiters = 8
+
+	// Together, these require contention to last for 1,000 events, so that neither a burst nor one
+	// long transaction triggers the warning.
+	claimsPerSample      = 200
+	samplesBeforeWarning = 5
+
+	// sampleCooldown is how long sampling pauses after finding no contention, since each sample
+	// reads all of the server's locks.
+	sampleCooldown = 10 * time.Second
 )
 
-// hotRows is the state of [Table.WarnOfHotRows].
-type hotRows struct {
-	mu           sync.Mutex
-	claims, hits int
-	missed       time.Time
+// Row is a single-row query result from either pgx or database/sql.
+type Row interface {
+	Scan(dest ...any) error
 }
 
-// Row is that of pgx or of database/sql.
-type Row interface{ Scan(dest ...any) error }
+// hotRowDetector holds the state of [Table.WarnOfHotRows].
+type hotRowDetector struct {
+	// mu guards the fields below, and is held while a sample is taken.
+	mu sync.Mutex
 
-// WarnOfHotRows logs once if most events keep waiting for locked rows. Stores call it before each claim, outside its transaction.
-// It does not limit the events in flight, because slow handlers could then hold up all others.
-func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, query func(text string) Row) {
-	h := &t.hotRows
-	// No event waits for the look of another.
-	if t.rowWaits == "" || inFlight <= crowd || !h.mu.TryLock() {
+	// claims counts the claims made while enough events were in flight for contention.
+	claims int
+
+	// contendedSamples counts consecutive samples that found contention. Once the warning has been
+	// logged, it stays at samplesBeforeWarning.
+	contendedSamples int
+
+	// cooldownStart is when a sample last failed or found no contention.
+	cooldownStart time.Time
+}
+
+// WarnOfHotRows occasionally samples the server's lock waits, and logs one warning if most events
+// keep waiting for locked rows. Stores call it before each claim, outside the transaction.
+//
+// It only warns, because limiting the number of events in flight would let slow handlers hold up
+// all the others.
+func (t *Table) WarnOfHotRows(ctx context.Context, inFlight int, queryRow func(query string) Row) {
+	if t.rowWaits == "" || inFlight <= minWaiters {
 		return
 	}
-	defer h.mu.Unlock()
-	if h.claims++; h.claims%claimsPerLook != 0 || h.hits == looksInARow || time.Since(h.missed) < lookRest {
+
+	// Don't make this event wait while another one takes a sample.
+	detector := &t.hotRows
+	if !detector.mu.TryLock() {
 		return
 	}
-	var events, waiting int
-	var statement string
-	// The role may not be allowed to look. Other errors show in the claim.
-	if err := query(t.rowWaits).Scan(&events, &waiting, &statement); err != nil || waiting < crowd || waiting <= events/2 {
-		h.hits, h.missed = 0, time.Now()
+	defer detector.mu.Unlock()
+
+	detector.claims++
+	if !detector.isSampleDueLocked() {
 		return
 	}
-	if h.hits++; h.hits == looksInARow {
-		t.tables.Log(ctx).WarnContext(ctx, "idempotency: most events wait for the same rows, which slows down all events; "+
-			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once", "statement", statement, "waiting", waiting)
+
+	// An error counts as no contention. The role may not be allowed to see locks, and the claim
+	// that follows reports any other problem.
+	var sample lockSample
+	err := queryRow(t.rowWaits).Scan(&sample.events, &sample.waiting, &sample.statement)
+	if err != nil || !sample.isContended() {
+		detector.contendedSamples = 0
+		detector.cooldownStart = time.Now()
+		return
 	}
+
+	detector.contendedSamples++
+	if detector.contendedSamples == samplesBeforeWarning {
+		const warning = "idempotency: most events wait for the same rows, which slows down all events; " +
+			"write them in batches, see docs/guides/batches.md, or give this handler at most 4 events at once"
+		t.tables.Log(ctx).WarnContext(ctx, warning, "statement", sample.statement, "waiting", sample.waiting)
+	}
+}
+
+// isSampleDueLocked reports whether the current claim should take a sample. The caller must hold
+// d.mu.
+func (d *hotRowDetector) isSampleDueLocked() bool {
+	hasWarned := d.contendedSamples == samplesBeforeWarning
+	if hasWarned {
+		return false
+	}
+	return d.claims%claimsPerSample == 0 && time.Since(d.cooldownStart) >= sampleCooldown
+}
+
+// lockSample is the result of [Statements.rowWaits].
+type lockSample struct {
+	events    int    // open event transactions
+	waiting   int    // those of them that are waiting for a row lock
+	statement string // the most common statement among the waiters
+}
+
+func (s lockSample) isContended() bool {
+	return s.waiting >= minWaiters && s.waiting > s.events/2
 }

@@ -11,41 +11,68 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// ProducedArgs returns the arguments of [Statements.Produce] for each time that it has to run.
-func (t *Table) ProducedArgs(key idempotency.Key, mark string, produced []*message.Message) (args [][]any) {
-	for batch := range slices.Chunk(produced, t.produceSize) {
-		uuids, metadata, payloads := make([]string, len(batch)), make([][]byte, len(batch)), make([][]byte, len(batch))
-		for i, msg := range batch {
-			// The append turns a nil payload, which would be NULL, into an empty one.
-			uuids[i], metadata[i], payloads[i] = msg.UUID, tables.EncodeMetadata(msg), append([]byte{}, msg.Payload...)
+// ProducedArgs returns the arguments for storing the messages that a handler returned. Run
+// [Statements.Produce] once with each element of the result. mark is the claim's [Claimed.Mark].
+func (t *Table) ProducedArgs(key idempotency.Key, mark string, produced []*message.Message) [][]any {
+	var args [][]any
+	for chunk := range slices.Chunk(produced, t.produceSize) {
+		uuids := make([]string, len(chunk))
+		metadata := make([][]byte, len(chunk))
+		payloads := make([][]byte, len(chunk))
+		for i, msg := range chunk {
+			uuids[i] = msg.UUID
+			metadata[i] = tables.EncodeMetadata(msg)
+
+			// The append turns a nil payload, which would be sent as NULL, into an empty one.
+			payloads[i] = append([]byte{}, msg.Payload...)
 		}
-		n := len(args) * t.produceSize
+
+		offset := len(args) * t.produceSize
 		if t.produceSize == 1 {
-			args = append(args, []any{key.SubscriberID, key.EventID, n, uuids[0], metadata[0], payloads[0], mark})
+			// A dialect that inserts one message at a time takes plain values instead of arrays.
+			args = append(args, []any{key.SubscriberID, key.EventID, offset, uuids[0], metadata[0], payloads[0], mark})
 		} else {
-			args = append(args, []any{key.SubscriberID, key.EventID, n, uuids, metadata, payloads, mark})
+			args = append(args, []any{key.SubscriberID, key.EventID, offset, uuids, metadata, payloads, mark})
 		}
 	}
 	return args
 }
 
-// DeleteProduced implements [idempotency.Store], with one statement.
+// DeleteProduced implements [idempotency.Store]. It deletes the messages of all the events with one
+// statement.
 func (t *Table) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
 	if len(keys) == 0 {
 		return nil
 	}
+
+	// Servers lock rows in the order of the list, so two instances that used different orders could
+	// deadlock.
+	list := sortedKeyList(keys)
+	deleteMessages := func(conn tables.Conn) error {
+		_, err := conn.ExecContext(ctx, t.deleteProduced, list)
+		return err
+	}
+
+	var err error
+	if shards := t.tables.AllShards(); shards != nil {
+		// Without a transaction, each shard commits independently of any that are down.
+		err = shards.Lend(ctx, nil, func(conn *sql.Conn) error {
+			return deleteMessages(shards.On(conn))
+		})
+	} else {
+		err = t.tables.Write(ctx, deleteMessages)
+	}
+	return tables.Describe("delete returned messages", err)
+}
+
+func sortedKeyList(keys []idempotency.Key) tables.KeyList {
 	list := make(tables.KeyList, len(keys))
 	for i, key := range keys {
 		list[i] = [2]string{key.SubscriberID, key.EventID}
 	}
-	// Servers lock the rows in the order of the list. Two instances with different orders would deadlock.
-	slices.SortFunc(list, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
-	remove := func(conn tables.Conn) error {
-		_, err := conn.ExecContext(ctx, t.deleteProduced, list)
-		return err
-	}
-	if all := t.tables.AllShards(); all != nil {
-		return tables.Describe("delete returned messages", all.Lend(ctx, nil, func(conn *sql.Conn) error { return remove(all.On(conn)) }))
-	}
-	return tables.Describe("delete returned messages", t.tables.Write(ctx, remove))
+
+	slices.SortFunc(list, func(a, b [2]string) int {
+		return slices.Compare(a[:], b[:])
+	})
+	return list
 }

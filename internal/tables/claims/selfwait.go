@@ -10,25 +10,63 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
 )
 
-// SelfWait returns an error if the handler waits for a lock or a connection that is not freed until the handler returns.
+// SelfWait implements [idempotency.SelfWaitTx] on behalf of the stores. mark is the [Claimed.Mark]
+// of the event's claim.
+//
+// A handler that uses the pool instead of its transaction can end up waiting for a lock or a
+// connection that won't be released until the handler returns. The database doesn't see that as a
+// deadlock. As the interface requires, the returned error describes such a wait, and never a
+// failure of the check itself.
 func (t *Table) SelfWait(ctx context.Context, mark string, usage conns.Usage) error {
-	var waiting, own string
+	blocked, err := t.findBlockedSession(ctx, mark, usage)
+
+	isPoolExhausted := errors.Is(err, idempotency.ErrSetup)
+	if isPoolExhausted {
+		return err
+	}
+	if err != nil {
+		return nil //nolint:nilerr // If the database has a problem, the handler's own statements report it.
+	}
+	if blocked.statement == "" {
+		return nil
+	}
+
+	return fmt.Errorf("%q waits for a lock of the event's own transaction, whose last statement was %q; "+
+		"execute both in the transaction, for example with the store's DB()", blocked.statement, blocked.blockedBy)
+}
+
+// blockedSession describes a session that is waiting for a lock held by an event's transaction.
+type blockedSession struct {
+	// statement is the statement that is waiting.
+	statement string
+
+	// blockedBy is the last statement that the event's transaction ran.
+	blockedBy string
+}
+
+// findBlockedSession returns a session that the claim's transaction is blocking, or the zero value
+// if it finds none. The error wraps [idempotency.ErrSetup] if the pool has had no free connection
+// for too long.
+func (t *Table) findBlockedSession(ctx context.Context, mark string, usage conns.Usage) (blockedSession, error) {
+	var blocked blockedSession
 	err := t.tables.Access(func(db *sql.DB) error {
+		// Acquire a connection even if the dialect has no query to run, since that's what detects
+		// an exhausted pool.
 		conn, err := conns.AcquireSoon(ctx, nil, usage, db.Conn)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = conn.Close() }()
+
 		if t.selfWait == "" {
 			return nil
 		}
-		return conn.QueryRowContext(ctx, t.selfWait, mark).Scan(&waiting, &own)
-	})
-	switch {
-	case errors.Is(err, idempotency.ErrSetup):
+
+		err = conn.QueryRowContext(ctx, t.selfWait, mark).Scan(&blocked.statement, &blocked.blockedBy)
+		if errors.Is(err, sql.ErrNoRows) {
+			return nil
+		}
 		return err
-	case err != nil || waiting == "":
-		return nil //nolint:nilerr // the handler's own statements show the trouble of a database
-	}
-	return fmt.Errorf("%q waits for a lock of the event's own transaction, whose last statement was %q; execute both in the transaction, for example with the store's DB()", waiting, own)
+	})
+	return blocked, err
 }

@@ -12,9 +12,16 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-type sqlite struct{ tables.SQLite }
+// sqlite is the [dialect] for SQLite. It recognizes a claim's transaction by the savepoint that
+// [tables.SQLite.Begin] creates. Transactions are always serializable, so it ignores isolation
+// levels.
+type sqlite struct {
+	tables.SQLite
+}
 
-func (sqlite) marks() tables.Marks { return nil }
+func (sqlite) marks() tables.Marks {
+	return nil
+}
 
 func (sqlite) statements(tables.Filler) Statements {
 	return Statements{
@@ -23,6 +30,7 @@ func (sqlite) statements(tables.Filler) Statements {
 
 		ClaimOthers: `insert into main.idempotency_claim (subscriber_id, event_id, topic, fingerprint, claimed_at) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do nothing`,
+
 		records: `select c.event_id, c.claimed_at, c.topic, cast(c.fingerprint as blob),
 				exists (select 1 from main.idempotency_produced_message p where p.subscriber_id = c.subscriber_id and p.event_id = c.event_id), 0
 			from json_each($1) cross join main.idempotency_claim c
@@ -44,18 +52,31 @@ func (sqlite) statements(tables.Filler) Statements {
 	}
 }
 
-func (d sqlite) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, _ sql.IsolationLevel) (Claimed, error) {
+func (sqlite) readLevels(_ context.Context, _ *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
+	return &handlertx.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable, Named: named}, nil
+}
+
+func (d sqlite) beginWithClaim(
+	ctx context.Context, conn tables.Conn, query string, args []any, _ sql.IsolationLevel,
+) (Claimed, error) {
 	if err := d.Begin(ctx, conn.Conn); err != nil {
 		return Claimed{}, err
 	}
-	return scanClaim(ctx, conn, text, args)
+	return scanClaim(ctx, conn, query, args)
 }
 
-// insertOthers implements [dialect]. A statement for each claim is cheap, because no network is in between.
-func (sqlite) insertOthers(ctx context.Context, conn tables.Conn, text string, others []idempotency.Claim, mark string) (inserted int64, err error) {
-	for _, c := range others {
-		rows, err := tables.Affected(conn.ExecContext(ctx, text, append(Args(c), mark)...))
+// insertClaims implements [dialect]. It runs one statement per claim, which is cheap without a
+// network, and stops at the first duplicate or error.
+func (sqlite) insertClaims(
+	ctx context.Context, conn tables.Conn, query string, others []idempotency.Claim, mark string,
+) (int64, error) {
+	var inserted int64
+	for _, claim := range others {
+		args := append(Args(claim), mark)
+
+		rows, err := tables.Affected(conn.ExecContext(ctx, query, args...))
 		if rows == 0 {
+			// Either the insert failed, or the event is a duplicate and err is nil.
 			return inserted, err
 		}
 		inserted++
@@ -63,7 +84,7 @@ func (sqlite) insertOthers(ctx context.Context, conn tables.Conn, text string, o
 	return inserted, nil
 }
 
-// Check implements [dialect].
+// Check implements [dialect]. Releasing the savepoint fails if the claim's transaction has ended.
 func (sqlite) Check(ctx context.Context, conn *sql.Conn, _ string) error {
 	_, err := conn.ExecContext(ctx, "release idempotency_claim; savepoint idempotency_claim")
 	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
@@ -78,14 +99,10 @@ func (sqlite) Commit(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// IsGone implements [dialect]. Some errors roll back everything, for example a full disk, INSERT OR ROLLBACK and a context that ends
-// during a write.
+// IsGone implements [dialect]. SQLite rolls back the whole transaction after some errors, such as a
+// full disk, a conflict in INSERT OR ROLLBACK, or a context that is canceled during a write.
 func (sqlite) IsGone(ctx context.Context, conn *sql.Conn) bool {
-	// This statement fails inside a transaction.
+	// This statement succeeds only outside a transaction.
 	_, err := conn.ExecContext(context.WithoutCancel(ctx), "begin")
 	return err == nil
-}
-
-func (sqlite) levels(_ context.Context, _ *sql.DB, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
-	return &handlertx.Levels{Syntax: sqltext.SQLite, Default: sql.LevelSerializable, Named: named}, nil
 }

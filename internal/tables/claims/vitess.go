@@ -9,47 +9,80 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
+// shardedProduce replaces [Statements.Produce] for tables with a shard key.
+const shardedProduce = `insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
+		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
+		where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
+		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`
+
+// vitess is the [dialect] for MySQL behind vtgate. It guards against two ways in which vtgate could
+// separate a claim from the handler's writes.
+//
+// First, vtgate commits shards and keyspaces one at a time by default, so the claim could commit
+// alone. The transaction is therefore restricted to a single shard.
+//
+// Second, vtgate rolls back after many kinds of error, which a handler may swallow. Autocommit is
+// therefore turned off, so that the handler's later statements go into a new transaction, which
+// [Claimed.Prove] keeps from committing.
 type vitess struct {
 	mySQL
+
 	server tables.Vitess
 }
 
 func (d vitess) marks() tables.Marks {
 	return tables.Marks{
-		// Tablets end abandoned transactions by themselves. But the level of any BeginTx on the pool stays in its session.
+		// Tablets end abandoned transactions themselves, so sessions never need PrepareSession. The
+		// flag instead tells beginWithClaim that the session isn't at the pool's isolation level.
 		"isNewSession": "@@transaction_isolation <> '" + d.server.Level + "'",
 		"rollback":     "rollback;\n" + tables.StreamResults,
 	}
 }
 
-// statements implements [dialect].
-func (d vitess) statements(in tables.Filler) Statements {
-	s := d.mySQL.statements(in)
-	// A plain read would start the handler's snapshot. If another transaction has the lock, this one has lost the claim.
-	s.proof = in(`select concat(claimed_at) from {schema}idempotency_claim where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
+func (d vitess) statements(fill tables.Filler) Statements {
+	s := d.mySQL.statements(fill)
+
+	// This is a locking read because a plain one would establish the handler's snapshot. There's no
+	// point in waiting: if another transaction has the lock, this one has lost the claim.
+	s.proof = fill(`select concat(claimed_at) from {schema}idempotency_claim `+
+		`where {onShard}subscriber_id = $1 and event_id = $2 limit 1 for update nowait`, "onShard")
 	return s
 }
 
-// beginWithClaim implements [dialect]. By default, vtgate commits shards and keyspaces one by one, so a claim could commit alone.
-// It also rolls back after many errors that a handler may hide. Without autocommit, later statements then begin another transaction,
-// which [Claimed.Prove] keeps from committing.
-func (d vitess) beginWithClaim(ctx context.Context, conn tables.Conn, text string, args []any, level sql.IsolationLevel) (Claimed, error) {
-	text = "set autocommit = 0, transaction_mode = 'single';\n" + text
+func (d vitess) beginWithClaim(
+	ctx context.Context, conn tables.Conn, query string, args []any, level sql.IsolationLevel,
+) (Claimed, error) {
+	query = "set autocommit = 0, transaction_mode = 'single';\n" + query
 	if level != sql.LevelDefault {
-		text = "set session transaction" + isolation(level) + ";\n" + text
+		query = "set session transaction" + isolationClause(level) + ";\n" + query
 	}
-	c, err := d.mySQL.beginWithClaim(ctx, conn, text, args, sql.LevelDefault)
-	if c.IsNewSession && level == sql.LevelDefault {
-		c, err = d.mySQL.beginWithClaim(ctx, conn, "rollback;\n"+d.server.Reset+";\n"+d.server.ResetLevel+";\n"+text, args, sql.LevelDefault)
+
+	claimed, err := execMySQLClaim(ctx, conn, query, args)
+	if err != nil {
+		return Claimed{}, err
 	}
-	c.IsNewSession = false
-	return c, err
+
+	// On vtgate, the isolation level of any earlier BeginTx on the pool stays in the session. If
+	// this transaction inherited one, reset the session and start over.
+	hasInheritedLevel := claimed.IsNewSession && level == sql.LevelDefault
+	if hasInheritedLevel {
+		reset := "rollback;\n" + d.server.Reset + ";\n" + d.server.ResetLevel + ";\n"
+		claimed, err = execMySQLClaim(ctx, conn, reset+query, args)
+		if err != nil {
+			return Claimed{}, err
+		}
+	}
+
+	// Clear the flag so that the store doesn't run PrepareSession.
+	claimed.IsNewSession = false
+	return claimed, nil
 }
 
-// Check implements [dialect]. If the handler has only read a second shard, this is the first statement that vtgate refuses.
+// Check implements [dialect]. If the handler has read from a second shard without writing to it,
+// this is the first statement that vtgate rejects.
 func (vitess) Check(ctx context.Context, conn *sql.Conn, _ string) error {
 	_, err := conn.ExecContext(ctx, "release savepoint idempotency_claim")
-	return endedWithoutSavepoint(sqlstate.Explain(err))
+	return translateSavepointError(sqlstate.Explain(err))
 }
 
 // Commit implements [dialect].
@@ -58,26 +91,32 @@ func (vitess) Commit(ctx context.Context, conn *sql.Conn) error {
 	return err
 }
 
-// IsGone implements [dialect]. It serves only after a failed COMMIT, when vtgate has forgotten the transaction. Before that,
-// [Claimed.Prove] decides.
-func (vitess) IsGone(context.Context, *sql.Conn) bool { return true }
-
-// Prove returns an error if Vitess has rolled back the claim. Only the row shows that, because vtgate accepts COMMIT without a
-// transaction, and RELEASE SAVEPOINT in an empty one. On other databases, Prove does nothing.
-func (c Claimed) Prove(ctx context.Context, conn tables.Conn) error {
-	if c.proof == "" {
-		return nil
-	}
-	var mark string
-	err := conn.Scan(ctx, c.proof, c.args, &mark)
-	if errors.Is(err, sql.ErrNoRows) || err == nil && mark != c.Mark {
-		return tables.ErrClaimLost
-	}
-	return err
+// IsGone implements [dialect]. On Vitess it's called only after a failed COMMIT, by which time
+// vtgate has dropped the transaction. Before the commit, the store uses [Claimed.Prove] instead.
+func (vitess) IsGone(context.Context, *sql.Conn) bool {
+	return true
 }
 
-// shardedProduce is [Statements.Produce] for tables with a shard key.
-const shardedProduce = `insert into {schema}idempotency_produced_message (shard_key, subscriber_id, event_id, position, uuid, metadata, payload)
-		select shard_key, $1, $2, $3, $4, $5, $6 from {schema}idempotency_claim
-		where {onShard}subscriber_id = $1 and event_id = $2 and claimed_at = cast($7 as datetime(6))
-		on duplicate key update uuid = values(uuid), metadata = values(metadata), payload = values(payload)`
+// Prove returns an error if Vitess has rolled back the claim. The only way to tell is to read the
+// row back, because vtgate accepts COMMIT without a transaction and RELEASE SAVEPOINT in an empty
+// one. On other databases, Prove does nothing.
+func (c Claimed) Prove(ctx context.Context, conn tables.Conn) error {
+	if c.proofQuery == "" {
+		return nil
+	}
+
+	var mark string
+	err := conn.Scan(ctx, c.proofQuery, c.proofArgs, &mark)
+	if errors.Is(err, sql.ErrNoRows) {
+		return tables.ErrClaimLost
+	}
+	if err != nil {
+		return err
+	}
+
+	if mark != c.Mark {
+		// Another transaction has claimed the event since the rollback.
+		return tables.ErrClaimLost
+	}
+	return nil
+}

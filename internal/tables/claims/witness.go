@@ -10,57 +10,114 @@ import (
 )
 
 const (
-	// witnessTimeout bounds the wait for a connection, during which the handler's transaction is idle.
-	witnessTimeout = time.Second
+	// witnessMinConns is the smallest connection limit with room for both an event and its witness.
+	witnessMinConns = 2
 
-	// witnessInterval is shorter than the time for which servers let a session be idle.
-	witnessInterval = 100 * time.Millisecond
+	// witnessConnectTimeout limits the wait for a connection, during which the handler's
+	// transaction sits idle.
+	witnessConnectTimeout = time.Second
+
+	// witnessResponseTimeout is how long a witness may take to respond before it's considered lost.
+	witnessResponseTimeout = 2 * witnessConnectTimeout
+
+	// witnessPingInterval is short enough that servers don't close the session for being idle.
+	witnessPingInterval = 100 * time.Millisecond
 )
 
-// Witness keeps a second connection busy until ctx ends. The returned function reports whether the connection still answers. It
-// is nil if no connection is free. The connection counts against limit, so that it never takes the last one from a handler.
+// Witness implements [idempotency.SessionTx] on behalf of the stores.
+//
+// A witness is a second connection that is monitored while a handler runs. When an event keeps
+// losing its connection, the error doesn't show whether the database is down or the event itself
+// breaks the connection. An outage would break the witness too, so if the witness survives, the
+// middleware can blame the event instead of holding it indefinitely.
+//
+// Witness pings the connection until ctx is canceled, and returns a function that reports whether
+// it still responds. It returns nil if no connection is free. The witness counts against limit, so
+// it never takes the last connection, which a handler may need.
 func (t *Table) Witness(ctx context.Context, limit conns.Limit) (isAlive func() bool) {
-	if cap(limit) < 2 {
+	if cap(limit) < witnessMinConns {
 		return nil
 	}
-	answered, ended := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(ended)
-		connecting, cancel := context.WithTimeout(ctx, witnessTimeout)
-		defer cancel()
-		// The caller needs no error, because it reports that of the handler's connection.
-		_ = t.tables.Lend(connecting, limit, func(conn *sql.Conn) error { return t.keepBusy(ctx, conn, answered) })
-	}()
-	answers := func() bool {
-		select {
-		case <-answered:
-			return true
-		case <-ended:
-		case <-time.After(2 * witnessTimeout):
-		}
-		return false
+
+	w := &witness{
+		tables: t.tables,
+		alive:  make(chan struct{}),
+		done:   make(chan struct{}),
 	}
-	if !answers() {
+	go w.run(ctx, limit)
+
+	// The first check waits for the witness to connect.
+	if !w.isAlive() {
 		return nil
 	}
-	return answers
+	return w.isAlive
 }
 
-// keepBusy executes statements until one fails or ctx ends. They share a transaction, or a pooler would hide the loss of its server.
-func (t *Table) keepBusy(ctx context.Context, conn *sql.Conn, answered chan<- struct{}) error {
-	_, err := conn.ExecContext(ctx, "begin")
-	if _, ok := t.tables.Dialect.(tables.PostgreSQL); ok && err == nil {
-		_, err = conn.ExecContext(ctx, "select set_config(name, '0', true) from pg_catalog.pg_settings where name = 'transaction_timeout'")
+// witness monitors one connection for [Table.Witness].
+type witness struct {
+	tables *tables.Tables
+
+	// alive is unbuffered, and is ready to receive from between a successful ping and the next
+	// ping.
+	alive chan struct{}
+
+	// done is closed when run returns.
+	done chan struct{}
+}
+
+// run acquires a connection and monitors it.
+func (w *witness) run(ctx context.Context, limit conns.Limit) {
+	defer close(w.done)
+
+	connectCtx, cancel := context.WithTimeout(ctx, witnessConnectTimeout)
+	defer cancel()
+
+	// The error isn't needed, because the middleware reports the one from the handler's connection.
+	_ = w.tables.Lend(connectCtx, limit, func(conn *sql.Conn) error {
+		return w.monitor(ctx, conn)
+	})
+}
+
+// monitor pings conn until a ping fails or ctx is canceled. It always returns an error, which makes
+// Lend close the connection and so end the transaction.
+func (w *witness) monitor(ctx context.Context, conn *sql.Conn) error {
+	// A transaction pins the pings to one server connection. Without it, a connection pooler could
+	// hide the loss of that connection.
+	if _, err := conn.ExecContext(ctx, "begin"); err != nil {
+		return err
 	}
-	for err == nil {
+
+	if _, ok := w.tables.Dialect.(tables.PostgreSQL); ok {
+		// Going through pg_settings makes this a no-op on versions that don't have the setting.
+		const disableTimeout = "select set_config(name, '0', true) from pg_catalog.pg_settings " +
+			"where name = 'transaction_timeout'"
+		if _, err := conn.ExecContext(ctx, disableTimeout); err != nil {
+			return err
+		}
+	}
+
+	for {
 		select {
-		case answered <- struct{}{}:
-		case <-time.After(witnessInterval):
+		case w.alive <- struct{}{}:
+		case <-time.After(witnessPingInterval):
 		case <-ctx.Done():
-			// After an error, Lend closes the connection, which ends the transaction.
 			return ctx.Err()
 		}
-		_, err = conn.ExecContext(ctx, "select 1")
+
+		if _, err := conn.ExecContext(ctx, "select 1"); err != nil {
+			return err
+		}
 	}
-	return err
+}
+
+// isAlive reports whether the latest ping succeeded, waiting for it if it's in flight.
+func (w *witness) isAlive() bool {
+	select {
+	case <-w.alive:
+		return true
+	case <-w.done:
+		return false
+	case <-time.After(witnessResponseTimeout):
+		return false
+	}
 }

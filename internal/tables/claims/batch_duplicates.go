@@ -1,0 +1,122 @@
+package claims
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// readDuplicates returns the records of the events in a batch that are already claimed, once it's
+// safe to ack them.
+func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) ([]*idempotency.Record, error) {
+	var records []*idempotency.Record
+	err := t.tables.Lend(ctx, t.tables.Writers, func(conn *sql.Conn) error {
+		// A replica may still have a claim that an operator has deleted. A read-write transaction
+		// rules that out, because proxies send it to the primary and replicas reject it.
+		var hasStandbys bool
+		err := tables.InTx(ctx, t.tables.Dialect, conn, func() error {
+			var err error
+			records, hasStandbys, err = t.queryBatchRecords(ctx, t.tables.On(conn), batch)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if !hasStandbys {
+			return nil
+		}
+
+		// Wait on the same connection. After a failover, a new one could reach a server that
+		// doesn't have these claims.
+		return tables.AwaitStandbys(ctx, func(ctx context.Context, statement string) (int64, error) {
+			return tables.Affected(conn.ExecContext(ctx, statement))
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	return records, nil
+}
+
+// queryBatchRecords reads the existing records for a batch, whose claims all have the same
+// subscriber ID. It also reports whether the server has synchronous standbys.
+func (t *Table) queryBatchRecords(
+	ctx context.Context,
+	conn tables.Conn,
+	batch []idempotency.Claim,
+) (records []*idempotency.Record, hasStandbys bool, err error) {
+	keys := make(tables.KeyList, len(batch))
+	for i, claim := range batch {
+		keys[i] = [2]string{claim.SubscriberID, claim.EventID}
+	}
+
+	rows, err := conn.QueryContext(ctx, t.records, keys)
+	if err != nil {
+		return nil, false, err
+	}
+	defer func() { _ = rows.Close() }()
+
+	var keysWithMessages []idempotency.Key
+	for rows.Next() {
+		record := &idempotency.Record{}
+		record.SubscriberID = batch[0].SubscriberID
+
+		var hasMessages bool
+		err := rows.Scan(
+			&record.EventID,
+			tables.Timestamp{To: &record.ClaimedAt},
+			&record.Topic,
+			tables.Bytes{To: &record.Fingerprint},
+			&hasMessages,
+			&hasStandbys,
+		)
+		if err != nil {
+			return nil, false, err
+		}
+
+		if hasMessages {
+			keysWithMessages = append(keysWithMessages, record.Key)
+		} else {
+			records = append(records, record)
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return nil, false, err
+	}
+
+	// Batch handlers don't return messages, so these can only come from an earlier version of the
+	// handler. That's rare enough to afford a query for each event.
+	for _, key := range keysWithMessages {
+		record, err := t.queryRecordWithMessages(ctx, conn, key)
+		if err != nil {
+			return nil, false, err
+		}
+		if record != nil {
+			records = append(records, record)
+		}
+	}
+	return records, hasStandbys, nil
+}
+
+// queryRecordWithMessages reads one event's full record in the current transaction. It returns nil
+// if there is no claim.
+func (t *Table) queryRecordWithMessages(
+	ctx context.Context,
+	conn tables.Conn,
+	key idempotency.Key,
+) (*idempotency.Record, error) {
+	// Skip the ROLLBACK that Record starts with in some dialects.
+	query := tables.LastStatement(t.Record)
+
+	//nolint:rowserrcheck // ReadRecord checks rows.Err.
+	rows, err := conn.QueryContext(ctx, query, key.SubscriberID, key.EventID)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+
+	record, _, err := ReadRecord(rows, key)
+	return record, err
+}

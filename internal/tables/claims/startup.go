@@ -1,0 +1,80 @@
+package claims
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/database/handlertx"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// Rehearse is a dry run of an event's statements, so that a broken setup is found at startup. It
+// runs them with EXPLAIN, which makes the database check columns, keys and privileges without
+// changing anything. If readOnly is set, it skips the statements that write. Errors wrap
+// [idempotency.ErrSetup].
+func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, readOnly bool) error {
+	var claim idempotency.Claim
+
+	if err := dryRun(ctx, conn, t.Record, claim.SubscriberID, claim.EventID); err != nil {
+		return err
+	}
+	if readOnly {
+		return nil
+	}
+
+	if err := dryRun(ctx, conn, t.Claim, Args(claim)...); err != nil {
+		return err
+	}
+
+	// Unlike the other arguments, the mark can't be empty, because some databases parse it as a
+	// date.
+	const mark = "2000-01-01"
+	oneMessage := []*message.Message{{}}
+	produceArgs := t.ProducedArgs(claim.Key, mark, oneMessage)[0]
+	if err := dryRun(ctx, conn, t.Produce, produceArgs...); err != nil {
+		return err
+	}
+
+	return dryRun(ctx, conn, t.deleteProduced, tables.KeyList{{claim.SubscriberID, claim.EventID}})
+}
+
+// dryRun has the database plan the last statement in query. Any earlier ones only manage the
+// transaction or the session.
+func dryRun(ctx context.Context, conn tables.Conn, query string, args ...any) error {
+	err := tables.UntilFree(ctx, func() error {
+		_, err := conn.ExecContext(ctx, "explain "+tables.LastStatement(query), args...)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+	}
+	return nil
+}
+
+// Levels reads the pool's default isolation level and combines it with named, the levels set with
+// WithIsolation. The result chooses the level of each handler's transaction.
+func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel) (*handlertx.Levels, error) {
+	var levels *handlertx.Levels
+	err := t.tables.Access(func(db *sql.DB) error {
+		var err error
+		levels, err = t.readLevels(ctx, db, named)
+		return err
+	})
+	return levels, tables.Describe("read the isolation level", err)
+}
+
+// HasAny reports whether a subscriber has any claims in a schema, which needn't be the store's own.
+// The schema must be quoted and end with a dot.
+func (t *Table) HasAny(ctx context.Context, schema, subscriberID string) (bool, error) {
+	// Without the ORDER BY, PostgreSQL may scan the table for a match instead of using the index.
+	const query = "select topic from {schema}idempotency_claim " +
+		"where subscriber_id = $1 order by claimed_at desc limit 1"
+	fillSchema := tables.In(schema)
+
+	topics, err := t.tables.ReadTexts(ctx, fillSchema(query), subscriberID)
+	return len(topics) > 0, tables.Describe("look for a subscriber's claims", err)
+}
