@@ -6,10 +6,12 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Commit stores a claim that belongs to no message. It succeeds if the claim exists already.
-func Commit(ctx context.Context, store idempotency.Store, c idempotency.Claim) error {
-	tx, _, err := store.Claim(ctx, c)
+// Commit stores a claim that doesn't belong to a message, such as the one that pauses a handler. It
+// also succeeds if the claim already exists.
+func Commit(ctx context.Context, store idempotency.Store, claim idempotency.Claim) error {
+	tx, _, err := store.Claim(ctx, claim)
 	if tx == nil {
+		// Either the claim failed, or it already exists and err is nil.
 		return err
 	}
 	return tx.Commit(ctx, nil)

@@ -2,11 +2,15 @@ package stores
 
 import "github.com/watermill-idempotency/idempotency"
 
-// maxWrappers ends the search in a store whose Unwrap method returns its own receiver.
+// maxWrappers keeps Find from looping forever on a store whose Unwrap method returns its own
+// receiver.
 const maxWrappers = 100
 
-// Find returns the outermost implementation of T in an [idempotency.Store] or an [idempotency.Operator], and in those that it wraps.
-func Find[T any](store any) (found T, ok bool) {
+// Find unwraps an [idempotency.Store] or [idempotency.Operator] until it finds a T, much as
+// errors.As does for errors. It returns the outermost match.
+func Find[T any](store any) (T, bool) {
+	var zero T
+
 	for range maxWrappers {
 		switch s := store.(type) {
 		case T:
@@ -15,7 +19,9 @@ func Find[T any](store any) (found T, ok bool) {
 			store = s.Unwrap()
 		case interface{ Unwrap() idempotency.Operator }:
 			store = s.Unwrap()
+		default:
+			return zero, false
 		}
 	}
-	return found, false
+	return zero, false
 }

@@ -9,39 +9,64 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-// FindPredecessors says where the claims of a subscriber ID may be if the store has none. It returns the other IDs with recent claims of
-// the topic, and the other schemas that have claims of the same ID. With an error, it returns what it has found until then.
-func FindPredecessors(ctx context.Context, store Source, subscriberID, topic string) (ids, schemas []string, err error) {
-	hasClaims, err := Gather(ctx, store, "", func(ctx context.Context, db Database) ([]bool, error) {
+// allDatabases is the ID that makes Gather query every database.
+const allDatabases = ""
+
+// FindPredecessors looks for the earlier claims of a subscriber that has none in the store, as
+// happens when a handler is renamed or the schema changes. It returns the other subscriber IDs with
+// recent claims for the topic, and the other schemas with claims for the same subscriber ID. On
+// error, it also returns whatever it found.
+func FindPredecessors(
+	ctx context.Context,
+	store Source,
+	subscriberID, topic string,
+) (ids, schemas []string, err error) {
+	hasClaims, err := Gather(ctx, store, allDatabases, func(ctx context.Context, db Database) ([]bool, error) {
 		found, err := db.Claims.HasAny(ctx, db.Tables.Schema, subscriberID)
 		return []bool{found}, err
 	})
-	if err != nil || slices.Contains(hasClaims, true) {
+	if err != nil {
 		return nil, nil, err
 	}
-	ids, idsErr := Gather(ctx, store, "", func(ctx context.Context, db Database) ([]string, error) { return db.Search.Subscribers(ctx, topic) })
-	schemas, err = Gather(ctx, store, "", func(ctx context.Context, db Database) ([]string, error) { return db.otherSchemasOf(ctx, subscriberID) })
-	// Several shards may give the same answer.
+	if slices.Contains(hasClaims, true) {
+		return nil, nil, nil
+	}
+
+	ids, idsErr := Gather(ctx, store, allDatabases, func(ctx context.Context, db Database) ([]string, error) {
+		return db.Search.Subscribers(ctx, topic)
+	})
+	schemas, schemasErr := Gather(ctx, store, allDatabases, func(ctx context.Context, db Database) ([]string, error) {
+		return db.otherSchemasWithClaims(ctx, subscriberID)
+	})
+
+	// Several shards may report the same names.
 	slices.Sort(ids)
 	slices.Sort(schemas)
-	return slices.Compact(ids), slices.Compact(schemas), errors.Join(idsErr, err)
+	return slices.Compact(ids), slices.Compact(schemas), errors.Join(idsErr, schemasErr)
 }
 
-func (p Parts) otherSchemasOf(ctx context.Context, subscriberID string) (schemas []string, err error) {
-	var others []string
-	err = p.Tables.Access(func(db *sql.DB) error {
-		others, err = migrations.OtherSchemas(ctx, p.Tables.Dialect, db, p.Tables.Schema)
+// otherSchemasWithClaims returns the schemas besides the store's own in which the subscriber has
+// claims. It continues after errors and returns them all, so that one unreadable schema doesn't
+// hide the rest.
+func (p Parts) otherSchemasWithClaims(ctx context.Context, subscriberID string) ([]string, error) {
+	var candidates []string
+	errs := p.Tables.Access(func(db *sql.DB) error {
+		var err error
+		candidates, err = migrations.OtherSchemas(ctx, p.Tables.Dialect, db, p.Tables.Schema)
 		return err
 	})
-	for _, other := range others {
-		// One schema that cannot be read must not hide the next.
-		found, readErr := p.Claims.HasAny(ctx, other+".", subscriberID)
-		if err = errors.Join(err, readErr); found {
-			schemas = append(schemas, other)
+
+	var schemas []string
+	for _, schema := range candidates {
+		hasClaims, err := p.Claims.HasAny(ctx, schema+".", subscriberID)
+		errs = errors.Join(errs, err)
+		if hasClaims {
+			schemas = append(schemas, schema)
 		}
+
 		if len(schemas) == migrations.MaxNamedSchemas || ctx.Err() != nil {
 			break
 		}
 	}
-	return schemas, err
+	return schemas, errs
 }

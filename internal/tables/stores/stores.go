@@ -1,15 +1,13 @@
-// Package stores hands out the parts of a store. Packages postgres and sqlstore both get theirs from [Open], so a service can change
-// from one to the other.
+// Package stores assembles the parts that make up a store. The postgres and sqlstore packages both
+// get theirs from [Open], so they use the same tables and a service can switch from one to the
+// other.
 package stores
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
-	"regexp"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/conns"
@@ -26,7 +24,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/search"
 )
 
-// Parts are the subjects of one store, all on the same tables.
+// Parts holds the components of one store, which all work on the same tables.
 type Parts struct {
 	Tables   *tables.Tables
 	Levels   *handlertx.Levels
@@ -40,83 +38,128 @@ type Parts struct {
 	Search   *search.Searcher
 }
 
-// Open finds the tables. Its errors wrap [idempotency.ErrSetup] if claims could not be written or would get lost. limit is that
-// of the pool.
-func Open(ctx context.Context, d tables.Dialect, access tables.Access, config tables.Config, limit conns.Limit) (p Parts, err error) {
-	named, err := config.NamedLevels()
+// Open locates and checks the library's tables, and returns the parts of a store that uses them.
+// limit is the pool's connection limit. The error wraps [idempotency.ErrSetup] if the database
+// would reject claims or could lose them.
+func Open(
+	ctx context.Context,
+	dialect tables.Dialect,
+	access tables.Access,
+	config tables.Config,
+	limit conns.Limit,
+) (Parts, error) {
+	namedLevels, err := config.NamedLevels()
 	if err != nil {
-		return p, err
+		return Parts{}, err
 	}
+
+	var parts Parts
 	err = access(func(db *sql.DB) error {
-		t, version, err := migrations.Inspect(ctx, d, db, config)
+		t, version, err := migrations.Inspect(ctx, dialect, db, config)
 		if err != nil {
 			return err
 		}
-		t.Access, t.Identity = access, cmp.Or(t.Identity, fmt.Sprintf("pool %p", limit))
-		if t.IsEmbedded() {
-			t.Writers = limit
-		}
-		if p, err = newParts(t, version, limit); err != nil {
-			return err
-		}
+		attachPool(t, access, limit)
 
-		conn, err := db.Conn(ctx)
+		parts, err = newParts(t, version, limit)
 		if err != nil {
 			return err
 		}
-		defer func() { _ = conn.Close() }()
-		if err := p.Claims.Rehearse(ctx, t.On(conn), config.ForOperators); err != nil || t.IsEmbedded() || t.On(conn).IsVitess() {
-			return err
-		}
-		return warnIfUnfamiliar(ctx, conn, config.Log())
+		return parts.checkDatabase(ctx, db, config)
 	})
-	if err == nil {
-		p.Levels, err = p.Claims.Levels(ctx, named)
+	if err != nil {
+		return Parts{}, err
 	}
-	return p, err
+
+	parts.Levels, err = parts.Claims.Levels(ctx, namedLevels)
+	if err != nil {
+		return Parts{}, err
+	}
+	return parts, nil
 }
 
-func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
-	p := Parts{Tables: t, Outboxes: outboxes.New(t)}
-	var errs [7]error
-	p.Claims, errs[0] = claims.New(t)
-	p.Calls, errs[1] = ledger.New(t)
-	p.Failures, errs[2] = failurelog.New(t, version)
-	p.Audit, errs[3] = audit.New(t)
-	p.Queries, errs[4] = queries.New(t, p.Claims, p.Failures, p.Audit)
-	p.Parked, errs[5] = parkedevents.New(t, p.Audit, limit)
-	p.Search, errs[6] = search.New(t)
-	return p, errors.Join(errs[:]...)
-}
-
-// Operator joins the parts that operators use. The result is also an [idempotency.FailureLog], so the operator page lists failed
-// events if it gets only this field of a store.
+// Operator combines the parts that operators use. The result is also an [idempotency.FailureLog],
+// so the web UI can list failed events even if it's given only a store's Operator field.
 func (p Parts) Operator() idempotency.Operator {
+	// others supplies the methods that are the same with or without a shard key.
 	type others struct {
 		*ledger.Table
 		idempotency.FailureLog
 		idempotency.OutboxLister
 	}
+	common := others{Table: p.Calls, FailureLog: p.Failures, OutboxLister: p.Outboxes}
+
 	if p.Tables.Sharding != nil {
 		return struct {
 			queries.Sharded
 			others
-		}{queries.Sharded{Queries: p.Queries}, others{p.Calls, p.Failures, p.Outboxes}}
+		}{Sharded: queries.Sharded{Queries: p.Queries}, others: common}
 	}
+
 	return struct {
 		*queries.Queries
 		others
-	}{p.Queries, others{p.Calls, p.Failures, p.Outboxes}}
+	}{Queries: p.Queries, others: common}
 }
 
-func warnIfUnfamiliar(ctx context.Context, conn *sql.Conn, log *slog.Logger) error {
-	var version string
-	err := conn.QueryRowContext(ctx, "select version()").Scan(&version)
-	if err == nil && !familiar.MatchString(version) {
-		log.WarnContext(ctx, "idempotency: database server was never tested with this library; run the tests of docs/versions.md on it", "version", version)
+// attachPool sets the fields of t that depend on the store's connection pool.
+func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
+	t.Access = access
+
+	if t.Identity == "" {
+		// All stores on a pool share its limit, so the limit's address identifies the pool.
+		t.Identity = fmt.Sprintf("pool %p", limit)
 	}
-	return err
+	if t.IsEmbedded() {
+		t.Writers = limit
+	}
 }
 
-// familiar matches the versions of PostgreSQL, MariaDB and MySQL, but not those of servers that only speak their language.
-var familiar = regexp.MustCompile(`^PostgreSQL (1[3-9]|[2-9]\d)(\.\d+|beta\d+|rc\d+|devel)? |MariaDB|^([89]|\d\d)\.\d+\.\d+(-\d\S*|(-google|-azure|-commercial|(-u\d+)?-cloud)?(-log)?)$`)
+// newParts creates every part except Levels. The constructors fail only if one of the library's
+// statements has a wrong mark, and all such errors are reported together.
+func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
+	claimTable, claimsErr := claims.New(t)
+	callTable, callsErr := ledger.New(t)
+	failureTable, failuresErr := failurelog.New(t, version)
+	auditTable, auditErr := audit.New(t)
+	claimQueries, queriesErr := queries.New(t, claimTable, failureTable, auditTable)
+	parkedTable, parkedErr := parkedevents.New(t, auditTable, limit)
+	searcher, searchErr := search.New(t)
+
+	err := errors.Join(claimsErr, callsErr, failuresErr, auditErr, queriesErr, parkedErr, searchErr)
+	if err != nil {
+		return Parts{}, err
+	}
+
+	return Parts{
+		Tables:   t,
+		Claims:   claimTable,
+		Calls:    callTable,
+		Failures: failureTable,
+		Outboxes: outboxes.New(t),
+		Queries:  claimQueries,
+		Audit:    auditTable,
+		Parked:   parkedTable,
+		Search:   searcher,
+	}, nil
+}
+
+// checkDatabase verifies that the database accepts an event's statements, and warns if the library
+// hasn't been tested with this kind of server.
+func (p Parts) checkDatabase(ctx context.Context, db *sql.DB, config tables.Config) error {
+	sqlConn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = sqlConn.Close() }()
+
+	conn := p.Tables.On(sqlConn)
+	if err := p.Claims.Rehearse(ctx, conn, config.ForOperators); err != nil {
+		return err
+	}
+
+	if p.Tables.IsEmbedded() || conn.IsVitess() {
+		return nil
+	}
+	return warnIfUnfamiliar(ctx, sqlConn, config.Log())
+}
