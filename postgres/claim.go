@@ -62,8 +62,8 @@ type claimResult struct {
 // claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
 // the event is a duplicate.
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
-	// After a run of duplicates, as reported to Count below, Peek looks for the claim without
-	// beginning a transaction.
+	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
+	// replay by the consecutive duplicates that are reported to Count below.
 	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
 		return claimResult{}, err
@@ -86,14 +86,16 @@ func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error
 // beginAndInsert begins the transaction, inserts the claim and runs everything else that has to
 // precede the handler.
 func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplicate bool, err error) {
+	var isInserted bool
 	batch := &pgx.Batch{}
 	batch.BeginTx(pgx.TxOptions{IsoLevel: pgx.TxIsoLevel(tables.LevelName(t.Level))})
 	batch.Queue(t.store.claims.Claim, claims.Args(c)...).QueryRow(func(row pgx.Row) error {
 		err := row.Scan(t.claimed.Columns()...)
 		if errors.Is(err, pgx.ErrNoRows) {
-			isDuplicate = true
+			// The insert returns no row if the claim already exists.
 			return nil
 		}
+		isInserted = err == nil
 		return err
 	})
 	t.queueGateCheck(ctx, batch)
@@ -110,7 +112,7 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 	if err := t.prepareSession(ctx); err != nil {
 		return false, err
 	}
-	return isDuplicate, nil
+	return !isInserted, nil
 }
 
 // queueGateCheck queues the query for the claim's gate, if it has one. The gate is parking's check
@@ -163,6 +165,7 @@ func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 // confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
 // exist, and must have reached any synchronous standbys, or a failover could lose the event.
 func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
+	// A nil record means that the claim has been purged in the meantime, which is an error.
 	if err := claims.Explain(result.record, nil); err != nil {
 		return err
 	}

@@ -70,8 +70,8 @@ type claimResult struct {
 // claim inserts the event's claim and leaves the transaction open, or reads the existing claim if
 // the event is a duplicate.
 func (t *tx) claim(ctx context.Context, c idempotency.Claim) (claimResult, error) {
-	// After a run of duplicates, as reported to Count below, Peek looks for the claim without
-	// beginning a transaction.
+	// During a replay, Peek looks for the claim without beginning a transaction. It recognizes a
+	// replay by the consecutive duplicates that are reported to Count below.
 	record, hasStandbys, err := t.store.claims.Peek(ctx, c.SubscriberID, t.readRecord)
 	if err != nil {
 		return claimResult{}, err
@@ -108,7 +108,8 @@ func (t *tx) beginAndInsert(ctx context.Context, c idempotency.Claim) (isDuplica
 	return false, err
 }
 
-// beginSequentially implements beginAndInsert for drivers that can't pipeline statements.
+// beginSequentially implements beginAndInsert for connections that can't pipeline statements. It
+// returns [sql.ErrNoRows] for a duplicate.
 func (t *tx) beginSequentially(ctx context.Context, c idempotency.Claim) error {
 	if err := t.insertClaimWithoutGapLock(ctx, c); err != nil {
 		return err
@@ -211,6 +212,7 @@ func (t *tx) readDuplicate(ctx context.Context) (claimResult, error) {
 // confirmDuplicate returns nil once it's safe to ack a duplicate. The original claim must still
 // exist, and must have reached any synchronous standbys, or a failover could lose the event.
 func (t *tx) confirmDuplicate(ctx context.Context, result claimResult) error {
+	// A nil record means that the claim has been purged in the meantime, which is an error.
 	if err := claims.Explain(result.record, nil); err != nil {
 		return err
 	}

@@ -29,7 +29,11 @@ func (t *tx) Commit(ctx context.Context, produced []*message.Message) error {
 // commit commits the transaction, waits until it's durable and releases the connection.
 func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 	attempt, err := t.tryCommit(ctx, produced)
+
+	// Deferring this any earlier would return an open transaction to the pool if tryCommit
+	// panicked.
 	defer t.release(ctx)
+
 	if err != nil {
 		return t.handleFailedCommit(ctx, attempt, produced, err)
 	}
@@ -60,7 +64,9 @@ func (t *tx) tryCommit(ctx context.Context, produced []*message.Message) (commit
 	return t.commitSequentially(ctx, produced)
 }
 
-// commitSequentially implements tryCommit for drivers that can't pipeline statements.
+// commitSequentially implements tryCommit for connections that can't pipeline statements. That
+// includes a pgx connection that's closed or busy, since only this path can tell that COMMIT was
+// never sent.
 func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message) (commitAttempt, error) {
 	// COMMIT would release a spare savepoint, but the messages are inserted before that, and the
 	// savepoint may be read-only.
@@ -117,7 +123,8 @@ func (t *tx) handleFailedCommit(
 	}
 
 	// If the transaction was still open and the connection still works, the error is a rejection
-	// rather than a lost response.
+	// rather than a lost response. On PostgreSQL, IsGone always returns false, so the rollback
+	// alone decides.
 	wasRejected := wasStillOpen && rollbackErr == nil
 	if wasRejected || !attempt.mayHaveBeenSent {
 		return t.RolledBack(commitErr)

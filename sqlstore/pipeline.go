@@ -15,7 +15,8 @@ import (
 // database/sql and pipelines its statements, so that the claim and the commit each take a single
 // round trip. The statements are the same ones that package postgres sends.
 
-// beginPipelined implements [tx.beginAndInsert] for pgx.
+// beginPipelined implements [tx.beginAndInsert] for pgx. It returns [sql.ErrNoRows] for a
+// duplicate.
 func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 	statements := []drivers.Statement{
 		{Text: claims.Begin(t.Level)},

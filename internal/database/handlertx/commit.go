@@ -16,7 +16,8 @@ var (
 )
 
 // BeforeCommit returns an error if the transaction must not commit even though the handler
-// succeeded. Stores call it after [Session.End].
+// succeeded. It also rolls back savepoints whose context is done, and logs any work that the commit
+// will be missing. Stores call it after [Session.End].
 func (e *Event) BeforeCommit(ctx context.Context) error {
 	if e.restartErr != nil {
 		return e.restartErr

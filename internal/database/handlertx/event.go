@@ -21,7 +21,8 @@ type Conn interface {
 	Control(ctx context.Context, statements string) error
 
 	// IsGone reports whether the transaction has ended on the server, in which case the next
-	// statement would autocommit.
+	// statement would autocommit. On PostgreSQL, where a failed statement leaves the transaction
+	// open, a store may always return false.
 	IsGone(ctx context.Context) bool
 
 	// Record returns the event's claim as this connection sees it, or nil if there is none.

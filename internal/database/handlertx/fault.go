@@ -65,7 +65,8 @@ func (s *Session) RolledBack(err error) error {
 }
 
 // NoteIfClosedByDriver records whether err is one of the errors that make the driver close a
-// healthy connection. The database isn't to blame for losing such a connection.
+// healthy connection. The database isn't to blame for losing such a connection. While the handler
+// is running, call it only inside [Session.Do].
 func (s *Session) NoteIfClosedByDriver(err error) {
 	if !s.isClosedByDriver {
 		s.isClosedByDriver = drivers.ClosesAfter(err)

@@ -114,6 +114,8 @@ func (e *Event) requireLevel(level sql.IsolationLevel) error {
 		return nil
 	}
 
+	// A PostgreSQL pool that gets this far is at Repeatable Read, whose snapshot hides rows that a
+	// Read Committed transaction would see. Serializable is the only other level to choose from.
 	needsFreshReads := isPostgreSQL && level <= sql.LevelReadCommitted
 	if level > poolLevel || needsFreshReads {
 		return e.restartAt(sql.LevelSerializable)

@@ -43,6 +43,8 @@ func (e *Event) reportIfLate(ctx context.Context, err error) {
 		return
 	}
 
+	// Otherwise, the call came from code that has outlived its handler. NoteRefusal accepts a nil
+	// receiver.
 	handler := handlerctx.From(ctx)
 	if handler == nil {
 		handler = e.handler

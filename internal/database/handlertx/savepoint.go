@@ -45,8 +45,8 @@ type Savepoint struct {
 	err error
 }
 
-// Begin creates a savepoint in place of a transaction that the handler asked for. The savepoint is
-// rolled back if ctx is canceled.
+// Begin creates a savepoint in place of a transaction that the handler asked for. If ctx is
+// canceled, the savepoint is rolled back before the handler's next statement or the event's commit.
 func (e *Event) Begin(ctx context.Context, options sql.TxOptions) (*Savepoint, error) {
 	var savepoint *Savepoint
 	err := e.guard(ctx, Source{}, func() (err error) {

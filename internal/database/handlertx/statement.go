@@ -82,8 +82,8 @@ func (e *Event) effectsOf(text string) sqltext.Effects {
 	return effects
 }
 
-// admit returns an error if stmt must not run. If stmt would write in a read-only savepoint, admit
-// arranges for PostgreSQL to reject it.
+// admit returns an error if stmt must not run. It also records a read from MySQL's snapshot, and
+// arranges for PostgreSQL to reject a write in a read-only savepoint.
 func (e *Event) admit(ctx context.Context, stmt statement) error {
 	savepoint := stmt.source.Savepoint
 	if savepoint != nil && savepoint.err != nil {
@@ -133,7 +133,7 @@ func (e *Event) noteSideEffects(effects sqltext.Effects) {
 }
 
 func (e *Event) noteFailedStatement(ctx context.Context, stmt statement, err error) {
-	// The statement isn't allowed inside a transaction, but would have worked on a pool.
+	// SQLite doesn't allow this statement inside a transaction, but would have run it on a pool.
 	if stmt.effects.NeedsNoTx {
 		e.noteRefusal(err)
 	}
