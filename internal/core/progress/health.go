@@ -11,69 +11,115 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Health is documented in the root package.
+// Health returns an error that describes the held messages, or nil if there are none. It implements
+// the root package's Middleware.Health.
 func (h *Holds) Health() error {
 	now := time.Now()
-	held := h.current(now)
-	if len(held) == 0 {
+	holds := h.reportable(now)
+	if len(holds) == 0 {
 		return nil
 	}
-	slices.SortFunc(held, func(a, b hold) int {
-		return cmp.Or(cmp.Compare(a.handler, b.handler), cmp.Compare(a.reason, b.reason), b.notedAt.Compare(a.notedAt), cmp.Compare(a.eventID, b.eventID))
-	})
-	causes := make([]error, len(held))
-	for i, e := range held {
-		causes[i] = e.err
+
+	slices.SortFunc(holds, compareHolds)
+
+	causes := make([]error, len(holds))
+	for i, entry := range holds {
+		causes[i] = entry.err
 	}
+	return &heldError{text: summarize(holds, now), causes: causes}
+}
+
+// compareHolds groups holds by handler and reason, with the latest error first in each group.
+func compareHolds(a, b hold) int {
+	return cmp.Or(
+		cmp.Compare(a.handler, b.handler),
+		cmp.Compare(a.reason, b.reason),
+		b.updatedAt.Compare(a.updatedAt),
+		cmp.Compare(a.eventID, b.eventID),
+	)
+}
+
+// summarize describes sorted holds with one line per group, for up to [limits.MaxHealthLines]
+// groups.
+func summarize(holds []hold, now time.Time) string {
 	var lines []string
-	for len(held) > 0 && len(lines) < limits.MaxHealthLines {
-		n := 1
-		for n < len(held) && held[n].handler == held[0].handler && held[n].reason == held[0].reason {
-			n++
-		}
-		lines, held = append(lines, describe(held[:n], now)), held[n:]
+	for len(holds) > 0 && len(lines) < limits.MaxHealthLines {
+		group := firstGroup(holds)
+		lines = append(lines, describeGroup(group, now))
+		holds = holds[len(group):]
 	}
-	if len(held) > 0 {
-		lines = append(lines, "idempotency: this list leaves out "+countMessages(held))
+
+	if len(holds) > 0 {
+		lines = append(lines, "idempotency: this list leaves out "+formatMessageCount(holds))
 	}
-	return &heldError{strings.Join(lines, "\n"), causes}
+	return strings.Join(lines, "\n")
 }
 
-// describe returns the line for events with one handler and one reason. The first event has the latest error.
-func describe(held []hold, now time.Time) string {
-	who := "a handler"
-	if name := held[0].handler; name != "" {
-		who = fmt.Sprintf("handler %.*q", limits.MaxSubscriberIDLength, name)
+// firstGroup returns the leading holds that have the same handler and reason.
+func firstGroup(holds []hold) []hold {
+	first := holds[0]
+	for i, entry := range holds {
+		if entry.handler != first.handler || entry.reason != first.reason {
+			return holds[:i]
+		}
 	}
-	since := slices.MinFunc(held, func(a, b hold) int { return a.since.Compare(b.since) }).since
-	// The errors of pgx and of panics have several lines.
-	cause := strings.Join(strings.Fields(fault.Shorten(held[0].err).Error()), " ")
+	return holds
+}
+
+func describeGroup(group []hold, now time.Time) string {
+	latest := group[0]
+	oldest := slices.MinFunc(group, func(a, b hold) int {
+		return a.since.Compare(b.since)
+	})
+
+	handler := "a handler"
+	if latest.handler != "" {
+		handler = fmt.Sprintf("handler %.*q", limits.MaxSubscriberIDLength, latest.handler)
+	}
+
+	since := oldest.since.UTC().Format(time.RFC3339)
+	waited := now.Sub(oldest.since).Truncate(time.Second)
+
+	// Collapse whitespace, because errors from pgx and from panics span several lines.
+	words := strings.Fields(fault.Shorten(latest.err).Error())
+	cause := strings.Join(words, " ")
+
 	return fmt.Sprintf("idempotency: %s holds %s since %s (%v), waiting for %s; last error: %s",
-		who, countMessages(held), since.UTC().Format(time.RFC3339), now.Sub(since).Truncate(time.Second), held[0].reason, cause)
+		handler, formatMessageCount(group), since, waited, latest.reason, cause)
 }
 
-// countMessages counts the copies of an event once, as package metrics does. Messages without an event ID share a hold, but are not copies.
-func countMessages(held []hold) string {
-	n := len(held)
-	for _, e := range held {
-		if e.eventID == "" {
-			n += e.holders - 1
+// formatMessageCount returns a phrase such as "3 messages". Copies of an event count once, as they
+// do in the metrics package.
+func formatMessageCount(holds []hold) string {
+	count := 0
+	for _, entry := range holds {
+		if entry.eventID == "" {
+			// Messages without an event ID share a hold, but aren't copies of each other.
+			count += entry.holders
+		} else {
+			count++
 		}
 	}
-	if n == 1 {
+
+	if count == 1 {
 		return "1 message"
 	}
-	return fmt.Sprintf("%d messages", n)
+	return fmt.Sprintf("%d messages", count)
 }
 
-// heldError wraps more causes than its text shows.
+// heldError is the health check's error. It wraps the cause for every held event, including those
+// that its text leaves out.
 type heldError struct {
 	text   string
 	causes []error
 }
 
 // Error implements error.
-func (e *heldError) Error() string { return e.text }
+func (e *heldError) Error() string {
+	return e.text
+}
 
 // Unwrap returns the last error of each held event.
-func (e *heldError) Unwrap() []error { return e.causes }
+func (e *heldError) Unwrap() []error {
+	return e.causes
+}

@@ -10,132 +10,197 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Holds records which events wait, why, and since when. It has its own lock, because a logger may block under the lock of [Outages].
+// These reasons only appear in the health check. They never open an outage, because the delivery
+// has its own log lines for them.
+const (
+	reasonRetry      fault.Reason = "a retry"
+	reasonRedelivery fault.Reason = "a delivery that does not go back to the broker"
+)
+
+// Holds records which events are waiting, why, and since when.
 type Holds struct {
+	// mu guards events, the holds in it, and sweptAt. It's separate from the mutex in [Outages],
+	// under which a logger may block.
 	mu      sync.Mutex
 	events  map[holdKey]*hold
 	sweptAt time.Time
-	// hasEvents reports whether the map has any entry. Each delivery reads it first, and so needs no lock while no event waits.
+
+	// hasEvents lets deliveries skip the lock while events is empty.
 	hasEvents atomic.Bool
 }
 
-// holdKey may have empty parts after a mistake in the setup.
-type holdKey struct{ handler, eventID string }
+// holdKey identifies a waiting event. Either field can be empty if the middleware is set up
+// incorrectly.
+type holdKey struct {
+	handler string
+	eventID string
+}
 
-// hold is the wait of one event. It outlasts a delivery, or no outage would look longer than the broker's ack deadline.
+// hold is one event's wait. It lasts across redeliveries, or no outage would ever appear to be
+// longer than the broker's ack deadline.
 type hold struct {
 	holdKey
-	// reason is empty until the wait is worth a report.
-	reason                     fault.Reason
-	err                        error
-	since, notedAt, returnedAt time.Time
-	// holders counts the deliveries and batches that have the event. It is 0 while the broker has it.
+
+	since time.Time
+
+	// reason and err describe the wait as of updatedAt. They're empty until the wait is worth
+	// reporting.
+	reason    fault.Reason
+	err       error
+	updatedAt time.Time
+
+	// returnedAt is when the event last went back to the broker.
+	returnedAt time.Time
+
+	// holders counts the deliveries and batches that have the event. It's zero while the event is
+	// back at the broker.
 	holders int
 }
 
-// ending says how a delivery or batch has finished with an event. It decides whether [Holds.leave] forgets the event's wait, or keeps
-// it for a later step or delivery.
+// ending says how a delivery or batch finished with an event. It determines whether the event's
+// hold is forgotten, or kept for a later step or delivery.
 type ending uint8
 
 const (
-	// done means that the middleware has finished with the event. A wait for a publisher is kept, because the router publishes later.
-	done ending = iota
-	// published means that the publisher has given its last answer, so the wait is forgotten.
-	published
-	// returned means that the message goes back to the broker. The wait is kept, so that the redelivery continues it.
-	returned
+	// endingDone means that the middleware has finished with the event. The hold is kept only if
+	// it's for a publisher, because the router has yet to publish.
+	endingDone ending = iota
+
+	// endingPublished means that publishing is over too, so the hold is forgotten.
+	endingPublished
+
+	// endingReturned means that the message is going back to the broker. The hold is kept for the
+	// redelivery.
+	endingReturned
 )
 
-// AddStray counts a message whose handler is unknown, until remove is called.
+// AddStray adds a held message whose handler and event ID are unknown, until remove is called.
 func (h *Holds) AddStray(err error) (remove func()) {
-	held := h.join("", []string{""}, time.Now())
-	h.note(held, fault.CorrectSetup, err)
-	return func() { h.leave(held, returned) }
+	const unknown = ""
+
+	holds := h.acquire(unknown, []string{unknown}, time.Now())
+	h.setReason(holds, fault.CorrectSetup, err)
+
+	return func() {
+		h.release(holds, endingReturned)
+	}
 }
 
-// join adds a holder to each event.
-func (h *Holds) join(handler string, eventIDs []string, since time.Time) (held []*hold) {
+// acquire adds a holder to each event's hold. Events that don't have a hold yet get one that starts
+// at since.
+func (h *Holds) acquire(handler string, eventIDs []string, since time.Time) []*hold {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.sweep()
+
+	h.sweepLocked()
 	if h.events == nil {
 		h.events = make(map[holdKey]*hold)
 	}
+
+	var holds []*hold
 	for _, id := range eventIDs {
-		key := holdKey{handler, id}
-		if h.events[key] == nil {
-			h.events[key] = &hold{holdKey: key, since: since}
+		key := holdKey{handler: handler, eventID: id}
+
+		entry := h.events[key]
+		if entry == nil {
+			entry = &hold{holdKey: key, since: since}
+			h.events[key] = entry
 		}
-		h.events[key].holders++
-		held = append(held, h.events[key])
+
+		entry.holders++
+		holds = append(holds, entry)
 	}
+
 	h.hasEvents.Store(true)
-	return held
+	return holds
 }
 
-// rejoin adds a holder to an event only if that has waited before.
-func (h *Holds) rejoin(key holdKey) []*hold {
+// acquireExisting is like acquire for a single event, but returns nil rather than create a hold.
+func (h *Holds) acquireExisting(key holdKey) []*hold {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.sweep()
-	e := h.events[key]
-	if e == nil {
+
+	h.sweepLocked()
+
+	entry := h.events[key]
+	if entry == nil {
 		return nil
 	}
-	e.holders++
-	return []*hold{e}
+
+	entry.holders++
+	return []*hold{entry}
 }
 
-// sweep forgets the events that have not come back. The caller must hold the lock.
-func (h *Holds) sweep() {
+// setReason records why the events are waiting.
+func (h *Holds) setReason(holds []*hold, reason fault.Reason, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	now := time.Now()
+	for _, entry := range holds {
+		// Healthy events get retried and redelivered too, so that alone isn't worth reporting
+		// unless the redeliveries go on for too long.
+		isRecent := now.Sub(entry.since) < limits.NoProgress
+		isRoutine := reason == reasonRetry || (reason == reasonRedelivery && isRecent)
+		if isRoutine && entry.reason == "" {
+			continue
+		}
+
+		entry.reason = reason
+		entry.err = err
+		entry.updatedAt = now
+	}
+}
+
+// release removes a holder from each hold. A hold without holders is forgotten, unless the wait may
+// continue and there is room to keep it.
+func (h *Holds) release(holds []*hold, how ending) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	for _, entry := range holds {
+		entry.holders--
+		if how == endingReturned {
+			entry.returnedAt = time.Now()
+		}
+
+		mayContinue := how == endingReturned || (how == endingDone && entry.reason == fault.APublisher)
+		shouldKeep := mayContinue && len(h.events) <= limits.MaxRedelivered
+		if entry.holders == 0 && !shouldKeep {
+			delete(h.events, entry.holdKey)
+		}
+	}
+
+	h.hasEvents.Store(len(h.events) > 0)
+}
+
+// reportable returns the holds that belong in the health check. They're copies, so that the caller
+// can format users' errors without holding the lock.
+func (h *Holds) reportable(now time.Time) []hold {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	var holds []hold
+	for _, entry := range h.events {
+		isWaiting := entry.holders > 0 && entry.reason != ""
+		if isWaiting && now.Sub(entry.since) >= limits.Noticeable {
+			holds = append(holds, *entry)
+		}
+	}
+	return holds
+}
+
+// sweepLocked forgets the events that went back to the broker and weren't redelivered to this
+// instance in time. It does nothing if it has run recently.
+func (h *Holds) sweepLocked() {
 	now := time.Now()
 	if now.Sub(h.sweptAt) < limits.Noticeable {
 		return
 	}
 	h.sweptAt = now
-	maps.DeleteFunc(h.events, func(_ holdKey, e *hold) bool {
-		return e.holders == 0 && now.Sub(e.returnedAt) > limits.LatestRedelivery
+
+	maps.DeleteFunc(h.events, func(_ holdKey, entry *hold) bool {
+		return entry.holders == 0 && now.Sub(entry.returnedAt) > limits.LatestRedelivery
 	})
 	h.hasEvents.Store(len(h.events) > 0)
-}
-
-// note records why the events wait. Healthy events also get another attempt or delivery, so those reasons begin no report at once.
-func (h *Holds) note(held []*hold, reason fault.Reason, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	now := time.Now()
-	for _, e := range held {
-		isUsual := reason == aRetry || reason == aRedelivery && now.Sub(e.since) < limits.NoProgress
-		if e.reason != "" || !isUsual {
-			e.reason, e.err, e.notedAt = reason, err, now
-		}
-	}
-}
-
-// leave undoes [Holds.join].
-func (h *Holds) leave(held []*hold, how ending) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, e := range held {
-		if e.holders--; how == returned {
-			e.returnedAt = time.Now()
-		}
-		mayGoOn := how == returned || how == done && e.reason == fault.APublisher
-		if e.holders == 0 && (!mayGoOn || len(h.events) > limits.MaxRedelivered) {
-			delete(h.events, e.holdKey)
-		}
-	}
-	h.hasEvents.Store(len(h.events) > 0)
-}
-
-// current returns copies, so that no method of a user's error runs under the lock.
-func (h *Holds) current(now time.Time) (held []hold) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, e := range h.events {
-		if e.holders > 0 && e.reason != "" && now.Sub(e.since) >= limits.Noticeable {
-			held = append(held, *e)
-		}
-	}
-	return held
 }

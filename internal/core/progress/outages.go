@@ -10,60 +10,84 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// Outages logs one line when messages begin to wait for something, and one when that is over. It is not over when the broker
-// gets the last message back.
+// Outages logs one line when messages start waiting for something, and another when the outage is
+// over. Only a success ends an outage, since the waiting messages may merely have gone back to the
+// broker.
 type Outages struct {
 	Logger watermill.LoggerAdapter
-	// Holds has the single events that wait.
+
+	// Holds tracks the individual events that are waiting.
 	Holds Holds
 
+	// mu guards open and the outages in it.
 	mu   sync.Mutex
 	open map[fault.Reason]*outage
-	// isAnyOpen saves healthy messages the lock.
+
+	// isAnyOpen lets messages skip the lock while there is no outage.
 	isAnyOpen atomic.Bool
 }
 
 type outage struct {
-	since          time.Time
-	waiting, total int
+	since time.Time
+
+	// waiting counts the messages that are waiting now, and total counts all that have waited.
+	waiting int
+	total   int
 }
 
-// Enter counts a waiting message.
+// Enter counts a waiting message. The first message with a given reason opens an outage, which is
+// logged with err and fields.
 func (o *Outages) Enter(reason fault.Reason, err error, fields watermill.LogFields) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.open == nil {
 		o.open = make(map[fault.Reason]*outage)
 	}
-	if o.open[reason] == nil {
-		o.open[reason] = &outage{since: time.Now()}
+
+	current := o.open[reason]
+	if current == nil {
+		current = &outage{since: time.Now()}
+		o.open[reason] = current
 		o.isAnyOpen.Store(true)
 		o.Logger.Error("idempotency: messages wait for "+string(reason), err, fields)
 	}
-	o.open[reason].waiting++
-	o.open[reason].total++
+
+	current.waiting++
+	current.total++
 }
 
-// Leave undoes [Outages.Enter].
+// Leave stops counting a message that [Outages.Enter] counted. The outage stays open.
 func (o *Outages) Leave(reason fault.Reason) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.open[reason].waiting--
 }
 
-// CloseRecovered ends each outage that has no waiting messages. A publish ends only that of the publisher, and a processed event
-// only the others.
+// CloseRecovered is called after a success, and ends the outages that have no waiting messages
+// left. A successful publish (isPublished) can only end a publisher outage, and a processed event
+// can only end the other kinds.
 func (o *Outages) CloseRecovered(isPublished bool) {
 	if !o.isAnyOpen.Load() {
 		return
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for reason, last := range o.open {
-		if last.waiting == 0 && isPublished == (reason == fault.APublisher) {
-			delete(o.open, reason)
-			o.Logger.Info("idempotency: no message waits for "+string(reason)+" any more", watermill.LogFields{"after": time.Since(last.since).Round(time.Second), "messages": last.total})
+
+	for reason, current := range o.open {
+		isPublisherOutage := reason == fault.APublisher
+		if current.waiting != 0 || isPublisherOutage != isPublished {
+			continue
 		}
+
+		delete(o.open, reason)
+		o.Logger.Info("idempotency: no message waits for "+string(reason)+" any more", watermill.LogFields{
+			"after":    time.Since(current.since).Round(time.Second),
+			"messages": current.total,
+		})
 	}
+
 	o.isAnyOpen.Store(len(o.open) > 0)
 }

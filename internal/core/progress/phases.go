@@ -1,0 +1,132 @@
+package progress
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// These are the phases of an attempt. Each value completes the log line "messages wait for ...".
+const (
+	TheClaim   fault.Reason = "another delivery of the same event, or for a connection"
+	ACall      fault.Reason = "a call to another service"
+	TheHandler fault.Reason = "their handler"
+	TheCommit  fault.Reason = "COMMIT"
+)
+
+// These hints are logged when a handler hangs.
+const (
+	timeoutHint = "add middleware.Timeout, and pass msg.Context() to all that the handler waits for; "
+
+	hungEventHint = timeoutHint + "to give up this event, run: idempotency skip SUBSCRIBER ID"
+
+	hungBatchHint = timeoutHint + "to find the one event that hangs, restart with " + wait.OneByOneVariable + "=1; " +
+		"to give up that event, run: idempotency skip SUBSCRIBER ID"
+)
+
+// SelfWaiter is a transaction that can detect that it's blocking its own handler.
+type SelfWaiter interface {
+	// SelfWait returns an error if the handler is waiting for the transaction.
+	SelfWait(ctx context.Context) error
+}
+
+// Measure runs one phase, records its duration, and reports it if it takes too long. tx must be nil
+// unless the phase is [TheHandler].
+func (w *Watch) Measure(ctx context.Context, phase fault.Reason, tx SelfWaiter, run func()) {
+	// Most phases end before the timer fires, and never start a monitor.
+	monitorCtx, cancelMonitor := context.WithCancel(context.WithoutCancel(ctx))
+	var monitoring sync.WaitGroup
+	monitoring.Add(1)
+	timer := time.AfterFunc(limits.SelfWaitInterval, func() {
+		defer monitoring.Done()
+		w.monitor(monitorCtx, phase, tx)
+	})
+
+	// The cleanup is deferred so that it runs even if the handler calls runtime.Goexit.
+	began := time.Now()
+	defer func() {
+		elapsed := time.Since(began)
+
+		cancelMonitor()
+		hasMonitorStarted := !timer.Stop()
+		if hasMonitorStarted {
+			monitoring.Wait()
+		}
+
+		w.recordDuration(phase, elapsed)
+	}()
+
+	run()
+}
+
+// monitor runs alongside a slow phase, until ctx is canceled or the phase has been reported as
+// stalled.
+func (w *Watch) monitor(ctx context.Context, phase fault.Reason, tx SelfWaiter) {
+	// The phase has already been running for one interval.
+	began := time.Now().Add(-limits.SelfWaitInterval)
+	hasLoggedSelfWait := false
+
+	for ctx.Err() == nil {
+		if tx != nil && !hasLoggedSelfWait {
+			hasLoggedSelfWait = w.logIfSelfWaiting(ctx, tx)
+		}
+
+		if time.Since(began) >= limits.NoProgress {
+			w.reportStall(phase)
+			return
+		}
+
+		wait.Backoff(ctx, limits.SelfWaitInterval, 1)
+	}
+}
+
+// logIfSelfWaiting logs an error if the handler is blocked by its own transaction.
+func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged bool) {
+	err := tx.SelfWait(ctx)
+	if err == nil || ctx.Err() != nil {
+		return false
+	}
+
+	w.Outages.Logger.Error(logs.Mistake(logs.SelfWait, "idempotency: handler waits for itself"), err, w.logFields())
+	return true
+}
+
+// reportStall counts the message as waiting for the phase, and tells the delivery.
+func (w *Watch) reportStall(phase fault.Reason) {
+	reason := phase
+	hint := ""
+	if phase == TheHandler {
+		// Handlers can hang for different reasons, so each gets its own outage and log line.
+		reason = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
+
+		hint = hungEventHint
+		if len(w.Batch) > 1 {
+			hint = hungBatchHint
+		}
+	}
+
+	err := fmt.Errorf("it takes longer than %v", limits.NoProgress)
+	w.waitWithHint(reason, err, hint)
+
+	// An event that is waiting for its publisher has already been reported as processed.
+	if phase != fault.APublisher {
+		w.Subject.Stalled(fmt.Errorf("waiting for %s: %w", reason, err))
+	}
+}
+
+func (w *Watch) recordDuration(phase fault.Reason, elapsed time.Duration) {
+	switch phase { //nolint:exhaustive // A result has no durations for the other phases.
+	case TheClaim:
+		w.Took.Claim = elapsed
+	case TheHandler:
+		w.Took.Handler = elapsed
+	case TheCommit:
+		w.Took.Commit = elapsed
+	}
+}
