@@ -11,63 +11,95 @@ import (
 
 var errBackingOff = errors.New("not made yet, because several calls in a row got no answer; check the other service")
 
-// breakers hold back new calls to a service that leaves one after another uncertain, because a person has to settle each.
+// breakers is a set of circuit breakers, one for each call name. An operator has to resolve every
+// uncertain call by hand, so once a service has left several in a row uncertain, new calls to it
+// back off. After each backoff, a single call is let through to probe the service.
 type breakers struct {
+	// mu guards byName and the breakers in it.
 	mu sync.Mutex
-	// failing has each name with an uncertain call since its last answer.
-	failing map[string]*breaker
+
+	// byName has an entry for each name that has had an uncertain call since its last response.
+	byName map[string]*breaker
 }
 
 type breaker struct {
-	uncertain int
-	// backoff is the length of the last wait, or 0 before the first.
-	backoff time.Duration
-	until   time.Time
-	// probe is the only call that may be made after a backoff.
+	uncertainCalls int
+
+	// backoff is the length of the latest backoff, or zero if the breaker hasn't tripped yet.
+	backoff   time.Duration
+	openUntil time.Time
+
+	// probe is the one call that has been let through after a backoff.
 	probe *Pending
 }
 
-// admit returns an error with the mark [fault.ErrUnavailable] if the call has to wait.
+// admit returns an error that matches [fault.ErrUnavailable] if the call has to wait. The first
+// call to be admitted after a backoff becomes the probe.
 func (bs *breakers) admit(call *Pending) error {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	b := bs.failing[call.Name]
-	if b == nil || b.backoff == 0 || b.probe == call {
+
+	b := bs.byName[call.Name]
+	hasTripped := b != nil && b.backoff != 0
+	if !hasTripped || b.probe == call {
 		return nil
 	}
-	if wait := time.Until(b.until); wait > 0 || b.probe != nil {
-		return fault.Unavailable(errBackingOff, wait)
+
+	remaining := time.Until(b.openUntil)
+	if remaining > 0 || b.probe != nil {
+		return fault.Unavailable(errBackingOff, remaining)
 	}
+
 	b.probe = call
 	return nil
 }
 
-// note records what became of a call, even if it was not made.
-func (bs *breakers) note(call *Pending, err error) {
+// recordResult updates the call's breaker. It must be called even if an admitted call wasn't made,
+// or that call could remain the probe forever.
+func (bs *breakers) recordResult(call *Pending, err error) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
-	b := bs.failing[call.Name]
+
+	b := bs.byName[call.Name]
 	isProbe := b != nil && b.probe == call
 	if isProbe {
 		b.probe = nil
 	}
-	if call.answer != nil {
-		delete(bs.failing, call.Name)
+
+	if call.response != nil {
+		delete(bs.byName, call.Name)
 	}
-	// A permanent error says nothing about other calls.
+
+	// A permanent error is specific to this call, and says nothing about the service.
 	if !call.isUncertain || errors.Is(err, fault.ErrPermanent) {
 		return
 	}
-	if bs.failing == nil {
-		bs.failing = make(map[string]*breaker)
-	}
+
 	if b == nil {
-		b = &breaker{}
-		bs.failing[call.Name] = b
+		b = bs.addLocked(call.Name)
 	}
-	// Calls that were under way when the backoff began do not lengthen it.
-	if b.uncertain++; b.uncertain == limits.UncertainBeforeBackoff || isProbe {
-		b.backoff = min(max(2*b.backoff, limits.FirstCallBackoff), limits.LongestCallBackoff)
-		b.until = time.Now().Add(max(b.backoff, fault.RetryAfter(err)))
+	b.uncertainCalls++
+
+	// Calls that were already in progress when the breaker tripped don't extend the backoff.
+	if b.uncertainCalls == limits.UncertainBeforeBackoff || isProbe {
+		b.tripLocked(fault.RetryAfter(err))
 	}
+}
+
+func (bs *breakers) addLocked(name string) *breaker {
+	if bs.byName == nil {
+		bs.byName = make(map[string]*breaker)
+	}
+
+	b := &breaker{}
+	bs.byName[name] = b
+	return b
+}
+
+// tripLocked doubles the backoff and blocks calls for that long, or for retryAfter if the service
+// asked for a longer delay.
+func (b *breaker) tripLocked(retryAfter time.Duration) {
+	doubled := max(2*b.backoff, limits.FirstCallBackoff)
+	b.backoff = min(doubled, limits.LongestCallBackoff)
+	b.openUntil = time.Now().Add(max(b.backoff, retryAfter))
 }

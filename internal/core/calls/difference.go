@@ -1,7 +1,5 @@
 package calls
 
-// This file explains how two requests with one operation key differ. The error is logged and stored, so it must contain none of their data.
-
 import (
 	"bytes"
 	"cmp"
@@ -14,62 +12,99 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 )
 
-// erased is what the statements of docs/tables.md leave of a request with personal data.
-const erased = `"erased"`
+// erasedRequest is what remains of a request once its personal data has been erased with the
+// statements in docs/tables.md.
+const erasedRequest = `"erased"`
 
-// refuseRequest returns the error for a call whose operation key was saved with another request.
-func refuseRequest(saved []byte, call *Pending) error {
-	problem := fault.OtherRequestText
-	if string(saved) == erased {
-		return fault.Refusal(problem + ", or " + fault.ErasedRequestText + "; discard the event if it repeats that call")
-	}
-	if path := difference(call.RequestType, canonical.JSON(saved), canonical.JSON(call.Request)); path != "" {
-		problem += ", which differs in $" + path
-	}
-	return fault.Refusal(problem + "; the request must be the same in each run, so derive its IDs and times from the message")
+// isSameRequest compares two JSON requests by value, because different versions of Go encode the
+// same request differently.
+func isSameRequest(a, b []byte) bool {
+	return bytes.Equal(a, b) || bytes.Equal(canonical.JSON(a), canonical.JSON(b))
 }
 
-// difference returns the path to the first field in which two JSON values of type t differ, such as ".items[2].id". The path is empty
-// if it can name no part of them.
+func differsOnlyInEncoding(a, b []byte) bool {
+	return !bytes.Equal(a, b) && isSameRequest(a, b)
+}
+
+// requestMismatchError returns the error for a call whose operation key was saved with a different
+// request. The error is logged and stored, so it names the field that differs but contains no data
+// from either request.
+func requestMismatchError(saved []byte, call *Pending) error {
+	problem := fault.OtherRequestText
+	if string(saved) == erasedRequest {
+		problem += ", or " + fault.ErasedRequestText
+		return fault.Refusal(problem + "; discard the event if it repeats that call")
+	}
+
+	path := diffPath(call.RequestType, canonical.JSON(saved), canonical.JSON(call.Request))
+	if path != "" {
+		problem += ", which differs in $" + path
+	}
+
+	const fix = "; the request must be the same in each run, so derive its IDs and times from the message"
+	return fault.Refusal(problem + fix)
+}
+
+// diffPath returns the path to the first field in which two JSON values of type t differ, such as
+// ".items[2].id". The path is empty if the difference can't be narrowed down.
 //
-// The keys of a JSON object may be data, such as email addresses. So all names come from the type, and the path ends at a map or an interface.
-func difference(t reflect.Type, a, b []byte) (path string) {
+// The keys of a JSON object can be data, such as email addresses. All names therefore come from the
+// type, and the path stops at a map or an interface.
+func diffPath(t reflect.Type, a, b []byte) string {
 	if t == nil {
 		return ""
 	}
+
 	switch t.Kind() { //nolint:exhaustive // The other kinds have no parts that are safe to name.
 	case reflect.Pointer:
-		return difference(t.Elem(), a, b)
+		return diffPath(t.Elem(), a, b)
 	case reflect.Struct:
-		return differentField(t, a, b)
+		return structDiffPath(t, a, b)
 	case reflect.Slice, reflect.Array:
-		return differentElement(t.Elem(), a, b)
-	}
-	return ""
-}
-
-func differentField(t reflect.Type, a, b []byte) (path string) {
-	var inA, inB map[string]json.RawMessage
-	if json.Unmarshal(a, &inA) != nil || json.Unmarshal(b, &inB) != nil || inA == nil || inB == nil {
+		return arrayDiffPath(t.Elem(), a, b)
+	default:
 		return ""
 	}
+}
+
+func structDiffPath(t reflect.Type, a, b []byte) string {
+	var fieldsA, fieldsB map[string]json.RawMessage
+	if err := json.Unmarshal(a, &fieldsA); err != nil {
+		return ""
+	}
+	if err := json.Unmarshal(b, &fieldsB); err != nil {
+		return ""
+	}
+	if fieldsA == nil || fieldsB == nil {
+		return ""
+	}
+
 	for _, field := range reflect.VisibleFields(t) {
-		tag, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		if name := cmp.Or(tag, field.Name); !bytes.Equal(inA[name], inB[name]) {
-			return "." + name + difference(field.Type, inA[name], inB[name])
+		tagName, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		name := cmp.Or(tagName, field.Name)
+
+		if !bytes.Equal(fieldsA[name], fieldsB[name]) {
+			return "." + name + diffPath(field.Type, fieldsA[name], fieldsB[name])
 		}
 	}
 	return ""
 }
 
-func differentElement(t reflect.Type, a, b []byte) (path string) {
-	var inA, inB []json.RawMessage
-	if json.Unmarshal(a, &inA) != nil || json.Unmarshal(b, &inB) != nil || len(inA) != len(inB) {
+func arrayDiffPath(elemType reflect.Type, a, b []byte) string {
+	var elemsA, elemsB []json.RawMessage
+	if err := json.Unmarshal(a, &elemsA); err != nil {
 		return ""
 	}
-	for i := range inA {
-		if !bytes.Equal(inA[i], inB[i]) {
-			return fmt.Sprintf("[%d]%s", i, difference(t, inA[i], inB[i]))
+	if err := json.Unmarshal(b, &elemsB); err != nil {
+		return ""
+	}
+	if len(elemsA) != len(elemsB) {
+		return ""
+	}
+
+	for i := range elemsA {
+		if !bytes.Equal(elemsA[i], elemsB[i]) {
+			return fmt.Sprintf("[%d]%s", i, diffPath(elemType, elemsA[i], elemsB[i]))
 		}
 	}
 	return ""

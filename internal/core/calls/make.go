@@ -1,0 +1,203 @@
+package calls
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+var errInProgress = errors.New("an earlier attempt or another delivery may still be making it")
+
+// MakePending obtains and saves the response that the handler's latest run asked for. The caller
+// must not hold a transaction or a connection. If MakePending fails, kind says who caused the
+// error.
+func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
+	call := c.pending
+	defer func() {
+		c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
+		c.mustAskAgain = err == nil
+		if err != nil {
+			err = fault.OfCall(call.ID, err)
+		}
+	}()
+
+	if c.Ledger == nil {
+		return fault.Database, fmt.Errorf("%w: a %s cannot remember calls; it is not a CallLedger",
+			fault.ErrSetup, c.StoreType)
+	}
+
+	c.initOnFirstCall()
+	call.Holder = c.holder
+
+	// The call already has a response if an earlier attempt failed to save it.
+	if call.response == nil {
+		// If this fails, the handler's next run asks for the call again.
+		c.pending = nil
+
+		kind, err = c.obtainResponse(ctx, call)
+		if err != nil {
+			return kind, err
+		}
+	}
+
+	// There is nothing to save if the response came from the ledger.
+	if call.response == nil {
+		return kind, nil
+	}
+
+	if err := c.saveResponse(ctx, call); err != nil {
+		return fault.Database, err
+	}
+	return kind, nil
+}
+
+// initOnFirstCall allocates the state that a delivery without calls never needs.
+func (c *Calls) initOnFirstCall() {
+	if c.made != nil {
+		return
+	}
+
+	c.made = make(map[ID]*madeCall)
+	c.unmade = make(map[ID]Intent)
+	c.suspectSince = make(map[ID]int)
+	c.holder = watermill.NewUUID()
+}
+
+// obtainResponse makes the call if the ledger allows it, and otherwise goes by the existing record.
+// A response from the other service is left in call.response, to be saved. A response from the
+// ledger goes straight into c.made.
+func (c *Calls) obtainResponse(ctx context.Context, call *Pending) (_ fault.Kind, err error) {
+	if err := c.breakers.admit(call); err != nil {
+		// A call that already has a record may go ahead, since it can't add to the calls that an
+		// operator has to resolve.
+		if !c.Ledger.WasBegun(ctx, call.ID) {
+			return fault.Handler, err
+		}
+	}
+	defer func() {
+		c.breakers.recordResult(call, err)
+	}()
+
+	existing, err := c.begin(ctx, call)
+	if err != nil {
+		return fault.Database, err
+	}
+	if existing != nil {
+		return c.useExistingRecord(ctx, call, existing)
+	}
+	return c.execute(ctx, call)
+}
+
+// useExistingRecord handles a call that the ledger has refused because of an earlier attempt.
+func (c *Calls) useExistingRecord(ctx context.Context, call *Pending, record *Record) (fault.Kind, error) {
+	if record.IsUnderWay {
+		return fault.Handler, fault.UnavailableService(call.Name, errInProgress)
+	}
+	if !bytes.Equal(record.Request, call.Request) {
+		return fault.Handler, requestMismatchError(record.Request, call)
+	}
+
+	if record.Answer != nil {
+		c.markMade(call, record.Answer)
+		return 0, nil
+	}
+
+	if call.Find == nil {
+		return fault.Handler, fault.ErrUncertain
+	}
+
+	var err error
+	call.response, err = call.invoke(ctx, call.Find)
+	return faultKindOf(err), err
+}
+
+// execute makes a call that the ledger has allowed.
+func (c *Calls) execute(ctx context.Context, call *Pending) (fault.Kind, error) {
+	if err := c.checkStillAllowed(ctx, call); err != nil {
+		return c.handleFailure(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, err))
+	}
+
+	// From here on, the call may be executed, so its record must not be deleted.
+	delete(c.unmade, call.ID)
+
+	var err error
+	call.response, err = call.invoke(ctx, call.Do)
+	if err != nil {
+		return c.handleFailure(ctx, call, err)
+	}
+	return 0, nil
+}
+
+// checkStillAllowed returns an error if a backoff or a shutdown began while the call was waiting
+// for the database.
+func (c *Calls) checkStillAllowed(ctx context.Context, call *Pending) error {
+	if err := c.breakers.admit(call); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// handleFailure works out what a failed call means for the event. The error wraps
+// [fault.ErrUncertain] if only an operator can find out whether the call was executed.
+func (c *Calls) handleFailure(ctx context.Context, call *Pending, callErr error) (fault.Kind, error) {
+	if call.wasNotExecuted(callErr) {
+		c.markUnmade(call)
+		if err := c.deleteUnmade(ctx, call.ID); err != nil {
+			// Only this delivery can delete the record. Blame the database so that the delivery
+			// keeps trying, even if callErr is marked as permanent.
+			return fault.Database, errors.Join(callErr, err)
+		}
+		return faultKindOf(callErr), callErr
+	}
+
+	// Another attempt can follow even an uncertain call, for example if the event can't be parked.
+	c.markMade(call, nil)
+
+	canRepeat := call.Repeat > 0
+	call.isUncertain = !canRepeat || errors.Is(callErr, fault.ErrUncertain)
+
+	if canRepeat || call.Find != nil {
+		return faultKindOf(callErr), callErr
+	}
+	return fault.Handler, fmt.Errorf("%w: %w", fault.ErrUncertain, callErr)
+}
+
+// saveResponse writes the call's response to the ledger. If the ledger already has a response, the
+// handler gets that one instead.
+func (c *Calls) saveResponse(ctx context.Context, call *Pending) error {
+	// Keep the call pending until it's saved, so that a database outage doesn't lose the response.
+	c.pending = call
+
+	ledgerCtx, cancel := wait.Outlast(ctx, c.Closing, limits.LedgerGrace)
+	defer cancel()
+
+	saved, err := c.Ledger.EndCall(ledgerCtx, call.Intent, call.response)
+	if err != nil {
+		return err
+	}
+
+	c.markMade(call, saved)
+	c.pending = nil
+	return nil
+}
+
+// markMade remembers a call for the handler's later runs. The response is nil if it's unknown.
+func (c *Calls) markMade(call *Pending, response []byte) {
+	c.made[call.ID] = &madeCall{request: call.Request, response: response, lastAskedRun: c.run}
+}
+
+// faultKindOf says who caused an error from Do or Find. That's unclear unless the error is
+// permanent, because the other service may be down.
+func faultKindOf(err error) fault.Kind {
+	if errors.Is(err, fault.ErrPermanent) {
+		return fault.Handler
+	}
+	return fault.Unclear
+}

@@ -1,0 +1,76 @@
+package calls
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http/httptrace"
+	"reflect"
+	"sync/atomic"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// Pending is a call that a handler has asked for.
+type Pending struct {
+	Intent
+
+	// Do makes the call, and returns the response as JSON.
+	Do func(ctx context.Context) ([]byte, error)
+
+	// Find, if set, looks up the response to a call that may have been executed.
+	Find func(ctx context.Context) ([]byte, error)
+
+	// RequestType is the request's Go type, which supplies the field names for error messages. It's
+	// nil if the request is a nil interface.
+	RequestType reflect.Type
+
+	// deadline is when this delivery's permission to make the call expires.
+	deadline time.Time
+
+	// isSent reports whether net/http has written a request.
+	isSent atomic.Bool
+
+	// isUncertain reports whether this attempt may have executed a call that must not be repeated.
+	isUncertain bool
+
+	// response holds the other service's response until the ledger has saved it.
+	response []byte
+}
+
+// invoke runs fn, which is either Do or Find, within the call's deadline. A shutdown doesn't cancel
+// fn, because the response would be lost.
+func (p *Pending) invoke(ctx context.Context, fn func(ctx context.Context) ([]byte, error)) ([]byte, error) {
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), p.deadline)
+	defer cancel()
+
+	// After the deadline, another delivery may be making the call. Shortly before it, even a
+	// healthy call would time out and become uncertain.
+	if time.Until(p.deadline) < p.Timeout/2 {
+		err := fmt.Errorf("%w: the wait for the database took most of its Timeout; check the size of the pool",
+			fault.ErrNotExecuted)
+		return nil, fault.UnavailableService(p.Name, err)
+	}
+
+	trace := &httptrace.ClientTrace{
+		WroteHeaders: func() {
+			p.isSent.Store(true)
+		},
+	}
+	return fn(httptrace.WithClientTrace(ctx, trace))
+}
+
+// wasNotExecuted reports whether err proves that the other service didn't execute the call.
+func (p *Pending) wasNotExecuted(err error) bool {
+	var opErr *net.OpError
+	isDialError := errors.As(err, &opErr) && opErr.Op == "dial"
+
+	// A dial error alone isn't proof, since net/http can send a request, lose the connection, and
+	// then fail to open another.
+	wasNeverSent := isDialError && !p.isSent.Load()
+
+	seemsNotExecuted := errors.Is(err, fault.ErrNotExecuted) || wasNeverSent
+	return seemsNotExecuted && !errors.Is(err, fault.ErrUncertain)
+}
