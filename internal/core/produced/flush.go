@@ -10,51 +10,78 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// deliveries counts the messages in the middleware, by the channel Closing of their subscription.
-type deliveries struct {
-	mu     sync.Mutex
-	counts map[<-chan struct{}]int
-}
-
-// Expect counts a message that is in the middleware, or takes it back with -1. A shutdown waits for what these may produce.
-func (t *Tracker) Expect(a *inbound.Arrival, change int) {
-	d := &t.deliveries
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.counts == nil {
-		d.counts = make(map[<-chan struct{}]int)
-	}
-	if d.counts[a.Closing] += change; d.counts[a.Closing] == 0 {
-		delete(d.counts, a.Closing)
-	}
-}
-
-// Flush precedes the Close of a publisher. It waits for all handlers that are in their grace, because they may share that publisher.
-// Then it waits a moment for the last acks, because messages that stay stored would be published again.
+// Flush must be called before a publisher is closed. It waits for all the handlers that are in
+// their shutdown grace period, since they may share that publisher. It then waits briefly for the
+// last acks and deletes the published messages, because any that stay stored will be published
+// again.
 func (t *Tracker) Flush() error {
 	began := time.Now()
-	for end := began.Add(limits.CloseTimeout); time.Now().Before(end); wait.Backoff(context.Background(), limits.FirstBackoff, 1) {
-		areRunning, areClosing := t.deliveries.look()
-		if areClosing && time.Since(began) < limits.ShutdownWait {
-			end = time.Now().Add(limits.CloseTimeout)
-			continue
+	deadline := began.Add(limits.CloseTimeout)
+
+	for time.Now().Before(deadline) {
+		anyRunning, anyClosing := t.deliveries.state()
+
+		isInGracePeriod := anyClosing && time.Since(began) < limits.ShutdownWait
+		if isInGracePeriod {
+			// The time for the last acks only starts once the handlers have returned.
+			deadline = time.Now().Add(limits.CloseTimeout)
+		} else {
+			ctx, cancel := context.WithDeadline(context.Background(), deadline)
+			isPublishing, err := t.deletePublished(ctx)
+			cancel()
+
+			if err != nil {
+				return err
+			}
+			if !isPublishing && !anyRunning {
+				return nil
+			}
 		}
-		ctx, cancel := context.WithDeadline(context.Background(), end)
-		areLeft, err := t.publications.deletePublished(ctx, t.Delete)
-		cancel()
-		if !areLeft && !areRunning || err != nil {
-			return err
-		}
+
+		wait.Backoff(context.Background(), limits.FirstBackoff, 1)
 	}
 	return nil
 }
 
-// look reports whether there are deliveries, and whether some belong to a subscription that shuts down.
-func (d *deliveries) look() (areRunning, areClosing bool) {
+// Expect counts the deliveries that may still return messages, so that [Tracker.Flush] can wait for
+// them. Call it with 1 when a message enters the middleware, and with -1 when it leaves.
+func (t *Tracker) Expect(arrival *inbound.Arrival, delta int) {
+	t.deliveries.add(arrival.Closing, delta)
+}
+
+// deliveries counts the messages that are inside the middleware.
+type deliveries struct {
+	// mu guards counts.
+	mu sync.Mutex
+
+	// counts is keyed by the channel that is closed when the messages' subscription shuts down.
+	counts map[<-chan struct{}]int
+}
+
+func (d *deliveries) add(closing <-chan struct{}, delta int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for closing := range d.counts {
-		areClosing = areClosing || wait.IsClosed(closing)
+
+	if d.counts == nil {
+		d.counts = make(map[<-chan struct{}]int)
 	}
-	return len(d.counts) > 0, areClosing
+
+	d.counts[closing] += delta
+	if d.counts[closing] == 0 {
+		delete(d.counts, closing)
+	}
+}
+
+// state reports whether there are any deliveries, and whether any of them belong to a subscription
+// that is shutting down.
+func (d *deliveries) state() (anyRunning, anyClosing bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	for closing := range d.counts {
+		if wait.IsClosed(closing) {
+			return true, true
+		}
+	}
+	return len(d.counts) > 0, false
 }

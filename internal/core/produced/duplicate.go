@@ -1,0 +1,85 @@
+package produced
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// Unpublished returns the stored messages that the router still has to publish for a duplicate
+// event. If they can't be published, it returns [fault.ErrUnpublishable] so that a dead-letter
+// queue takes the event, which would otherwise block the events behind it.
+func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Record) ([]*message.Message, error) {
+	// Messages remain stored for a moment after they've been published.
+	latest := t.publications.find(from.Key)
+	if len(record.Produced) == 0 || t.publications.isComplete(latest) {
+		return nil, nil
+	}
+
+	if compat.HasNoPublisher(ctx) {
+		return nil, fmt.Errorf("%w: the handler has no publisher any more; "+
+			"discard them with DeleteProduced of the store", fault.ErrUnpublishable)
+	}
+
+	// Another delivery or the recovery job may be publishing the messages right now.
+	hasRouter := from.Handler != ""
+	if latest != nil && hasRouter && !latest.belongsTo(from.Arrival.Msg) {
+		if err := waitForPublication(ctx, from.Watch, latest); err != nil {
+			return nil, err
+		}
+		if t.publications.isComplete(latest) {
+			return nil, nil
+		}
+	}
+
+	// Parking has its own retry schedule.
+	isParked := from.NotPublished != nil
+	if !isParked {
+		if err := t.backOffOrGiveUp(ctx, from); err != nil {
+			return nil, err
+		}
+	}
+
+	return stripTopic(record.Produced), nil
+}
+
+// waitForPublication blocks until the message that pub belongs to is acked or nacked.
+func waitForPublication(ctx context.Context, watch *progress.Watch, pub *publication) error {
+	var err error
+	watch.Measure(ctx, fault.APublisher, nil, func() {
+		select {
+		case <-pub.acked:
+		case <-pub.nacked:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	})
+	return err
+}
+
+// backOffOrGiveUp slows down an event that keeps being redelivered because its messages can't be
+// published. It returns an error once that has gone on for too long.
+func (t *Tracker) backOffOrGiveUp(ctx context.Context, from Source) error {
+	lastErr, hasGivenUp := t.unpublishable.LoadAndDelete(from.Key)
+	if hasGivenUp {
+		return fmt.Errorf("%w: %v; they stay stored, and the handler tries again each minute",
+			fault.ErrUnpublishable, lastErr)
+	}
+
+	// Without Install, we don't see the publisher's errors and can only count redeliveries.
+	times, _ := t.Redeliveries.Count(from.Key, from.Arrival.Msg)
+	if times > 0 && times%limits.ManyRedeliveries == 0 {
+		return fmt.Errorf("%w: the event came back %d times; see the publisher's errors", fault.ErrUnpublishable, times)
+	}
+
+	wait.Backoff(ctx, limits.FirstHandlerBackoff, times)
+	return nil
+}

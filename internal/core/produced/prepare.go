@@ -1,0 +1,131 @@
+package produced
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// topicMetadata is the metadata key that records a stored message's destination, so that another
+// handler can publish the message if the original handler is gone.
+const topicMetadata = "idempotency_topic"
+
+// Prepare returns the copies of a handler's messages that should be stored with the claim. It fails
+// if the messages couldn't be stored or published, or if a downstream consumer would mistake one
+// for a duplicate. Messages without a UUID are given one.
+func (t *Tracker) Prepare(ctx context.Context, from Source, produced []*message.Message) ([]*message.Message, error) {
+	if len(produced) == 0 {
+		return produced, nil
+	}
+
+	if compat.HasNoPublisher(ctx) {
+		return nil, fmt.Errorf("%w: handler %q returned messages but has no publisher; use router.AddHandler",
+			fault.ErrSetup, from.Handler)
+	}
+	if len(produced) > limits.MaxProduced {
+		return nil, fmt.Errorf("handler returned %d messages; the limit is %d, so publish them through package outbox",
+			len(produced), limits.MaxProduced)
+	}
+
+	topic := message.PublishTopicFromCtx(ctx)
+	indexByID := make(map[string]int, len(produced))
+	size := 0
+
+	for i, msg := range produced {
+		if msg == nil {
+			return nil, fmt.Errorf("handler returned a nil message (number %d)", i)
+		}
+		if err := ensureUUID(msg); err != nil {
+			return nil, fmt.Errorf("UUID of returned message %d: %w", i, err)
+		}
+		if err := addEventID(indexByID, i, msg); err != nil {
+			return nil, err
+		}
+		if err := t.checkNotOwnEvent(from, topic, msg); err != nil {
+			return nil, err
+		}
+		size += contentSize(msg)
+	}
+
+	if size > limits.MaxProducedBytes {
+		return nil, fmt.Errorf("handler returned %d bytes; the limit is %d, so publish them through package outbox",
+			size, limits.MaxProducedBytes)
+	}
+
+	return copiesToStore(produced, topic), nil
+}
+
+// ensureUUID gives msg a UUID if it has none, and checks that the UUID can be stored.
+func ensureUUID(msg *message.Message) error {
+	if msg.UUID == "" {
+		msg.UUID = watermill.NewUUID()
+	}
+	return event.CheckID(msg.UUID, limits.MaxProducedUUID)
+}
+
+// addEventID adds msg to indexByID, and fails if an earlier message has the same event ID.
+func addEventID(indexByID map[string]int, index int, msg *message.Message) error {
+	// Downstream consumers probably use the default key. It can't fail here, since msg has a UUID.
+	id, _ := event.DefaultKey(msg)
+
+	if earlier, ok := indexByID[id]; ok {
+		return fmt.Errorf("returned messages %d and %d have the same event ID %q, "+
+			"so a consumer would skip one; give each its own metadata %q", earlier, index, id, event.IDMetadata)
+	}
+
+	indexByID[id] = index
+	return nil
+}
+
+// checkNotOwnEvent fails if msg would come back to the same handler with the ID of the event that
+// is being processed.
+func (t *Tracker) checkNotOwnEvent(from Source, topic string, msg *message.Message) error {
+	isOwnTopic := topic != "" && topic == from.Topic
+	if !isOwnTopic {
+		return nil
+	}
+
+	// Only a matching ID matters here. A missing or invalid one is reported when msg is consumed.
+	id, _, _ := t.Events.ID(msg)
+	if id == from.EventID {
+		return fmt.Errorf("handler returned its own event %q to its own topic, "+
+			"where it would be skipped as a duplicate; give the message a new ID", id)
+	}
+	return nil
+}
+
+func contentSize(msg *message.Message) int {
+	size := len(msg.Payload)
+	for name, value := range msg.Metadata {
+		size += len(name) + len(value)
+	}
+	return size
+}
+
+// copiesToStore returns copies whose metadata includes the topic and any delay, both of which are
+// needed to publish the messages later.
+func copiesToStore(produced []*message.Message, topic string) []*message.Message {
+	stored := make([]*message.Message, len(produced))
+	for i, msg := range produced {
+		stored[i] = compat.WithDelay(msg)
+		if topic != "" {
+			stored[i].Metadata[topicMetadata] = topic
+		}
+	}
+	return stored
+}
+
+// stripTopic removes the topic from stored messages in place, and returns them ready to publish.
+func stripTopic(stored []*message.Message) []*message.Message {
+	for _, msg := range stored {
+		delete(msg.Metadata, topicMetadata)
+	}
+	return stored
+}

@@ -1,0 +1,121 @@
+package produced
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// ErrMaybeDropped means that a publisher's success can't be trusted, so the messages must stay
+// stored.
+var ErrMaybeDropped = errors.New("idempotency: the GoChannel may have no subscribers left during the shutdown; " +
+	"the returned messages stay stored, and will be published again")
+
+// Publish publishes a handler's returned messages, and retries for up to MaxHold. If it relied on
+// redeliveries instead, a broker with a delivery limit would drop the event while the publisher is
+// down. Messages that didn't come from [Tracker.HandOver] are passed straight through.
+func (t *Tracker) Publish(publisher message.Publisher, topic string, messages []*message.Message) error {
+	if len(messages) == 0 {
+		return publisher.Publish(topic)
+	}
+
+	from := t.handoverOf(messages[0].Context())
+	if from == nil {
+		t.publications.markNotIntercepted(messages)
+		return publisher.Publish(topic, messages...)
+	}
+
+	// Record the result here rather than infer it from the ack. Other middleware may have acked
+	// already, and another publisher decorator may swallow an error or a panic.
+	t.publications.report(from.publication, statusInProgress)
+	result := statusUnpublished
+	defer func() {
+		t.publications.report(from.publication, result)
+	}()
+
+	err := t.sendWithRetries(from.Source, func() error {
+		return publisher.Publish(topic, deepCopies(messages)...)
+	})
+	if err != nil {
+		return err
+	}
+	result = statusPublished
+
+	const isPublished = true
+	from.Watch.Outages.CloseRecovered(isPublished)
+	return nil
+}
+
+// handoverOf returns the handover in a returned message's context, or nil if the message has none
+// of its own.
+func (t *Tracker) handoverOf(ctx context.Context) *handover {
+	h, ok := ctx.Value(handoverKey{}).(*handover)
+	if !ok {
+		return nil
+	}
+
+	// Another handler may have consumed the message and returned it with the same context.
+	if h.tracker != t || h.Handler != message.HandlerNameFromCtx(ctx) {
+		return nil
+	}
+	return h
+}
+
+// sendWithRetries calls send until it succeeds, MaxHold has passed or the router shuts down. It
+// learns of a shutdown from the consumed message's context, because the router may not close the
+// publisher until all messages are finished.
+func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
+	from.Watch.Resume()
+	defer func() {
+		from.Watch.StopPublishing(err)
+	}()
+
+	began := time.Now()
+	for attempt := 1; ; attempt++ {
+		from.Watch.Measure(from.Arrival.Ctx, fault.APublisher, nil, func() {
+			err = send()
+		})
+		if err == nil {
+			return nil
+		}
+		held := time.Since(began)
+
+		// A parked event is retried from the parking table instead.
+		if from.NotPublished != nil {
+			from.NotPublished(err)
+			return err
+		}
+		if errors.Is(err, ErrMaybeDropped) {
+			return err
+		}
+		if held >= t.MaxHold {
+			t.unpublishable.Store(from.Key, err)
+			return err
+		}
+
+		if held >= limits.Noticeable {
+			from.Watch.WaitFor(fault.APublisher, err)
+		}
+		if !wait.Backoff(from.Arrival.Ctx, limits.FirstBackoff, attempt) {
+			return err
+		}
+	}
+}
+
+// deepCopies gives each try its own messages, because a publisher may modify them in place, for
+// example to encrypt them.
+func deepCopies(messages []*message.Message) []*message.Message {
+	copies := make([]*message.Message, len(messages))
+	for i, msg := range messages {
+		copies[i] = msg.CopyWithContext()
+		copies[i].Payload = bytes.Clone(msg.Payload)
+	}
+	return copies
+}

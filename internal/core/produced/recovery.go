@@ -1,0 +1,258 @@
+package produced
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+const notRecoveredLogLine = "idempotency: messages that another instance left behind were not published; " +
+	"see Unpublished of the store"
+
+// Finder is what recovery needs from a store.
+type Finder interface {
+	// Unpublished returns the claims that still have stored messages, without their fingerprints.
+	// An empty subscriberID matches every subscriber.
+	Unpublished(ctx context.Context, subscriberID string, olderThan time.Duration, limit int) ([]event.Claim, error)
+
+	// Lookup returns an event's claim together with its stored messages.
+	Lookup(ctx context.Context, key event.Key) (*event.Record, error)
+}
+
+// recovery is the background job that publishes leftovers through one handler's publisher.
+// Leftovers are messages that an instance stored but didn't publish before it died. They need a job
+// because the broker may never redeliver their events.
+//
+// Only the job's own goroutine uses a recovery.
+type recovery struct {
+	*Tracker
+
+	neighbours   Neighbours
+	publisher    message.Publisher
+	source       origin
+	publishTopic string
+	closing      <-chan struct{}
+
+	// logged holds the events whose messages couldn't be published, so that each is logged only
+	// once.
+	logged map[event.Key]bool
+
+	// orphans marks the origins that no handler in this process is responsible for.
+	orphans map[origin]bool
+
+	// skippedOrphans is how many orphaned events the previous pass skipped. The next pass reads
+	// that many more events, so that orphans can't crowd out the rest.
+	skippedOrphans int
+}
+
+// origin identifies the handler that consumed an event.
+type origin struct {
+	subscriberID string
+	topic        string
+}
+
+// Recover starts a job that publishes leftovers immediately and then once a minute. ctx must be a
+// message's context, since nothing else carries the handler's topics.
+//
+// The stop function gives a running pass a moment to finish, because some processes only live for a
+// single event.
+func (t *Tracker) Recover(
+	ctx context.Context,
+	subscriberID string,
+	publisher message.Publisher,
+	neighbours Neighbours,
+	closing <-chan struct{},
+) (stop func()) {
+	r := &recovery{
+		Tracker:      t,
+		neighbours:   neighbours,
+		publisher:    publisher,
+		source:       origin{subscriberID: subscriberID, topic: message.SubscribeTopicFromCtx(ctx)},
+		publishTopic: message.PublishTopicFromCtx(ctx),
+		closing:      closing,
+		logged:       make(map[event.Key]bool),
+		orphans:      make(map[origin]bool),
+	}
+	return r.start() //nolint:contextcheck // Recovery outlasts the message.
+}
+
+func (r *recovery) start() (stop func()) {
+	passCtx, abortPass := context.WithCancel(context.Background())
+	loopCtx, stopLoop := context.WithCancel(passCtx)
+
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		r.loop(passCtx, loopCtx.Done())
+	}()
+
+	return func() {
+		stopLoop()
+		wait.ClosesWithin(done, limits.CloseTimeout)
+		abortPass()
+	}
+}
+
+func (r *recovery) loop(ctx context.Context, stopped <-chan struct{}) {
+	passes := passRunner{logger: r.Logger, fields: r.logFields()}
+
+	for {
+		passes.run(ctx, r.publishLeftovers)
+
+		select {
+		case <-time.After(limits.LeftoversInterval):
+		case <-stopped:
+			return
+		case <-r.closing:
+			return
+		}
+	}
+}
+
+// publishLeftovers makes one pass. It logs the events whose messages it can't publish, and returns
+// the first error from the store.
+func (r *recovery) publishLeftovers(ctx context.Context) error {
+	// Carry on after an error. If one shard is down, the store still returns the others' events.
+	claims, findErr := r.findLeftovers(ctx)
+	lookupErr := r.publishEvents(ctx, claims)
+
+	if findErr != nil {
+		return findErr
+	}
+	return lookupErr
+}
+
+// findLeftovers lists this subscriber's events that have leftovers, followed by every subscriber's
+// events that are old enough to be orphaned. It can return events together with an error.
+func (r *recovery) findLeftovers(ctx context.Context) ([]event.Claim, error) {
+	limit := limits.LeftoversBatch + len(r.logged)
+
+	// Another instance may still be publishing the messages of a more recent event.
+	minAge := r.MaxHold + limits.LeftoversInterval
+
+	own, ownErr := r.Finder.Unpublished(ctx, r.source.subscriberID, minAge, limit)
+	all, allErr := r.Finder.Unpublished(ctx, "", limits.OrphanedAfter, limit+r.skippedOrphans)
+
+	return append(own, all...), cmp.Or(ownErr, allErr)
+}
+
+// publishEvents looks up and publishes each event's stored messages, and stops at the first lookup
+// that fails. Events that can't be published are logged together at the end.
+func (r *recovery) publishEvents(ctx context.Context, claims []event.Claim) error {
+	r.skippedOrphans = 0
+
+	var lookupErr, failures error
+	for _, claim := range claims {
+		from := origin{subscriberID: claim.SubscriberID, topic: claim.Topic}
+		if r.orphans[from] {
+			r.skippedOrphans++
+			continue
+		}
+		if r.publications.find(claim.Key) != nil {
+			continue
+		}
+
+		var record *event.Record
+		record, lookupErr = r.Finder.Lookup(ctx, claim.Key)
+		if lookupErr != nil || ctx.Err() != nil {
+			break
+		}
+
+		err := r.publishRecord(record) //nolint:contextcheck // The deletion outlasts this pass.
+		if err == nil {
+			delete(r.logged, claim.Key)
+			continue
+		}
+
+		if !r.logged[claim.Key] {
+			r.logged[claim.Key] = true
+			r.orphans[from] = errors.Is(err, errOrphaned)
+			failures = errors.Join(failures, fmt.Errorf("event %q: %w", claim.Key, err))
+		}
+	}
+
+	// Failures are expected during a shutdown, when the router may already have closed a publisher
+	// that several handlers share.
+	if failures != nil && !wait.IsClosed(r.closing) {
+		r.Logger.Error(notRecoveredLogLine, failures, r.logFields())
+	}
+	return lookupErr
+}
+
+// publishRecord publishes one event's stored messages. It does nothing if they're gone by now, or
+// if another handler or delivery in this process takes care of them.
+func (r *recovery) publishRecord(record *event.Record) error {
+	if record == nil || len(record.Produced) == 0 {
+		return nil
+	}
+
+	owner := r.ownerOf(record)
+	if owner == ownerNone {
+		return errOrphaned
+	}
+	if owner == ownerOtherHandler {
+		return nil
+	}
+
+	// During a shutdown, handlers that have already stopped look as if they had been renamed.
+	from := origin{subscriberID: record.SubscriberID, topic: record.Topic}
+	if wait.IsClosed(r.closing) && from != r.source {
+		return nil
+	}
+
+	// A publication needs a consumed message, so use a placeholder. Duplicates wait for its ack,
+	// which also causes the stored messages to be deleted.
+	placeholder := message.NewMessage("", nil)
+	isAdded := r.publications.putIfAbsent(record.Key, newPublication(placeholder))
+	if !isAdded {
+		return nil
+	}
+	defer r.scheduleDeletion()
+
+	err := fault.Guard(func() error {
+		return r.publisher.Publish(r.publishTopic, stripTopic(record.Produced)...)
+	})
+	if err != nil {
+		placeholder.Nack()
+		return err
+	}
+
+	placeholder.Ack()
+	return nil
+}
+
+func (r *recovery) logFields() watermill.LogFields {
+	return watermill.LogFields{"subscriber": r.source.subscriberID}
+}
+
+// passRunner runs the passes of a periodic search for leftovers. It gives each pass a time limit,
+// recovers from panics, and logs only the first of several consecutive failures.
+type passRunner struct {
+	logger     watermill.LoggerAdapter
+	fields     watermill.LogFields
+	lastFailed bool
+}
+
+func (p *passRunner) run(ctx context.Context, pass func(ctx context.Context) error) {
+	passCtx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
+	defer cancel()
+
+	err := fault.Guard(func() error {
+		return pass(passCtx)
+	})
+	if err != nil && !p.lastFailed && ctx.Err() == nil {
+		const line = "idempotency: search for returned messages that are left behind failed; trying again each minute"
+		p.logger.Error(line, err, p.fields)
+	}
+	p.lastFailed = err != nil
+}
