@@ -7,64 +7,123 @@ import (
 	"slices"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// claim lets the store look for duplicates first if the last batch had some. One duplicate would waste the inserts of all events, and a
-// wrong guess costs only a short transaction that reads.
-func (r *Runner) claim(ctx context.Context, h *Handler, members []*Member) (transaction.Tx, []*event.Record, error) {
-	areUnchecked := false
-	for _, m := range members {
-		areUnchecked, m.isChecked = areUnchecked || !m.isChecked, true
+// unsupportedError means that the store refuses all batches. It needs its own type because a
+// handler's error can wrap [errors.ErrUnsupported] too.
+type unsupportedError struct {
+	error
+}
+
+// claimEvents asks the store to begin a transaction and claim all the members' events in it. If any
+// of them have already been processed, it returns their existing claims instead of a transaction.
+func (r *Runner) claimEvents(
+	ctx context.Context,
+	h *Handler,
+	members []*Member,
+	watch *progress.Watch,
+) (tx transaction.Tx, duplicates []*event.Record, err error) {
+	watch.Measure(ctx, progress.TheClaim, nil, func() {
+		tx, duplicates, err = r.claimWithHint(ctx, h, members)
+	})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, nil, unsupportedError{error: err}
 	}
-	if areUnchecked && h.hadDuplicates.Load() {
+	return tx, duplicates, err
+}
+
+// claimWithHint calls the store, and tells it to check for duplicates first if the previous batch
+// had any. A single duplicate would waste the inserts for all the events, whereas a wrong hint only
+// costs a short transaction that writes nothing.
+func (r *Runner) claimWithHint(
+	ctx context.Context,
+	h *Handler,
+	members []*Member,
+) (transaction.Tx, []*event.Record, error) {
+	// A later round for the same members neither uses nor updates the hint, since their duplicates
+	// have already been taken out.
+	isFirstClaim := false
+	for _, m := range members {
+		if !m.hasTriedClaim {
+			m.hasTriedClaim = true
+			isFirstClaim = true
+		}
+	}
+
+	if isFirstClaim && h.hadDuplicates.Load() {
 		ctx = transaction.ExpectDuplicates(ctx)
 	}
-	tx, records, err := r.Store.ClaimBatch(withGates(ctx, members), claimsOf(members))
-	if areUnchecked {
-		h.hadDuplicates.Store(len(records) > 0)
+
+	tx, duplicates, err := r.Store.ClaimBatch(withGates(ctx, members), sortedClaims(members))
+	if isFirstClaim {
+		h.hadDuplicates.Store(len(duplicates) > 0)
 	}
-	return tx, records, err
+	return tx, duplicates, err
 }
 
-// claimsOf sorts the claims, because instances that inserted them in different orders would deadlock.
-// On MariaDB, sorted claims can still deadlock after a rollback, and their events then run again.
-func claimsOf(members []*Member) []event.Claim {
-	claims := make([]event.Claim, len(members))
-	for i, m := range members {
-		claims[i] = m.Claim
-	}
-	slices.SortFunc(claims, func(a, b event.Claim) int { return cmp.Compare(a.EventID, b.EventID) })
-	return claims
-}
-
-// withGates lets the claim ask which events have parked ones before them.
+// withGates asks the store to check, along with the claims, which events have to wait behind a
+// parked event.
 func withGates(ctx context.Context, members []*Member) context.Context {
 	gates := make(map[string]*parked.Gate)
 	for _, m := range members {
-		if gate := m.Parker.NewGate(); gate != nil {
+		gate := m.Parker.NewGate()
+		if gate != nil {
 			gates[m.Claim.EventID] = gate
 		}
 	}
 	return parked.WithGates(ctx, gates)
 }
 
-// noteDuplicates gives the records to their members.
-func (r *Runner) noteDuplicates(members []*Member, records []*event.Record, took event.Durations) error {
-	byID := make(map[string]*event.Record, len(records))
-	for _, record := range records {
+// sortedClaims returns the members' claims sorted by event ID, because instances that inserted them
+// in different orders would deadlock. On MariaDB, sorted claims can still deadlock after a
+// rollback, and their events then run again.
+func sortedClaims(members []*Member) []event.Claim {
+	claims := make([]event.Claim, len(members))
+	for i, m := range members {
+		claims[i] = m.Claim
+	}
+
+	slices.SortFunc(claims, func(a, b event.Claim) int {
+		return cmp.Compare(a.EventID, b.EventID)
+	})
+	return claims
+}
+
+// recordDuplicates gives the existing claims to their members. It fails if no member turns out to
+// be a new duplicate, since the same round would otherwise repeat forever.
+func (r *Runner) recordDuplicates(members []*Member, duplicates []*event.Record, took event.Durations) error {
+	byID := make(map[string]*event.Record, len(duplicates))
+	for _, record := range duplicates {
 		byID[record.EventID] = record
 	}
-	err := errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
+
+	hasNewDuplicate := false
 	for _, m := range members {
-		if record := byID[m.Claim.EventID]; record != nil && m.result.Duplicate == nil {
-			m.result, err = Result{Duplicate: record, UnknownCommit: m.result.UnknownCommit, Size: len(members), Took: took}, nil
-			// A conflict fails in its own delivery, and later events of its ordering key wait for that.
-			if r.Events.CheckConflict(m.Msg, m.Claim.Fingerprint, record) != nil {
-				m.verdict = alone
-			}
+		record := byID[m.Claim.EventID]
+		if record == nil || m.result.Duplicate != nil {
+			continue
+		}
+
+		hasNewDuplicate = true
+		m.result = Result{
+			Duplicate:     record,
+			UnknownCommit: m.result.UnknownCommit,
+			Size:          len(members),
+			Took:          took,
+		}
+
+		// A conflict has to fail in its own delivery, while later events with its ordering key
+		// wait.
+		if err := r.Events.CheckConflict(m.Msg, m.Claim.Fingerprint, record); err != nil {
+			m.verdict = verdictAlone
 		}
 	}
-	return err
+
+	if !hasNewDuplicate {
+		return errors.New("the store's ClaimBatch returned neither a transaction nor the record of a duplicate")
+	}
+	return nil
 }

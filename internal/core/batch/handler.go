@@ -14,109 +14,100 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/stacks"
 )
 
-// oneByOne begins each log line that says why a handler gets no batches.
-const oneByOne = "idempotency: the batch handler gets its events one by one; "
+// oneByOnePrefix starts every log line that explains why a handler gets no batches.
+const oneByOnePrefix = "idempotency: the batch handler gets its events one by one; "
 
-// Handler is a function of AddBatchHandler, with the events that wait for it.
+// Handler is a function registered with AddBatchHandler or AddOrderedBatchHandler, together with
+// the events that are waiting for it.
 type Handler struct {
-	// IsOrdered lets a batch have several events of one ordering key.
+	// IsOrdered allows a batch to contain several events with the same ordering key.
 	IsOrdered bool
 
 	name   string
 	handle func(msgs []*message.Message) error
-	// routerLogger gets the line about a missing middleware. It is nil for the default.
+	queue  queue
+
+	// routerLogger is used to report that the middleware is missing. If it's nil, the default
+	// logger is used.
 	routerLogger watermill.LoggerAdapter
 
-	queue queue
-	// singles has an element for each attempt that runs outside of the queue.
-	singles     chan struct{}
-	makeSingles sync.Once
+	// soloPermits is a semaphore for the events that run alone, outside the queue. It's created on
+	// first use because its size depends on the [Runner].
+	soloPermits     chan struct{}
+	soloPermitsOnce sync.Once
+
 	// isUnsupported reports whether the store has refused to claim batches.
 	isUnsupported atomic.Bool
-	// hadDuplicates describes the last batch.
+
+	// hadDuplicates reports whether the latest batch contained duplicates.
 	hadDuplicates atomic.Bool
-	hasStarted    atomic.Bool
-	logWiring     sync.Once
+
+	// hasStarted reports whether the router has applied [Handler.Middleware].
+	hasStarted atomic.Bool
+
+	logSetupOnce sync.Once
 }
 
-// NewHandler returns a handler that has no events yet.
-func NewHandler(name string, handle func(msgs []*message.Message) error, routerLogger watermill.LoggerAdapter) *Handler {
-	// A router without a logger must not hide that its handler is unprotected.
+// NewHandler returns a handler with an empty queue.
+func NewHandler(name string, handle func([]*message.Message) error, routerLogger watermill.LoggerAdapter) *Handler {
+	// An unprotected handler has to be reported even if the router has no logger.
 	if routerLogger == (watermill.NopLogger{}) {
 		routerLogger = nil
 	}
 	return &Handler{name: name, handle: handle, routerLogger: routerLogger}
 }
 
-// HandleAlone is the router's handler. It gets the events that no batch has settled.
-func (h *Handler) HandleAlone(msg *message.Message) error {
-	if ctx := msg.Context(); !inbound.ArrivalOf(msg).HasTriedBatch.Load() {
-		h.logWiring.Do(func() { h.logWrongWiring(ctx) })
-	}
-	return h.handle([]*message.Message{msg})
-}
-
-func (h *Handler) logWrongWiring(ctx context.Context) {
-	if c := handlerctx.From(ctx); c.IsRunning() {
-		c.Logger.Error(logs.Mistake(logs.OneByOne, oneByOne+"use Install in place of Middleware"), nil,
-			watermill.LogFields{"handler": h.name, "subscriber": c.Key.SubscriberID})
-		return
-	}
-	if handlerctx.HasScope(ctx, handlerctx.LeftOut) {
-		return
-	}
-	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake(logs.BatchWithoutMiddleware, "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"),
-		"handler", h.name)
-}
-
-// Middleware lets the delivery of each message find the handler. It must run outside of the transaction, as it does with Install.
+// Middleware attaches the handler to each message's context, where the delivery finds it with
+// [HandlerOf]. It must run outside the transaction, as it does with Install.
 func (h *Handler) Middleware(next message.HandlerFunc) message.HandlerFunc {
-	// The router keeps middleware under the handler's name, so it also applies this one to a successor with that name.
-	if h.hasStarted.Swap(true) {
+	// The router stores middleware by handler name, so it applies this one again if a later handler
+	// reuses the name. That handler's messages must not end up here.
+	wasStarted := h.hasStarted.Swap(true)
+	if wasStarted {
 		return next
 	}
+
 	return func(msg *message.Message) ([]*message.Message, error) {
 		stacks.GrowForBatch()
-		// An outer Retry may call again.
+
+		// The handler is already attached if an outer Retry middleware is calling again.
 		if HandlerOf(msg.Context()) != h {
-			c := &handlerContext{Context: msg.Context(), handler: h}
-			if h.IsOrdered {
-				c.place = newPlace(inbound.Received(c))
-			}
-			msg.SetContext(c)
+			h.attachTo(msg)
 		}
 		return next(msg)
 	}
 }
 
-type handlerContext struct {
-	context.Context //nolint:containedctx // It is a context itself.
-	handler         *Handler
-	place           *place
+// HandleAlone is the function that is registered with the router. It receives the events that run
+// alone, and passes each to the user's handler as a batch of one.
+func (h *Handler) HandleAlone(msg *message.Message) error {
+	ctx := msg.Context()
+	if !inbound.ArrivalOf(msg).HasTriedBatch.Load() {
+		h.logSetupOnce.Do(func() {
+			h.logSetupMistake(ctx)
+		})
+	}
+
+	return h.handle([]*message.Message{msg})
 }
 
-type handlerKey struct{}
-
-// Value implements context.Context.
-func (c *handlerContext) Value(key any) any {
-	if key == (handlerKey{}) {
-		return c
+// logSetupMistake explains why a message reached the handler without going through [Runner.Try].
+func (h *Handler) logSetupMistake(ctx context.Context) {
+	if handlerCtx := handlerctx.From(ctx); handlerCtx.IsRunning() {
+		line := logs.Mistake(logs.OneByOne, oneByOnePrefix+"use Install in place of Middleware")
+		handlerCtx.Logger.Error(line, nil, h.logFields(handlerCtx.Key.SubscriberID))
+		return
 	}
-	return c.Context.Value(key)
+
+	// The user has left this handler unprotected on purpose.
+	if handlerctx.HasScope(ctx, handlerctx.LeftOut) {
+		return
+	}
+
+	const line = "idempotency: the batch handler has no middleware, so it may process an event twice; call Install"
+	logs.To(h.routerLogger).ErrorContext(ctx, logs.Mistake(logs.BatchWithoutMiddleware, line), "handler", h.name)
 }
 
-// HandlerOf returns nil unless the message with that context is for a batch handler.
-func HandlerOf(ctx context.Context) *Handler {
-	if c := contextOf(ctx); c != nil {
-		return c.handler
-	}
-	return nil
-}
-
-func contextOf(ctx context.Context) *handlerContext {
-	// An in-memory broker may pass on the context of the handler that published the message.
-	if c, ok := ctx.Value(handlerKey{}).(*handlerContext); ok && inbound.IsSameArrival(c.Context, ctx) {
-		return c
-	}
-	return nil
+func (h *Handler) logFields(subscriberID string) watermill.LogFields {
+	return watermill.LogFields{"handler": h.name, "subscriber": subscriberID}
 }

@@ -1,13 +1,8 @@
 package batch
 
-// This file keeps the order for AddOrderedBatchHandler. An event that has joined a batch invites the next of its ordering key, so that
-// one arrives early. It may take effect behind the earlier event in one transaction. All else must wait until the earlier event is
-// settled, which means that it and all before it have a committed claim or an ack.
-
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,189 +11,216 @@ import (
 
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 	"github.com/watermill-idempotency/idempotency/internal/core/fault"
-	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-var errEarly = errors.New("an earlier event with the same ordering key is not settled")
+var errOutOfOrder = errors.New("an earlier event with the same ordering key is not settled")
 
-// Postpone waits until an event that has failed with err may be retried, parked or become a dead letter. If an earlier event goes back to
-// the subscriber first, Postpone sends this one after it and returns true. That is not a failure, so nothing is logged or counted.
-func Postpone(ctx context.Context, err error) bool {
-	p := placeOf(ctx)
-	// The redelivery of a half-done event would be hidden as a duplicate.
-	if !errors.Is(err, errEarly) && p.await(ctx) || errors.Is(err, fault.ErrHalfDone) {
-		return false
-	}
-	p.line.Postpone()
-	p.arrival.Msg.Nack()
-	return true
+// position is where an event stands among the events with its ordering key. It's what keeps the
+// order for AddOrderedBatchHandler.
+//
+// A subscriber normally delivers one event per ordering key at a time, so a busy key could never
+// fill a batch. To get around that, an event that has joined a batch invites the next one, which
+// the subscriber then delivers without waiting for an ack.
+//
+// An invited event may be processed behind the previous one in the same transaction. Anything else,
+// such as running alone or being parked, has to wait until the previous event is settled. An event
+// is settled once it and all the events before it have a committed claim or an ack.
+//
+// A nil position means that the event has no earlier event to wait for, and invites none.
+type position struct {
+	keyQueue contract.OrderedLine
+	arrival  *inbound.Arrival
+	own      *eventStatus
+
+	// previous is the status of the event that invited this one, if any.
+	previous *eventStatus
 }
 
-// Leave must be called when a message leaves the middleware. The next event then waits only briefly for its ack. It may hold
-// what the message needs for another attempt, as in middleware that limits concurrency.
-func Leave(ctx context.Context) {
-	p := placeOf(ctx)
-	if p == nil || wait.IsClosed(p.own.ended) {
-		return
-	}
-	go func() {
-		select {
-		case <-p.arrival.Msg.Acked():
-		case <-p.arrival.Msg.Nacked():
-		case <-time.After(limits.BatchPatience):
-		}
-		p.own.end(p.arrival.IsAcked() && p.isFirst())
-	}()
-}
-
-// place is the position of a delivery among those of its ordering key. A nil place is always the first.
-type place struct {
-	line    contract.OrderedLine
-	arrival *inbound.Arrival
-	// earlier is nil unless the event was invited.
-	earlier, own *link
-}
-
-// link shows the next event of an ordering key what becomes of this one. It refers to no other link, so an endless line needs no memory.
-type link struct {
-	// commit is that of the last round that had the event.
+// eventStatus tells the next event with the same ordering key what is happening to this one. It
+// doesn't point to any other status, so an endless run of events doesn't accumulate in memory.
+type eventStatus struct {
+	// commit belongs to the latest round that included the event.
 	commit atomic.Pointer[commit]
-	// rejoined calls the next event into a further batch. The last event to follow closes the channel that they pass on.
+
+	// rejoined tells the next event to follow this one into another batch. The events pass the same
+	// channel along, and the last one to follow closes it.
 	rejoined chan chan struct{}
-	// ended is closed when the event is settled, or when the next one must not wait any longer.
+
+	// ended is closed when the event is settled, or when the next event should stop waiting for
+	// that. isSettled says which.
 	ended     chan struct{}
 	endOnce   sync.Once
 	isSettled atomic.Bool
-	// isJammed is shared by events that have invited each other. Once one of them waits, further ones would only queue behind it.
-	isJammed *atomic.Bool
+
+	// isKeyBlocked is shared by a chain of events that invited each other. It stops the invitations
+	// once one of them has to wait, since more events would only queue up behind it.
+	isKeyBlocked *atomic.Bool
 }
 
-// commit lets the next batch claim its events while this one waits for the disk.
-type commit struct {
-	isUnderWay atomic.Bool
-	// hasSucceeded is set before ended is closed.
-	hasSucceeded bool
-	ended        chan struct{}
-}
-
-// newPlace returns nil if the subscriber takes no invitations.
-func newPlace(arrival *inbound.Arrival) *place {
-	line := arrival.Line()
-	if line == nil {
+// newPosition returns the position of a message that has just arrived, or nil if its subscriber
+// doesn't support invitations.
+func newPosition(arrival *inbound.Arrival) *position {
+	keyQueue := arrival.Line()
+	if keyQueue == nil {
 		return nil
 	}
-	p := &place{line: line, arrival: arrival, own: &link{rejoined: make(chan chan struct{}), ended: make(chan struct{})}}
-	if p.earlier, _ = line.Token().(*link); p.isFirst() {
-		p.own.isJammed = new(atomic.Bool)
+
+	p := &position{
+		keyQueue: keyQueue,
+		arrival:  arrival,
+		own: &eventStatus{
+			rejoined: make(chan chan struct{}),
+			ended:    make(chan struct{}),
+		},
+	}
+	if previous, ok := keyQueue.Token().(*eventStatus); ok {
+		p.previous = previous
+	}
+
+	if p.isFirst() {
+		p.own.isKeyBlocked = new(atomic.Bool)
 	} else {
-		p.own.isJammed = p.earlier.isJammed
+		p.own.isKeyBlocked = p.previous.isKeyBlocked
 	}
 	return p
 }
 
-func placeOf(ctx context.Context) *place {
-	// A message that a handler has made may lead to the line of that handler's message.
-	if c := contextOf(ctx); c != nil && c.place != nil && handlerctx.From(ctx) == nil {
-		return c.place
-	}
-	return nil
-}
+// Postpone waits until an event that failed with err can be retried, parked or dead-lettered
+// without overtaking an earlier event. If an earlier event goes back to the subscriber instead,
+// Postpone sends this one back too and returns true. That isn't a failure, so nothing is logged or
+// counted.
+func Postpone(ctx context.Context, err error) bool {
+	p := positionOf(ctx)
 
-// isFirst reports whether all earlier events are settled.
-func (p *place) isFirst() bool { return p == nil || p.earlier == nil || p.earlier.isSettled.Load() }
-
-// invite asks the subscriber for the next event.
-func (p *place) invite(msg *message.Message) {
-	// Middleware that has replaced the message may have further events in it, which must come first.
-	if p != nil && msg == p.arrival.Msg && !p.own.isJammed.Load() {
-		p.line.Invite(msg, p.own)
-	}
-}
-
-// enter reports whether the event overtakes no other if it is the next member of the round.
-func (p *place) enter(r *round) bool {
-	if p == nil {
-		return true
-	}
-	if !p.isFirst() {
-		switch c := p.earlier.commit.Load(); {
-		case c == r.commit:
-		case c != nil && c.isUnderWay.Load():
-			if !slices.Contains(r.reliesOn, c) {
-				r.reliesOn = append(r.reliesOn, c)
-			}
-		default:
+	// With errOutOfOrder, Try has already waited and given up.
+	if !errors.Is(err, errOutOfOrder) {
+		isFirst := p.waitUntilFirst(ctx)
+		if isFirst {
 			return false
 		}
 	}
-	p.own.commit.Store(r.commit)
+
+	// A half-done event has a committed claim, so its redelivery would be skipped as a duplicate
+	// and the failure would go unnoticed.
+	if errors.Is(err, fault.ErrHalfDone) {
+		return false
+	}
+
+	p.keyQueue.Postpone()
+	p.arrival.Msg.Nack()
 	return true
 }
 
-// await waits until the event is the first. It returns false if the event must go back to the subscriber.
-func (p *place) await(ctx context.Context) bool {
-	if !p.isFirst() {
-		p.stepAside(ctx)
-		select {
-		case <-p.earlier.ended:
-		case <-ctx.Done():
-		}
+// Leave must be called when a message leaves the middleware. From then on, the next event waits
+// only briefly for the message's ack. That event may be holding something that the message needs
+// for another attempt, such as a permit from middleware that limits concurrency.
+func Leave(ctx context.Context) {
+	p := positionOf(ctx)
+	if p == nil || wait.IsClosed(p.own.ended) {
+		return
+	}
+
+	go p.endAfterAck()
+}
+
+// endAfterAck unblocks the next event once the message is acked or nacked, or that takes too long.
+func (p *position) endAfterAck() {
+	select {
+	case <-p.arrival.Msg.Acked():
+	case <-p.arrival.Msg.Nacked():
+	case <-time.After(limits.BatchPatience):
+	}
+
+	isSettled := p.arrival.IsAcked() && p.isFirst()
+	p.own.end(isSettled)
+}
+
+// isFirst reports whether all the earlier events are settled.
+func (p *position) isFirst() bool {
+	return !p.wasInvited() || p.previous.isSettled.Load()
+}
+
+func (p *position) wasInvited() bool {
+	return p != nil && p.previous != nil
+}
+
+// inviteNext asks the subscriber to deliver the next event before msg is acked.
+func (p *position) inviteNext(msg *message.Message) {
+	if p == nil {
+		return
+	}
+
+	// If middleware has replaced the message, the original may contain more events, and those have
+	// to come first.
+	if msg == p.arrival.Msg && !p.own.isKeyBlocked.Load() {
+		p.keyQueue.Invite(msg, p.own)
+	}
+}
+
+// waitUntilFirst waits until all the earlier events are settled. It returns false if the event has
+// to go back to the subscriber instead.
+func (p *position) waitUntilFirst(ctx context.Context) bool {
+	if p.isFirst() {
+		return true
+	}
+
+	p.yieldToOtherKeys(ctx)
+	select {
+	case <-p.previous.ended:
+	case <-ctx.Done():
 	}
 	return p.isFirst()
 }
 
-// awaitRejoin is await for a blocked event, which may also follow the earlier one into a further batch. Once it has joined, it calls
-// fetchLater, so that the batch does not begin without the events that wait behind it.
-func (p *place) awaitRejoin(ctx context.Context) (fetchLater func(), ok bool) {
-	p.stepAside(ctx)
-	allJoined := make(chan struct{})
+// waitToRejoin waits until a blocked event may join another batch, which is when the previous event
+// is settled or has joined one itself. It returns false if the event has to go back to the
+// subscriber instead. After joining, the caller must pass allJoined to rejoinLaterEvents.
+func (p *position) waitToRejoin(ctx context.Context) (allJoined chan struct{}, ok bool) {
+	p.yieldToOtherKeys(ctx)
+
 	select {
-	case allJoined, ok = <-p.earlier.rejoined:
-	case <-p.earlier.ended:
+	case allJoined = <-p.previous.rejoined:
+		return allJoined, true
+	case <-p.previous.ended:
 	case <-ctx.Done():
 	}
-	return func() {
-		select {
-		case p.own.rejoined <- allJoined:
-			<-allJoined
-		default:
-			close(allJoined)
-		}
-	}, ok || p.isFirst()
+	return make(chan struct{}), p.isFirst()
 }
 
-// stepAside leaves the subscriber's capacity to other ordering keys.
-func (p *place) stepAside(ctx context.Context) {
-	p.own.isJammed.Store(true)
+// rejoinLaterEvents wakes the events that are blocked behind this one and waits until they have
+// joined too, so that the batch doesn't begin without them.
+func (p *position) rejoinLaterEvents(allJoined chan struct{}) {
+	select {
+	case p.own.rejoined <- allJoined:
+		<-allJoined
+	default:
+		close(allJoined)
+	}
+}
+
+// yieldToOtherKeys leaves the subscriber's capacity to other ordering keys while the event waits.
+func (p *position) yieldToOtherKeys(ctx context.Context) {
+	p.own.isKeyBlocked.Store(true)
 	inbound.SlotOf(ctx).Lend()
 }
 
-// settle notes that the event and all before it have a committed claim or an ack.
-func (p *place) settle() {
-	if p != nil {
-		p.own.end(true)
+// settle records that the event and all those before it have a committed claim or an ack.
+func (p *position) settle() {
+	if p == nil {
+		return
 	}
+
+	const isSettled = true
+	p.own.end(isSettled)
 }
 
-func (l *link) end(isSettled bool) {
-	l.endOnce.Do(func() {
-		l.isSettled.Store(isSettled)
-		close(l.ended)
+// end unblocks the next event. Only the first call has an effect.
+func (s *eventStatus) end(isSettled bool) {
+	s.endOnce.Do(func() {
+		s.isSettled.Store(isSettled)
+		close(s.ended)
 	})
-}
-
-// awaitEarlier reports whether the commits that the round relies on have succeeded. It would not be enough that their events are
-// settled. One of those may have been parked since the round's claim asked for parked events.
-func (r *round) awaitEarlier() bool {
-	for _, c := range r.reliesOn {
-		if !wait.ClosesWithin(c.ended, limits.BatchPatience) || !c.hasSucceeded {
-			// The next round leaves out the events behind that commit, so that the others go on.
-			c.isUnderWay.Store(false)
-			return false
-		}
-	}
-	return true
 }

@@ -1,170 +1,190 @@
 package batch
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/progress"
-	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// unsupportedError says that the store refuses all batches. An error of the handler may wrap [errors.ErrUnsupported] as well.
-type unsupportedError struct{ error }
+var errGoexit = errors.New("the handler left by runtime.Goexit")
 
-// round is the members of one transaction, in their order.
-type round struct {
-	members []*Member
-	// fresh has those that the handler gets. The others are duplicates, or copies of a fresh one.
-	fresh  []*Member
-	commit *commit
-	// reliesOn has the commits under way that have earlier events of the members.
-	reliesOn []*commit
-}
+// runBatch runs a batch until every member has a verdict. It first tries all the members together.
+// If that fails, it finds the bad event by binary search, and then tries the rest together again.
+//
+// The parts of the batch and the events that leave it to run alone take turns, and the next batch
+// waits for them all. If they ran concurrently, they would compete for connections and rows, and
+// each failure would cause more.
+func (r *Runner) runBatch(h *Handler, b *batch, members []*Member) {
+	defer r.endBatch(h, b, members)
 
-// run claims the events and calls the handler. If some events must leave, it begins again with the others.
-func (r *Runner) run(h *Handler, members []*Member, letNextBegin func()) (err error) {
-	defer r.Turns.Take(members[0].Claim.SubscriberID)()
-	for ; len(members) > 0 && err == nil; members = without(members, hasVerdict) {
-		if next := newRound(members); len(next.fresh) > 0 {
-			err = r.transact(h, next, letNextBegin)
-		} else if next.awaitEarlier() {
-			next.finish()
+	waitForLending := b.lendSlots(members)
+
+	// After a failure, the event that caused it is among remaining[:suspects]. No search is in
+	// progress unless suspects is positive.
+	remaining := members
+	suspects := 0
+
+	for len(remaining) > 0 {
+		part := remaining
+		letNextBegin := b.letNextBegin
+		if suspects > 0 {
+			part = remaining[:(suspects+1)/2]
+			letNextBegin = func() {}
 		}
-	}
-	return err
-}
 
-// newRound gives a verdict to the members that it leaves out.
-func newRound(members []*Member) *round {
-	next := &round{members: make([]*Member, 0, len(members)), fresh: make([]*Member, 0, len(members)), commit: &commit{ended: make(chan struct{})}}
-	originals := make(map[string]*Member, len(members))
-	for _, m := range members {
-		original := originals[m.Claim.EventID]
-		switch {
-		case isRecalled(m), original != nil && !bytes.Equal(original.Claim.Fingerprint, m.Claim.Fingerprint):
-			m.verdict = alone
-			continue
-		case !m.place.enter(next):
-			m.verdict = blocked
-			continue
-		case original == nil && m.result.Duplicate == nil:
-			originals[m.Claim.EventID] = m
-			next.fresh = append(next.fresh, m)
+		began := time.Now()
+		if err := r.runPart(h, part, letNextBegin); err != nil {
+			suspects = r.handleFailure(h, b, part, began, err)
+		} else {
+			suspects -= len(part)
 		}
-		next.members = append(next.members, m)
+
+		waitForLending()
+		remaining = b.releaseDecided(remaining)
 	}
-	return next
 }
 
-// transact runs one transaction, within the time that the first event has.
-func (r *Runner) transact(h *Handler, this *round, letNextBegin func()) (err error) {
-	defer close(this.commit.ended)
-	first := this.fresh[0]
-	ctx, onClaimed, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
-	defer cancel()
-	watch := &progress.Watch{Outages: r.Outages, Subject: first, Batch: eventIDsOf(this.fresh), ReceivedAt: first.Arrival.At}
-	defer watch.StopWaiting()
+// lendSlots returns the members' slots to the subscriber in the background. If the members kept
+// them, the next batch could only use the slots that are left, and batches would reach just half of
+// the subscriber's concurrency limit.
+func (b *batch) lendSlots(members []*Member) (waitForLending func()) {
+	var lending sync.WaitGroup
+	if b.mayLendSlots {
+		lending.Go(func() {
+			for _, m := range members {
+				m.slot.Lend()
+			}
+		})
+	}
+	return lending.Wait
+}
 
-	var tx transaction.Tx
-	var records []*event.Record
-	watch.Measure(ctx, progress.TheClaim, nil, func() { tx, records, err = r.claim(ctx, h, this.fresh) })
-	switch {
-	case errors.Is(err, errors.ErrUnsupported):
-		return unsupportedError{err}
-	case err != nil:
-		return err
-	case tx == nil:
-		return r.noteDuplicates(this.members, records, watch.Took)
-	case !this.admit(ctx, tx):
+// runPart tries to commit some or all of a batch's members together. Unless it returns an error,
+// they all have a verdict afterwards.
+func (r *Runner) runPart(h *Handler, part []*Member, letNextBegin func()) error {
+	if canRunAlone(part) {
+		part[0].verdict = verdictAlone
 		return nil
 	}
 
-	ctx = onClaimed()
-	w := r.newWork(ctx, h, tx, this.fresh)
-	// Above Read Committed, the next batch would begin with a snapshot that lacks this one, and fail on a row that both change.
-	// Its look for duplicates would miss those of this one.
-	if tx.IsReadCommitted() && !h.hadDuplicates.Load() {
-		w.beforeCommit = func() { this.commit.isUnderWay.Store(true); letNextBegin() }
-	}
-	end := transaction.Run(ctx, tx, &w.events[0].ctx, w, watch)
-	for i, m := range this.fresh {
-		end.LogIfCutShort(&w.events[i].ctx)
-		r.Tracer.Ended(m.Info(), end.Writes, end.Err == nil)
-		switch handler := &w.events[i].ctx; {
-		case end.Err == nil:
-			m.result = Result{Committed: handler, Size: len(this.fresh), Took: watch.Took}
-		case end.IsHalfDone:
-			m.verdict, m.result = finished, Result{Err: end.Err, Size: len(this.fresh), Took: watch.Took}
-		case end.UnknownCommit != nil:
-			m.result.UnknownCommit = end.UnknownCommit.For(handler)
-		}
-	}
-	if end.Err != nil {
-		return end.Err
-	}
-	for _, m := range this.members {
-		if isCopy := m.result.Committed == nil && m.result.Duplicate == nil; isCopy {
-			m.result = Result{Duplicate: &event.Record{Claim: m.Claim, ClaimedAt: tx.ClaimedAt()}, Size: len(this.members)}
-		}
-	}
-	this.finish()
-	return nil
+	// Use a separate goroutine so that the batch survives a handler that calls runtime.Goexit. In
+	// that case, err keeps its initial value.
+	err := errGoexit
+	var running sync.WaitGroup
+	running.Go(func() {
+		err = fault.Guard(func() error {
+			return r.runRounds(h, part, letNextBegin)
+		})
+	})
+	running.Wait()
+
+	return err
 }
 
-// admit reports whether the handler may get all fresh members. If not, it rolls back, because tx holds their claims. The others stay
-// together, or one parked key would break each batch until a person had looked at it.
-func (r *round) admit(ctx context.Context, tx transaction.Tx) (areAdmitted bool) {
-	defer func() {
-		if !areAdmitted {
-			_ = transaction.Rollback(ctx, tx)
-		}
-	}()
-	if !r.awaitEarlier() {
-		return false
+// handleFailure deals with a part that failed, and returns how many of its members stay in the
+// search for the bad event.
+func (r *Runner) handleFailure(h *Handler, b *batch, part []*Member, began time.Time, err error) (suspects int) {
+	if errors.As(err, new(unsupportedError)) {
+		r.disableBatches(h, part, err)
+	} else {
+		r.logFailure(h, b, part, err)
 	}
-	for _, m := range r.fresh {
-		// The claim was free, so no earlier transaction has committed.
-		m.result.UnknownCommit = nil
-		if isRecalled(m) || m.Admit() != nil {
-			m.verdict = alone
-		}
-	}
-	return !slices.ContainsFunc(r.fresh, hasVerdict)
+
+	return h.countFailure(part, time.Since(began))
 }
 
-// finish ends a round whose members all have a committed claim. A function of AfterCommit may stand for all of them, so the functions
-// run before any message is acked.
-func (r *round) finish() {
-	timeout := limits.CleanupTimeout
-	for _, m := range r.members {
-		m.verdict = finished
-		handler := m.result.Committed
-		if handler == nil && m.result.UnknownCommit.Wrote(m.result.Duplicate) {
-			handler = m.result.UnknownCommit.Handler
-		}
-		// If all functions hang, they take less than three timeouts together. If only one does, the others have time enough.
-		if handler != nil && handler.RunAfterCommit(m.Deadlines.Ctx, timeout, m.Info) {
-			timeout = max(timeout/4, limits.CleanupTimeout/time.Duration(len(r.members)))
-		}
+// disableBatches makes the handler's events run alone from now on, and logs the reason once.
+func (r *Runner) disableBatches(h *Handler, part []*Member, err error) {
+	wasUnsupported := h.isUnsupported.Swap(true)
+	if wasUnsupported {
+		return
 	}
-	for _, m := range r.members {
-		m.place.settle()
-	}
-	r.commit.hasSucceeded = true
+
+	line := logs.Mistake(logs.OneByOne, oneByOnePrefix+"the store cannot claim a batch")
+	r.Logger.Error(line, err, h.logFields(part[0].Claim.SubscriberID))
 }
 
-func eventIDsOf(members []*Member) []string {
-	ids := make([]string, len(members))
-	for i, m := range members {
-		ids[i] = m.Claim.EventID
+// logFailure logs the first failed part of a batch. If all the events succeed in the end, this is
+// the only clue to why the handler is slow.
+func (r *Runner) logFailure(h *Handler, b *batch, part []*Member, err error) {
+	// A shutdown or a rebalance says nothing about the handler.
+	if errors.Is(err, context.Canceled) && slices.ContainsFunc(part, (*Member).isRecalled) {
+		return
 	}
-	return ids
+
+	// Half-done events don't run again, and their deliveries report the error.
+	if b.hasLoggedFailure || errors.Is(err, fault.ErrHalfDone) {
+		return
+	}
+	b.hasLoggedFailure = true
+
+	// This isn't logged as an error, because no event has failed yet.
+	fields := h.logFields(part[0].Claim.SubscriberID)
+	fields["events"] = len(part)
+	fields["err"] = err.Error()
+	r.Logger.Info("idempotency: batch failed; its events run again in smaller ones", fields)
 }
 
-// isRecalled reports whether the broker wants the message back. Another consumer may be past the event by now.
-func isRecalled(m *Member) bool { return m.Deadlines.Ctx.Err() != nil }
+// countFailure charges a failed part to its members. Those that the search has already delayed too
+// much leave to run alone, and countFailure returns how many stay.
+func (h *Handler) countFailure(part []*Member, took time.Duration) (suspects int) {
+	// Every full second counts as another failure, so that the search doesn't sit through a long
+	// timeout over and over.
+	cost := 1 + int(took/time.Second)
+
+	for _, m := range undecided(part) {
+		m.failures += cost
+		if m.failures >= limits.MaxFailedParts || h.isUnsupported.Load() {
+			m.verdict = verdictAlone
+		} else {
+			suspects++
+		}
+	}
+	return suspects
+}
+
+// releaseDecided hands the members that have a verdict back to their deliveries, and returns the
+// others. It waits for the members that now run alone, unless they appear to hang.
+func (b *batch) releaseDecided(members []*Member) (remaining []*Member) {
+	attempted := make(chan struct{}, len(members))
+	soloAttempts := 0
+
+	for _, m := range members {
+		if !m.hasVerdict() {
+			remaining = append(remaining, m)
+			continue
+		}
+
+		if m.verdict == verdictAlone && m.position.isFirst() {
+			notify := func() { attempted <- struct{}{} }
+			m.afterAttempt = []func(){notify}
+			soloAttempts++
+		}
+		m.released.Done()
+	}
+	b.hasProgressed.Store(true)
+
+	for range soloAttempts {
+		if !wait.ClosesWithin(attempted, limits.BatchPatience) {
+			break
+		}
+		b.hasProgressed.Store(true)
+	}
+
+	return remaining
+}
+
+// endBatch lets the next batch begin, and logs advice if the handler's batches stay small.
+func (r *Runner) endBatch(h *Handler, b *batch, members []*Member) {
+	advice := h.queue.end(b, members)
+	if advice != "" {
+		r.Logger.Info(advice, h.logFields(members[0].Claim.SubscriberID))
+	}
+}

@@ -8,25 +8,40 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 )
 
-// Store is what a batch needs of a store. The root package documents it as BatchStore.
+// Store is what a batch needs from a store. The root package documents it as BatchStore.
 type Store interface {
 	ClaimBatch(ctx context.Context, claims []event.Claim) (transaction.Tx, []*event.Record, error)
 }
 
-// OwnInterface returns the store as an I, unless it may have inherited that from a store that it embeds. An inherited ClaimBatch would
-// bypass the Claim of the wrapper.
-func OwnInterface[I, S any](store S) (own I, ok bool) {
-	t, wanted := reflect.TypeOf(store), reflect.TypeFor[I]()
+// OwnInterface is like the type assertion store.(I), but fails if the methods may have been
+// promoted from an embedded store. A promoted ClaimBatch would bypass the wrapper's own Claim.
+func OwnInterface[I, S any](store S) (I, bool) {
+	if embedsImplementation(reflect.TypeOf(store), reflect.TypeFor[I]()) {
+		var zero I
+		return zero, false
+	}
+
+	own, ok := any(store).(I)
+	return own, ok
+}
+
+// embedsImplementation reports whether t is a struct, or a pointer to one, with an embedded field
+// that implements iface.
+func embedsImplementation(t, iface reflect.Type) bool {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
-	if t.Kind() == reflect.Struct {
-		for _, field := range reflect.VisibleFields(t) {
-			if field.Anonymous && (field.Type.Implements(wanted) || reflect.PointerTo(field.Type).Implements(wanted)) {
-				return own, false
-			}
+	if t.Kind() != reflect.Struct {
+		return false
+	}
+
+	for _, field := range reflect.VisibleFields(t) {
+		if !field.Anonymous {
+			continue
+		}
+		if field.Type.Implements(iface) || reflect.PointerTo(field.Type).Implements(iface) {
+			return true
 		}
 	}
-	own, ok = any(store).(I)
-	return own, ok
+	return false
 }

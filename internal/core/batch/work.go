@@ -2,7 +2,6 @@ package batch
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -10,85 +9,169 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// work implements [transaction.Work]. The transaction runs the context of the first event, and work runs the others beside it.
+// work supplies the steps that [transaction.Run] takes between the claim and the commit. Run only
+// knows about the first event's context, so work looks after the others.
 type work struct {
 	*Runner
+
 	handler *Handler
+
+	// members and events are parallel slices.
 	members []*Member
-	events  []handled
-	// beforeCommit lets the next batch begin while this one waits for the disk. It may be nil.
+	events  []handlerEvent
+
+	// beforeCommit, if set, lets the next batch begin while this one is committing.
 	beforeCommit func()
 }
 
-// handled is an event as the handler gets it. The message is a copy, so nothing of a failed batch reaches the event's own attempt.
-type handled struct {
+// handlerEvent is an event as the handler sees it.
+type handlerEvent struct {
+	// msg is a copy, so that changes made by a failed batch don't reach the event's own attempt.
 	msg message.Message
+
 	ctx handlerctx.Context
-	// Call.Once finds no answer in calls. It fails the batch without a call, and works when the event is alone.
+
+	// calls never contains a response. Call.Once therefore fails the batch without making the call,
+	// and works normally once the event runs alone.
 	calls calls.Calls
 }
 
+// newWork gives each member a message whose context carries tx and is canceled along with ctx.
 func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, members []*Member) *work {
-	w, raw := &work{Runner: r, handler: h, members: members, events: make([]handled, len(members))}, tx.Raw()
+	w := &work{
+		Runner:  r,
+		handler: h,
+		members: members,
+		events:  make([]handlerEvent, len(members)),
+	}
+	rawTx := tx.Raw()
 	eventIDs := eventIDsOf(members)
+
 	for i, m := range members {
 		e := &w.events[i]
-		e.msg = message.Message{UUID: m.Msg.UUID, Metadata: maps.Clone(m.Msg.Metadata), Payload: bytes.Clone(m.Msg.Payload)}
-		e.ctx = handlerctx.Context{
-			Context: m.Deadlines.Within(ctx), Handler: h.name, Key: m.Claim.Key, Msg: &e.msg, Tx: raw, Calls: &e.calls, Tracer: r.Tracer, Logger: r.Logger,
-			First: &w.events[0].ctx, BatchIDs: eventIDs, Events: r.Events,
+		e.msg = message.Message{
+			UUID:     m.Msg.UUID,
+			Metadata: maps.Clone(m.Msg.Metadata),
+			Payload:  bytes.Clone(m.Msg.Payload),
 		}
-		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It has the values of its own message, and ends with ctx.
+		e.ctx = handlerctx.Context{
+			Context:  m.Deadlines.Within(ctx),
+			Handler:  h.name,
+			Key:      m.Claim.Key,
+			Msg:      &e.msg,
+			Tx:       rawTx,
+			Calls:    &e.calls,
+			Tracer:   r.Tracer,
+			Logger:   r.Logger,
+			First:    &w.events[0].ctx,
+			BatchIDs: eventIDs,
+			Events:   r.Events,
+		}
+		e.msg.SetContext(&e.ctx) //nolint:contextcheck // It keeps its own message's values, but is canceled with ctx.
 	}
+
 	return w
 }
 
-// Admit implements [transaction.Work]. Each member has been admitted before.
-func (*work) Admit() error { return nil }
+// Admit implements [transaction.Work]. The round has already admitted each member.
+func (*work) Admit() error {
+	return nil
+}
 
-// Handle implements [transaction.Work].
-func (w *work) Handle(first *handlerctx.Context) (_ []*message.Message, err error) {
-	// After a panic, the contexts must end before the rollback. Otherwise, a goroutine of the handler could write on the pool.
-	defer func() { _ = w.end(false) }()
+// Handle implements [transaction.Work] by calling the user's handler with all the messages.
+func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
+	// If the handler panics, the contexts still have to end before the rollback, or a goroutine
+	// that the handler started could write through the pool. The panic takes precedence over the
+	// error.
+	defer func() {
+		const hasSucceeded = false
+		_ = w.endContexts(hasSucceeded)
+	}()
+
 	msgs := make([]*message.Message, len(w.events))
 	for i := range w.events {
 		msgs[i] = &w.events[i].msg
 	}
+
+	var handlerErr error
 	w.Tracer.BatchStarting(w.members[0].Info(), first.BatchIDs)
 	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
-		err = probeOf(first).around(msgs, func() error { return w.handler.handle(msgs) })
+		handlerErr = probeOf(first).aroundHandler(msgs, func() error {
+			return w.handler.handle(msgs)
+		})
 	})
-	return nil, cmp.Or(err, w.end(err == nil))
+
+	rollbackCause := w.endContexts(handlerErr == nil)
+	if handlerErr != nil {
+		return nil, handlerErr
+	}
+	return nil, rollbackCause
 }
 
-// Prepare implements [transaction.Work]. A batch returns no messages.
+// Prepare implements [transaction.Work]. A batch handler returns no messages, so there are none to
+// store.
 func (w *work) Prepare([]*message.Message) ([]*message.Message, error) {
 	for _, m := range w.members {
 		if _, err := m.Prepare(nil); err != nil {
 			return nil, err
 		}
 	}
+
 	for i := range w.events {
 		w.events[i].ctx.LogMistakes()
 	}
+
 	if w.beforeCommit != nil {
 		w.beforeCommit()
 	}
 	return nil, nil
 }
 
-// end cuts all contexts off from the transaction. It returns an error if the handler has asked through any of them for a rollback.
-func (w *work) end(hasSucceeded bool) (err error) {
+// endContexts detaches every event's context from the transaction. It returns an error if the
+// handler marked any of the contexts for rollback, or nacked a message.
+func (w *work) endContexts(hasSucceeded bool) error {
+	var firstErr error
 	for i := range w.events {
 		e := &w.events[i]
-		if err = cmp.Or(err, e.ctx.End(hasSucceeded)); err == nil && wait.IsClosed(e.msg.Nacked()) {
-			err = errors.New("the handler nacked a message")
+
+		cause := e.ctx.End(hasSucceeded)
+		if firstErr != nil {
+			continue
+		}
+
+		if cause != nil {
+			firstErr = cause
+		} else if wait.IsClosed(e.msg.Nacked()) {
+			firstErr = errors.New("the handler nacked a message")
 		}
 	}
-	return err
+	return firstErr
+}
+
+// recordResults tells the members and the tracer how the transaction ended. After an ordinary
+// rollback, the members are left as they were so that they can be tried again.
+func (w *work) recordResults(end transaction.End, took event.Durations) {
+	isCommitted := end.Err == nil
+
+	for i, m := range w.members {
+		handlerCtx := &w.events[i].ctx
+		end.LogIfCutShort(handlerCtx)
+		w.Tracer.Ended(m.Info(), end.Writes, isCommitted)
+
+		switch {
+		case isCommitted:
+			m.result = Result{Committed: handlerCtx, Size: len(w.members), Took: took}
+		case end.IsHalfDone:
+			m.verdict = verdictFinished
+			m.result = Result{Err: end.Err, Size: len(w.members), Took: took}
+		case end.UnknownCommit != nil:
+			m.result.UnknownCommit = end.UnknownCommit.For(handlerCtx)
+		}
+	}
 }

@@ -1,0 +1,147 @@
+package batch
+
+import (
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// These fixes complete the advisor's log lines.
+const (
+	fixOrderingKeys = "use AddOrderedBatchHandler, or give the events different ordering keys; " +
+		"see docs/guides/batches.md"
+
+	fixOrderedHandler = "let the subscriber deliver many at once, filter events in the handler, " +
+		"and remove middleware or decorators that replace messages"
+)
+
+// sizeAdvisor detects that a handler gains little from batching, and suggests a fix. It's guarded
+// by the queue's mutex.
+type sizeAdvisor struct {
+	hasAdvised bool
+	single     singleEventStreak
+	small      smallBatchStreak
+}
+
+// observe records a batch that has ended. It returns a line to log at most once, and an empty
+// string otherwise.
+func (a *sizeAdvisor) observe(b *batch, members []*Member) (advice string) {
+	if a.hasAdvised {
+		return ""
+	}
+
+	areKeptApart := a.single.observe(b, len(members))
+	if areKeptApart {
+		a.hasAdvised = true
+		return singleEventAdvice(members[0])
+	}
+
+	hasBacklog := a.small.observe(members)
+	if hasBacklog {
+		a.hasAdvised = true
+		return smallBatchAdvice(members[0])
+	}
+
+	return ""
+}
+
+func singleEventAdvice(m *Member) string {
+	switch {
+	case m.slot == nil:
+		return oneByOnePrefix +
+			"its subscriber delivers too few at once, so use kafkamessage.Parallel or amqpmessage.ParallelByKey"
+	case m.position != nil:
+		return oneByOnePrefix + fixOrderedHandler
+	default:
+		return oneByOnePrefix + "let the subscriber deliver many at once, and " + fixOrderingKeys
+	}
+}
+
+func smallBatchAdvice(m *Member) string {
+	if m.position != nil {
+		return "idempotency: batches stay small, although many events wait; " + fixOrderedHandler
+	}
+	return "idempotency: batches stay small, because events wait for others with their ordering key; " + fixOrderingKeys
+}
+
+// singleEventStreak tracks consecutive batches that had only one event. Such batches are normal
+// when traffic is low, so they only point to a problem if the handler is busy.
+type singleEventStreak struct {
+	batches int
+	since   time.Time
+
+	// busy is the total time that the batches took.
+	busy time.Duration
+
+	// hasWaited reports whether any of the batches had to wait for the one before it.
+	hasWaited bool
+}
+
+// observe records a batch that has ended, and reports whether the subscriber appears to keep events
+// from sharing a batch.
+func (s *singleEventStreak) observe(b *batch, events int) (areKeptApart bool) {
+	if events > 1 {
+		s.batches = 0
+		return false
+	}
+
+	if s.batches == 0 {
+		*s = singleEventStreak{since: b.beganAt}
+	}
+	s.batches++
+	s.busy += time.Since(b.beganAt)
+	s.hasWaited = s.hasWaited || b.hasWaited
+
+	if s.batches < limits.ManyAlone {
+		return false
+	}
+
+	s.batches = 0
+	return s.wasHandlerBusy()
+}
+
+// wasHandlerBusy reports whether the handler ran for enough of the streak to rule out low traffic.
+func (s *singleEventStreak) wasHandlerBusy() bool {
+	quarter := time.Since(s.since) / 4
+
+	// With two messages in flight, a handler that has a backlog is hardly ever idle.
+	if s.hasWaited {
+		return s.busy >= 3*quarter
+	}
+
+	// With only one, the handler also waits for the broker between messages, which can take a few
+	// times as long as handling them.
+	return s.busy >= quarter
+}
+
+// smallBatchStreak tracks consecutive small batches, and the backlog behind their events.
+type smallBatchStreak struct {
+	batches int
+	events  int
+
+	// queued is the total length of the events' key queues.
+	queued int
+}
+
+// observe records a batch that has ended, and reports whether the subscriber has had enough events
+// for much larger batches.
+func (s *smallBatchStreak) observe(members []*Member) (hasBacklog bool) {
+	const minQueuedPerEvent = 4
+
+	if len(members) > limits.SmallBatch || s.batches == limits.ManyAlone {
+		*s = smallBatchStreak{}
+		return false
+	}
+
+	s.batches++
+	s.events += len(members)
+	for _, m := range members {
+		// An invited event didn't wait for an ack, so the length of its key queue proves nothing.
+		keyQueue := m.Arrival.Line()
+		if keyQueue != nil && !m.position.wasInvited() {
+			s.queued += keyQueue.Length()
+		}
+	}
+
+	return s.batches == limits.ManyAlone && s.queued >= minQueuedPerEvent*s.events
+}

@@ -1,0 +1,69 @@
+package batch
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// commit tells other rounds how a round's COMMIT is going.
+//
+// The next batch may claim its events while that COMMIT waits for the disk. If the two share an
+// ordering key, the later round depends on the commit, and doesn't call the handler until the
+// commit has succeeded.
+type commit struct {
+	// isInProgress allows other rounds to depend on the commit. It's set just before COMMIT, and
+	// cleared by a round that sees the commit fail or take too long.
+	isInProgress atomic.Bool
+
+	// hasSucceeded may only be read once ended is closed.
+	hasSucceeded bool
+	ended        chan struct{}
+}
+
+// tryEnter records that the event is the round's next member. It returns false if the event would
+// overtake an earlier one, and therefore has to stay out.
+func (p *position) tryEnter(rd *round) bool {
+	if p == nil {
+		return true
+	}
+
+	if !p.isFirst() {
+		previous := p.previous.commit.Load()
+		switch {
+		case previous == rd.commit:
+			// The previous event is ahead of this one in the same round.
+		case previous != nil && previous.isInProgress.Load():
+			rd.addDependency(previous)
+		default:
+			return false
+		}
+	}
+
+	p.own.commit.Store(rd.commit)
+	return true
+}
+
+func (rd *round) addDependency(c *commit) {
+	if !slices.Contains(rd.dependencies, c) {
+		rd.dependencies = append(rd.dependencies, c)
+	}
+}
+
+// waitForDependencies waits for the commits that the round depends on, and reports whether they all
+// succeeded. Waiting for their events to be settled wouldn't be enough, because one of them could
+// have been parked after this round's claim checked for parked events.
+func (rd *round) waitForDependencies() bool {
+	for _, c := range rd.dependencies {
+		hasEnded := wait.ClosesWithin(c.ended, limits.BatchPatience)
+		if !hasEnded || !c.hasSucceeded {
+			// Make the next round leave out the events behind this commit, so that the rest can
+			// proceed.
+			c.isInProgress.Store(false)
+			return false
+		}
+	}
+	return true
+}

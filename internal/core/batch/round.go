@@ -1,0 +1,235 @@
+package batch
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/progress"
+	"github.com/watermill-idempotency/idempotency/internal/core/transaction"
+)
+
+// round is one try at committing a group of members in a single transaction.
+type round struct {
+	// members are in the order in which they arrived.
+	members []*Member
+
+	// fresh lists the members that the handler gets. Each of the others is either a known duplicate
+	// or a second copy of a fresh event.
+	fresh []*Member
+
+	commit *commit
+
+	// dependencies are other rounds' unfinished commits that contain earlier events with the
+	// members' ordering keys.
+	dependencies []*commit
+}
+
+// runRounds runs rounds until every member has a verdict or a round fails. One round is usually
+// enough. But if it finds duplicates or events that have to leave, it ends without calling the
+// handler, and another round starts over with the rest.
+func (r *Runner) runRounds(h *Handler, members []*Member, letNextBegin func()) error {
+	endTurn := r.Turns.Take(members[0].Claim.SubscriberID)
+	defer endTurn()
+
+	for len(members) > 0 {
+		rd := newRound(members)
+
+		if len(rd.fresh) == 0 {
+			rd.skipDuplicates()
+		} else if err := r.runTransaction(h, rd, letNextBegin); err != nil {
+			return err
+		}
+
+		members = undecided(members)
+	}
+	return nil
+}
+
+// runTransaction claims the round's fresh events, runs the handler and commits. The first event's
+// deadlines apply to the whole transaction.
+func (r *Runner) runTransaction(h *Handler, rd *round, letNextBegin func()) error {
+	defer close(rd.commit.ended)
+
+	first := rd.fresh[0]
+	claimCtx, newHandlerCtx, cancel := first.Deadlines.AttemptContext(first.Claim.SubscriberID)
+	defer cancel()
+
+	watch := &progress.Watch{
+		Outages:    r.Outages,
+		Subject:    first,
+		Batch:      eventIDsOf(rd.fresh),
+		ReceivedAt: first.Arrival.At,
+	}
+	defer watch.StopWaiting()
+
+	tx, duplicates, err := r.claimEvents(claimCtx, h, rd.fresh, watch)
+	if err != nil {
+		return err
+	}
+	if tx == nil {
+		return r.recordDuplicates(rd.members, duplicates, watch.Took)
+	}
+
+	areAdmitted := rd.admitOrRollBack(claimCtx, tx)
+	if !areAdmitted {
+		return nil
+	}
+
+	handlerCtx := newHandlerCtx()
+	w := r.newWork(handlerCtx, h, tx, rd.fresh)
+	if canOverlapCommit(h, tx) {
+		w.beforeCommit = func() {
+			rd.commit.isInProgress.Store(true)
+			letNextBegin()
+		}
+	}
+
+	end := transaction.Run(handlerCtx, tx, &w.events[0].ctx, w, watch)
+	w.recordResults(end, watch.Took)
+	if end.Err != nil {
+		return end.Err
+	}
+
+	rd.recordCopies(tx)
+	rd.finish()
+	return nil
+}
+
+// newRound selects the members that can share a transaction, and gives the others a verdict.
+func newRound(members []*Member) *round {
+	rd := &round{
+		members: make([]*Member, 0, len(members)),
+		fresh:   make([]*Member, 0, len(members)),
+		commit:  &commit{ended: make(chan struct{})},
+	}
+	freshByID := make(map[string]*Member, len(members))
+
+	for _, m := range members {
+		original := freshByID[m.Claim.EventID]
+		isConflict := original != nil && !bytes.Equal(original.Claim.Fingerprint, m.Claim.Fingerprint)
+		if m.isRecalled() || isConflict {
+			m.verdict = verdictAlone
+			continue
+		}
+
+		hasEntered := m.position.tryEnter(rd)
+		if !hasEntered {
+			m.verdict = verdictBlocked
+			continue
+		}
+
+		rd.members = append(rd.members, m)
+		if original == nil && m.result.Duplicate == nil {
+			freshByID[m.Claim.EventID] = m
+			rd.fresh = append(rd.fresh, m)
+		}
+	}
+
+	return rd
+}
+
+// skipDuplicates finishes a round that has no fresh events, and therefore needs no transaction.
+func (rd *round) skipDuplicates() {
+	if rd.waitForDependencies() {
+		rd.finish()
+	}
+}
+
+// admitOrRollBack reports whether the handler may get all the fresh members. If not, it rolls back
+// to release their claims. Only the refused members leave the batch, or a single parked ordering
+// key would break up every batch until an operator dealt with it.
+func (rd *round) admitOrRollBack(ctx context.Context, tx transaction.Tx) (areAdmitted bool) {
+	defer func() {
+		if !areAdmitted {
+			// The error doesn't matter, since the handler hasn't run and we never commit tx.
+			_ = transaction.Rollback(ctx, tx)
+		}
+	}()
+
+	if !rd.waitForDependencies() {
+		return false
+	}
+
+	for _, m := range rd.fresh {
+		// The event could be claimed, which shows that no earlier transaction committed it.
+		m.result.UnknownCommit = nil
+
+		if m.isRecalled() {
+			m.verdict = verdictAlone
+		} else if err := m.Admit(); err != nil {
+			m.verdict = verdictAlone
+		}
+	}
+	return !slices.ContainsFunc(rd.fresh, (*Member).hasVerdict)
+}
+
+// canOverlapCommit reports whether the next batch may begin while tx is committing.
+//
+// Above Read Committed, the next batch would take a snapshot without this batch's writes, and fail
+// on any row that both change. And if the next batch is going to check for duplicates before it
+// claims, that check would miss this batch's events.
+func canOverlapCommit(h *Handler, tx transaction.Tx) bool {
+	return tx.IsReadCommitted() && !h.hadDuplicates.Load()
+}
+
+// recordCopies marks the second copies of the events that tx has committed as duplicates.
+func (rd *round) recordCopies(tx transaction.Tx) {
+	for _, m := range rd.members {
+		isCopy := m.result.Committed == nil && m.result.Duplicate == nil
+		if isCopy {
+			m.result = Result{
+				Duplicate: &event.Record{Claim: m.Claim, ClaimedAt: tx.ClaimedAt()},
+				Size:      len(rd.members),
+			}
+		}
+	}
+}
+
+// finish ends a round whose members all have a committed claim. One event's AfterCommit callback
+// may act for the whole batch, so the callbacks run here, before any message can be acked.
+func (rd *round) finish() {
+	timeout := limits.CleanupTimeout
+	for _, m := range rd.members {
+		m.verdict = verdictFinished
+
+		hasTimedOut := m.runAfterCommit(timeout)
+		if hasTimedOut {
+			timeout = shortenTimeout(timeout, len(rd.members))
+		}
+	}
+
+	for _, m := range rd.members {
+		m.position.settle()
+	}
+	rd.commit.hasSucceeded = true
+}
+
+// runAfterCommit runs the event's AfterCommit callbacks, if it was this delivery that processed the
+// event.
+func (m *Member) runAfterCommit(timeout time.Duration) (hasTimedOut bool) {
+	handlerCtx := m.result.Committed
+
+	// If a duplicate's claim is our own, the COMMIT that got no response did succeed.
+	if handlerCtx == nil && m.result.UnknownCommit.Wrote(m.result.Duplicate) {
+		handlerCtx = m.result.UnknownCommit.Handler
+	}
+	if handlerCtx == nil {
+		return false
+	}
+
+	return handlerCtx.RunAfterCommit(m.Deadlines.Ctx, timeout, m.Info)
+}
+
+// shortenTimeout returns the timeout for the remaining AfterCommit callbacks once one has timed
+// out. If they all hang, they take less than three full timeouts in total. If only one hangs, the
+// others still have enough time.
+func shortenTimeout(timeout time.Duration, memberCount int) time.Duration {
+	const divisor = 4
+
+	equalShare := limits.CleanupTimeout / time.Duration(memberCount)
+	return max(timeout/divisor, equalShare)
+}
