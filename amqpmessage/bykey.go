@@ -116,7 +116,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 
 	ctx, cancel := context.WithCancel(ctx)
 	s.subscriptions.Go(func() {
-		defer close(sub.out)
+		defer close(sub.messages)
 		defer unregister()
 		defer cancel()
 
@@ -125,7 +125,7 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 
 		sub.run(ctx, consumer)
 	})
-	return sub.out, nil
+	return sub.messages, nil
 }
 
 // SubscribeInitialize implements [message.SubscribeInitializer]. It declares the topic's queue, and

@@ -24,11 +24,11 @@ type (
 	// lend out the slots of batched messages.
 	batchSlotKey = struct{ IdempotencyBatchSlot bool }
 
-	// lineKey holds an [orderedLine]. [subscription.attempt] sets it, and the middleware reads it
-	// to gather messages with the same ordering key into a batch.
+	// lineKey holds an [orderedLine]. [subscription.deliverOnce] sets it, and the middleware reads
+	// it to gather messages with the same ordering key into a batch.
 	lineKey = struct{ IdempotencyLine bool }
 
-	// keepKey holds a [keepFunc]. [subscription.attempt] sets it, and the middleware reads it
+	// keepKey holds a [keepFunc]. [subscription.deliverOnce] sets it, and the middleware reads it
 	// before nacking a healthy message.
 	keepKey = struct{ IdempotencyKeep bool }
 
@@ -71,7 +71,7 @@ type (
 	mistakeFunc = func(line string) string
 
 	// orderedLine is the middleware's view of a [keyQueue]. The methods are documented on
-	// [handover].
+	// [deliveryAttempt].
 	orderedLine = interface {
 		Invite(msg *message.Message, token any)
 		Token() any
@@ -81,7 +81,7 @@ type (
 )
 
 var (
-	_ orderedLine = (*handover)(nil)
+	_ orderedLine = (*deliveryAttempt)(nil)
 	_ lostFunc    = new(consumer).isLost
 )
 

@@ -19,9 +19,9 @@ const (
 	// short because the message is then probably malformed, and later messages are waiting.
 	decodeRetryTimeout = time.Minute
 
-	// maxMarshalerOutage is how long a delivery is retried if the marshaler seems to be down. It
+	// decodeOutageTimeout is how long a delivery is retried if the marshaler seems to be down. It
 	// matches how long the middleware holds a message during a database outage.
-	maxMarshalerOutage = 15 * time.Minute
+	decodeOutageTimeout = 15 * time.Minute
 )
 
 // decodeLater decodes a delivery in the background, after any undecoded deliveries that may have
@@ -123,7 +123,7 @@ func (s *subscription) hasTimeToRetry(delivery *amqp091.Delivery, err error, wai
 	if waited < decodeRetryTimeout {
 		return true
 	}
-	return waited < maxMarshalerOutage && s.isMarshalerDown(delivery, err)
+	return waited < decodeOutageTimeout && s.isMarshalerDown(delivery, err)
 }
 
 // isMarshalerDown reports whether a failure looks like an outage, because either err is a network
@@ -161,7 +161,7 @@ func (s *subscription) skipUndecodable(
 		return
 	}
 
-	// Rejecting the message would delete it, so keep retrying outside of its key's queue.
+	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
 	s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange",
 		err, fields)
 	s.decodeRetries.Go(func() {

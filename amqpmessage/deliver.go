@@ -27,18 +27,18 @@ func (s *subscription) deliver(
 	entry *queueEntry,
 ) {
 	for {
-		handover := entry.awaitTurn()
+		attempt := entry.awaitTurn()
 		if ctx.Err() != nil || c.isLost() {
 			return
 		}
 
-		settled := s.attempt(ctx, c, delivery, msg, handover)
+		settled := s.deliverOnce(ctx, c, delivery, msg, attempt)
 		if settled {
 			return
 		}
 
 		// A postponed message hasn't failed, so it only has to wait for its next turn.
-		if handover.isPostponed.Load() {
+		if attempt.isPostponed.Load() {
 			continue
 		}
 
@@ -48,42 +48,43 @@ func (s *subscription) deliver(
 	}
 }
 
-// attempt sends a message to the handler once, and settles it with RabbitMQ if the result is final.
-func (s *subscription) attempt(
+// deliverOnce sends a message to the handler once, and settles it with RabbitMQ if the result is
+// final.
+func (s *subscription) deliverOnce(
 	ctx context.Context,
 	c *consumer,
 	delivery amqp091.Delivery,
 	msg *message.Message,
-	handover *handover,
+	attempt *deliveryAttempt,
 ) (settled bool) {
 	if isSuspect(delivery) {
-		endTurn := s.awaitSuspectTurn(ctx, c, handover.entry)
+		endTurn := s.awaitSuspectTurn(ctx, c, attempt.entry)
 		defer endTurn()
 	}
 
 	// Handlers may modify their message, so each attempt gets a deep copy.
-	handover.msg = msg.Copy()
-	handover.msg.Payload = bytes.Clone(msg.Payload)
+	attempt.msg = msg.Copy()
+	attempt.msg.Payload = bytes.Clone(msg.Payload)
 
 	// The middleware calls keep before it nacks a healthy message, such as during an outage.
 	var isKept atomic.Bool
 	keep := keepFunc(func() { isKept.Store(true) }) //nolint:unconvert // The compiler checks the contract.
-	msgCtx := context.WithValue(ctx, lineKey{}, handover)
+	msgCtx := context.WithValue(ctx, lineKey{}, attempt)
 	msgCtx = context.WithValue(msgCtx, keepKey{}, keep)
 
-	acked := s.sendToHandler(msgCtx, c, handover.msg)
+	acked := s.sendToHandler(msgCtx, c, attempt.msg)
 	if acked {
 		c.ack(delivery)
 		return true
 	}
 
-	isHealthy := isKept.Load() || handover.isPostponed.Load()
+	isHealthy := isKept.Load() || attempt.isPostponed.Load()
 	if isHealthy || !s.config.Consume.NoRequeueOnNack {
 		return false
 	}
 
 	// Wait before rejecting the message, so that dead letters keep their order too.
-	handover.entry.awaitEarlier()
+	attempt.entry.awaitEarlier()
 	if ctx.Err() != nil {
 		return false
 	}
@@ -106,7 +107,7 @@ func (s *subscription) sendToHandler(ctx context.Context, c *consumer, msg *mess
 	}
 
 	select {
-	case s.out <- msg:
+	case s.messages <- msg:
 		return awaitAck(ctx, msg)
 	case <-ctx.Done():
 		return false

@@ -75,7 +75,7 @@ type keyQueue struct {
 func (q *keyQueue) push() *queueEntry {
 	entry := &queueEntry{
 		queue:      q,
-		previous:   q.tail,
+		prev:       q.tail,
 		invitation: make(chan any, 1),
 		finished:   make(chan struct{}),
 	}
@@ -90,8 +90,8 @@ func (q *keyQueue) push() *queueEntry {
 type queueEntry struct {
 	queue *keyQueue
 
-	// previous is nil once all earlier entries are known to have finished.
-	previous *queueEntry
+	// prev is nil once all earlier entries are known to have finished.
+	prev *queueEntry
 
 	// invitation carries the middleware's token to the next entry, allowing it to start early.
 	invitation chan any
@@ -104,24 +104,24 @@ type queueEntry struct {
 }
 
 // awaitTurn waits until the previous message has either finished or invited this one.
-func (e *queueEntry) awaitTurn() *handover {
-	if e.previous == nil {
-		return &handover{entry: e}
+func (e *queueEntry) awaitTurn() *deliveryAttempt {
+	if e.prev == nil {
+		return &deliveryAttempt{entry: e}
 	}
 
 	select {
-	case token := <-e.previous.invitation:
-		return &handover{entry: e, token: token}
-	case <-e.previous.finished:
-		return &handover{entry: e}
+	case token := <-e.prev.invitation:
+		return &deliveryAttempt{entry: e, token: token}
+	case <-e.prev.finished:
+		return &deliveryAttempt{entry: e}
 	}
 }
 
 // awaitEarlier waits until all earlier messages have finished, ignoring invitations.
 func (e *queueEntry) awaitEarlier() {
-	if e.previous != nil {
-		<-e.previous.finished
-		e.previous = nil
+	if e.prev != nil {
+		<-e.prev.finished
+		e.prev = nil
 	}
 }
 
@@ -133,9 +133,10 @@ func (e *queueEntry) finish() {
 	close(e.finished)
 }
 
-// handover is a single attempt to hand a queued message to the handler. It implements
+// deliveryAttempt is one delivery of a queued message to the handler. A single AMQP delivery can
+// take many attempts, since nacked messages are retried in memory. The type implements
 // [orderedLine], through which the middleware controls the message's queue.
-type handover struct {
+type deliveryAttempt struct {
 	entry *queueEntry
 
 	// msg is the copy of the message that the handler gets in this attempt.
@@ -147,13 +148,13 @@ type handover struct {
 
 // Invite lets the next message be delivered before this one is acked, and passes token to it. It
 // does nothing if msg isn't this attempt's message, or if an earlier attempt has failed.
-func (h *handover) Invite(msg *message.Message, token any) {
-	if msg != h.msg || h.entry.hasFailed.Load() {
+func (d *deliveryAttempt) Invite(msg *message.Message, token any) {
+	if msg != d.msg || d.entry.hasFailed.Load() {
 		return
 	}
 
 	select {
-	case h.entry.invitation <- token:
+	case d.entry.invitation <- token:
 	default:
 		// An earlier attempt's token hasn't been picked up yet. That's harmless, because the stale
 		// token only makes the middleware postpone the next message once more.
@@ -161,16 +162,16 @@ func (h *handover) Invite(msg *message.Message, token any) {
 }
 
 // Token returns the token that this message was invited with, or nil if it wasn't invited.
-func (h *handover) Token() any {
-	return h.token
+func (d *deliveryAttempt) Token() any {
+	return d.token
 }
 
 // Postpone marks the upcoming nack as a request to deliver the message again rather than a failure.
-func (h *handover) Postpone() {
-	h.isPostponed.Store(true)
+func (d *deliveryAttempt) Postpone() {
+	d.isPostponed.Store(true)
 }
 
 // Length returns the number of unfinished messages with this message's ordering key.
-func (h *handover) Length() int {
-	return int(h.entry.queue.length.Load())
+func (d *deliveryAttempt) Length() int {
+	return int(d.entry.queue.length.Load())
 }

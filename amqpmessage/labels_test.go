@@ -8,6 +8,6 @@ import (
 
 func TestLabelsKeepTheirReleasedValues(t *testing.T) {
 	t.Parallel()
-	require.Equal(t, "The queue may get no messages of its topic", labelWrongBinding)
-	require.Equal(t, "Two handlers read one queue, so each gets only a part of its messages", labelSharedQueue)
+	require.Equal(t, "The queue may get no messages of its topic", wrongBindingLabel)
+	require.Equal(t, "Two handlers read one queue, so each gets only a part of its messages", sharedQueueLabel)
 }

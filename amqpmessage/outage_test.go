@@ -87,14 +87,14 @@ func subscribeWith(t *testing.T, r *registry) (deliver func(key, body string) an
 	config.Queue.Arguments, config.Marshaler = amqp091.Table{"x-dead-letter-exchange": ""}, r
 	subscriber, err := ParallelByKey(config, 2, func(msg *message.Message) string { return msg.Metadata.Get("key") }, nil)
 	require.NoError(t, err)
-	s := &subscription{Subscriber: subscriber, out: make(chan *message.Message)}
+	s := &subscription{Subscriber: subscriber, messages: make(chan *message.Message)}
 	t.Cleanup(s.waitForMessages)
 	consumer := &consumer{subscription: s, channel: &amqp091.Channel{}}
 	return func(key, body string) answers {
 		answer := make(answers, 1)
 		s.dispatch(t.Context(), consumer, amqp091.Delivery{Acknowledger: answer, Headers: amqp091.Table{"key": key}, Body: []byte(body)})
 		return answer
-	}, s.out
+	}, s.messages
 }
 
 // registry is a marshaler that fails for a while. With a cache, it still reads the body "old".

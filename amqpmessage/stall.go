@@ -31,7 +31,8 @@ func (s *subscription) checkForStall(ctx context.Context, c *consumer, deliverie
 	if shardWaiters > 0 {
 		extended := c.extendPrefetch()
 		if extended {
-			// Re-registering has closed deliveries. Anything left in it must go first.
+			// Re-registering has closed the old deliveries channel. Drain it now, or newer messages
+			// would overtake the ones left in it.
 			for delivery := range deliveries {
 				c.accept(delivery)
 				s.dispatch(ctx, c, delivery)

@@ -31,8 +31,8 @@ type subscription struct {
 	queue     string
 	logFields watermill.LogFields
 
-	// out is the channel that Subscribe returns.
-	out chan *message.Message
+	// messages is the channel that Subscribe returns.
+	messages chan *message.Message
 
 	// reservedSlot is a semaphore for the one slot that other topics can't take, so a slow topic
 	// never blocks this one completely.
@@ -65,7 +65,7 @@ func newSubscription(subscriber *Subscriber, topic string) *subscription {
 		topic:        topic,
 		queue:        queue,
 		logFields:    watermill.LogFields{"topic": topic, "amqp_queue_name": queue},
-		out:          make(chan *message.Message),
+		messages:     make(chan *message.Message),
 		reservedSlot: make(chan struct{}, 1),
 	}
 }

@@ -12,8 +12,8 @@ import (
 // These are label values of the idempotency_wiring_mistake metric. Users match them in alerts, so
 // they must stay the same even if the corresponding log lines are reworded.
 const (
-	labelWrongBinding = "The queue may get no messages of its topic"
-	labelSharedQueue  = "Two handlers read one queue, so each gets only a part of its messages"
+	wrongBindingLabel = "The queue may get no messages of its topic"
+	sharedQueueLabel  = "Two handlers read one queue, so each gets only a part of its messages"
 )
 
 // subscribedQueues counts this process's subscriptions to each queue. It has to be global because
@@ -37,7 +37,7 @@ func (s *subscription) checkBinding(ctx context.Context) {
 
 	key := s.config.QueueBind.GenerateRoutingKey(s.queue)
 	if key == s.queue && key != s.topic {
-		reportMistake(ctx, labelWrongBinding)
+		reportMistake(ctx, wrongBindingLabel)
 		err := fmt.Errorf("it is bound with its own name %q; use package amqpv3 for settings of watermill-amqp 3", key)
 		s.logger.Error("The queue may get no messages of its topic", err, s.logFields)
 	}
@@ -56,7 +56,7 @@ func (s *subscription) registerQueue(ctx context.Context) (unregister func()) {
 	// message.
 	splitsMessages := s.queue != "" && !isStream(s.config)
 	if subscriptions > 1 && splitsMessages {
-		reportMistake(ctx, labelSharedQueue)
+		reportMistake(ctx, sharedQueueLabel)
 
 		loggedByMiddleware := ctx.Value(competesKey{}) != nil
 		if !loggedByMiddleware {

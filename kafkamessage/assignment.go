@@ -28,7 +28,8 @@ const (
 	minLoggedDelay = time.Minute
 )
 
-// assignment consumes one partition for one session. Each event goes through these steps:
+// assignment consumes one partition for one session, which lasts until the next rebalance. Each
+// event goes through these steps:
 //
 //  1. [assignment.consume] fetches the record from Sarama, as long as the scheduler has room.
 //  2. [assignment.enqueue] adds the event to the scheduler's queue for its ordering key.

@@ -63,7 +63,7 @@ func subscribe(t *testing.T, subscriber *Subscriber, saved *checkpoint) (f *fake
 	sub.decoder.unmarshaler = subscriber.config.Unmarshaler
 	f.member = &member{sub: sub, checkpoints: map[int32]*checkpoint{0: saved}}
 	t.Cleanup(func() {
-		subscriber.close()
+		subscriber.cancel()
 		sub.goroutines.Wait()
 	})
 	sub.goroutines.Go(func() { subscriber.slots.reserve(sub.ctx) })
@@ -277,7 +277,7 @@ func TestUnreadableEventsBecomeDeadLetters(t *testing.T) {
 
 		msg := <-f.messages
 
-		require.Equal(t, unknownErrorTimeout, time.Since(began), "a schema registry may be away")
+		require.Equal(t, decodeRetryTimeout, time.Since(began), "a schema registry may be away")
 		require.Empty(t, msg.UUID)
 		require.Equal(t, "value", string(msg.Payload))
 		require.Equal(t, message.Metadata{

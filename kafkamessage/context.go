@@ -13,7 +13,7 @@ type messageContext struct {
 	context.Context //nolint:containedctx // this is a context
 
 	record   *sarama.ConsumerMessage
-	delivery *delivery
+	delivery *deliveryAttempt
 	slot     *slot
 
 	// key is the record key, including any change that the Unmarshaler made to it.
@@ -24,7 +24,7 @@ type messageContext struct {
 // isn't canceled with it, so that a handler can finish during the grace period.
 func newMessageContext(
 	parent context.Context,
-	d *delivery,
+	d *deliveryAttempt,
 	key []byte,
 	slot *slot,
 ) (context.Context, context.CancelCauseFunc) {

@@ -78,7 +78,7 @@ type (
 )
 
 var (
-	_ orderedLine = (*delivery)(nil)
+	_ orderedLine = (*deliveryAttempt)(nil)
 	_ revocation  = revokedError{}
 	_ slotFunc    = new(slot).setNeeded
 	_ lostFunc    = new(assignment).isLost

@@ -25,13 +25,13 @@ const (
 	// decodeRetryInterval is the pause between attempts to decode a record.
 	decodeRetryInterval = time.Second
 
-	// unknownErrorTimeout is how long decoding is retried if nothing suggests an outage. It's short
+	// decodeRetryTimeout is how long decoding is retried if nothing suggests an outage. It's short
 	// because no retry can fix a malformed record.
-	unknownErrorTimeout = time.Minute
+	decodeRetryTimeout = time.Minute
 
-	// outageTimeout is how long decoding is retried during an outage. It matches how long the
+	// decodeOutageTimeout is how long decoding is retried during an outage. It matches how long the
 	// middleware waits for a database.
-	outageTimeout = 15 * time.Minute
+	decodeOutageTimeout = 15 * time.Minute
 )
 
 // decoder runs the user's Unmarshaler for one topic.
@@ -124,25 +124,25 @@ func (d *decoder) isMalformed(record *sarama.ConsumerMessage, err error) bool {
 		return true
 	}
 	if len(record.Value) == 0 || errors.Is(err, errPanic) {
-		return !d.probeOutage(err)
+		return !d.isUnmarshalerDown(err)
 	}
 	return false
 }
 
 // hasWaitedEnough reports whether to stop retrying a record whose latest error is err.
 func (d *decoder) hasWaitedEnough(waited time.Duration, err error) bool {
-	if waited >= outageTimeout {
+	if waited >= decodeOutageTimeout {
 		return true
 	}
-	if waited < unknownErrorTimeout || d.hasOnlyFailed() {
+	if waited < decodeRetryTimeout || d.hasOnlyFailed() {
 		return false
 	}
-	return !d.probeOutage(err)
+	return !d.isUnmarshalerDown(err)
 }
 
-// probeOutage reports whether err looks like an outage: either it's a network error, or the
+// isUnmarshalerDown reports whether err looks like an outage: either it's a network error, or the
 // Unmarshaler now fails on the sample too.
-func (d *decoder) probeOutage(err error) bool {
+func (d *decoder) isUnmarshalerDown(err error) bool {
 	var netErr net.Error
 	if errors.As(err, &netErr) {
 		return true

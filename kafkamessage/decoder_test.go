@@ -32,8 +32,8 @@ func TestTheWaitForAnUnreadableEventDependsOnTheCause(t *testing.T) {
 		"Tombstone": {"", func() error { return errRegistry }, 0},
 		"Panic":     {"v", func() error { panic("too short") }, 0},
 		"Malformed": {"v", func() error { return fmt.Errorf("%w: too short", ErrMalformed) }, 0},
-		"Unknown":   {"v", func() error { return errRegistry }, unknownErrorTimeout},
-		"Network":   {"v", func() error { return &net.DNSError{} }, outageTimeout},
+		"Unknown":   {"v", func() error { return errRegistry }, decodeRetryTimeout},
+		"Network":   {"v", func() error { return &net.DNSError{} }, decodeOutageTimeout},
 	} {
 		for _, key := range []string{"", "WithKey"} {
 			t.Run(name+key, func(t *testing.T) {

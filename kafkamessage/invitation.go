@@ -14,7 +14,7 @@ const maxInvitedPerSlot = 4
 // Invite implements [orderedLine]. It lets the next event in the queue start before this one is
 // acked. It does nothing if msg is a copy of the delivered message, if the delivery has ended, or
 // if the event has failed before.
-func (d *delivery) Invite(msg *message.Message, token any) {
+func (d *deliveryAttempt) Invite(msg *message.Message, token any) {
 	d.scheduler.mu.Lock()
 	defer d.scheduler.mu.Unlock()
 
@@ -29,18 +29,18 @@ func (d *delivery) Invite(msg *message.Message, token any) {
 
 // Token implements [orderedLine]. It returns the token that this event was invited with, or nil if
 // it wasn't invited.
-func (d *delivery) Token() any {
+func (d *deliveryAttempt) Token() any {
 	return d.token
 }
 
 // Postpone implements [orderedLine]. It keeps the upcoming nack from counting as a failure.
-func (d *delivery) Postpone() {
+func (d *deliveryAttempt) Postpone() {
 	d.isPostponed.Store(true)
 }
 
 // Length implements [orderedLine]. It returns the number of unfinished events with this event's
 // ordering key.
-func (d *delivery) Length() int {
+func (d *deliveryAttempt) Length() int {
 	d.scheduler.mu.Lock()
 	defer d.scheduler.mu.Unlock()
 

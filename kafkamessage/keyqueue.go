@@ -3,10 +3,11 @@ package kafkamessage
 import "github.com/IBM/sarama"
 
 // keyQueue holds a partition's unfinished events with one ordering key, in offset order. Only the
-// first event may be delivered, unless later ones are invited (see [delivery.Invite]). An invited
-// event can finish before the ones ahead of it, so the queue is a doubly linked list.
+// first event may be delivered, unless later ones are invited (see [deliveryAttempt.Invite]). An
+// invited event can finish before the ones ahead of it, so the queue is a doubly linked list.
 //
-// Queues and their entries are guarded by scheduler.mu.
+// Queues and their entries are guarded by scheduler.mu. A delivery can read its own entry's record,
+// decoded and hasFailed fields without the lock, since they don't change until it ends.
 type keyQueue struct {
 	tail   *queueEntry
 	length int
@@ -61,7 +62,7 @@ type queueEntry struct {
 	next  *queueEntry
 
 	// delivery is nil unless the event is in progress.
-	delivery *delivery
+	delivery *deliveryAttempt
 
 	// hasFailed is set once a delivery has failed. The event can then neither invite nor be
 	// invited, or one that keeps failing would pull in the later events again on every attempt.

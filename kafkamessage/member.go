@@ -117,7 +117,7 @@ func (m *member) handleClientError(err error) {
 			"set offset.metadata.max.bytes to 4096"
 	}
 
-	if m.sub.clientErrors.allow(err) {
+	if m.sub.clientLogThrottle.allow(err) {
 		m.sub.logger.Error(text, err, nil)
 	}
 }
@@ -131,7 +131,7 @@ func (m *member) leaveGroup() {
 		return
 	}
 
-	if m.sub.leaveErrors.allow(err) {
+	if m.sub.leaveLogThrottle.allow(err) {
 		m.sub.logger.Info("kafkamessage: cannot leave the group; Kafka expels the consumer later",
 			watermill.LogFields{"err": err.Error()})
 	}

@@ -89,8 +89,8 @@ func (m *member) reconcileCheckpoint(
 	}
 
 	if current.clusterID != saved.topic.clusterID {
-		// Another program committed the offset, or mirrored it from another cluster. Keep only the
-		// offset.
+		// The commit names another cluster or none, as when another program made it or mirrored it.
+		// Keep only the offset.
 		return &checkpoint{topic: current, offset: saved.offset}
 	}
 

@@ -29,11 +29,11 @@ type Subscriber struct {
 	admin *kafka.Subscriber
 
 	closing context.Context //nolint:containedctx // canceled by Close
-	close   context.CancelFunc
+	cancel  context.CancelFunc
 
-	// mu serializes Subscribe with the cancellation of closing, so that no subscription starts once
-	// Close is waiting.
-	mu            sync.Mutex
+	// lifecycleMu serializes Subscribe with the cancellation of closing, so that no subscription
+	// starts once Close is waiting.
+	lifecycleMu   sync.Mutex
 	subscriptions sync.WaitGroup
 }
 
@@ -77,7 +77,7 @@ func Parallel(config kafka.SubscriberConfig, n int, logger watermill.LoggerAdapt
 		logger:      logger,
 		admin:       admin,
 	}
-	s.closing, s.close = context.WithCancel(context.Background())
+	s.closing, s.cancel = context.WithCancel(context.Background())
 	return s, nil
 }
 
@@ -88,8 +88,8 @@ func Parallel(config kafka.SubscriberConfig, n int, logger watermill.LoggerAdapt
 // their own subscriber and ConsumerGroup, or they'll split the events between them. Subscribe logs
 // an error if it detects this within the process.
 func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.lifecycleMu.Lock()
+	defer s.lifecycleMu.Unlock()
 
 	if s.closing.Err() != nil {
 		return nil, errors.New("kafkamessage: the subscriber is closed; make a new one")
@@ -124,9 +124,9 @@ func (s *Subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 // cancels their contexts. The idempotency middleware extends that to three seconds for protected
 // handlers. An event that commits during the extra time is redelivered and skipped as a duplicate.
 func (s *Subscriber) Close() error {
-	s.mu.Lock()
-	s.close()
-	s.mu.Unlock()
+	s.lifecycleMu.Lock()
+	s.cancel()
+	s.lifecycleMu.Unlock()
 
 	s.subscriptions.Wait()
 	return s.admin.Close()

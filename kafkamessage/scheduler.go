@@ -47,7 +47,7 @@ type scheduler struct {
 
 	// startDelivery runs a delivery in the background and then calls endDelivery. It's called with
 	// mu held, and returns false if the partition is lost.
-	startDelivery func(d *delivery) bool
+	startDelivery func(d *deliveryAttempt) bool
 
 	// lentSlots counts the events that have lent out their slot. Each of them makes room for
 	// another queue.
@@ -74,13 +74,14 @@ type scheduler struct {
 	// windowMovedAt is when the window's first event became the first.
 	windowMovedAt time.Time
 
-	// lastOffset is the offset of the last record that was added or skipped.
+	// lastOffset is the offset of the last record that was added or skipped. Only the assignment's
+	// goroutine writes it, so that goroutine may read it without holding mu.
 	lastOffset int64
 
 	checkpoint *checkpoint
 }
 
-func newScheduler(concurrency int, saved *checkpoint, startDelivery func(d *delivery) bool) *scheduler {
+func newScheduler(concurrency int, saved *checkpoint, startDelivery func(d *deliveryAttempt) bool) *scheduler {
 	// Without concurrency, a single queue keeps the whole partition in order.
 	maxQueues := 1
 	if concurrency > 1 {
@@ -108,7 +109,7 @@ func (s *scheduler) add(entry *queueEntry) {
 
 // endDelivery records the result of a delivery and starts whatever can run next. An event that
 // wasn't acked stays in its queue and is delivered again.
-func (s *scheduler) endDelivery(d *delivery, isAcked bool) {
+func (s *scheduler) endDelivery(d *deliveryAttempt, isAcked bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -220,7 +221,7 @@ func (s *scheduler) startIfReadyLocked(entry *queueEntry) {
 		}
 	}
 
-	d := &delivery{scheduler: s, queue: entry.queue, entry: entry, token: token}
+	d := &deliveryAttempt{scheduler: s, queue: entry.queue, entry: entry, token: token}
 	isStarted := s.startDelivery(d)
 	if isStarted {
 		s.waitingBytes -= entry.size
@@ -228,7 +229,7 @@ func (s *scheduler) startIfReadyLocked(entry *queueEntry) {
 	}
 }
 
-func (s *scheduler) setInProgressLocked(entry *queueEntry, d *delivery) {
+func (s *scheduler) setInProgressLocked(entry *queueEntry, d *deliveryAttempt) {
 	entry.delivery = d
 
 	s.inProgress++

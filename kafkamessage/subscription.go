@@ -18,7 +18,7 @@ import (
 //   - A [member] is the subscription's connection to the consumer group, and is replaced after an
 //     error.
 //   - An [assignment] consumes one of the member's partitions until the next rebalance.
-//   - A [delivery] hands one of that partition's events to a handler and waits for the ack.
+//   - A [deliveryAttempt] hands one of that partition's events to a handler and waits for the ack.
 type subscription struct {
 	*Subscriber
 
@@ -50,8 +50,8 @@ type subscription struct {
 
 	// These throttles aren't reset when an outage ends, because an unreadable partition fails again
 	// in every new session.
-	clientErrors errorThrottle
-	leaveErrors  errorThrottle
+	clientLogThrottle logThrottle
+	leaveLogThrottle  logThrottle
 }
 
 func newSubscription(ctx context.Context, subscriber *Subscriber, topic string, number memberNumber) *subscription {
@@ -134,7 +134,7 @@ func (s *subscription) endOutage() {
 // outage is the period from an error that stops a member until the next session begins.
 type outage struct {
 	began    time.Time
-	throttle errorThrottle
+	throttle logThrottle
 }
 
 func (o *outage) logFields() watermill.LogFields {

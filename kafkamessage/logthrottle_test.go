@@ -13,7 +13,7 @@ import (
 func TestEachKindOfErrorIsLoggedOnceInTenMinutes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var r errorThrottle
+		var r logThrottle
 		var seconds []int
 		servers := []string{"east, west", "west, east"}
 

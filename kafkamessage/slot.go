@@ -42,7 +42,7 @@ func (s *slot) setNeeded(isNeeded bool) {
 	defer s.mu.Unlock()
 
 	if isNeeded {
-		s.reacquireLocked()
+		s.reclaimLocked()
 	} else {
 		s.lendLocked()
 	}
@@ -64,7 +64,7 @@ func (s *slot) close() {
 	s.isLent = false
 }
 
-func (s *slot) reacquireLocked() {
+func (s *slot) reclaimLocked() {
 	if !s.isLent {
 		return
 	}

@@ -13,16 +13,16 @@ import (
 // logs without flooding them.
 const repeatInterval = 10 * time.Minute
 
-// errorThrottle keeps an error that recurs on every attempt from burying other log lines. The zero
+// logThrottle keeps an error that recurs on every attempt from burying other log lines. The zero
 // value is ready to use, and it's safe for concurrent use.
-type errorThrottle struct {
+type logThrottle struct {
 	mu       sync.Mutex           // guards loggedAt
 	loggedAt map[string]time.Time // keyed by errorKind
 }
 
 // allow reports whether the caller should log err. It allows each kind of error once per
 // [repeatInterval].
-func (t *errorThrottle) allow(err error) bool {
+func (t *logThrottle) allow(err error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -8,20 +8,20 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// delivery is one attempt to get an event acked. A nacked event gets a new delivery with a new
-// message. The middleware finds the delivery in the message's context, as an [orderedLine].
-type delivery struct {
+// deliveryAttempt is one delivery of an event to a handler. A nacked event gets a new delivery with
+// a new message. The middleware finds the delivery in the message's context, as an [orderedLine].
+type deliveryAttempt struct {
 	scheduler *scheduler
 	queue     *keyQueue
 	entry     *queueEntry
 	msg       *message.Message
 
-	// token is what the previous event's delivery passed to [delivery.Invite]. It's nil if this
-	// event started at the front of its queue.
+	// token is what the previous event's delivery passed to [deliveryAttempt.Invite]. It's nil if
+	// this event started at the front of its queue.
 	token any
 
-	// nextToken holds the token for the next event from the call to [delivery.Invite] until that
-	// event starts. It's guarded by scheduler.mu.
+	// nextToken holds the token for the next event from the call to [deliveryAttempt.Invite] until
+	// that event starts. It's guarded by scheduler.mu.
 	nextToken any
 
 	// isPostponed is set if a nack shouldn't count as a failure.
@@ -30,7 +30,7 @@ type delivery struct {
 
 // startDelivery runs a delivery in the background. If the partition is lost, it does nothing and
 // returns false.
-func (a *assignment) startDelivery(d *delivery) bool {
+func (a *assignment) startDelivery(d *deliveryAttempt) bool {
 	if a.isLost() {
 		return false
 	}
@@ -45,7 +45,7 @@ func (a *assignment) startDelivery(d *delivery) bool {
 
 // deliver decodes the event, takes a slot, sends the message to a handler, and reports whether it
 // was acked.
-func (a *assignment) deliver(d *delivery) bool {
+func (a *assignment) deliver(d *deliveryAttempt) bool {
 	if !a.waitBeforeRetry(d.entry) {
 		return false
 	}
@@ -60,7 +60,7 @@ func (a *assignment) deliver(d *delivery) bool {
 	defer slot.close()
 
 	ctx, cancel := newMessageContext(a.sub.ctx, d, decoded.key, slot)
-	defer cancel(nil) // must run before slot.close
+	defer cancel(nil) // This must run before slot.close, which could otherwise block.
 	slot.msgCtx = ctx
 	d.msg = decoded.msg
 	d.msg.SetContext(ctx)
@@ -70,7 +70,7 @@ func (a *assignment) deliver(d *delivery) bool {
 		return false
 	}
 
-	return a.waitForAck(d.msg, cancel)
+	return a.awaitAck(d.msg, cancel)
 }
 
 // waitBeforeRetry delays an event that has failed before. It returns false if the partition is lost
@@ -108,9 +108,9 @@ func (a *assignment) send(msg *message.Message) bool {
 	}
 }
 
-// waitForAck waits for the handler and reports whether it acked the message. cancel cancels the
+// awaitAck waits for the handler and reports whether it acked the message. cancel cancels the
 // message's context.
-func (a *assignment) waitForAck(msg *message.Message, cancel context.CancelCauseFunc) bool {
+func (a *assignment) awaitAck(msg *message.Message, cancel context.CancelCauseFunc) bool {
 	select {
 	case <-msg.Acked():
 		return true
@@ -118,18 +118,18 @@ func (a *assignment) waitForAck(msg *message.Message, cancel context.CancelCause
 		return false
 	case <-a.ctx.Done():
 		// Closing and expulsion both cancel a.ctx first, so they don't need their own cases here.
-		return a.waitForLateAck(msg, cancel)
+		return a.awaitLateAck(msg, cancel)
 	}
 }
 
-// waitForLateAck waits for a handler that's still running after the partition was lost. How long it
+// awaitLateAck waits for a handler that's still running after the partition was lost. How long it
 // waits depends on the cause:
 //
 //   - After a rebalance, the partition's next owner receives the same event and waits on its claim,
 //     so the handler can have the whole rebalance timeout that Kafka would have allowed it.
 //   - If the subscription is closing, the handler gets the grace period.
 //   - If Kafka expelled the member, the handler is canceled immediately.
-func (a *assignment) waitForLateAck(msg *message.Message, cancel context.CancelCauseFunc) bool {
+func (a *assignment) awaitLateAck(msg *message.Message, cancel context.CancelCauseFunc) bool {
 	timeout := time.After(a.sub.config.OverwriteSaramaConfig.Consumer.Group.Rebalance.Timeout)
 	closing := a.sub.ctx.Done()
 
