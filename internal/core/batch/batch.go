@@ -68,7 +68,7 @@ func (r *Runner) Try(h *Handler, m *Member) Result {
 		return m.result
 	}
 
-	// An event that has failed before would probably make the whole batch fail.
+	// An event that has failed before or was parked would probably make the whole batch fail.
 	isRetry := hasTried || m.Parker.IsRetry()
 	if !isRetry && !h.isUnsupported.Load() {
 		r.join(h, m, m.inviteNext)

@@ -33,7 +33,8 @@ type Member struct {
 	// hasTriedClaim reports whether the store has been asked to claim the event.
 	hasTriedClaim bool
 
-	// failures counts toward [limits.MaxFailedParts].
+	// failures counts the failed transactions that included the event, and a slow one counts more
+	// than once. At [limits.MaxFailedParts], the event runs alone.
 	failures int
 
 	// released is done when the batch has handed the member back to its delivery.

@@ -16,6 +16,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
+// errOutOfOrder means that an event has to go back to the subscriber, through [Postpone].
 var errOutOfOrder = errors.New("an earlier event with the same ordering key is not settled")
 
 // position is where an event stands among the events with its ordering key. It's what keeps the
@@ -31,9 +32,13 @@ var errOutOfOrder = errors.New("an earlier event with the same ordering key is n
 //
 // A nil position means that the event has no earlier event to wait for, and invites none.
 type position struct {
+	arrival *inbound.Arrival
+
+	// keyQueue is the subscriber's queue of the messages with this ordering key.
 	keyQueue contract.OrderedLine
-	arrival  *inbound.Arrival
-	own      *eventStatus
+
+	// own is this event's status, which is passed to the next event with the invitation.
+	own *eventStatus
 
 	// previous is the status of the event that invited this one, if any.
 	previous *eventStatus

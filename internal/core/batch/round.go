@@ -21,6 +21,7 @@ type round struct {
 	// or a second copy of a fresh event.
 	fresh []*Member
 
+	// commit lets later rounds wait for this one.
 	commit *commit
 
 	// dependencies are other rounds' unfinished commits that contain earlier events with the

@@ -35,6 +35,7 @@ func (r *Runner) runBatch(h *Handler, b *batch, members []*Member) {
 		part := remaining
 		letNextBegin := b.letNextBegin
 		if suspects > 0 {
+			// Try the first half of the suspects, and keep the next batch waiting.
 			part = remaining[:(suspects+1)/2]
 			letNextBegin = func() {}
 		}

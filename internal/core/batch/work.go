@@ -18,9 +18,8 @@ import (
 // work supplies the steps that [transaction.Run] takes between the claim and the commit. Run only
 // knows about the first event's context, so work looks after the others.
 type work struct {
-	*Runner
-
 	handler *Handler
+	tracer  Tracer
 
 	// members and events are parallel slices.
 	members []*Member
@@ -45,8 +44,8 @@ type handlerEvent struct {
 // newWork gives each member a message whose context carries tx and is canceled along with ctx.
 func (r *Runner) newWork(ctx context.Context, h *Handler, tx transaction.Tx, members []*Member) *work {
 	w := &work{
-		Runner:  r,
 		handler: h,
+		tracer:  r.Tracer,
 		members: members,
 		events:  make([]handlerEvent, len(members)),
 	}
@@ -87,8 +86,8 @@ func (*work) Admit() error {
 // Handle implements [transaction.Work] by calling the user's handler with all the messages.
 func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
 	// If the handler panics, the contexts still have to end before the rollback, or a goroutine
-	// that the handler started could write through the pool. The panic takes precedence over the
-	// error.
+	// that the handler started could write through the pool. The error from ending them is ignored,
+	// since the panic already fails the batch.
 	defer func() {
 		const hasSucceeded = false
 		_ = w.endContexts(hasSucceeded)
@@ -100,8 +99,8 @@ func (w *work) Handle(first *handlerctx.Context) ([]*message.Message, error) {
 	}
 
 	var handlerErr error
-	w.Tracer.BatchStarting(w.members[0].Info(), first.BatchIDs)
-	w.Tracer.Handle(w.members[0].Info(), first.Tx, func() {
+	w.tracer.BatchStarting(w.members[0].Info(), first.BatchIDs)
+	w.tracer.Handle(w.members[0].Info(), first.Tx, func() {
 		handlerErr = probeOf(first).aroundHandler(msgs, func() error {
 			return w.handler.handle(msgs)
 		})
@@ -162,7 +161,7 @@ func (w *work) recordResults(end transaction.End, took event.Durations) {
 	for i, m := range w.members {
 		handlerCtx := &w.events[i].ctx
 		end.LogIfCutShort(handlerCtx)
-		w.Tracer.Ended(m.Info(), end.Writes, isCommitted)
+		w.tracer.Ended(m.Info(), end.Writes, isCommitted)
 
 		switch {
 		case isCommitted:

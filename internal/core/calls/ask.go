@@ -61,7 +61,7 @@ func (c *Calls) Check() error {
 }
 
 // schedule makes call the pending call, unless the handler may already have made it under another
-// operation key.
+// operation key. It returns an error if that is still in doubt after [limits.MaxSuspectRuns] runs.
 //
 // A handler whose key is random or contains the time would repeat its call on every run. At first,
 // that looks just like a handler that makes several identical calls in no fixed order. To tell the

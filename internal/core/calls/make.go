@@ -17,7 +17,7 @@ var errInProgress = errors.New("an earlier attempt or another delivery may still
 
 // MakePending obtains and saves the response that the handler's latest run asked for. The caller
 // must not hold a transaction or a connection. If MakePending fails, kind says who caused the
-// error.
+// error. Otherwise, kind has no meaning.
 func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.pending
 	defer func() {
@@ -118,7 +118,7 @@ func (c *Calls) useExistingRecord(ctx context.Context, call *Pending, record *Re
 	return faultKindOf(err), err
 }
 
-// execute makes a call that the ledger has allowed.
+// execute makes a call that the ledger has allowed, and leaves the response in call.response.
 func (c *Calls) execute(ctx context.Context, call *Pending) (fault.Kind, error) {
 	if err := c.checkStillAllowed(ctx, call); err != nil {
 		return c.handleFailure(ctx, call, fmt.Errorf("%w: %w", fault.ErrNotExecuted, err))

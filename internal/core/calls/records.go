@@ -62,6 +62,8 @@ func (c *Calls) tryBegin(ctx, ledgerCtx context.Context, call *Pending) (record 
 	// Set the deadline first, so that it expires before the ledger lets anyone else make the call.
 	call.deadline = time.Now().Add(call.Timeout)
 
+	// If the ledger may still have our record of an unmade call, send the intent from markUnmade,
+	// which keeps that record deletable.
 	intent, isUnmade := c.unmade[call.ID]
 	if !isUnmade {
 		intent = call.Intent

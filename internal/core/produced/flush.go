@@ -26,10 +26,7 @@ func (t *Tracker) Flush() error {
 			// The time for the last acks only starts once the handlers have returned.
 			deadline = time.Now().Add(limits.CloseTimeout)
 		} else {
-			ctx, cancel := context.WithDeadline(context.Background(), deadline)
-			isPublishing, err := t.deletePublished(ctx)
-			cancel()
-
+			isPublishing, err := t.deletePublishedBy(deadline)
 			if err != nil {
 				return err
 			}
@@ -41,6 +38,14 @@ func (t *Tracker) Flush() error {
 		wait.Backoff(context.Background(), limits.FirstBackoff, 1)
 	}
 	return nil
+}
+
+// deletePublishedBy is like deletePublished, but gives up at the deadline.
+func (t *Tracker) deletePublishedBy(deadline time.Time) (isPublishing bool, err error) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+
+	return t.deletePublished(ctx)
 }
 
 // Expect counts the deliveries that may still return messages, so that [Tracker.Flush] can wait for

@@ -23,7 +23,10 @@ type Neighbours interface {
 type leftoverOwner uint8
 
 const (
+	// ownerNone means that the original handler isn't running here, and that this handler doesn't
+	// replace it. Another handler's job may still take the messages over.
 	ownerNone leftoverOwner = iota
+
 	ownerThisHandler
 	ownerOtherHandler
 )

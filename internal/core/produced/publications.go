@@ -140,8 +140,8 @@ type publication struct {
 	// then.
 	isDeadLetter func() bool
 
-	// onIntercepted, if set, is called when the messages are about to be deleted with
-	// statusUnknown.
+	// onIntercepted, if set, is called if the messages are about to be deleted without having
+	// reached [Tracker.Publish], which means that other middleware intercepted them.
 	onIntercepted func()
 
 	hasTriedDelete bool

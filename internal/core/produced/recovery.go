@@ -47,7 +47,8 @@ type recovery struct {
 	// once.
 	logged map[event.Key]bool
 
-	// orphans marks the origins that no handler in this process is responsible for.
+	// orphans marks the origins whose messages have no known owner. This handler must not publish
+	// them, so it skips their events without looking them up.
 	orphans map[origin]bool
 
 	// skippedOrphans is how many orphaned events the previous pass skipped. The next pass reads
