@@ -11,9 +11,14 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// breakerThreshold is the number of consecutive failures that open a [Breaker]. A healthy service
-// rarely fails this often by chance.
-const breakerThreshold = 5
+const (
+	// breakerThreshold is the number of consecutive failures that open a [Breaker]. A healthy
+	// service rarely fails this often by chance.
+	breakerThreshold = 5
+
+	// breakerTrialInterval is how often an open [Breaker] lets a call through.
+	breakerTrialInterval = defaultPollInterval
+)
 
 // Breaker is a circuit breaker that stops new events from calling a service that's down. Without
 // it, every event makes one failed call before it's parked, because parking can't tell in advance
@@ -59,7 +64,7 @@ func (b *Breaker) admit() error {
 	defer b.mu.Unlock()
 
 	isOpen := b.failures >= breakerThreshold
-	if isOpen && time.Since(b.lastCall) < defaultPollInterval {
+	if isOpen && time.Since(b.lastCall) < breakerTrialInterval {
 		return fmt.Errorf("not called, because earlier calls failed: %w", b.lastErr)
 	}
 

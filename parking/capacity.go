@@ -66,10 +66,18 @@ type capacityShare struct {
 	retries int
 }
 
+// attemptSource is where an attempt's message comes from.
+type attemptSource int
+
+const (
+	fromBroker attemptSource = iota
+	fromRetry
+)
+
 // permit is a request to run one attempt.
 type permit struct {
-	share   *capacityShare
-	isRetry bool
+	share  *capacityShare
+	source attemptSource
 
 	// granted is closed when the attempt may run.
 	granted chan struct{}
@@ -94,8 +102,8 @@ func joinCapacity(owner message.Subscriber, announced int) *capacityShare {
 }
 
 // acquire blocks until an attempt may run. The caller must call release, even after an error.
-func (s *capacityShare) acquire(ctx context.Context, isRetry bool) (release func(), err error) {
-	p := &permit{share: s, isRetry: isRetry, granted: make(chan struct{})}
+func (s *capacityShare) acquire(ctx context.Context, source attemptSource) (release func(), err error) {
+	p := &permit{share: s, source: source, granted: make(chan struct{})}
 	s.capacity.enqueue(p)
 
 	release = func() {
@@ -217,7 +225,7 @@ func (c *capacity) hasRoomLocked(share *capacityShare) bool {
 func (c *capacity) countLocked(p *permit, delta int) {
 	c.running += delta
 	p.share.permits += delta
-	if p.isRetry {
+	if p.source == fromRetry {
 		p.share.retries += delta
 	}
 }

@@ -110,9 +110,8 @@ func (h *messageHooks) AwaitPermit(ctx context.Context, subscriberID string) (do
 		return func() {}, err
 	}
 
-	isRetry := h.retry != nil
-	if !isRetry {
-		return h.sub.capacityShare.acquire(ctx, isRetry)
+	if h.retry == nil {
+		return h.sub.capacityShare.acquire(ctx, fromBroker)
 	}
 
 	release, wasPoolFull, err := h.sub.poolShare.acquire(ctx)

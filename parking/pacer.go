@@ -37,7 +37,8 @@ type pacer struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 
-	// extraWorkers is the number of recent successes minus the number of recent failures.
+	// extraWorkers is how far successes have raised the worker limit above its starting value. It's
+	// never negative, and workerLimit caps it.
 	extraWorkers int
 
 	successes   int
@@ -61,6 +62,7 @@ func (p *pacer) workerLimit(concurrency, poolSize int) int {
 	base := max(min(concurrency, poolSize)/baseWorkersDivisor, minWorkers)
 	ceiling := max(concurrency, minWorkers)
 
+	// Store the capped value, so that failures lower the limit even after a long run of successes.
 	p.extraWorkers = min(p.extraWorkers, ceiling-base)
 	return base + p.extraWorkers
 }

@@ -101,10 +101,9 @@ func joinPool(pool parked.Pool, capacityShare *capacityShare) *poolShare {
 // acquire blocks until a retry has both a permit from its [capacity] and a connection, and reports
 // whether it had to wait for the connection. The caller must call release, even after an error.
 func (s *poolShare) acquire(ctx context.Context) (release func(), wasFull bool, err error) {
-	const isRetry = true
-
-	// This only fails if ctx is done, in which case nothing below blocks.
-	releasePermit, err := s.capacityShare.acquire(ctx, isRetry)
+	// There's no need to return early on an error. It means that ctx is done, so nothing below
+	// blocks, and every path returns the context's error.
+	releasePermit, err := s.capacityShare.acquire(ctx, fromRetry)
 
 	s.requestConnection()
 	select {
@@ -121,7 +120,7 @@ func (s *poolShare) acquire(ctx context.Context) (release func(), wasFull bool, 
 		return s.cancelRequest, true, ctx.Err()
 	}
 
-	releasePermit, err = s.capacityShare.acquire(ctx, isRetry)
+	releasePermit, err = s.capacityShare.acquire(ctx, fromRetry)
 	return s.releaseFunc(releasePermit), true, err
 }
 
@@ -234,7 +233,7 @@ func (l *poolLimiter) canGrantLocked(share *poolShare) bool {
 }
 
 // hasRoomLocked reports whether share may start another retry, given that at most limit retries may
-// run at once. The limit applies to the shares that use the capacity scope, or to all shares if
+// run at once. The limit applies to the shares whose capacity is scope, or to all shares if
 // scope is nil.
 func (l *poolLimiter) hasRoomLocked(share *poolShare, limit int, scope *capacity) bool {
 	free := limit

@@ -79,6 +79,7 @@ func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 
 		events, err := p.lease(queryCtx, s.sub, limit)
 		if err != nil {
+			// There may still be events, so let a later poll try again.
 			p.budget = 0
 			p.isExhausted = false
 			s.sub.log.tableError(ctx, err)

@@ -12,7 +12,7 @@ type registry[K comparable, V any] struct {
 }
 
 // join returns the value for key, calling create if nobody is using one yet. The caller must call
-// leave exactly once, which reports whether it dropped the last reference.
+// leave exactly once. Its result reports whether that call dropped the last reference.
 func (r *registry[K, V]) join(key K, create func() V) (value V, leave func() (wasLast bool)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

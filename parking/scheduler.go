@@ -234,7 +234,8 @@ func (s *scheduler) countWorker(leased *parked.Leased) {
 }
 
 // runRetries is the worker for a due event. It retries that event and then the ones waiting behind
-// it, until one of them fails.
+// it, until one of them fails. It also stops after [maxEventsPerWorker] events, or after one that
+// may crash the process.
 func (s *scheduler) runRetries(ctx context.Context, first *parked.Leased) {
 	leased := first
 	for count := 1; leased != nil; count++ {

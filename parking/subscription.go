@@ -15,6 +15,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
+// firstHeartbeatTimeout limits how long a busy table can delay a handler's startup.
+const firstHeartbeatTimeout = defaultPollInterval
+
 // subscription merges the broker's messages with the retries of one handler's parked events, and
 // delivers both to the router on a single channel. It's the center of the package:
 //
@@ -40,7 +43,7 @@ type subscription struct {
 	// out is the channel that the router reads.
 	out chan *message.Message
 
-	// pause is nil unless an operator can pause the handler.
+	// pause is nil unless an operator can pause the handler. A nil switch is never on.
 	pause *pause.Switch
 
 	// capacityShare is set by subscribe and poolShare by run, both before the first message is
@@ -139,7 +142,7 @@ func (s *subscription) newCapacityCallback() contract.CapacityFunc {
 // handlers one after another, so doing this synchronously takes only one connection for all of
 // them. If the table is busy, the poller writes the heartbeat later.
 func (s *subscription) writeFirstHeartbeat(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, defaultPollInterval)
+	ctx, cancel := context.WithTimeout(ctx, firstHeartbeatTimeout)
 	defer cancel()
 
 	if err := s.table.Serve(ctx, s.name); err != nil {

@@ -68,8 +68,9 @@ type Failure struct {
 	// Failures is the number of those attempts that count toward the retry limit.
 	Failures int
 
-	// IsAside sets the event aside, so that later events don't wait for it. A conflict is one
-	// example. The event stays aside for as long as it's parked.
+	// IsAside sets the event aside, so that later events don't wait for it. One example is a
+	// conflict, which is a message that reuses another event's ID. The event stays aside for as
+	// long as it's parked.
 	IsAside bool
 
 	// DespiteClaim parks the event even if its event ID has a committed claim, as a conflict's

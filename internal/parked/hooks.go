@@ -18,7 +18,7 @@ type HooksKey struct{}
 // drive the hooks directly, but uses a [Parker], which calls them in this order:
 //
 //  1. Begin, when the message reaches the middleware.
-//  2. AwaitPermit, Identify and Gate, before each attempt to claim the event.
+//  2. AwaitPermit, Identify (for a retry) and Gate, before each attempt to claim the event.
 //  3. Park, if the event has failed or has to wait behind another.
 //  4. End, when the middleware returns.
 //  5. NotPublished, if the router then fails to publish the messages that a retry returned.

@@ -195,7 +195,8 @@ func (p *Parker) Waited() time.Duration {
 		return 0
 	}
 
-	// Such an event may already have had a claim, which kept aging while the event was parked.
+	// With either flag, the event ID may already have had a claim, which kept aging while the event
+	// was parked.
 	retry := p.hooks.Retry()
 	if retry.IsAside || retry.DespiteClaim {
 		return 0

@@ -85,7 +85,8 @@ type Table interface {
 	// first event of its ordering key. An event for which [Leased.MayCrash] is true is always
 	// returned alone.
 	//
-	// If COMMIT gets no response, Lease still returns the events, although they may not be leased.
+	// Lease never returns both events and an error. If COMMIT gets no response, it returns the
+	// events, although they may not be leased.
 	Lease(ctx context.Context, name string, limit int, lease time.Duration) ([]Leased, error)
 
 	// Probe is like Lease, but for [Unavailable] events. All of them come from one error group, the
@@ -107,10 +108,6 @@ type Table interface {
 	// after Reschedule.
 	Hold(ctx context.Context, e Leased, d time.Duration) error
 
-	// Content returns the stored message with each part truncated to maxBytes, or nil if the event
-	// is gone.
-	Content(ctx context.Context, id int64, maxBytes int) (*Content, error)
-
 	// Reschedule records another failure and ends the lease. If an operator has corrected the event
 	// since e was read, it only ends the lease.
 	Reschedule(ctx context.Context, e Leased, f Failure) error
@@ -124,6 +121,7 @@ type Table interface {
 // Pool describes a connection pool. Stores that share a pool return equal values, so a Pool can be
 // used as a map key.
 type Pool struct {
+	// ID is a comparable value that identifies the pool.
 	ID any
 
 	// Size is how many events can have a connection at once.
