@@ -2,159 +2,223 @@ package parkedevents
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"database/sql"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 
+	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
 )
 
 // Correct implements [parked.Operator].
-func (p *Table) Correct(ctx context.Context, c parked.Correction) error {
-	// A correction that is declined is not an error of the transaction, which would cost its connection.
-	var declined error
-	_, err := p.change(ctx, p.events, func(conn tables.Conn) ([]audit.Subject, error) {
-		// The first check spares the person the wait for a retry that has its lease. If a retry has lost that, only its claim shows that
-		// it runs. The second check sees what has happened during the wait.
-		m, err := p.readMessage(ctx, conn, c.ID, 0)
-		if declined = m.check(c); err != nil || declined != nil {
-			return nil, err
-		}
-		awaited := m.claim.Key
-		if _, err := p.awaitClaim(ctx, conn, awaited); err != nil {
-			return nil, err
-		}
-		t, err := p.lockName(ctx, conn, c.Name)
-		if err != nil {
-			return nil, err
-		}
-		m, err = p.readMessage(ctx, conn, c.ID, maxMessageBytes)
-		if declined = m.check(c); declined == nil && !bytes.Equal(notesOf(m.notes).Payload(m.payload), c.Replaces) {
-			declined = parked.ErrChanged
-		}
-		if err != nil || declined != nil {
-			return nil, err
-		}
-		// A retry has saved another event ID meanwhile, and may hold that claim.
-		if m.claim.Key != awaited {
-			return nil, errChanged
-		}
-		// The record needs the notes, which are smaller before the correction.
-		subjects, err := t.subjects(ctx, []row{m.row})
-		if err != nil {
-			return nil, err
-		}
-		return subjects, t.correct(ctx, m.row, m.notes, c.Payload)
+func (t *Table) Correct(ctx context.Context, c parked.Correction) error {
+	var result correctionResult
+	_, err := t.transactAudited(ctx, t.eventLimit, func(conn tables.Conn) ([]audit.Subject, error) {
+		var err error
+		result, err = t.correctInTx(ctx, conn, c)
+		return result.corrected, err
 	})
 	if errors.Is(err, tables.ErrTooLong) {
-		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; shorten it, or raise that", parked.ErrDeclined)
+		return fmt.Errorf("%w: the payload does not fit into max_allowed_packet of the server; "+
+			"shorten it, or raise that", parked.ErrDeclined)
 	}
-	return cmp.Or(tables.Describe("correct a parked event", err), declined)
+	if err != nil {
+		return tables.Describe("correct a parked event", err)
+	}
+	return result.declined
 }
 
-// selectMessage counts the retry of a message without an event ID as running until its end is saved. An older release does not save the
-// ID that it claims, so that claim cannot be found.
+type correctionResult struct {
+	// corrected describes the event for the audit log, if it was changed.
+	corrected []audit.Subject
+
+	// declined says why the event wasn't changed. It isn't returned as the transaction's error,
+	// because a failed transaction loses its connection.
+	declined error
+}
+
+func declineCorrection(reason error) correctionResult {
+	return correctionResult{declined: reason}
+}
+
+// correctInTx waits until no retry of the event is running, and then applies the correction.
+func (t *Table) correctInTx(ctx context.Context, conn tables.Conn, c parked.Correction) (correctionResult, error) {
+	// Check before taking any locks, so that the operator doesn't have to wait for a retry that
+	// visibly holds a lease.
+	const withoutContent = 0
+	msg, err := t.readMessage(ctx, conn, c.ID, withoutContent)
+	if err != nil {
+		return correctionResult{}, err
+	}
+	if reason := msg.checkCorrectable(c); reason != nil {
+		return declineCorrection(reason), nil
+	}
+
+	// A retry may still be running after losing its lease, and then only its claim reveals it.
+	if _, err := t.lockClaim(ctx, conn, msg.claim.Key); err != nil {
+		return correctionResult{}, err
+	}
+
+	tx, err := t.lockName(ctx, conn, c.Name)
+	if err != nil {
+		return correctionResult{}, err
+	}
+	return tx.correctIfUnchanged(ctx, c, msg.claim.Key)
+}
+
+// correctIfUnchanged checks the event again, since it may have changed while we waited for the
+// locks, and saves the correction.
+func (tx nameTx) correctIfUnchanged(
+	ctx context.Context, c parked.Correction, lockedClaim idempotency.Key,
+) (correctionResult, error) {
+	msg, err := tx.readMessage(ctx, tx.conn, c.ID, maxMessageBytes)
+	if err != nil {
+		return correctionResult{}, err
+	}
+	if reason := msg.checkCorrectable(c); reason != nil {
+		return declineCorrection(reason), nil
+	}
+
+	currentPayload := decodeNotes(msg.notes).Payload(msg.payload)
+	if !bytes.Equal(currentPayload, c.Replaces) {
+		return declineCorrection(parked.ErrChanged), nil
+	}
+	if msg.claim.Key != lockedClaim {
+		// A retry has saved a different event ID in the meantime, and may be holding that claim.
+		return correctionResult{}, errRestartTx
+	}
+
+	// This reads the notes, so do it before the correction makes them larger.
+	subjects, err := tx.auditSubjects(ctx, []row{msg.row})
+	if err != nil {
+		return correctionResult{}, err
+	}
+
+	if err := tx.saveCorrection(ctx, msg, c.Payload); err != nil {
+		return correctionResult{}, err
+	}
+	return correctionResult{corrected: subjects}, nil
+}
+
+// saveCorrection stores the payload in the event's notes, and counts the added bytes toward the
+// limits.
+func (tx nameTx) saveCorrection(ctx context.Context, msg storedMessage, payload []byte) error {
+	if err := tx.invalidateWaitingRetries(ctx, msg.id); err != nil {
+		return err
+	}
+
+	notes := withCorrection(msg.notes, payload)
+	growth := usage{bytes: int64(len(notes) - len(msg.notes))}
+	saveNotes := tx.expand("update {schema}idempotency_parked set context = ?, bytes = bytes + ? where id = ?")
+	if err := tx.exec(ctx, saveNotes, notes, growth.bytes, msg.id); err != nil {
+		return err
+	}
+
+	// An event ID that a retry saved may have come from the payload we're replacing. Nothing has
+	// committed under that ID, so the next retry is free to find a different one.
+	if msg.hadNoID {
+		if err := tx.exec(ctx, tx.forgetID, hashEvent(tx.name, ""), msg.id); err != nil {
+			return err
+		}
+	}
+
+	if msg.state != parked.Behind {
+		if err := tx.makeDue(ctx, []row{msg.row}); err != nil {
+			return err
+		}
+	}
+
+	if err := tx.addToQueueTotal(ctx, &msg.row, growth); err != nil {
+		return err
+	}
+	return tx.exec(ctx, tx.addUsage, 0, growth.bytes, tx.name)
+}
+
+// invalidateWaitingRetries keeps a retry that's waiting for our claim lock from missing the
+// correction. Above Read Committed, that retry has a snapshot from before this transaction. Once
+// we've locked the row FOR UPDATE, PostgreSQL refuses the retry the weaker lock in
+// [Statements.Outdated], so the retry starts over.
+func (tx nameTx) invalidateWaitingRetries(ctx context.Context, id int64) error {
+	query := tx.expand("select id from {schema}idempotency_parked where id = ? limit 1 {forUpdate}")
+	return tx.conn.Scan(ctx, query, []any{id}, new(int64))
+}
+
+// addToQueueTotal adds growth to the totals of the queue that r belongs to.
+func (tx nameTx) addToQueueTotal(ctx context.Context, r *row, growth usage) error {
+	if r.state != parked.Behind {
+		return tx.updateHead(ctx, r, r.queueTotal.plus(growth))
+	}
+
+	head, err := tx.findHead(ctx, r.queueHash)
+	if err != nil {
+		return err
+	}
+	if head == nil {
+		return errRestartTx
+	}
+	return tx.updateHead(ctx, head, head.queueTotal.plus(growth))
+}
+
+// storedMessage is a row together with everything needed to decide on a correction.
+type storedMessage struct {
+	row
+
+	isRunning bool
+	hasClaim  bool
+	notes     []byte
+	payload   []byte
+}
+
+// selectMessage returns the fields that [storedMessage] adds to a row.
+//
+// If the message has no event ID, its retry counts as running until the outcome is saved, even
+// after the lease expires. Older releases don't save the ID that they claim, so we couldn't wait
+// for that claim.
 const selectMessage = `select held_until > {now} or event_id = '' and leases > 0, despite_claim or (
 		select count(*) from {schema}idempotency_claim c where c.subscriber_id = p.subscriber_id and c.event_id = p.event_id
 	) > 0, {bytes substr(context, 1, ?)}, {bytes substr(payload, 1, ?)} from {schema}idempotency_parked p where id = ? limit 1`
 
-// storedMessage has what a correction needs.
-type storedMessage struct {
-	row
-	isRunning, hasClaim bool
-	notes, payload      []byte
-}
-
-// readMessage returns the zero value if the event is gone. It cuts the notes and the payload after maxBytes.
-func (p *Table) readMessage(ctx context.Context, conn tables.Conn, id int64, maxBytes int) (m storedMessage, err error) {
-	rows, err := queryAll(ctx, conn, scanRow, p.readRow, id)
-	if err != nil || len(rows) == 0 {
-		return m, err
+// readMessage reads an event, truncating its notes and payload to maxBytes each. It returns the
+// zero value if the event is gone.
+func (t *Table) readMessage(ctx context.Context, conn tables.Conn, id int64, maxBytes int) (storedMessage, error) {
+	r, err := findRow(ctx, conn, t.readRow, id)
+	if err != nil || r == nil {
+		return storedMessage{}, err
 	}
-	m.row = rows[0]
-	err = conn.Scan(ctx, p.expand(selectMessage), []any{maxBytes, maxBytes, id},
-		&m.isRunning, &m.hasClaim, tables.Bytes{To: &m.notes}, tables.Bytes{To: &m.payload})
+
+	msg := storedMessage{row: *r}
+	err = conn.Scan(ctx, t.expand(selectMessage), []any{maxBytes, maxBytes, id},
+		&msg.isRunning, &msg.hasClaim, tables.Bytes{To: &msg.notes}, tables.Bytes{To: &msg.payload})
 	if errors.Is(err, sql.ErrNoRows) {
 		return storedMessage{}, nil
 	}
-	return m, err
+	return msg, err
 }
 
-// check returns why the event cannot be corrected now, or nil.
-func (m storedMessage) check(c parked.Correction) error {
+// checkCorrectable returns the reason why the event can't be corrected right now, or nil.
+func (m storedMessage) checkCorrectable(c parked.Correction) error {
+	isGone := m.id == 0 || m.name != c.Name
+	isSetAsideWithID := m.queueHash == "" && m.claim.EventID != "" && !m.hadNoID
+
 	switch {
-	case m.id == 0 || m.name != c.Name:
+	case isGone:
 		return parked.ErrChanged
+
 	case m.isRunning:
 		return fmt.Errorf("%w: a retry of the event is running; try again when it has ended", parked.ErrDeclined)
+
 	case m.hasClaim:
-		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; look it up, and follow the advice there", parked.ErrDeclined)
-	// A new time in the payload could take an old event past the replay horizon.
-	case m.line == "" && m.claim.EventID != "" && !m.hadNoID:
-		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; check its effects by hand", parked.ErrDeclined)
+		return fmt.Errorf("%w: this event ID was processed, skipped or discarded before; "+
+			"look it up, and follow the advice there", parked.ErrDeclined)
+
+	case isSetAsideWithID:
+		// A newer timestamp in the corrected payload could get an old event past the replay
+		// horizon.
+		return fmt.Errorf("%w: the replay horizon has refused the event, so it may have been processed; "+
+			"check its effects by hand", parked.ErrDeclined)
 	}
 	return nil
-}
-
-// correct adds the payload to the notes of a row, and lets it count for the limits.
-func (t nameTx) correct(ctx context.Context, r row, notes, payload []byte) error {
-	// Above Read Committed, a retry whose claim waits for this transaction has an older snapshot. After this lock, PostgreSQL refuses
-	// the weaker lock of [Statements.Outdated] to that retry, which then begins again.
-	if err := t.conn.Scan(ctx, t.expand("select id from {schema}idempotency_parked where id = ? limit 1 {forUpdate}"), []any{r.id}, new(int64)); err != nil {
-		return err
-	}
-	corrected := withCorrection(notes, payload)
-	growth := usage{bytes: int64(len(corrected) - len(notes))}
-	if err := t.exec(ctx, t.expand("update {schema}idempotency_parked set context = ?, bytes = bytes + ? where id = ?"), corrected, growth.bytes, r.id); err != nil {
-		return err
-	}
-	// The ID may have come from the payload that is replaced. Nothing has committed under it, so the next retry may find another.
-	if r.hadNoID {
-		if err := t.exec(ctx, t.forgetID, hashOf(t.name, ""), r.id); err != nil {
-			return err
-		}
-	}
-	first, err := &r, error(nil)
-	if r.state == parked.Behind {
-		first, err = t.findRow(ctx, t.readFirst, r.line, 0)
-	} else {
-		err = t.execOn(ctx, []row{r}, makeDue)
-	}
-	if err != nil || first == nil {
-		return cmp.Or(err, errChanged)
-	}
-	if err := t.lead(ctx, first, first.lineTotal.plus(growth)); err != nil {
-		return err
-	}
-	return t.exec(ctx, t.addUsage, 0, growth.bytes, t.name)
-}
-
-// withCorrection sets [parked.Notes.Correction], and keeps the fields that only a later release knows.
-func withCorrection(notes, payload []byte) []byte {
-	var stored map[string]json.RawMessage
-	// Notes that cannot be read are of no use, and marshaling cannot fail for these types.
-	if _ = json.Unmarshal(notes, &stored); stored == nil {
-		stored = make(map[string]json.RawMessage)
-	}
-	// Package json would make several copies of a large payload.
-	delete(stored, "correction")
-	others, _ := json.Marshal(stored)
-	notes = make([]byte, 0, base64.StdEncoding.EncodedLen(len(payload))+len(others)+len(`"correction":"",`))
-	notes = append(base64.StdEncoding.AppendEncode(append(notes, `{"correction":"`...), payload), '"')
-	if len(stored) > 0 {
-		notes = append(notes, ',')
-	}
-	return append(notes, others[1:]...)
-}
-
-// notesOf ignores notes that cannot be read, so that their event can still be shown and discarded. Each retry logs them.
-func notesOf(stored []byte) (n parked.Notes) {
-	_ = json.Unmarshal(stored, &n)
-	return n
 }

@@ -3,7 +3,6 @@ package parkedevents
 import (
 	"context"
 	"database/sql"
-	"slices"
 	"strconv"
 	"time"
 
@@ -11,119 +10,196 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// maxFinished bounds the events that one transaction deletes, because parking waits for it.
-const maxFinished = 32
+// maxFinishBatch limits how many events one transaction finishes, because [Table.Park] has to wait
+// for that transaction.
+const maxFinishBatch = 32
 
-// finishing is one call of [Table.Finish].
-type finishing struct {
-	parked.Leased
-	lease time.Duration
-	// next is valid once done has delivered nil.
+// finishRequest is one call to [Table.Finish].
+type finishRequest struct {
+	event parked.Leased
+
+	// nextLease is how long to lease the next event in the queue, or zero not to lease it.
+	nextLease time.Duration
+
+	// next is the event that was leased, if any. It's valid only after the transaction has
+	// succeeded.
 	next *parked.Leased
+
+	// done receives the result of the transaction if another call ran it.
 	done chan error
 }
 
-// Finish implements [parked.Table]. Workers share a transaction, or the row of their name would bound the rate of all instances.
-func (p *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (*parked.Leased, error) {
-	q := p.queueOf(e.Name)
-	f := &finishing{Leased: e, lease: max(lease, 0), done: make(chan error, 1)}
-	err := p.finishIn(ctx, q, f)
-	// The event or the context of another worker may have caused the error, so the second try shares nothing.
+// Finish implements [parked.Table].
+//
+// Finishing an event takes the name's lock, so one transaction per event would cap the retry rate
+// of all instances combined. Concurrent calls therefore commit as a group: one becomes the leader,
+// and finishes the events of all the calls that are waiting by the time it has the lock.
+func (t *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration) (*parked.Leased, error) {
+	c := t.coordinatorFor(e.Name)
+	req := &finishRequest{event: e, nextLease: max(lease, 0), done: make(chan error, 1)}
+
+	err := t.finishTogether(ctx, c, req)
 	if err != nil && ctx.Err() == nil {
-		err = p.finishIn(ctx, queue{leader: q.leader}, f)
+		// The error may have been caused by another call's event or context.
+		err = t.finishAlone(ctx, c, req)
 	}
 	if err != nil {
 		return nil, tables.Describe("delete a parked event", err)
 	}
-	return f.next, nil
+	return req.next, nil
 }
 
-// finishIn hands f to the leader, or becomes the leader.
-func (p *Table) finishIn(ctx context.Context, q queue, f *finishing) error {
+// finishTogether hands the request to the current leader or becomes the leader, whichever is
+// possible first.
+func (t *Table) finishTogether(ctx context.Context, c coordinator, req *finishRequest) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case q.waiting <- f:
+
+	case c.finishRequests <- req:
+		return req.waitForLeader(ctx)
+
+	case c.finishLock <- struct{}{}:
+		defer func() { <-c.finishLock }()
+		return t.finishAsLeader(ctx, req, c.finishRequests)
+	}
+}
+
+// finishAlone finishes the request in a transaction that it shares with no other call.
+func (t *Table) finishAlone(ctx context.Context, c coordinator, req *finishRequest) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+
+	case c.finishLock <- struct{}{}:
+		defer func() { <-c.finishLock }()
+		return t.finishAsLeader(ctx, req, nil)
+	}
+}
+
+func (r *finishRequest) waitForLeader(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case err := <-r.done:
+		return err
+	}
+}
+
+// finishAsLeader runs one transaction for the caller's own request and for those on the waiting
+// channel, which may be nil. The caller must hold [coordinator.finishLock].
+func (t *Table) finishAsLeader(ctx context.Context, own *finishRequest, waiting <-chan *finishRequest) error {
+	batch := []*finishRequest{own}
+	err := t.withNameLock(ctx, own.event.Name, func(tx nameTx) error {
+		batch = appendWaiting(batch, waiting)
+		return tx.finishBatch(ctx, batch)
+	})
+
+	followers := batch[1:]
+	for _, req := range followers {
+		req.done <- err
+	}
+	return err
+}
+
+// appendWaiting fills the batch with the requests that are already waiting, without blocking.
+func appendWaiting(batch []*finishRequest, waiting <-chan *finishRequest) []*finishRequest {
+	for len(batch) < maxFinishBatch {
 		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case err := <-f.done:
+		case req := <-waiting:
+			batch = append(batch, req)
+		default:
+			return batch
+		}
+	}
+	return batch
+}
+
+// finishBatch deletes the batch's events, and leases the events behind them where requested.
+func (tx nameTx) finishBatch(ctx context.Context, batch []*finishRequest) error {
+	// Clear the results of any earlier transaction that failed.
+	for _, req := range batch {
+		req.next = nil
+	}
+
+	if tx.finish != "" {
+		return tx.finishInOneStatement(ctx, batch)
+	}
+
+	finished, err := tx.findFinished(ctx, batch)
+	if err != nil || len(finished) == 0 {
+		return err
+	}
+
+	heads, err := tx.deleteRows(ctx, finished)
+	if err != nil {
+		return err
+	}
+	return tx.leaseNewHeads(ctx, batch, finished, heads)
+}
+
+// findFinished returns the rows that still hold the batch's events.
+func (tx nameTx) findFinished(ctx context.Context, batch []*finishRequest) ([]row, error) {
+	ids := make([]int64, len(batch))
+	for i, req := range batch {
+		ids[i] = req.event.ID
+	}
+	return tx.findRows(ctx, tx.conn, ids, func(r row) bool { return requestFor(batch, r) != nil })
+}
+
+// leaseNewHeads leases the event that followed each finished row, and stores it in that row's
+// request. heads is the result of [nameTx.deleteRows].
+func (tx nameTx) leaseNewHeads(
+	ctx context.Context, batch []*finishRequest, finished []row, heads map[string]*row,
+) error {
+	byDuration := make(map[time.Duration][]*parked.Leased)
+	for _, r := range finished {
+		req := requestFor(batch, r)
+		head := heads[r.queueHash]
+		if head != nil && req.nextLease > 0 {
+			req.next = &parked.Leased{ID: head.id}
+			byDuration[req.nextLease] = append(byDuration[req.nextLease], req.next)
+		}
+	}
+
+	for duration, events := range byDuration {
+		if err := tx.leaseAndLoad(ctx, events, duration); err != nil {
 			return err
 		}
-	case q.leader <- struct{}{}:
-		defer func() { <-q.leader }()
 	}
-	all := []*finishing{f}
-	err := p.withLock(ctx, f.Name, func(t nameTx) error {
-		all = q.addWaiting(all)
-		for _, f := range all {
-			f.next = nil
-		}
-		if p.finish != "" {
-			return t.finishAtOnce(ctx, all)
-		}
-		return t.finishInSteps(ctx, all)
-	})
-	for _, other := range all[1:] {
-		other.done <- err
-	}
-	return err
+	return nil
 }
 
-func (q queue) addWaiting(all []*finishing) []*finishing {
-	for len(all) < maxFinished {
-		select {
-		case f := <-q.waiting:
-			all = append(all, f)
-		default:
-			return all
+// requestFor returns the first request that finishes the row, or nil. If a lease has expired, two
+// workers may finish the same row, and only the first gets the next event.
+func requestFor(batch []*finishRequest, r row) *finishRequest {
+	for _, req := range batch {
+		if r.matchesLease(req.event) {
+			return req
 		}
 	}
-	return all
+	return nil
 }
 
-// finishAtOnce is [nameTx.finishInSteps] in one statement.
-func (t nameTx) finishAtOnce(ctx context.Context, all []*finishing) error {
-	var ids, events, leases []string
-	for _, f := range all {
-		id := strconv.FormatInt(f.ID, 10)
-		ids, events = append(ids, id), append(events, hashOf(f.Name, f.EventID)+id)
-		leases = append(leases, strconv.FormatInt(f.lease.Microseconds(), 10))
+// finishInOneStatement does all the work of [nameTx.finishBatch] with [finishOnPostgreSQL].
+func (tx nameTx) finishInOneStatement(ctx context.Context, batch []*finishRequest) error {
+	var ids, hashesWithIDs, leaseMicros []string
+	for _, req := range batch {
+		id := strconv.FormatInt(req.event.ID, 10)
+		ids = append(ids, id)
+		hashesWithIDs = append(hashesWithIDs, hashEvent(req.event.Name, req.event.EventID)+id)
+		leaseMicros = append(leaseMicros, strconv.FormatInt(req.nextLease.Microseconds(), 10))
 	}
-	_, err := queryAll(ctx, t.conn, func(rows *sql.Rows, next *parked.Leased) error {
-		var position int
-		err := scanLeased(rows, next, &position)
-		if err == nil {
-			all[position-1].next = next
-		}
-		return err
-	}, t.finish, ids, events, leases, t.name, t.revision)
-	return err
-}
 
-func (t nameTx) finishInSteps(ctx context.Context, all []*finishing) error {
-	// If a lease has expired, two workers may finish one row. Only the first gets the next event.
-	indexOf := func(r row) int { return slices.IndexFunc(all, func(f *finishing) bool { return r.is(f.Leased) }) }
-	c := choice{applies: func(r row) bool { return indexOf(r) >= 0 }}
-	for _, f := range all {
-		c.ids = append(c.ids, f.ID)
-	}
-	gone, err := t.chosen(ctx, t.conn, c)
-	if len(gone) == 0 || err != nil {
-		return err
-	}
-	firsts, err := t.removeAll(ctx, gone)
-	byLease := make(map[time.Duration][]*parked.Leased)
-	for _, r := range gone {
-		if f, first := all[indexOf(r)], firsts[r.line]; first != nil && f.lease > 0 {
-			f.next = &parked.Leased{ID: first.id}
-			byLease[f.lease] = append(byLease[f.lease], f.next)
+	scanIntoRequest := func(rows *sql.Rows, next *parked.Leased) error {
+		var position int // SQL arrays start at 1
+		if err := scanLeased(rows, next, &position); err != nil {
+			return err
 		}
+		batch[position-1].next = next
+		return nil
 	}
-	for lease, events := range byLease {
-		if err == nil {
-			err = t.lease(ctx, events, lease)
-		}
-	}
+
+	_, err := queryAll(ctx, tx.conn, scanIntoRequest, tx.finish, ids, hashesWithIDs, leaseMicros, tx.name, tx.revision)
 	return err
 }

@@ -4,180 +4,149 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
-	"time"
 
-	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
-	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
 )
 
-var (
-	errNoParking      = fmt.Errorf("%w: the tables idempotency_parked and idempotency_parked_name are missing; create the store with Open, run parking.Migrate or idempotency migrate, or apply the file of idempotency write-migrations", errors.ErrUnsupported)
-	errShardedParking = fmt.Errorf("%w: parking does not work with WithShardKey; use PoisonQueue", errors.ErrUnsupported)
-)
+// Serve implements [parked.Table]. It records a heartbeat to show that an instance is retrying the
+// name's events, and repairs queues that are blocked for no reason.
+func (t *Table) Serve(ctx context.Context, name string) error {
+	const action = "look after parked events"
 
-// Migrate implements [parked.Table].
-func (p *Table) Migrate(ctx context.Context) error {
-	if p.tables.Sharding != nil {
-		return errShardedParking
-	}
-	return migrations.MigrateParking(ctx, p.tables)
-}
-
-// MigrateIfAllowed is [Table.Migrate] for a service that may not park at all. Such a service must start without the tables, so this
-// only logs its error, unless the store requires the latest tables.
-func (p *Table) MigrateIfAllowed(ctx context.Context) error {
-	if p.tables.Sharding != nil {
-		return nil
-	}
-	err := p.Migrate(ctx)
-	if err == nil || p.tables.RequireLatest {
-		return tables.Describe("create or update the tables of parking", err)
-	}
-	p.tables.Log(ctx).WarnContext(ctx, "idempotency: the tables of parking were not created; if you use parking, run idempotency migrate as the owner of the other tables",
-		"schema", strings.TrimSuffix(p.tables.Schema, "."), "err", err)
-	return nil
-}
-
-// exists asks the database each time, so that a migration needs no restart.
-func (p *Table) exists(ctx context.Context) error {
-	if p.tables.Sharding != nil {
-		return errShardedParking
-	}
-	return p.tables.Access(func(db *sql.DB) error { return p.dialect.find(ctx, db, p.tables.Schema) })
-}
-
-// Check implements [parked.Table]. The database checks privileges when it plans a statement.
-func (p *Table) Check(ctx context.Context) error {
-	err := p.exists(ctx)
-	if err == nil {
-		err = p.readOnly(ctx, func(conn tables.Conn) error {
-			for _, text := range []string{
-				"insert {ignore} into {schema}idempotency_parked (name) select name from {schema}idempotency_parked_name",
-				"update {schema}idempotency_parked set bytes = 0 where id = 0",
-				"delete from {schema}idempotency_parked where id = 0",
-				"insert into {schema}idempotency_parked_name (name, revision) values ('', 0) {orUpdate} revision = 0",
-				"delete from {schema}idempotency_claim where subscriber_id = '' and event_id = ''",
-			} {
-				if _, err := queryAll(ctx, conn, func(*sql.Rows, *any) error { return nil }, "explain "+p.expand(text)); err != nil {
-					return err
-				}
-			}
-			return conn.Scan(ctx, p.Gate, []any{"", ""}, new(bool))
-		})
-	}
-	if sqlstate.Of(err) == sqlstate.UndefinedFunction {
-		err = fmt.Errorf("the function of parking is missing; run parking.Migrate or idempotency migrate as the owner of the tables: %w", err)
-	}
+	err := t.withNameLock(ctx, name, func(tx nameTx) error {
+		return tx.exec(ctx, tx.noteServed, name)
+	})
 	if err != nil {
-		return fmt.Errorf("%w: %w", idempotency.ErrSetup, err)
+		return tables.Describe(action, err)
 	}
-	return nil
+
+	retryErr := t.retryProcessed(ctx, name)
+	repairErr := t.repairTotals(ctx, name)
+	return tables.Describe(action, errors.Join(retryErr, repairErr))
 }
 
-// Names implements [parked.Table].
-func (p *Table) Names(ctx context.Context) (names []parked.Name, err error) {
-	scan := func(rows *sql.Rows, n *parked.Name) error {
-		var idle int64
-		err := rows.Scan(&n.Name, &n.SubscriberID, &n.HasClaims, &idle)
-		n.Idle = time.Duration(idle) * time.Microsecond
-		return err
-	}
-	if err = p.exists(ctx); err == nil {
-		names, err = readAll(ctx, p, scan, p.names)
-	}
-	return names, tables.Describe("read the names of parked events", err)
-}
-
-// HasClaims implements [parked.Table].
-func (p *Table) HasClaims(ctx context.Context, subscriberID string) (bool, error) {
-	rows, err := readAll(ctx, p, scanValue[int], p.anyClaim, subscriberID)
-	return len(rows) > 0, tables.Describe("look for a subscriber's claims", err)
-}
-
-// ServeAll implements [parked.Table]. If it waited for one name while it has locked others, a frozen instance would stop them all.
-func (p *Table) ServeAll(ctx context.Context, names []string) (skipped []string, err error) {
+// ServeAll implements [parked.Table]. It skips names that are locked. If it waited for one name
+// while holding the locks on others, a single frozen instance could block them all.
+func (t *Table) ServeAll(ctx context.Context, names []string) (skipped []string, err error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
-	asArg := func(name string) any { return name }
-	var free []string
-	err = p.transact(ctx, p.tables.Writers, repeatable, func(conn tables.Conn) (err error) {
-		list, args := listOf(names, asArg)
-		free, err = queryAll(ctx, conn, scanValue[string],
-			p.expand("select name from {schema}idempotency_parked_name where name in "+list+" {bounded} {skipLocked}"), args...)
-		if err != nil || len(free) == 0 {
+
+	var served []string
+	err = t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) (err error) {
+		served, err = t.tryLockNames(ctx, conn, names)
+		if err != nil || len(served) == 0 {
 			return err
 		}
-		list, args = listOf(free, asArg)
-		_, err = conn.ExecContext(ctx, p.expand("update {schema}idempotency_parked_name {byID} set served_at = {now} where name in "+list+" {bounded}"), args...)
-		return err
+		return t.saveHeartbeats(ctx, conn, served)
 	})
 	if err != nil {
 		return nil, tables.Describe("record that this instance retries parked events", err)
 	}
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(free, name) }), nil
+
+	isServed := func(name string) bool { return slices.Contains(served, name) }
+	return slices.DeleteFunc(slices.Clone(names), isServed), nil
 }
 
-// Serve implements [parked.Table].
-func (p *Table) Serve(ctx context.Context, name string) error {
-	err := p.withLock(ctx, name, func(t nameTx) error { return t.exec(ctx, p.noteServed, name) })
-	if err == nil {
-		err = errors.Join(p.releaseProcessed(ctx, name), p.checkTotals(ctx, name))
-	}
-	return tables.Describe("look after parked events", err)
+// tryLockNames locks and returns the names whose rows exist and aren't locked already.
+func (t *Table) tryLockNames(ctx context.Context, conn tables.Conn, names []string) ([]string, error) {
+	list, args := inList(names)
+	query := t.expand("select name from {schema}idempotency_parked_name where name in " + list +
+		" {bounded} {skipLocked}")
+	return queryAll(ctx, conn, scanValue[string], query, args...)
 }
 
-// releaseProcessed retries stuck events that another delivery has processed, so they end as duplicates. That delivery had lost its
-// lease, or its gate read a snapshot from before the event was parked.
-func (p *Table) releaseProcessed(ctx context.Context, name string) error {
-	ids, err := readAll(ctx, p, scanValue[int64], p.processed, name)
-	if err == nil {
-		_, err = p.retry(ctx, choice{name, ids, func(r row) bool { return r.state == parked.Stuck }})
-	}
+func (t *Table) saveHeartbeats(ctx context.Context, conn tables.Conn, names []string) error {
+	list, args := inList(names)
+	statement := t.expand("update {schema}idempotency_parked_name {byID} set served_at = {now} where name in " +
+		list + " {bounded}")
+	_, err := conn.ExecContext(ctx, statement, args...)
 	return err
 }
 
-// checkTotals notices rows that were deleted with SQL, for example to erase a person's data.
-func (p *Table) checkTotals(ctx context.Context, name string) error {
-	var isWrong bool
-	err := p.readOnly(ctx, func(conn tables.Conn) error { return conn.Scan(ctx, p.miscount, []any{name, name}, &isWrong) })
-	if err != nil || !isWrong {
-		return err
-	}
-	p.tables.Log(ctx).WarnContext(ctx, "idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; prefer discard, which also skips redeliveries",
-		"name", name, "subscriber", name)
-	return p.withLock(ctx, name, func(t nameTx) error { return t.recount(ctx) })
-}
-
-func (t nameTx) recount(ctx context.Context) error {
-	scan := func(rows *sql.Rows, r *row) error {
-		return rows.Scan(&r.line, &r.lineTotal.events, &r.lineTotal.bytes)
-	}
-	lines, err := queryAll(ctx, t.conn, scan, t.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
-		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`), t.name)
+// retryProcessed retries stuck events that another delivery has processed, so that they finish as
+// duplicates. That can happen if the delivery had lost its lease, or if its gate read a snapshot
+// from before the event was parked.
+func (t *Table) retryProcessed(ctx context.Context, name string) error {
+	ids, err := queryPool(ctx, t, scanValue[int64], t.processed, name)
 	if err != nil {
 		return err
 	}
-	for _, l := range lines {
-		first, err := t.findRow(ctx, t.readFirst, l.line, 0)
-		if first != nil {
-			err = t.lead(ctx, first, l.lineTotal)
+
+	isStuck := func(r row) bool { return r.state == parked.Stuck }
+	_, err = applyInBatches(ctx, t.retryBatch, eventSet{name: name, ids: ids, filter: isStuck})
+	return err
+}
+
+// repairTotals recounts a name's events if someone has deleted rows directly, for example to erase
+// personal data.
+func (t *Table) repairTotals(ctx context.Context, name string) error {
+	var isMiscounted bool
+	err := t.readOnly(ctx, func(conn tables.Conn) error {
+		return conn.Scan(ctx, t.miscount, []any{name, name}, &isMiscounted)
+	})
+	if err != nil || !isMiscounted {
+		return err
+	}
+
+	t.tables.Log(ctx).WarnContext(ctx,
+		"idempotency: parked events were deleted with SQL, so later events with their ordering keys no longer wait; "+
+			"prefer discard, which also skips redeliveries",
+		"name", name, "subscriber", name)
+
+	return t.withNameLock(ctx, name, func(tx nameTx) error {
+		if err := tx.recountQueues(ctx); err != nil {
+			return err
 		}
+		return tx.recountName(ctx)
+	})
+}
+
+// recountQueues corrects the totals of every queue that has lost rows. If a queue has lost its
+// head, the next event becomes due.
+func (tx nameTx) recountQueues(ctx context.Context) error {
+	type queue struct {
+		hash  string
+		total usage
+	}
+	scan := func(rows *sql.Rows, q *queue) error {
+		return rows.Scan(&q.hash, &q.total.events, &q.total.bytes)
+	}
+
+	query := tx.expand(`select line, count(*), sum(bytes) from {schema}idempotency_parked
+		where name = ? and line is not null group by line having count(*) <> sum(line_events) {bounded}`)
+	miscounted, err := queryAll(ctx, tx.conn, scan, query, tx.name)
+	if err != nil {
+		return err
+	}
+
+	for _, q := range miscounted {
+		head, err := tx.findHead(ctx, q.hash)
 		if err != nil {
 			return err
 		}
+		if head == nil {
+			continue
+		}
+
+		if err := tx.updateHead(ctx, head, q.total); err != nil {
+			return err
+		}
 	}
-	var total usage
-	err = t.conn.Scan(ctx, t.expand("select count(*), coalesce(sum(bytes), 0) from {schema}idempotency_parked where name = ? limit 1"), []any{t.name}, &total.events, &total.bytes)
-	if err != nil {
+	return nil
+}
+
+// recountName corrects the totals in the name's row.
+func (tx nameTx) recountName(ctx context.Context) error {
+	const query = "select count(*), coalesce(sum(bytes), 0) from {schema}idempotency_parked where name = ? limit 1"
+
+	var actual usage
+	if err := tx.conn.Scan(ctx, tx.expand(query), []any{tx.name}, &actual.events, &actual.bytes); err != nil {
 		return err
 	}
-	change := total.minus(t.total)
-	return t.exec(ctx, t.addUsage, change.events, change.bytes, t.name)
+
+	delta := actual.minus(tx.total)
+	return tx.exec(ctx, tx.addUsage, delta.events, delta.bytes, tx.name)
 }

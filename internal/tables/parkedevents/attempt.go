@@ -1,0 +1,154 @@
+package parkedevents
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// This file has the changes that a worker makes to a leased event that stays parked. For a
+// successful retry, see [Table.Finish].
+
+// Reschedule implements [parked.Table].
+func (t *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failure) error {
+	failure := normalizeFailure(f)
+	group := errorGroup(failure)
+
+	err := t.withNameLock(ctx, e.Name, func(tx nameTx) error {
+		return tx.endFailedRetry(ctx, e, failure, group)
+	})
+	return tables.Describe("reschedule a parked event", err)
+}
+
+// endFailedRetry ends the event's lease and saves the failure, unless the event has changed since
+// it was leased.
+func (tx nameTx) endFailedRetry(ctx context.Context, e parked.Leased, f parked.Failure, group string) error {
+	r, err := findRow(ctx, tx.conn, tx.readRow, e.ID)
+	if err != nil {
+		return err
+	}
+	if r == nil || !r.matchesLease(e) {
+		return nil
+	}
+
+	isCorrected, err := tx.isOutdated(ctx, e)
+	if err != nil {
+		return err
+	}
+	if isCorrected {
+		// It was the old payload that failed, which must not delay the corrected one.
+		return tx.releaseLease(ctx, e.ID)
+	}
+
+	if err := tx.saveFailure(ctx, r, f, group); err != nil {
+		return err
+	}
+	if f.IsAside {
+		return tx.removeFromQueue(ctx, r)
+	}
+	return nil
+}
+
+// isOutdated reports whether the event's row is gone, or has a different event ID or correction
+// than e.
+func (tx nameTx) isOutdated(ctx context.Context, e parked.Leased) (bool, error) {
+	var isOutdated bool
+	err := tx.conn.Scan(ctx, tx.Outdated, unchangedArgs(e), &isOutdated)
+	return isOutdated, err
+}
+
+// releaseLease ends a lease now, without counting it as abandoned.
+func (tx nameTx) releaseLease(ctx context.Context, id int64) error {
+	const (
+		remaining = 0
+		isRelease = true
+	)
+	return tx.exec(ctx, tx.hold, remaining, isRelease, id)
+}
+
+// saveFailure stores the failure and the time of the next retry, and ends the lease.
+func (tx nameTx) saveFailure(ctx context.Context, r *row, f parked.Failure, group string) error {
+	joinedRevision := r.joinedRevision
+	if group != r.group {
+		joinedRevision = tx.revision
+	}
+
+	return tx.exec(ctx, tx.reschedule,
+		string(f.State),
+		blob(f.Error),
+		group,
+		joinedRevision,
+		f.Attempts,
+		f.Failures,
+		f.DespiteClaim,
+		f.Delay.Microseconds(),
+		r.id,
+	)
+}
+
+// removeFromQueue sets an event aside. It stays parked, but the events behind it no longer wait.
+func (tx nameTx) removeFromQueue(ctx context.Context, r *row) error {
+	if err := tx.exec(ctx, tx.setAside, r.id); err != nil {
+		return err
+	}
+
+	_, err := tx.shrinkQueue(ctx, *r)
+	return err
+}
+
+// Hold implements [parked.Table].
+func (t *Table) Hold(ctx context.Context, e parked.Leased, remaining time.Duration) error {
+	isRelease := remaining == 0
+
+	err := t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) error {
+		_, err := conn.ExecContext(ctx, t.hold, remaining.Microseconds(), isRelease, e.ID)
+		return err
+	})
+	return tables.Describe("change the lease of a parked event", err)
+}
+
+// Identify implements [parked.Table]. It's safe to call again if the database's response was lost.
+func (t *Table) Identify(ctx context.Context, e parked.Leased, eventID string, fingerprint []byte) error {
+	var isOutdated bool
+	err := t.transact(ctx, t.tables.Writers, durable, func(conn tables.Conn) error {
+		tx, err := t.lockName(ctx, conn, e.Name)
+		if err != nil {
+			return err
+		}
+		isOutdated, err = tx.saveEventID(ctx, e, eventID, fingerprint)
+		return err
+	})
+	if sqlstate.IsDataException(err) {
+		// The database would reject the claim for the same reason, so the event must not wait as it
+		// would for an outage.
+		return fmt.Errorf("%w: the database cannot store it: %w", fault.ErrInvalidKey, err)
+	}
+	if err != nil {
+		return tables.Describe("save the ID of a parked event", err)
+	}
+
+	if isOutdated {
+		return fault.ErrCorrected
+	}
+	return nil
+}
+
+// saveEventID gives the event's row a new event ID, unless the row has changed since it was leased.
+func (tx nameTx) saveEventID(
+	ctx context.Context, e parked.Leased, eventID string, fingerprint []byte,
+) (isOutdated bool, err error) {
+	args := append([]any{eventID, hashEvent(e.Name, eventID), blob(fingerprint)}, unchangedArgs(e)...)
+	if err := tx.exec(ctx, tx.identify, args...); err != nil {
+		return false, err
+	}
+
+	// Checking the row against the new ID also succeeds if an earlier call has already saved it.
+	identified := e
+	identified.EventID = eventID
+	return tx.isOutdated(ctx, identified)
+}

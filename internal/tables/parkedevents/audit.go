@@ -1,0 +1,87 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/conns"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/audit"
+)
+
+// transactAudited runs change in a durable transaction, and returns the number of events that it
+// changed.
+//
+// If an operator asked for the change, the audit entries commit in the same transaction. That keeps
+// the audit log complete even if the process dies halfway through a large group.
+func (t *Table) transactAudited(
+	ctx context.Context, limit conns.Limit, change func(conn tables.Conn) ([]audit.Subject, error),
+) (int64, error) {
+	author := audit.AuthorOf(ctx)
+
+	var (
+		changed  []audit.Subject
+		notSaved error // why the change committed without its audit entries
+	)
+	err := t.transact(ctx, limit, durable, func(conn tables.Conn) (err error) {
+		notSaved = nil // the transaction may have been restarted
+
+		changed, err = change(conn)
+		if err != nil {
+			return err
+		}
+		if author == nil || len(changed) == 0 {
+			return nil
+		}
+
+		notSaved, err = t.audit.SaveIn(ctx, conn, author, changed)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+
+	if notSaved != nil {
+		author.NotSaved(changed, notSaved)
+	}
+	return int64(len(changed)), nil
+}
+
+// auditSubjects describes the rows' events for the audit log.
+func (tx nameTx) auditSubjects(ctx context.Context, rows []row) ([]audit.Subject, error) {
+	return tx.auditSubjectsWhere(ctx, rows, "true")
+}
+
+// auditSubjectsWhere describes only the rows that meet an SQL condition, in which the table's alias
+// is p.
+func (tx nameTx) auditSubjectsWhere(
+	ctx context.Context, rows []row, condition string, conditionArgs ...any,
+) ([]audit.Subject, error) {
+	list, ids := inListFunc(rows, func(r row) any { return r.id })
+	query := tx.expand(`select subscriber_id, event_id, {bytes uuid}, {bytes topic}, {bytes context}
+		from {schema}idempotency_parked p {byID} where id in ` + list + " and " + condition + " {bounded}")
+	return queryAll(ctx, tx.conn, scanAuditSubject, query, append(ids, conditionArgs...)...)
+}
+
+func scanAuditSubject(rows *sql.Rows, s *audit.Subject) error {
+	var (
+		uuid, topic string
+		notes       []byte
+	)
+	err := rows.Scan(
+		&s.SubscriberID,
+		&s.EventID,
+		encodedText{to: &uuid},
+		encodedText{to: &topic},
+		tables.Bytes{To: &notes},
+	)
+	if err != nil {
+		return err
+	}
+
+	if s.EventID == "" {
+		s.EventID = uuid
+	}
+	s.Position = decodeNotes(notes).Position(topic)
+	return nil
+}

@@ -1,0 +1,104 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+	"slices"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+const (
+	defaultPageSize = 100
+	maxPageSize     = 1000
+)
+
+// selectSummaries must be followed by a condition. Its arguments are the maximum lengths of the
+// topic and the ordering key.
+const selectSummaries = `select id, name, subscriber_id, event_id, {bytes substr(topic, 1, ?)}, {bytes substr(event_key, 1, ?)}, state,
+			held_until > {now}, line is null, {bytes error}, error_group, attempts, case line_events when 0 then 0 else line_events - 1 end, bytes,
+			parked_at, case when error is not null then failed_at end, case when state in ('retrying', 'unavailable') then due_at end
+		from {schema}idempotency_parked where `
+
+// List implements [parked.Operator].
+func (t *Table) List(ctx context.Context, q parked.Query) ([]parked.Summary, error) {
+	where := newListFilter(q)
+
+	query := selectSummaries + where.condition + " order by id limit ?"
+	args := slices.Concat([]any{maxTextBytes, maxTextBytes}, where.args, []any{pageSize(q.Limit)})
+	return queryForOperator(ctx, t, scanSummary, query, args...)
+}
+
+// listFilter is the WHERE clause for a [parked.Query].
+type listFilter struct {
+	condition string
+	args      []any
+}
+
+func newListFilter(q parked.Query) listFilter {
+	filter := listFilter{condition: "id > ?", args: []any{q.After}}
+	if q.ID != 0 {
+		filter.and("id = ?", q.ID)
+	}
+
+	// Strings are compared as bytes, because the server may reject an operator's input as invalid
+	// text.
+	if q.Name != "" {
+		filter.and("{raw name} = ?", []byte(q.Name))
+	}
+	if q.SubscriberID != "" {
+		filter.and("{raw subscriber_id} = ?", []byte(q.SubscriberID))
+	}
+	if q.Group != "" {
+		filter.and("{raw error_group} = ? and "+isHead, []byte(q.Group))
+	}
+	if q.EventID != "" {
+		filter.and("{raw event_id} = ?", []byte(q.EventID))
+	}
+	if q.Search != "" {
+		const matchesSearch = "{inText event_id} or {inText name} or {inText subscriber_id} or " +
+			"{inBytes event_key} or {inBytes error} or {raw error_group} = ? and " + isHead
+		search := []byte(q.Search)
+		filter.and(matchesSearch, search, search, search, search, search, search)
+	}
+
+	if q.SameKeyAs != 0 {
+		const isInSameQueue = "id = ? or line = (select line from {schema}idempotency_parked where id = ?)"
+		filter.and(isInSameQueue, q.SameKeyAs, q.SameKeyAs)
+	}
+	return filter
+}
+
+func (f *listFilter) and(condition string, args ...any) {
+	f.condition += " and (" + condition + ")"
+	f.args = append(f.args, args...)
+}
+
+func pageSize(limit int) int {
+	if limit <= 0 {
+		return defaultPageSize
+	}
+	return min(limit, maxPageSize)
+}
+
+func scanSummary(rows *sql.Rows, s *parked.Summary) error {
+	return rows.Scan(
+		&s.ID,
+		&s.Name,
+		&s.SubscriberID,
+		&s.EventID,
+		encodedText{to: &s.Topic},
+		encodedText{to: &s.Key},
+		&s.State,
+		&s.IsRunning,
+		&s.IsAside,
+		encodedText{to: &s.Error},
+		&s.Group,
+		&s.Attempts,
+		&s.Behind,
+		&s.Bytes,
+		unixMicros{to: &s.ParkedAt},
+		unixMicros{to: &s.FailedAt},
+		unixMicros{to: &s.DueAt},
+	)
+}

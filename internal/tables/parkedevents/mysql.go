@@ -1,0 +1,69 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+)
+
+// mySQL is the [dialect] for MySQL and Vitess.
+type mySQL struct{}
+
+func (mySQL) marks() tables.Marks {
+	return tables.Marks{
+		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
+		"claimTime":   "utc_timestamp(6)",
+		"byID":        "force index (primary)",
+		"by":          "force index (idempotency_parked_{arg})",
+		"bytes":       "{arg}",
+		"raw":         "{arg}",
+		"inBytes":     "instr({arg}, ?) > 0",
+		"inText":      "instr({arg}, ?) > 0",
+		"isBytes":     "{arg} = ?",
+		"orUpdate":    "on duplicate key update",
+		"orNothing":   "",
+		"ignore":      "ignore",
+		"ofName":      ";\nselect {arg} from {schema}idempotency_parked_name where name = $1 limit 1",
+		"forKeyShare": "",
+		"forUpdate":   "",
+		"skipLocked":  "for update skip locked",
+
+		// With sql_safe_updates, the server rejects some plans unless the statement has a LIMIT.
+		"bounded": "limit 1000000000",
+
+		// MySQL reads in index order anyway, and an ORDER BY would make it sort all the rows.
+		"inIndexOrder": "",
+
+		"pairs": "(select null as asked_line, null as asked_event union all ?) pairs where asked_event is not null",
+	}
+}
+
+func (mySQL) gateCondition(queueHash, eventHash string) string {
+	hasQueue := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_line) " +
+		"where line = " + queueHash + " limit 1 {arg})"
+	hasEvent := "(select 1 from {schema}idempotency_parked force index (idempotency_parked_event) " +
+		"where event_hash = " + eventHash + " and line is not null limit 1 {arg})"
+
+	return `coalesce(` + hasQueue + `,
+			` + hasEvent + `, 0)`
+}
+
+func (mySQL) checkTables(ctx context.Context, db *sql.DB, schema string) error {
+	err := db.QueryRowContext(ctx, migrations.Parking.Probe(schema)).Scan(new(int))
+
+	code, _ := drivers.MySQLCode(err)
+	switch code {
+	case sqlstate.NoTable:
+		return errNoParking
+	case sqlstate.Denied:
+		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrDenied)
+	}
+	return err
+}

@@ -1,0 +1,42 @@
+package parkedevents
+
+import (
+	"context"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// Probe implements [parked.Table]. A probe retries a few events from one error group, to find out
+// whether the cause of their failure has gone away.
+func (t *Table) Probe(
+	ctx context.Context, name, afterGroup string, limit int, lease time.Duration,
+) ([]parked.Leased, error) {
+	req := leaseRequest{name: name, limit: limit, duration: lease, query: t.probe}
+	return t.leaseFromNextGroup(ctx, req, afterGroup)
+}
+
+// ProbeRetrying implements [parked.Table].
+func (t *Table) ProbeRetrying(
+	ctx context.Context, name, afterGroup string, limit int, sinceFailure, lease time.Duration,
+) ([]parked.Leased, error) {
+	req := leaseRequest{name: name, limit: limit, duration: lease, query: t.probeRetrying}
+	return t.leaseFromNextGroup(ctx, req, afterGroup, sinceFailure.Microseconds())
+}
+
+// leaseFromNextGroup leases events from the error group that follows afterGroup, wrapping around to
+// the first group if there's none. The request's query must come from [selectFromNextGroup].
+func (t *Table) leaseFromNextGroup(
+	ctx context.Context, req leaseRequest, afterGroup string, conditionArgs ...any,
+) ([]parked.Leased, error) {
+	req.filterArgs = append([]any{afterGroup}, conditionArgs...)
+	events, err := t.findAndLease(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+
+	if len(events) == 0 && afterGroup != "" {
+		return t.leaseFromNextGroup(ctx, req, "", conditionArgs...)
+	}
+	return events, nil
+}

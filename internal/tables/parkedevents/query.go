@@ -1,0 +1,120 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+)
+
+// scanFunc scans the current row into dest.
+type scanFunc[T any] func(rows *sql.Rows, dest *T) error
+
+// queryAll runs a query on conn and returns all its rows. If the result breaks off, it returns the
+// rows so far along with the error.
+func queryAll[T any](ctx context.Context, conn tables.Conn, scan scanFunc[T], query string, args ...any) ([]T, error) {
+	rows, err := conn.QueryContext(ctx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = rows.Close() }()
+
+	var results []T
+	for rows.Next() {
+		var result T
+		if err := scan(rows, &result); err != nil {
+			return nil, err
+		}
+		results = append(results, result)
+	}
+	return results, rows.Err()
+}
+
+// queryPool is like [queryAll], but takes its own connection from the pool.
+func queryPool[T any](ctx context.Context, t *Table, scan scanFunc[T], query string, args ...any) ([]T, error) {
+	var results []T
+	err := t.readOnly(ctx, func(conn tables.Conn) (err error) {
+		results, err = queryAll(ctx, conn, scan, query, args...)
+		return err
+	})
+	return results, err
+}
+
+// queryForOperator is like [queryPool], but first checks that the tables exist, since operators
+// also inspect stores that don't use parking. It expands the query and describes any error.
+func queryForOperator[T any](ctx context.Context, t *Table, scan scanFunc[T], query string, args ...any) ([]T, error) {
+	const action = "read parked events"
+
+	if err := t.requireTables(ctx); err != nil {
+		return nil, tables.Describe(action, err)
+	}
+
+	results, err := queryPool(ctx, t, scan, t.expand(query), args...)
+	return results, tables.Describe(action, err)
+}
+
+// inList returns the parenthesized placeholders and the arguments for an IN condition. There must
+// be at least one value.
+func inList[T any](values []T) (list string, args []any) {
+	return inListFunc(values, func(value T) any { return value })
+}
+
+// inListFunc is like [inList], but calls toArg to get the argument for each element.
+func inListFunc[T any](elements []T, toArg func(T) any) (list string, args []any) {
+	for _, element := range elements {
+		args = append(args, toArg(element))
+	}
+	return "(?" + strings.Repeat(", ?", len(elements)-1) + ")", args
+}
+
+// blob returns the argument for a binary column. Empty data becomes NULL, because drivers disagree
+// on how to store an empty slice.
+func blob[T ~string | ~[]byte](data T) any {
+	if len(data) == 0 {
+		return nil
+	}
+	return []byte(data)
+}
+
+func truncate[T ~string | ~[]byte](data T, maxBytes int) T {
+	return data[:min(len(data), maxBytes)]
+}
+
+// scanValue is the [scanFunc] for a query with a single column.
+func scanValue[T any](rows *sql.Rows, dest *T) error {
+	return rows.Scan(dest)
+}
+
+// encodedText is like [tables.Bytes], but scans into a string.
+type encodedText struct {
+	to *string
+}
+
+// Scan implements [sql.Scanner].
+func (e encodedText) Scan(value any) error {
+	var data []byte
+	err := tables.Bytes{To: &data}.Scan(value)
+	*e.to = string(data)
+	return err
+}
+
+// unixMicros scans a time that's stored as microseconds since the Unix epoch. NULL and 0 leave the
+// destination unchanged.
+type unixMicros struct {
+	to *time.Time
+}
+
+// Scan implements [sql.Scanner].
+func (u unixMicros) Scan(value any) error {
+	var micros sql.NullInt64
+	if err := micros.Scan(value); err != nil {
+		return err
+	}
+
+	if micros.Int64 != 0 {
+		*u.to = time.UnixMicro(micros.Int64).UTC()
+	}
+	return nil
+}

@@ -1,0 +1,62 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
+	"github.com/watermill-idempotency/idempotency/internal/database/sqlstate"
+	"github.com/watermill-idempotency/idempotency/internal/tables"
+	"github.com/watermill-idempotency/idempotency/internal/tables/migrations"
+)
+
+// sqlite is the [dialect] for SQLite.
+type sqlite struct{}
+
+func (sqlite) marks() tables.Marks {
+	return tables.Marks{
+		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
+		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
+		"byID":         "",
+		"by":           "indexed by idempotency_parked_{arg}",
+		"bytes":        "cast({arg} as blob)",
+		"raw":          "cast({arg} as blob)",
+		"inBytes":      "instr({arg}, ?) > 0",
+		"inText":       "instr(cast({arg} as blob), ?) > 0",
+		"isBytes":      "cast({arg} as blob) = ?",
+		"orUpdate":     "on conflict (name) do update set",
+		"orNothing":    "on conflict do nothing",
+		"ignore":       "",
+		"ofName":       " returning {arg}",
+		"bounded":      "",
+		"inIndexOrder": "order by {arg}",
+		"forKeyShare":  "",
+		"forUpdate":    "",
+		"skipLocked":   "",
+
+		"pairs": "(select json_extract(value, '$[0]') as asked_line, json_extract(value, '$[1]') as asked_event " +
+			"from json_each(?))",
+	}
+}
+
+func (sqlite) gateCondition(queueHash, eventHash string) string {
+	hasQueue := "exists (select 1 from main.idempotency_parked indexed by idempotency_parked_line " +
+		"where line = " + queueHash + ")"
+	hasEvent := "exists (select 1 from main.idempotency_parked indexed by idempotency_parked_event " +
+		"where event_hash = " + eventHash + " and line is not null)"
+
+	return hasQueue + `
+			or ` + hasEvent
+}
+
+func (sqlite) checkTables(ctx context.Context, db *sql.DB, schema string) error {
+	err := tables.UntilFree(ctx, func() error {
+		return db.QueryRowContext(ctx, migrations.Parking.Probe(schema)).Scan(new(int))
+	})
+
+	// SQLite has no specific error code for a missing table.
+	if drivers.SQLiteCode(err) == sqlstate.SQLiteError {
+		return errNoParking
+	}
+	return err
+}

@@ -1,0 +1,117 @@
+package parkedevents
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// selectStats summarizes each name that has events or was served recently. All three arguments are
+// the period that counts as recent.
+const selectStats = `select n.name, max(n.events), max(n.bytes), max(served_at), max(served_at) > {now} - ?, max(full_at) > {now} - ?,
+			count(case state when 'retrying' then 1 end), count(case state when 'unavailable' then 1 end), count(case state when 'stuck' then 1 end),
+			min(parked_at), min(case state when 'stuck' then parked_at end)
+		from {schema}idempotency_parked_name n left join {schema}idempotency_parked p {by due} on p.name = n.name and ` + isHead + `
+		where served_at > {now} - ? or exists (select 1 from {schema}idempotency_parked e {by due} where e.name = n.name)
+		group by n.name order by n.name limit 10000`
+
+// Stats implements [parked.Operator].
+func (t *Table) Stats(ctx context.Context) ([]parked.Stats, error) {
+	recent := parked.ServeTimeout.Microseconds()
+	return queryForOperator(ctx, t, scanStats, selectStats, recent, recent, recent)
+}
+
+func scanStats(rows *sql.Rows, s *parked.Stats) error {
+	err := rows.Scan(
+		&s.Name,
+		&s.Events,
+		&s.Bytes,
+		unixMicros{to: &s.ServedAt},
+		&s.IsServed,
+		&s.IsFull,
+		&s.Retrying,
+		&s.Unavailable,
+		&s.Stuck,
+		unixMicros{to: &s.Oldest},
+		unixMicros{to: &s.OldestStuck},
+	)
+	if err != nil {
+		return err
+	}
+
+	s.Behind = s.Events - s.Retrying - s.Unavailable - s.Stuck
+	return nil
+}
+
+const countStuck = "count(case state when 'stuck' then 1 end)"
+
+// selectGroups summarizes the error groups, each with the error of its oldest event. Groups with
+// stuck events come first, and larger groups before smaller ones.
+const selectGroups = `select g.*, (select {bytes error} from {schema}idempotency_parked where id = first_id) from (
+			select name, error_group, max(joined) as revision, min(id) as first_id, count(*) as events,
+				count(case state when 'unavailable' then 1 end) as unavailable, ` + countStuck + ` as stuck, sum(line_events - 1) as behind, min(parked_at) as oldest
+			from {schema}idempotency_parked where ` + isHead + ` group by name, error_group order by ` + countStuck + ` = 0, events desc, first_id limit ?
+		) g order by stuck = 0, events desc, first_id {bounded}`
+
+// Groups implements [parked.Operator].
+func (t *Table) Groups(ctx context.Context, limit int) ([]parked.Group, error) {
+	return queryForOperator(ctx, t, scanGroup, selectGroups, pageSize(limit))
+}
+
+func scanGroup(rows *sql.Rows, g *parked.Group) error {
+	var revision int64
+	err := rows.Scan(
+		&g.Name,
+		&g.ID,
+		&revision,
+		&g.First,
+		&g.Events,
+		&g.Unavailable,
+		&g.Stuck,
+		&g.Behind,
+		unixMicros{to: &g.Oldest},
+		encodedText{to: &g.Error},
+	)
+	if err != nil {
+		return err
+	}
+
+	g.Token = groupToken{name: g.Name, revision: revision, group: g.ID}.String()
+	return nil
+}
+
+const selectErrors = "select {bytes error} " + fromHeads + " and error_group = ? and joined <= ? {bounded}"
+
+// Errors implements [parked.Operator].
+func (t *Table) Errors(ctx context.Context, token string, limit int) (parked.Errors, error) {
+	parsed, err := parseGroupToken(token)
+	if err != nil {
+		return parked.Errors{}, err
+	}
+
+	counts := make(map[string]int64)
+	countError := func(rows *sql.Rows, _ *struct{}) error {
+		var text string
+		err := rows.Scan(encodedText{to: &text})
+		counts[text]++
+		return err
+	}
+
+	_, err = queryForOperator(ctx, t, countError, selectErrors, parsed.name, parsed.group, parsed.revision)
+	return parked.ListErrors(counts, limit), err
+}
+
+const selectProgress = `select {now}, count(case when failed_at <= ? and state = 'retrying' and due_at <= {now} then 1 end),
+		count(case when failed_at > ? then 1 end) ` + fromHeads + " and parked_at <= ? limit 1"
+
+// Progress implements [parked.Operator].
+func (t *Table) Progress(ctx context.Context, name string, since int64) (parked.Progress, error) {
+	var progress parked.Progress
+	scan := func(rows *sql.Rows, _ *struct{}) error {
+		return rows.Scan(&progress.Now, &progress.Due, &progress.Failed)
+	}
+
+	_, err := queryForOperator(ctx, t, scan, selectProgress, since, since, name, since)
+	return progress, err
+}
