@@ -2,9 +2,22 @@ package failurelog
 
 import "github.com/watermill-idempotency/idempotency/internal/tables"
 
-// Statements are the texts that differ between dialects. Package costtest must execute each of them.
+// Statements holds the SQL that differs between databases. The cost tests (package costtest) must
+// run every statement listed here.
 type Statements struct {
-	saveFailure, failed, forgetFailure, purgeFailures string
+	// saveFailure inserts a failure, or replaces the event's previous one and increments its count.
+	saveFailure string
+
+	// failed lists the failures that aren't settled, newest first. An empty event ID matches every
+	// event.
+	failed string
+
+	// forgetFailure deletes one failure. It must end with its WHERE clause, which
+	// [Table.deleteSettledBatch] extends.
+	forgetFailure string
+
+	// purgeFailures deletes a subscriber's failures that are older than a number of seconds.
+	purgeFailures string
 }
 
 func postgreSQLStatements(in tables.Filler) Statements {
@@ -12,14 +25,18 @@ func postgreSQLStatements(in tables.Filler) Statements {
 		saveFailure: in(`insert into {schema}idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
 			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = now(), times = f.times + 1`),
-		// The failures are sorted first, so that only the newest need a look at their claims.
+
+		// Sorting first means that claims only have to be looked up for the newest failures.
 		failed: in(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, to_json(f.failed_at), f.times
 			from (select * from {schema}idempotency_failure where $1 in ('', event_id) order by failed_at desc offset 0) f
 			where f.outcome = 'conflict' or not exists (
 				select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id offset 0
 			) order by f.failed_at desc limit $2`),
+
 		forgetFailure: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and event_id = $2`),
-		purgeFailures: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
+
+		purgeFailures: in(`delete from {schema}idempotency_failure ` +
+			`where subscriber_id = $1 and failed_at < now() - make_interval(secs => $2)`),
 	}
 }
 
@@ -27,12 +44,17 @@ func mySQLStatements(in tables.Filler) Statements {
 	return Statements{
 		saveFailure: in(`insert into {schema}idempotency_failure ({shardColumn}subscriber_id, event_id, topic, outcome, error, failed_at) values ({shardValue}$1, $2, $3, $4, $5, utc_timestamp(6))
 			on duplicate key update topic = $3, outcome = $4, error = $5, failed_at = utc_timestamp(6), times = times + 1`, "shardColumn", "shardValue"),
+
 		failed: in(`select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, concat(f.failed_at), f.times from {schema}idempotency_failure f
 			where $1 in ('', {ifSharded `+tables.PlainID+`, }f.event_id) and (f.outcome = 'conflict' or not exists (
 				select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 			)) order by f.failed_at desc limit $2`, "ifSharded"),
-		forgetFailure: in(`delete from {schema}idempotency_failure where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
-		purgeFailures: in(`delete from {schema}idempotency_failure where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
+
+		forgetFailure: in(`delete from {schema}idempotency_failure `+
+			`where {onShard}subscriber_id = $1 and event_id = $2`, "onShard"),
+
+		purgeFailures: in(`delete from {schema}idempotency_failure ` +
+			`where subscriber_id = $1 and failed_at < utc_timestamp(6) - interval $2 second`),
 	}
 }
 
@@ -41,32 +63,46 @@ func sqliteStatements(tables.Filler) Statements {
 		saveFailure: `insert into main.idempotency_failure as f (subscriber_id, event_id, topic, outcome, error) values ($1, $2, $3, $4, $5)
 			on conflict (subscriber_id, event_id) do update
 			set topic = excluded.topic, outcome = excluded.outcome, error = excluded.error, failed_at = excluded.failed_at, times = f.times + 1`,
+
 		failed: `select f.subscriber_id, f.event_id, f.topic, f.outcome, f.error, f.failed_at, f.times from main.idempotency_failure f
 			where $1 in ('', f.event_id) and (f.outcome = 'conflict' or not exists (
 				select 1 from main.idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 			)) order by f.failed_at desc limit $2`,
+
 		forgetFailure: `delete from main.idempotency_failure where subscriber_id = $1 and event_id = $2`,
-		purgeFailures: `delete from main.idempotency_failure where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
+
+		purgeFailures: `delete from main.idempotency_failure ` +
+			`where subscriber_id = $1 and failed_at < strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')`,
 	}
 }
 
-// These statements are the same in all dialects. Rows are read first and then deleted by key, because MySQL locks all that a DELETE
-// reads, including the claims of running handlers.
+// These queries find failures to delete, and work on every database. The rows are then deleted by
+// key, because MySQL locks everything that a DELETE reads, which would include the claims of
+// running handlers.
 const (
-	// A subquery that returns a value is never planned as a scan of all claims.
+	// isFailureSettled uses a scalar subquery because that's never planned as a scan of all claims.
 	isFailureSettled = `(f.outcome <> 'conflict' and (
 		select 1 from {schema}idempotency_claim c where c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 	) is not null)`
+
+	// selectFailures has the columns of a [failureRow].
 	selectFailures = `select f.subscriber_id, f.event_id, ` + isFailureSettled + ` from `
 
+	// excessFailures finds the failures to evict from a log with more than [Max] entries. It skips
+	// the newest Max-1, which leaves room for the [Overflow] entry.
 	excessFailures = selectFailures + `(
 		select subscriber_id, event_id, outcome from {schema}idempotency_failure
 		where subscriber_id = $1 and event_id <> $2 order by failed_at desc limit 1000 offset 999
 	) f where (select count(*) from {schema}idempotency_failure where subscriber_id = $1) > 1000`
-	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` + isFailureSettled + ` order by 1, 2`
+
+	// settledFailures finds the settled failures of one event ID, or all of them if the ID is
+	// empty.
+	settledFailures = selectFailures + `{schema}idempotency_failure f where $1 in ('', f.event_id) and ` +
+		isFailureSettled + ` order by 1, 2`
 )
 
-// shardedExcessFailures is simple enough for vtgate to combine the answers of all shards.
+// shardedExcessFailures replaces [excessFailures] on sharded tables. It's simple enough for
+// Vitess's vtgate to merge the results from all shards.
 const shardedExcessFailures = `select f.subscriber_id, f.event_id, f.outcome <> 'conflict' and c.event_id is not null from {schema}idempotency_failure f
 		left join {schema}idempotency_claim c on c.shard_key = f.shard_key and c.subscriber_id = f.subscriber_id and c.event_id = f.event_id
 		where f.subscriber_id = $1 and f.event_id <> $2 order by f.failed_at desc limit 1000 offset 999`
