@@ -1,135 +1,132 @@
-// Package ledger stores the calls that handlers make to other services, with their answers.
+// Package ledger stores the calls that handlers make to other services through [idempotency.Call].
+//
+// A call is recorded before it's made, and its response is added afterwards. Both writes commit
+// independently of the event's transaction, so a later attempt can tell that the call may already
+// have happened. The schema and the public API call the response an "answer", and the delivery
+// that's making the call its "holder".
 package ledger
 
 import (
 	"context"
-	"database/sql"
-	"encoding/json"
-	"errors"
-	"time"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Table holds the calls of a store. It is safe for concurrent use.
+// Table gives access to a store's calls. It's safe for concurrent use.
 type Table struct {
 	Statements
+
 	tables *tables.Tables
 }
 
 var _ idempotency.CallLedger = (*Table)(nil)
 
-// Statements are the texts about calls. Package costtest must execute each of them.
+// Statements holds the ledger's SQL for one database. The cost tests (package costtest) must run
+// every statement listed here.
 type Statements struct {
-	// The statements of beginCall run in order until one changes a row.
+	// beginCall records a new call, or takes over one that may be repeated. The statements run in
+	// order until one of them changes a row.
 	beginCall []string
 
-	answerCall, callNotExecuted, readCall, exampleAnswer, openCalls, answerCallByHand, forgetCall string
+	// answerCall saves a response unless there already is one, and returns the stored response.
+	answerCall string
+
+	// callNotExecuted deletes a call, provided that the holder's attempt was the only one.
+	callNotExecuted string
+
+	// readCall returns the [callColumns] of one call.
+	readCall string
+
+	// exampleAnswer returns a recent response to another call with the same name. No index leads to
+	// the newest one, so it takes the newest among the calls with the nearest keys. That one is
+	// recent whether keys are random or sequential.
+	exampleAnswer string
+
+	// openCalls returns the [callColumns] of calls that have no response, oldest first.
+	openCalls string
+
+	// answerCallByHand saves a response from an operator, replacing any existing one.
+	answerCallByHand string
+
+	// forgetCall deletes a call that has no response and is no longer in progress.
+	forgetCall string
 }
 
-// New returns the calls in the tables.
+// New returns the call ledger of a store.
 func New(t *tables.Tables) (*Table, error) {
-	s, err := tables.Build(t, nil, tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements))
-	return &Table{s, t}, err
+	forDialect := tables.Choose(t.Dialect, postgreSQLStatements, mySQLStatements, sqliteStatements)
+	statements, err := tables.Build(t, nil, forDialect)
+	return &Table{Statements: statements, tables: t}, err
 }
 
 // BeginCall implements [idempotency.CallLedger].
 func (t *Table) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
-	record, err := t.tryToBegin(ctx, c)
-	// On MySQL and SQLite, each statement has its own time. So the other holder's time may have ended between the refusal and the
-	// reading of the record. The call would then look uncertain, although it can be repeated.
-	if err == nil && c.Repeat > 0 && record != nil && record.Answer == nil && !record.IsUnderWay {
-		return t.tryToBegin(ctx, c)
+	record, err := t.tryBegin(ctx, c)
+	if err != nil {
+		return record, err
 	}
-	return record, err
+
+	// On MySQL and SQLite, the clock advances between the statements of a transaction, so the other
+	// holder may have timed out after we were refused but before we read the record. Try once more,
+	// or a call that can be repeated would be reported as uncertain.
+	isAbandoned := record != nil && record.Answer == nil && !record.IsUnderWay
+	if isAbandoned && c.Repeat > 0 {
+		return t.tryBegin(ctx, c)
+	}
+	return record, nil
 }
 
-func (t *Table) tryToBegin(ctx context.Context, c idempotency.CallIntent) (record *idempotency.CallRecord, err error) {
-	err = t.tables.Write(ctx, func(conn tables.Conn) error {
+// tryBegin returns nil if the caller may make the call, and the existing record otherwise.
+func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
+	var record *idempotency.CallRecord
+	err := t.tables.Write(ctx, func(conn tables.Conn) error {
 		record = nil
-		for _, text := range t.beginCall {
-			begun, err := tables.Affected(conn.ExecContext(ctx, text, c.Name, c.Key, string(c.Request), c.Holder, c.Timeout.Seconds(), c.Repeat.Seconds()))
-			if err != nil && !t.tables.IsDuplicate(err) || begun > 0 {
-				return err
-			}
+
+		isSaved, err := t.saveIntent(ctx, conn, c)
+		if err != nil || isSaved {
+			return err
 		}
+
 		record = &idempotency.CallRecord{}
 		return conn.Scan(ctx, t.readCall, []any{c.Name, c.Key}, callColumns(record)...)
 	})
 	return record, tables.Describe("begin a call", err)
 }
 
+// saveIntent tries to make c.Holder the call's holder, and reports whether it succeeded.
+func (t *Table) saveIntent(ctx context.Context, conn tables.Conn, c idempotency.CallIntent) (bool, error) {
+	for _, statement := range t.beginCall {
+		changed, err := tables.Affected(conn.ExecContext(ctx, statement,
+			c.Name, c.Key, string(c.Request), c.Holder, c.Timeout.Seconds(), c.Repeat.Seconds()))
+
+		// On MySQL, an existing call shows up as a duplicate key rather than as zero changed rows.
+		if err != nil && !t.tables.IsDuplicate(err) {
+			return false, err
+		}
+		if changed > 0 {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 // EndCall implements [idempotency.CallLedger].
-func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) (first []byte, err error) {
-	err = t.tables.Write(ctx, func(conn tables.Conn) error {
-		if answer == nil {
+func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, response []byte) ([]byte, error) {
+	var stored []byte
+	err := t.tables.Write(ctx, func(conn tables.Conn) error {
+		if response == nil {
 			_, err := conn.ExecContext(ctx, t.callNotExecuted, c.Name, c.Key, c.Holder)
 			return err
 		}
-		return conn.Scan(ctx, t.answerCall, []any{c.Name, c.Key, string(c.Request), c.Holder, string(answer)}, &first)
+
+		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(response)}
+		return conn.Scan(ctx, t.answerCall, args, &stored)
 	})
-	return first, tables.Describe("end a call", err)
+	return stored, tables.Describe("end a call", err)
 }
 
-// OpenCalls implements [idempotency.Operator].
-func (t *Table) OpenCalls(ctx context.Context, name string, olderThan time.Duration, limit int) (calls []idempotency.CallRecord, err error) {
-	err = t.tables.Read(ctx, t.openCalls, []any{name, olderThan.Seconds(), limit}, func(rows *sql.Rows) error {
-		for rows.Next() {
-			var c idempotency.CallRecord
-			if err := rows.Scan(callColumns(&c)...); err != nil {
-				return err
-			}
-			calls = append(calls, c)
-		}
-		return rows.Err()
-	})
-	return calls, tables.Describe("list open calls", err)
-}
-
-// LookupCall implements [idempotency.Operator].
-func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (record *idempotency.CallRecord, err error) {
-	err = t.tables.Read(ctx, t.readCall, []any{id.Name, id.Key}, func(rows *sql.Rows) (err error) {
-		if rows.Next() {
-			record = &idempotency.CallRecord{}
-			err = rows.Scan(callColumns(record)...)
-		}
-		return errors.Join(err, rows.Err())
-	})
-	if err == nil && record != nil {
-		err = t.tables.Read(ctx, t.exampleAnswer, []any{id.Name, id.Key}, func(rows *sql.Rows) (err error) {
-			if rows.Next() {
-				err = rows.Scan(&record.Example)
-			}
-			return errors.Join(err, rows.Err())
-		})
-	}
-	return record, tables.Describe("look up a call", err)
-}
-
-// AnswerCall implements [idempotency.Operator].
-func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, answer []byte) (existed bool, err error) {
-	if !json.Valid(answer) {
-		return false, tables.Describe("answer a call", errors.New("the answer is not JSON"))
-	}
-	err = t.tables.Write(ctx, func(conn tables.Conn) error {
-		answered, err := tables.Affected(conn.ExecContext(ctx, t.answerCallByHand, string(answer), id.Name, id.Key))
-		existed = answered > 0
-		return err
-	})
-	return existed && err == nil, tables.Describe("answer a call", err)
-}
-
-// ForgetCall implements [idempotency.Operator].
-func (t *Table) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted bool, err error) {
-	err = t.tables.Write(ctx, func(conn tables.Conn) error {
-		n, err := tables.Affected(conn.ExecContext(ctx, t.forgetCall, id.Name, id.Key))
-		deleted = n > 0
-		return err
-	})
-	return deleted && err == nil, tables.Describe("forget a call", err)
-}
-
+// callColumns returns the destinations for scanning a call into c.
 func callColumns(c *idempotency.CallRecord) []any {
 	return []any{&c.Name, &c.Key, &c.Request, &c.Answer, tables.Timestamp{To: &c.BegunAt}, &c.Attempts, &c.IsUnderWay}
 }

@@ -11,13 +11,19 @@ func mySQLStatements(in tables.Filler) Statements {
 			in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6) + interval $5 second)`),
 		},
+
 		answerCall: in(`insert into {schema}idempotency_call (name, call_key, request, holder, begun_at, held_until, answer)
 				values ($1, $2, $3, $4, utc_timestamp(6), utc_timestamp(6), $5) on duplicate key update answer = coalesce(answer, $5);
 			select answer from {schema}idempotency_call where name = $1 and call_key = $2`),
-		callNotExecuted: in(`delete from {schema}idempotency_call where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
+
+		callNotExecuted: in(`delete from {schema}idempotency_call ` +
+			`where name = $1 and call_key = $2 and holder = $3 and attempts = 1 and answer is null`),
+
 		readCall: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call where name = $1 and call_key = $2`),
-		// vtgate sorts the rows of all shards again, so each part must return the column that it is sorted by.
+
+		// Vitess's vtgate sorts the rows from all shards again, so each half of the union has to
+		// return its sort column.
 		exampleAnswer: in(`select answer from (
 				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
 					where name = $1 and call_key < $2 and answer is not null order by call_key desc limit 100)
@@ -25,11 +31,16 @@ func mySQLStatements(in tables.Filler) Statements {
 				(select {ifSharded call_key, }answer, begun_at from {schema}idempotency_call force index (primary)
 					where name = $1 and call_key > $2 and answer is not null order by call_key limit 100)
 			) near order by begun_at desc limit 1`, "ifSharded"),
+
 		openCalls: in(`select name, call_key, request, answer, concat(begun_at), attempts, answer is null and held_until > utc_timestamp(6)
 			from {schema}idempotency_call
 			where answer is null and $1 in ('', name) and begun_at <= utc_timestamp(6) - interval $2 second order by begun_at limit $3`),
-		// The server counts only rows that change. Setting the time makes the row count even if the answer is the same.
-		answerCallByHand: in(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) where name = $2 and call_key = $3`),
+
+		// MySQL only counts rows whose values change. Setting held_until makes the row count even
+		// if the response is the same as before.
+		answerCallByHand: in(`update {schema}idempotency_call set answer = $1, held_until = utc_timestamp(6) ` +
+			`where name = $2 and call_key = $3`),
+
 		forgetCall: in(`delete from {schema}idempotency_call
 			where name = $1 and call_key = $2 and answer is null and held_until <= utc_timestamp(6)`),
 	}
