@@ -9,7 +9,7 @@ import (
 
 // BeginCall implements [idempotency.CallLedger].
 func (s *Store) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idempotency.CallRecord, error) {
-	shard, err := s.of(ctx, c.Key)
+	shard, err := s.shardFor(ctx, c.Key)
 	if err != nil {
 		return nil, err
 	}
@@ -18,7 +18,7 @@ func (s *Store) BeginCall(ctx context.Context, c idempotency.CallIntent) (*idemp
 
 // EndCall implements [idempotency.CallLedger].
 func (s *Store) EndCall(ctx context.Context, c idempotency.CallIntent, answer []byte) ([]byte, error) {
-	shard, err := s.of(ctx, c.Key)
+	shard, err := s.shardFor(ctx, c.Key)
 	if err != nil {
 		return nil, err
 	}
@@ -26,7 +26,9 @@ func (s *Store) EndCall(ctx context.Context, c idempotency.CallIntent, answer []
 }
 
 // OpenCalls implements [idempotency.Operator].
-func (s *Store) OpenCalls(ctx context.Context, name string, olderThan time.Duration, limit int) ([]idempotency.CallRecord, error) {
+func (s *Store) OpenCalls(
+	ctx context.Context, name string, olderThan time.Duration, limit int,
+) ([]idempotency.CallRecord, error) {
 	calls, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.CallRecord, error) {
 		return shard.OpenCalls(ctx, name, olderThan, limit)
 	})
@@ -35,8 +37,8 @@ func (s *Store) OpenCalls(ctx context.Context, name string, olderThan time.Durat
 
 // LookupCall implements [idempotency.Operator].
 func (s *Store) LookupCall(ctx context.Context, id idempotency.CallID) (*idempotency.CallRecord, error) {
-	shard, err := s.ifKnown(ctx, id.Key)
-	if shard == nil {
+	shard, err := s.shardIfKnown(ctx, id.Key)
+	if err != nil || shard == nil {
 		return nil, err
 	}
 	return shard.LookupCall(ctx, id)
@@ -44,7 +46,7 @@ func (s *Store) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 
 // AnswerCall implements [idempotency.Operator].
 func (s *Store) AnswerCall(ctx context.Context, id idempotency.CallID, answer []byte) (existed bool, err error) {
-	shard, err := s.of(ctx, id.Key)
+	shard, err := s.shardFor(ctx, id.Key)
 	if err != nil {
 		return false, err
 	}
@@ -53,7 +55,7 @@ func (s *Store) AnswerCall(ctx context.Context, id idempotency.CallID, answer []
 
 // ForgetCall implements [idempotency.Operator].
 func (s *Store) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted bool, err error) {
-	shard, err := s.of(ctx, id.Key)
+	shard, err := s.shardFor(ctx, id.Key)
 	if err != nil {
 		return false, err
 	}

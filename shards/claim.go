@@ -9,67 +9,134 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 )
 
-// slowClaim is how long a claim keeps its slot. A healthy database answers sooner.
+// slowClaim is how long a message keeps its slot while it waits for a claim. A healthy database
+// responds sooner.
 const slowClaim = time.Second
 
-// Claim implements [idempotency.Store]. If the claim fails or takes more than a second, a parallel subscriber can start
-// another message in its place, so that one slow shard doesn't tie up every worker.
+// Claim implements [idempotency.Store]. If the claim fails or takes more than a second, a parallel
+// subscriber can start another message in its place, so that one slow shard doesn't tie up every
+// worker.
 func (s *Store) Claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
 	if pause.Owns(c.SubscriberID) {
 		return s.claimEverywhere(ctx, c)
 	}
-	needSlot, hasSlots := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
-	// A parallel subscriber has a slot for each message that it runs at once. If another handler has called this one, the slot is not
-	// given away. The next message might take it and then wait for the locks of that handler, which could never get its slot back.
-	if _, err := idempotency.TxFromContext[any](ctx); err == nil || !hasSlots {
-		needSlot, hasSlots = func(bool) {}, false
-	}
+
+	slot := slotFrom(ctx)
+
 	m, err := s.member(s.nameOf(c.EventID))
 	if err != nil {
-		needSlot(false)
+		slot.release()
 		return nil, nil, err
 	}
-	if hasSlots && m.isTroubled.Load() {
-		needSlot(false)
+
+	if slot.canRelease && m.isUnhealthy.Load() {
+		slot.release()
 		if err := m.probe(ctx, c); err != nil {
 			return nil, nil, err
 		}
 	}
-	needSlot(true)
+
+	slot.acquire()
 	if err := ctx.Err(); err != nil {
 		return nil, nil, err
 	}
-
-	freed := make(chan struct{})
-	slow := time.AfterFunc(slowClaim, func() {
-		defer close(freed)
-		m.isTroubled.Store(true)
-		needSlot(false)
-	})
-	tx, record, err := m.claim(ctx, c)
-	if !slow.Stop() {
-		<-freed
-	}
-	needSlot(err == nil)
-	return tx, record, err
+	return m.claimWithSlot(ctx, c, slot)
 }
 
-// probe tries a claim and gives it back. Otherwise, the messages of an outage would use up the pool while they wait for slots.
+// probe tests an unhealthy shard by claiming the event and rolling back. If it kept the
+// transaction, the messages that piled up during an outage would exhaust the connection pool while
+// they wait to get their slots back.
 func (m *member) probe(ctx context.Context, c idempotency.Claim) error {
 	tx, record, err := m.claim(ctx, c)
-	if err != nil || record != nil {
+	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSilence)
+	if record != nil {
+		// The event is a duplicate, so there's no transaction to roll back.
+		return nil
+	}
+
+	rollbackCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shardTimeout)
 	defer cancel()
-	return m.named(tx.Rollback(ctx))
+	return m.wrapError(tx.Rollback(rollbackCtx))
 }
 
-func (m *member) claim(ctx context.Context, c idempotency.Claim) (tx idempotency.Tx, record *idempotency.Record, err error) {
-	shard, err := m.get(ctx)
-	if err == nil {
-		tx, record, err = shard.Claim(ctx, c)
+// claimWithSlot claims the event, and releases the slot in the meantime if the shard is slow.
+// Afterwards, the message has its slot only if the claim succeeded.
+func (m *member) claimWithSlot(
+	ctx context.Context, c idempotency.Claim, slot messageSlot,
+) (idempotency.Tx, *idempotency.Record, error) {
+	released := make(chan struct{})
+	timer := time.AfterFunc(slowClaim, func() {
+		defer close(released)
+		m.isUnhealthy.Store(true)
+		slot.release()
+	})
+
+	tx, record, err := m.claim(ctx, c)
+
+	// Let the timer's function finish, or it could release the slot after we've reacquired it.
+	hasFired := !timer.Stop()
+	if hasFired {
+		<-released
 	}
-	m.isTroubled.Store(err != nil)
-	return tx, record, m.named(err)
+
+	if err != nil {
+		slot.release()
+		return tx, record, err
+	}
+	slot.acquire()
+	return tx, record, nil
+}
+
+// claim claims the event on this shard, and updates the shard's health.
+func (m *member) claim(ctx context.Context, c idempotency.Claim) (idempotency.Tx, *idempotency.Record, error) {
+	shard, err := m.get(ctx)
+	if err != nil {
+		m.isUnhealthy.Store(true)
+		return nil, nil, m.wrapError(err)
+	}
+
+	tx, record, err := shard.Claim(ctx, c)
+	m.isUnhealthy.Store(err != nil)
+	return tx, record, m.wrapError(err)
+}
+
+// messageSlot is a message's share of a parallel subscriber's concurrency limit. Releasing it while
+// a shard is down lets the subscriber carry on with messages for other shards. The methods of the
+// zero value do nothing.
+type messageSlot struct {
+	canRelease bool
+	setNeeded  contract.SlotFunc
+}
+
+// slotFrom returns the slot that a parallel subscriber has put in the message's context, or the
+// zero value if there's none that may be released.
+func slotFrom(ctx context.Context) messageSlot {
+	setNeeded, hasSlot := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
+
+	// A handler that's called from another handler has to keep the slot. Otherwise, the next
+	// message could take it and then wait for the outer handler's locks, and the outer handler
+	// would never get its slot back.
+	_, err := idempotency.TxFromContext[any](ctx)
+	isNested := err == nil
+
+	if !hasSlot || isNested {
+		return messageSlot{}
+	}
+	return messageSlot{canRelease: true, setNeeded: setNeeded}
+}
+
+// release lets the subscriber give the slot to another message.
+func (s messageSlot) release() {
+	if s.canRelease {
+		s.setNeeded(false)
+	}
+}
+
+// acquire blocks until the message has a slot, or the subscriber takes the message back.
+func (s messageSlot) acquire() {
+	if s.canRelease {
+		s.setNeeded(true)
+	}
 }

@@ -1,9 +1,10 @@
-// Package shards combines several databases into one [idempotency.Store]. Use it when a single handler writes to a
-// different database depending on the event, as it does when you have a database per tenant.
+// Package shards combines several databases into one [idempotency.Store]. Use it when a single
+// handler writes to a different database depending on the event, as it does when you have a
+// database per tenant.
 //
-// A claim only protects writes in the same database, so the store routes each event to one database, or shard, based on
-// its event ID. Here, acme and globex are stores from package postgres or sqlstore, and each event ID starts with the
-// tenant's name:
+// A claim only protects writes in the same database, so the store routes each event to one
+// database, or shard, based on its event ID. Here, acme and globex are stores from package postgres
+// or sqlstore, and each event ID starts with the tenant's name:
 //
 //	store, err := shards.New(map[string]shards.Shard{"acme": acme, "globex": globex}, func(id string) string {
 //		tenant, _, _ := strings.Cut(id, "/")
@@ -18,25 +19,26 @@
 //	}))
 //	idem.Install(router, "create-label")
 //
-// In your handler, get the transaction from [idempotency.TxFromContext], or call DB on the store for the event's shard.
+// In your handler, get the transaction from [idempotency.TxFromContext], or call DB on the store
+// for the event's shard.
 //
-// Parking isn't supported, and batch handlers get one event at a time. This package never moves data between databases,
-// so follow the [guide] if you need to move a tenant.
+// Parking isn't supported, and batch handlers get one event at a time. This package never moves
+// data between databases, so follow the [guide] if you need to move a tenant.
 //
 // # Database outages
 //
-// When a shard is down, the middleware holds that shard's events until it recovers, which can [delay other tenants]. It
-// also holds events for unknown shards, in case your next deployment adds them. Use [NewLazy] if your service needs to
-// start while a database is down.
+// When a shard is down, the middleware holds that shard's events until it recovers, which can
+// [delay other tenants]. It also holds events for unknown shards, in case your next deployment adds
+// them. Use [NewLazy] if your service needs to start while a database is down.
 //
 // # Pausing a handler
 //
-// A pause applies to every tenant and is stored in every database. Pass this store to the web UI or operator.Run and
-// pause from there, since the CLI connects to only one database. With [idempotency.WithPause], the service opens all
-// its shards at startup.
+// A pause applies to every tenant and is stored in every database. Pass this store to the web UI or
+// operator.Run and pause from there, since the CLI connects to only one database. With
+// [idempotency.WithPause], the service opens all its shards at startup.
 //
-// If a database is down, pausing or resuming updates the others and returns an error. Repeat the operation once that
-// database recovers, or a pause left in it will stop the handler again.
+// If a database is down, pausing or resuming updates the others and returns an error. Repeat the
+// operation once that database recovers, or a pause left in it will stop the handler again.
 //
 // [guide]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/guides/shards.md
 // [delay other tenants]: https://github.com/watermill-idempotency/idempotency/blob/main/docs/reference/stores.md#shard-outages

@@ -9,61 +9,77 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables/failurelog"
 )
 
-// SaveFailure implements [idempotency.FailureLog]. If the message has no event ID, the failure is stored on the first
-// available shard.
+// SaveFailure implements [idempotency.FailureLog]. If the message has no event ID, the failure is
+// stored on the first available shard.
 func (s *Store) SaveFailure(ctx context.Context, e idempotency.FailedEvent) error {
 	if e.EventID == "" {
 		return s.saveAnywhere(ctx, e)
 	}
-	shard, err := s.of(ctx, e.EventID)
+
+	shard, err := s.shardFor(ctx, e.EventID)
 	if err != nil {
 		return err
 	}
 	return shard.SaveFailure(ctx, e)
 }
 
-func (s *Store) saveAnywhere(ctx context.Context, e idempotency.FailedEvent) (errs error) {
-	for _, name := range s.names {
-		m := s.members[name]
-		_, err := askBriefly(ctx, m, func(ctx context.Context, shard Shard) ([]struct{}, error) { return nil, shard.SaveFailure(ctx, e) })
-		if err == nil {
-			return nil
-		}
-		errs = errors.Join(errs, m.named(err))
-	}
-	return errs
-}
-
 // Failed implements [idempotency.FailureLog].
 func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempotency.FailedEvent, error) {
-	// The ack of an event may wait for this answer, so other shards must not delay it.
-	if eventID != "" && eventID != failurelog.OverflowID {
-		shard, err := s.ifKnown(ctx, eventID)
-		if shard == nil {
+	// An event's ack may be waiting for this lookup, so don't let unrelated shards delay it.
+	if isRoutable(eventID) {
+		shard, err := s.shardIfKnown(ctx, eventID)
+		if err != nil || shard == nil {
 			return nil, err
 		}
 		return shard.Failed(ctx, eventID, limit)
 	}
+
 	events, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.FailedEvent, error) {
 		return shard.Failed(ctx, eventID, limit)
 	})
-	slices.SortStableFunc(events, func(a, b idempotency.FailedEvent) int { return b.FailedAt.Compare(a.FailedAt) })
+
+	newestFirst := func(a, b idempotency.FailedEvent) int { return b.FailedAt.Compare(a.FailedAt) }
+	slices.SortStableFunc(events, newestFirst)
 	return events[:min(limit, len(events))], err
 }
 
 // ForgetFailure implements [idempotency.FailureLog].
 func (s *Store) ForgetFailure(ctx context.Context, key idempotency.Key) (existed bool, err error) {
-	// Another shard may have been the first when the failure was saved. Each shard counts its own overflow.
-	if key.EventID == "" || key.EventID == failurelog.OverflowID {
-		found, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]bool, error) {
-			existed, err := shard.ForgetFailure(ctx, key)
-			return []bool{existed}, err
-		})
-		return slices.Contains(found, true), err
+	if isRoutable(key.EventID) {
+		shard, err := s.shardFor(ctx, key.EventID)
+		if err != nil {
+			return false, err
+		}
+		return shard.ForgetFailure(ctx, key)
 	}
-	shard, err := s.of(ctx, key.EventID)
-	if err != nil {
-		return false, err
+
+	found, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]bool, error) {
+		existed, err := shard.ForgetFailure(ctx, key)
+		return []bool{existed}, err
+	})
+	return slices.Contains(found, true), err
+}
+
+// saveAnywhere tries the shards in order until one of them has saved the failure.
+func (s *Store) saveAnywhere(ctx context.Context, e idempotency.FailedEvent) error {
+	save := func(ctx context.Context, shard Shard) ([]struct{}, error) {
+		return nil, shard.SaveFailure(ctx, e)
 	}
-	return shard.ForgetFailure(ctx, key)
+
+	var errs error
+	for _, name := range s.names {
+		m := s.members[name]
+		_, err := runWithTimeout(ctx, m, save)
+		if err == nil {
+			return nil
+		}
+		errs = errors.Join(errs, m.wrapError(err))
+	}
+	return errs
+}
+
+// isRoutable reports whether a failure's event ID determines its shard. A failure without an ID is
+// on whichever shard was available at the time, and every shard has its own overflow entry.
+func isRoutable(eventID string) bool {
+	return eventID != "" && eventID != failurelog.OverflowID
 }

@@ -9,85 +9,122 @@ import (
 	"time"
 )
 
-// A page or a scrape asks several questions in a row. After a shard has left one unanswered, it gets little time for the rest.
+// A page of the web UI or a metrics scrape makes several requests in a row. To keep an unresponsive
+// shard from stalling each of them, a shard that has timed out gets only reducedTimeout for the
+// next reducedTimeoutPeriod.
 const (
-	suspectFor     = 5 * time.Second
-	suspectTimeout = 250 * time.Millisecond
+	reducedTimeout       = 250 * time.Millisecond
+	reducedTimeoutPeriod = 5 * time.Second
 )
 
-// question is a request to one shard.
-type question[T any] func(ctx context.Context, shard Shard) ([]T, error)
+// request is an operation on one shard. It returns a slice so that the results from several shards
+// can be concatenated. Requests without results use struct{} for T.
+type request[T any] func(ctx context.Context, shard Shard) ([]T, error)
 
-// gather asks all shards. If some are down or silent, it returns the answers of the others with the error.
-func gather[T any](ctx context.Context, s *Store, q question[T]) ([]T, error) {
-	return atOnce(s, func(m *member) ([]T, error) { return askBriefly(ctx, m, q) })
+// gather runs the request on all shards concurrently. If some of them fail or time out, it returns
+// the results of the others along with the error.
+func gather[T any](ctx context.Context, s *Store, req request[T]) ([]T, error) {
+	return fanOut(s, func(m *member) ([]T, error) {
+		return runWithTimeout(ctx, m, req)
+	})
 }
 
-// atOnce calls do for all shards concurrently, and joins the results in the order of their names.
-func atOnce[T any](s *Store, do func(m *member) ([]T, error)) ([]T, error) {
-	answers, errs := make([][]T, len(s.names)), make([]error, len(s.names))
-	var asking sync.WaitGroup
+// fanOut calls do for all shards concurrently, and combines the results and errors in the order of
+// the shards' names.
+func fanOut[T any](s *Store, do func(m *member) ([]T, error)) ([]T, error) {
+	results := make([][]T, len(s.names))
+	errs := make([]error, len(s.names))
+
+	var wg sync.WaitGroup
 	for i, name := range s.names {
-		asking.Go(func() {
-			some, err := do(s.members[name])
-			answers[i], errs[i] = some, s.members[name].named(err)
+		wg.Go(func() {
+			m := s.members[name]
+			values, err := do(m)
+			results[i] = values
+			errs[i] = m.wrapError(err)
 		})
 	}
-	asking.Wait()
-	return slices.Concat(answers...), errors.Join(errs...)
+	wg.Wait()
+
+	return slices.Concat(results...), errors.Join(errs...)
 }
 
-// askBriefly gives up before ctx ends, so that the caller has time to use the answers of other shards.
-func askBriefly[T any](ctx context.Context, m *member, q question[T]) ([]T, error) {
-	limit := maxSilence
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)/4*3)
-	}
-	if at := m.silentAt.Load(); at != nil && time.Since(*at) < suspectFor {
-		limit = min(limit, suspectTimeout)
-	}
-	limited, cancel := context.WithTimeout(ctx, limit)
+// runWithTimeout runs the request on one shard, and stops waiting for it after
+// [member.requestTimeout].
+func runWithTimeout[T any](ctx context.Context, m *member, req request[T]) ([]T, error) {
+	timeout := m.requestTimeout(ctx)
+	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var some []T
-	// Some drivers ignore the context while they connect.
-	done := make(chan error, 1)
+
+	type result struct {
+		values []T
+		err    error
+	}
+
+	// The request needs its own goroutine, because some drivers ignore the context while they
+	// connect.
+	done := make(chan result, 1)
 	go func() {
-		var err error
-		some, err = ask(limited, m, q)
-		done <- err
+		values, err := runRequest(requestCtx, m, req)
+		done <- result{values: values, err: err}
 	}()
+
 	select {
-	case err := <-done:
-		if err == nil || limited.Err() == nil {
-			return some, err
+	case res := <-done:
+		wasInterrupted := res.err != nil && requestCtx.Err() != nil
+		if !wasInterrupted {
+			return res.values, res.err
 		}
-	case <-limited.Done():
+	case <-requestCtx.Done():
 	}
-	if ctx.Err() != nil {
-		return nil, ctx.Err()
+
+	if err := ctx.Err(); err != nil {
+		return nil, err
 	}
-	if now := time.Now(); limit > suspectTimeout {
-		m.silentAt.Store(&now)
+
+	// Missing the reduced timeout doesn't count, so the shard eventually gets the full timeout
+	// again.
+	if timeout > reducedTimeout {
+		now := time.Now()
+		m.timedOutAt.Store(&now)
 	}
-	return nil, fmt.Errorf("no answer; check its database: %w", limited.Err())
+	return nil, fmt.Errorf("no answer; check its database: %w", requestCtx.Err())
 }
 
-// ask turns a panic into an error, because the caller cannot recover from one in another goroutine.
-func ask[T any](ctx context.Context, m *member, q question[T]) (_ []T, err error) {
+// requestTimeout returns how long to wait for the shard to respond.
+func (m *member) requestTimeout(ctx context.Context) time.Duration {
+	timeout := shardTimeout
+
+	// Leave the caller a quarter of its time to use the results from the other shards.
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/4*3)
+	}
+
+	timedOutAt := m.timedOutAt.Load()
+	if timedOutAt != nil && time.Since(*timedOutAt) < reducedTimeoutPeriod {
+		timeout = min(timeout, reducedTimeout)
+	}
+	return timeout
+}
+
+// runRequest opens the shard if necessary and runs the request. It turns a panic into an error,
+// because requests run on their own goroutines, where the store's caller couldn't recover it.
+func runRequest[T any](ctx context.Context, m *member, req request[T]) (_ []T, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v", r)
 		}
 	}()
+
 	shard, err := m.get(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return q(ctx, shard)
+	return req(ctx, shard)
 }
 
-// oldest sorts the answers of all shards by time, and returns at most limit of them.
-func oldest[T any](all []T, at func(T) time.Time, limit int) []T {
-	slices.SortStableFunc(all, func(a, b T) int { return at(a).Compare(at(b)) })
-	return all[:min(limit, len(all))]
+// oldest sorts the combined results of all shards by time, and returns at most limit of them.
+func oldest[T any](results []T, timeOf func(T) time.Time, limit int) []T {
+	slices.SortStableFunc(results, func(a, b T) int { return timeOf(a).Compare(timeOf(b)) })
+	return results[:min(limit, len(results))]
 }

@@ -8,39 +8,54 @@ import (
 	"time"
 )
 
-// maxSilence is how long a shard may take to open, to list or to delete messages. Background jobs would wait for ten minutes.
-const maxSilence = 30 * time.Second
+// shardTimeout limits how long a shard may take to open or to respond to a short request, such as
+// listing or deleting messages. Without it, background jobs would wait ten minutes for an
+// unresponsive shard.
+const shardTimeout = 30 * time.Second
 
-// member is a shard that may not be open yet, with what the store knows of its health.
+// member is one of a [Store]'s shards, which may not be open yet, together with what the store
+// knows about its health.
 type member struct {
-	name  string
-	shard atomic.Pointer[Shard]
-	open  func(ctx context.Context, name string) (Shard, error)
-	// opening has an element while open runs.
-	opening chan struct{}
+	name string
 
-	// isTroubled reports whether the last claim has failed or is slow.
-	isTroubled atomic.Bool
-	// silentAt is when the shard last kept the answers of the others waiting.
-	silentAt atomic.Pointer[time.Time]
+	// shard is nil until the shard is open.
+	shard atomic.Pointer[Shard]
+
+	// open is the function passed to [NewLazy], or nil if the shard was open from the start.
+	open func(ctx context.Context, name string) (Shard, error)
+
+	// openLock serializes calls to open. It's a channel so that waiting can be canceled.
+	openLock chan struct{}
+
+	// isUnhealthy reports whether the latest claim failed or is taking longer than [slowClaim].
+	isUnhealthy atomic.Bool
+
+	// timedOutAt is when the shard last delayed the other shards' results by not responding; see
+	// [member.requestTimeout].
+	timedOutAt atomic.Pointer[time.Time]
 }
 
-// get returns the shard, and opens it if necessary.
+// get returns the shard, opening it if necessary.
 func (m *member) get(ctx context.Context) (Shard, error) {
 	if shard := m.shard.Load(); shard != nil {
 		return *shard, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxSilence)
+
+	ctx, cancel := context.WithTimeout(ctx, shardTimeout)
 	defer cancel()
+
 	select {
-	case m.opening <- struct{}{}:
-		defer func() { <-m.opening }()
+	case m.openLock <- struct{}{}:
+		defer func() { <-m.openLock }()
 	case <-ctx.Done():
 		return nil, fmt.Errorf("open: %w", ctx.Err())
 	}
+
+	// Another goroutine may have opened the shard while we waited for the lock.
 	if shard := m.shard.Load(); shard != nil {
 		return *shard, nil
 	}
+
 	shard, err := m.open(ctx, m.name)
 	if err != nil {
 		return nil, fmt.Errorf("open: %w", err)
@@ -48,12 +63,28 @@ func (m *member) get(ctx context.Context) (Shard, error) {
 	if shard == nil {
 		return nil, errors.New("open returned nil; return a store or an error")
 	}
+
 	m.shard.Store(&shard)
 	return shard, nil
 }
 
-// named adds the shard's name to an error, unless that is nil.
-func (m *member) named(err error) error {
+func (m *member) isOpen() bool {
+	return m.shard.Load() != nil
+}
+
+// identity returns the shard's part of [Store.Identity]. A lazy shard always uses its name, because
+// the identity must not change when the shard opens.
+func (m *member) identity() string {
+	if m.open != nil {
+		return m.name
+	}
+
+	shard := *m.shard.Load()
+	return shard.Identity()
+}
+
+// wrapError adds the shard's name to err. It returns nil if err is nil.
+func (m *member) wrapError(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -19,13 +19,19 @@ type Shard interface {
 	idempotency.FailureLog
 }
 
-// Store is an [idempotency.Store] that routes each event to one of several shards. It's safe for concurrent use.
+// Store is an [idempotency.Store] that routes each event to one of several shards. It's safe for
+// concurrent use.
 //
-// Claim, Identity, BeginCall, EndCall and SaveFailure are there for the middleware, so you don't need to call them.
+// Claim, Identity, BeginCall, EndCall and SaveFailure are there for the middleware, so you don't
+// need to call them.
 type Store struct {
 	members map[string]*member
-	// names is sorted, so that all instances agree on the identity and on the first shard.
-	names  []string
+
+	// names is sorted, so that all instances agree on the store's identity and on which shard comes
+	// first.
+	names []string
+
+	// nameOf maps an event ID or an operation key to a shard's name.
 	nameOf func(id string) string
 }
 
@@ -33,14 +39,16 @@ var _ Shard = (*Store)(nil)
 
 // New returns a store that combines the given shards, keyed by name.
 //
-// The shard function maps an event ID, or an [idempotency.Call] operation key, to a shard's name. It must always return
-// the same name for a given ID, because a duplicate routed to another shard is processed again. Don't pick shards by
-// hashing, since adding one would change the mapping.
+// The shard function maps an event ID, or an [idempotency.Call] operation key, to a shard's name.
+// It must always return the same name for a given ID, because a duplicate routed to another shard
+// is processed again. Don't pick shards by hashing, since adding one would change the mapping.
 //
-// If the function returns an unknown name, the middleware logs the name and holds the message, and looking up that ID
-// finds nothing.
+// If the function returns an unknown name, the middleware logs the name and holds the message, and
+// looking up that ID finds nothing.
 func New(shards map[string]Shard, shard func(id string) string) (*Store, error) {
-	s, err := newStore(slices.Collect(maps.Keys(shards)), nil, shard)
+	s := newStore(slices.Collect(maps.Keys(shards)), nil, shard)
+
+	err := s.validate()
 	for _, name := range s.names {
 		store := shards[name]
 		if store == nil {
@@ -54,15 +62,22 @@ func New(shards map[string]Shard, shard func(id string) string) (*Store, error) 
 	return s, nil
 }
 
-// NewLazy is like [New], but opens each shard on first use, so your service can start while a database is down.
+// NewLazy is like [New], but opens each shard on first use, so your service can start while a
+// database is down.
 //
-// If open fails, the store calls it again the next time that shard is needed. Calls for the same shard never overlap,
-// and their context times out after at most 30 seconds.
+// If open fails, the store calls it again the next time that shard is needed. Calls for the same
+// shard never overlap, and their context times out after at most 30 seconds.
 //
-// Two lazy stores with the same shard names in one process are assumed to use the same databases, so their handlers
-// need different subscriber IDs.
-func NewLazy(names []string, open func(ctx context.Context, name string) (Shard, error), shard func(id string) string) (*Store, error) {
-	s, err := newStore(names, open, shard)
+// Two lazy stores with the same shard names in one process are assumed to use the same databases,
+// so their handlers need different subscriber IDs.
+func NewLazy(
+	names []string,
+	open func(ctx context.Context, name string) (Shard, error),
+	shard func(id string) string,
+) (*Store, error) {
+	s := newStore(names, open, shard)
+
+	err := s.validate()
 	if open == nil {
 		err = errors.Join(err, errors.New("open is nil"))
 	}
@@ -72,79 +87,90 @@ func NewLazy(names []string, open func(ctx context.Context, name string) (Shard,
 	return s, nil
 }
 
-func newStore(names []string, open func(context.Context, string) (Shard, error), nameOf func(string) string) (_ *Store, err error) {
-	if len(names) == 0 {
-		err = errors.New("no shards; add one for each database")
-	}
-	if nameOf == nil {
-		err = errors.Join(err, errors.New("the function is nil"))
-	}
+func newStore(names []string, open func(context.Context, string) (Shard, error), nameOf func(string) string) *Store {
 	members := make(map[string]*member)
 	for _, name := range names {
-		members[name] = &member{name: name, open: open, opening: make(chan struct{}, 1)}
+		members[name] = &member{name: name, open: open, openLock: make(chan struct{}, 1)}
 	}
-	return &Store{members: members, names: slices.Sorted(maps.Keys(members)), nameOf: nameOf}, err
+	return &Store{members: members, names: slices.Sorted(maps.Keys(members)), nameOf: nameOf}
 }
 
-// Shard returns the named shard, opening it if necessary. Inside a handler, the current event's shard is always open
-// already.
+// validate reports every mistake in the arguments that [New] and [NewLazy] have in common.
+func (s *Store) validate() error {
+	var err error
+	if len(s.names) == 0 {
+		err = errors.New("no shards; add one for each database")
+	}
+	if s.nameOf == nil {
+		err = errors.Join(err, errors.New("the function is nil"))
+	}
+	return err
+}
+
+// Shard returns the named shard, opening it if necessary. Inside a handler, the current event's
+// shard is always open already.
 func (s *Store) Shard(ctx context.Context, name string) (Shard, error) {
 	m, err := s.member(name)
 	if err != nil {
 		return nil, err
 	}
+
 	shard, err := m.get(ctx)
-	return shard, m.named(err)
+	return shard, m.wrapError(err)
 }
 
 // Identity implements [idempotency.Store].
 func (s *Store) Identity() string {
-	// The identity must not change when a shard opens, so a lazy one has only its name.
-	identities := slices.Clone(s.names)
+	identities := make([]string, len(s.names))
 	for i, name := range s.names {
-		if m := s.members[name]; m.open == nil {
-			identities[i] = (*m.shard.Load()).Identity()
-		}
+		identities[i] = s.members[name].identity()
 	}
 	return strings.Join(identities, "\n")
 }
 
-// DeleteProduced implements [idempotency.Store]. If one shard is down, it still deletes the messages on the others.
+// DeleteProduced implements [idempotency.Store]. If one shard is down, it still deletes the
+// messages on the others.
 func (s *Store) DeleteProduced(ctx context.Context, keys []idempotency.Key) error {
-	keysOf := make(map[*member][]idempotency.Key)
-	var unknown error
+	keysByShard := make(map[*member][]idempotency.Key)
+	var unknownShardErr error
 	for _, key := range keys {
-		if m, err := s.member(s.nameOf(key.EventID)); err != nil {
-			unknown = err
-		} else {
-			keysOf[m] = append(keysOf[m], key)
+		m, err := s.member(s.nameOf(key.EventID))
+		if err != nil {
+			unknownShardErr = err
+			continue
 		}
+		keysByShard[m] = append(keysByShard[m], key)
 	}
-	_, err := atOnce(s, func(m *member) ([]struct{}, error) {
-		if len(keysOf[m]) == 0 {
+
+	_, err := fanOut(s, func(m *member) ([]struct{}, error) {
+		if len(keysByShard[m]) == 0 {
 			return nil, nil
 		}
-		return askBriefly(ctx, m, func(ctx context.Context, shard Shard) ([]struct{}, error) {
-			return nil, shard.DeleteProduced(ctx, keysOf[m])
+		return runWithTimeout(ctx, m, func(ctx context.Context, shard Shard) ([]struct{}, error) {
+			return nil, shard.DeleteProduced(ctx, keysByShard[m])
 		})
 	})
-	return errors.Join(unknown, err)
+	return errors.Join(unknownShardErr, err)
 }
 
-// of returns the shard of an event ID or a call's key.
-func (s *Store) of(ctx context.Context, id string) (Shard, error) { return s.Shard(ctx, s.nameOf(id)) }
+// shardFor returns the shard for an event ID or an operation key, opening it if necessary.
+func (s *Store) shardFor(ctx context.Context, id string) (Shard, error) {
+	return s.Shard(ctx, s.nameOf(id))
+}
 
-// ifKnown is like of, but an unknown shard is nil without an error.
-func (s *Store) ifKnown(ctx context.Context, id string) (Shard, error) {
+// shardIfKnown is like [Store.shardFor], but returns nil without an error if the ID maps to an
+// unknown shard, so that looking up such an ID simply finds nothing.
+func (s *Store) shardIfKnown(ctx context.Context, id string) (Shard, error) {
 	if s.members[s.nameOf(id)] == nil {
 		return nil, nil
 	}
-	return s.of(ctx, id)
+	return s.shardFor(ctx, id)
 }
 
 func (s *Store) member(name string) (*member, error) {
-	if m := s.members[name]; m != nil {
-		return m, nil
+	m := s.members[name]
+	if m == nil {
+		return nil, fmt.Errorf("%w: shard %q does not exist; add it to the store", idempotency.ErrSetup, name)
 	}
-	return nil, fmt.Errorf("%w: shard %q does not exist; add it to the store", idempotency.ErrSetup, name)
+	return m, nil
 }
