@@ -11,6 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
+// tables creates the copy and the counts, plus the bookkeeping needed for TRUNCATEs and primary key
+// changes that arrive out of order.
 const tables = `
 	create table if not exists seat_copy (id bigint primary key, guest text);
 	create table if not exists seat_changes (id bigint primary key, n int not null);

@@ -12,7 +12,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// attemptsPerFailure is how often failOccasionally fails, on average.
+// attemptsPerFailure makes failOccasionally fail once in this many attempts, on average.
 const attemptsPerFailure = 2000
 
 // failOccasionally stands in for a healthy handler that hits the odd transient error.

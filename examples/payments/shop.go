@@ -130,7 +130,11 @@ func (s *shop) newRouter(store *sqlstore.Store, broker *gochannel.GoChannel) (*m
 
 // recordResults asks the store which charges are uncertain, and the provider what it actually did.
 func (s *shop) recordResults(ctx context.Context, store *sqlstore.Store) error {
-	openCalls, err := store.OpenCalls(ctx, "capture", 0 /* olderThan */, orders /* limit */)
+	const (
+		anyAge = 0
+		limit  = orders
+	)
+	openCalls, err := store.OpenCalls(ctx, "capture", anyAge, limit)
 	if err != nil {
 		return err
 	}
