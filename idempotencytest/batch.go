@@ -1,7 +1,6 @@
 package idempotencytest
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -11,9 +10,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 )
 
-// orderRuns is how often a batch is repeated to catch a handler that ranges over a map. Go swaps
-// the order of two entries only one time in eight, so it takes this many runs to see that in 99% of
-// tests.
+// orderRuns is how many times a batch is repeated to catch a handler that ranges over a map. Go
+// swaps the order of two entries only one time in eight, so it takes this many runs to see that in
+// 99% of tests.
 const orderRuns = 35
 
 const (
@@ -187,8 +186,7 @@ func (b *batchTest) hasBatchFailed(got *run) bool {
 // costs speed, so it's normally just logged. An ordered handler would pay the cost on nearly every
 // batch, which makes it a finding, unless the error is the one that Call.Once returns by design.
 func (b *batchTest) checkFailedBatch(got *run) *finding {
-	firstError := cmp.Or(got.handlerErrors...)
-	failure := cmp.Or(firstError, got.pendingCallError, "no error of the handler, so probably at COMMIT")
+	failure := explainFailedBatch(got)
 
 	if b.kind == orderedBatches && !isPendingCall(failure) {
 		again := b.playPair(inBatch, scenario{})
@@ -205,6 +203,20 @@ func (b *batchTest) checkFailedBatch(got *run) *finding {
 	b.Logf("idempotencytest: slow: %s failed, so the handler got each event alone; the batch ended with: %s",
 		b.description(), failure)
 	return nil
+}
+
+// explainFailedBatch returns the error that ended the run's batch. That's the first one, since any
+// others come from retrying the events alone.
+func explainFailedBatch(got *run) string {
+	for _, text := range got.handlerErrors {
+		if text != "" {
+			return text
+		}
+	}
+	if got.pendingCallError != "" {
+		return got.pendingCallError
+	}
+	return "no error of the handler, so probably at COMMIT"
 }
 
 // logIfReordered points out an unordered batch that passed only because it matches the opposite

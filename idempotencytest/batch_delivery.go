@@ -68,7 +68,8 @@ func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 }
 
 // sendPair sends both events to one subscription. The second goes out as soon as the first is
-// waiting in a batch or, if no batch forms, once the first has its reply.
+// waiting in a batch or, if no batch forms, once the first has its reply. The result is acked only
+// if both events were.
 func (b *batchTest) sendPair(s *Service, sub subscription, mode deliveryMode) reply {
 	joinedBatch := make(chan struct{})
 	var probe *batch.Probe

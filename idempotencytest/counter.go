@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// counterStepLimit separates in-memory counters from the database's own. With [advancedIDs], every
-// database skips more IDs than this.
+// counterStepLimit separates in-memory counters from the database's own. With [advancedIDs],
+// sequences and auto-increment columns skip more IDs than this.
 const counterStepLimit = 1000
 
 // counterStep describes a column whose value grew slightly from one run to the next.
@@ -65,6 +65,8 @@ func (t *crashTest) findCounterStep(before, after snapshot) counterStep {
 	return counterStep{}
 }
 
+// parseLast parses the last of the values. They're sorted as strings, so that may not be the
+// highest ("9" comes after "10"), and a counter that gains a digit within a run can go unnoticed.
 func parseLast(values []string) (int64, error) {
 	return strconv.ParseInt(values[len(values)-1], 10, 64)
 }

@@ -86,8 +86,8 @@ func (s *Service) subscriptionsFor(event *message.Message) []subscription {
 }
 
 // send gives a copy of the event to one subscription and waits for the reply. probe controls how a
-// batch handler groups the event, and may be nil. It travels in the message's context because
-// that's the only way through the router.
+// batch handler groups the event, and may be nil. Package batch reads it from the message's
+// context, because that's the only way through the router.
 func (s *Service) send(sub subscription, event *message.Message, probe *batch.Probe) reply {
 	ctx, cancel := context.WithCancel(batch.WithProbe(sub.ctx, probe))
 	defer cancel()

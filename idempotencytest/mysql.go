@@ -143,8 +143,8 @@ func (m *mysql) exec(queries ...string) error {
 	return nil
 }
 
-// mysqlError is an injected error. Its fields mirror those that package sqlstore reads from the
-// real driver's errors by reflection.
+// mysqlError is an injected error whose fields mirror the real driver's. Package sqlstore ignores
+// Number as long as SQLState is empty, so it retries these errors as it would a handler's own.
 type mysqlError struct {
 	Number   uint16
 	SQLState [5]byte

@@ -208,9 +208,13 @@ func (r *run) hasHandlerReturned() bool {
 
 // faultTargets returns the statements at which a later run can inject a fault.
 func (r *run) faultTargets() []statement {
-	return slices.DeleteFunc(slices.Clone(r.statements), func(stmt statement) bool {
-		return stmt.position.number == 0
-	})
+	var targets []statement
+	for _, stmt := range r.statements {
+		if stmt.position != (position{}) {
+			targets = append(targets, stmt)
+		}
+	}
+	return targets
 }
 
 // wasInjected reports whether a fault of the given kind actually hit a statement.

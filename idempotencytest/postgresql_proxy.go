@@ -17,7 +17,7 @@ const pgConnectionFailure = "08006"
 // protocol, so it can record statements and inject faults whichever driver the service uses. It
 // also logs in on the service's behalf, so the service needs neither a password nor TLS.
 //
-// The proxy doesn't report I/O errors. It closes the connection, and leaves the reporting to the
+// After an I/O error, the proxy just closes the connection, and leaves the reporting to the
 // service's driver.
 type pgProxy struct {
 	listener net.Listener

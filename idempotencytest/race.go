@@ -111,6 +111,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 		pair:      eventPair{first: t.events[last], second: event, index: last},
 	}
 
+	// If either event wasn't acked, serial.tables is nil and so has no claims.
 	serial := race.playSerially(sameIDs)
 	if serial.tables.claimCount() <= t.baseline.tables.claimCount() {
 		return &finding{problem: "the event of RaceWith is never processed", cause: explainUnprocessedRaceEvent(serial)}
@@ -190,6 +191,8 @@ func (r raceTest) testGapBefore(stmt statement, serial serialResult) *finding {
 
 // diffFromBothOrders returns differences only if the concurrent result matches neither serial
 // order. canCompare is false if the opposite order is needed, but the events fail in that order.
+//
+// Before it reports a difference, it plays more runs, which may add columns to r.ignored.
 func (r raceTest) diffFromBothOrders(inOrder, concurrent snapshot) (diffs []difference, canCompare bool) {
 	if r.ignored.sameTables(inOrder, concurrent) {
 		return nil, true

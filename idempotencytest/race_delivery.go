@@ -142,7 +142,8 @@ func (r raceTest) waitUntilDoneOrBlocked(s *Service, replies <-chan reply, seria
 	})
 }
 
-// readOutcome waits for the service to finish, and returns the tables to compare.
+// readOutcome waits for the service to finish, and returns the tables to compare. It also stores
+// them in the service's run, where a finding can look up the errors of parked events.
 func (r raceTest) readOutcome(s *Service) snapshot {
 	s.recorder.waitUntilQuiet(r.quietPeriod)
 	tables := r.readTables()

@@ -82,6 +82,8 @@ func (r *recorder) statementStarted(connID int, text string) *statement {
 	return stmt
 }
 
+// addStatementLocked records a statement and marks it with the fault, if it's the fault's target.
+// It returns nil before the first event, or if the connection is closed.
 func (r *recorder) addStatementLocked(connID int, text string) *statement {
 	conn := r.conns[connID]
 	if !r.isRecording || conn == nil {

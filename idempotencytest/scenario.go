@@ -142,7 +142,7 @@ func (s *supervisor) sessionLeaks() []string {
 	return append(leaks, s.service.recorder.changedSettings()...)
 }
 
-// stop stops whichever instance is running by now.
+// stop stops the current instance, which may have replaced the first one.
 func (s *supervisor) stop() {
 	s.service.stop()
 }
