@@ -47,6 +47,9 @@ type Service struct {
 	// stopped receives the result of router.Run.
 	stopped chan error
 
+	// isStopped is true once stop has been called.
+	isStopped bool
+
 	// cleanups holds the functions registered with Cleanup.
 	cleanups []func()
 
@@ -209,6 +212,13 @@ func (t *crashTest) startService(r *run) *Service {
 // stop shuts the instance down gracefully. It's also needed after a crash, to end the goroutines
 // that are left.
 func (s *Service) stop() {
+	// If the test fails during a restart, a deferred call stops the crashed instance again. That
+	// call would wait forever for the router's result, which is only sent once.
+	if s.isStopped {
+		return
+	}
+	s.isStopped = true
+
 	// Close only fails if handlers are slow to return, and the cleanups have to run either way.
 	_ = s.router.Close()
 	if err := <-s.stopped; err != nil {
