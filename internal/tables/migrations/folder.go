@@ -65,18 +65,18 @@ func readFolder(dir string) (folder, error) {
 		if entry.IsDir() || !isMigrationOrGoFile(name) {
 			continue
 		}
-		file, err := readFile(dir, name)
+		parsed, err := readFile(dir, name)
 		if err != nil {
 			return folder{}, err
 		}
-		result.files = append(result.files, file)
+		result.files = append(result.files, parsed)
 	}
 
 	candidates := slices.DeleteFunc(slices.Clone(result.files), file.isDown)
 	result.tool = detectTool(candidates)
-	for _, file := range candidates {
-		if result.tool.recognizes(file.name) {
-			result.upMigrations = append(result.upMigrations, file)
+	for _, candidate := range candidates {
+		if result.tool.recognizes(candidate.name) {
+			result.upMigrations = append(result.upMigrations, candidate)
 		}
 	}
 	return result, nil

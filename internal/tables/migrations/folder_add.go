@@ -92,9 +92,9 @@ func (f folder) nextNumber(now time.Time) string {
 
 // isInSequence reports whether the named file is one of the tool's migrations, in either direction.
 func (f folder) isInSequence(name string) bool {
-	for _, file := range f.files {
-		if file.name == name {
-			return f.tool.recognizes(name) || file.isDown() || file.isGoMigration()
+	for _, candidate := range f.files {
+		if candidate.name == name {
+			return f.tool.recognizes(name) || candidate.isDown() || candidate.isGoMigration()
 		}
 	}
 

@@ -39,7 +39,7 @@ type postgreSQL struct {
 // migrate implements [backend].
 //
 // Several instances may migrate at once while others keep consuming events. Each pass of the loop
-// therefore takes an advisory lock, applies a single step and releases the lock again, until the
+// therefore takes an advisory lock, makes the next change and releases the lock again, until the
 // catalog shows that nothing is left to do.
 func (p postgreSQL) migrate(ctx context.Context, db *sql.DB, set Set, schema string, steps []step) error {
 	choice, err := chooseSchema(ctx, db, schema, set.Table)

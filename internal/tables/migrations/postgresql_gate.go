@@ -8,7 +8,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// gateFunction is the SQL function that each claim calls to check whether its event has to wait
+// gateFunction is the SQL function that parking uses to check whether an event has to wait
 // behind a parked one. Tools that only understand tables leave it out when they copy a schema.
 const gateFunction = "idempotency_parked_gate"
 

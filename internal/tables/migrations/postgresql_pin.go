@@ -10,9 +10,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// pinSchema makes sure that later startups keep using the table, even if a missing schema ahead of
-// it on the search path has been created by then. Whenever such a schema was skipped, it also
-// advises the user to configure the schema explicitly.
+// pinSchema tries to ensure that later startups keep using the table, even if a missing schema
+// ahead of it on the search path has been created by then. Whenever such a schema was skipped, it
+// also advises the user to configure the schema explicitly.
 func pinSchema(ctx context.Context, db *sql.DB, log *slog.Logger, schema, table, schemaPrefix string) error {
 	choice, err := chooseSchema(ctx, db, schema, table)
 	if err != nil {

@@ -17,17 +17,23 @@ const versionComment = "watermill-idempotency, schema version %d"
 
 // migrateMarks holds the values that [Set.Migrate] gives to the marks that [Write] fills in
 // differently.
-//
-// If a statement would fail or block on up-to-date tables, its step wraps it in a guard, from
-// {unlessIndex} or {belowVersion} to {end}. Migrate checks the version before it runs a step, so
-// its guards are empty.
 var migrateMarks = tables.Marks{
-	"unlessIndex":   "",
-	"belowVersion":  "",
-	"end":           "",
+	// If a statement would fail or block on up-to-date tables, its step wraps it in a guard, from
+	// {unlessIndex} or {belowVersion} to {end}. Migrate checks the version before it runs a step,
+	// so its guards are empty.
+	"unlessIndex":  "",
+	"belowVersion": "",
+	"end":          "",
+
+	// Write puts a guarded MySQL statement in a string literal, where the schema needs escaping.
 	"escapedSchema": "{schema}",
-	"computed":      "as ({arg}) stored",
-	"firstVersion":  fmt.Sprintf("comment on table {schema}%s is '"+versionComment+"';", claimTable, 1),
+
+	// This defines a MySQL column whose value comes from an expression.
+	"computed": "as ({arg}) stored",
+
+	// This ends the store's first step on PostgreSQL. Write leaves it out, since it would lower the
+	// version of existing tables.
+	"firstVersion": fmt.Sprintf("comment on table {schema}%s is '"+versionComment+"';", claimTable, 1),
 }
 
 // step is one SQL file of a [Set].
