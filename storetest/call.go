@@ -90,7 +90,7 @@ func testCallHolder(t *testing.T, store callStore) {
 }
 
 // raceToBegin has several holders begin the same call concurrently. It checks that the store denies
-// all but one of them, and returns that holder.
+// all but one of them, and returns that holder. An error doesn't count as a denial.
 func raceToBegin(t *testing.T, store callStore, key string) string {
 	const holders = 10
 	notDenied := make(chan string, holders)

@@ -178,8 +178,9 @@ func testWaitForRollback(t *testing.T, s *suite) {
 	s.requireEffects(t, "of the second")
 }
 
-// testManyDeliveries delivers each event many times from concurrent workers. About half of the
-// deliveries roll back, and each event must still take effect exactly once.
+// testManyDeliveries delivers each event many times from concurrent workers, so there are more
+// deliveries than connections. About half of the deliveries roll back, and each event must still
+// take effect exactly once.
 func testManyDeliveries(t *testing.T, s *suite) {
 	const (
 		events             = 20

@@ -47,7 +47,8 @@ func (r *rewriter) scanObject(pos, depth int) int {
 	r.flush(pos)
 
 	members := r.members[firstMember:]
-	if isTopLevel := depth == 1; isTopLevel {
+	isTopLevel := depth == 1
+	if isTopLevel {
 		members = r.removeTraceAttributes(members)
 	}
 	r.sortMembers(members)

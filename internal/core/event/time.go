@@ -90,7 +90,8 @@ func uuidV6Time(id uuid.UUID) uuid.Time {
 	)
 
 	ticks := binary.BigEndian.Uint64(id[:])
-	if isRFCLayout := ticks>>timestampBits != 0; isRFCLayout {
+	isRFCLayout := ticks>>timestampBits != 0
+	if isRFCLayout {
 		high := ticks >> (versionBits + lowBits)
 		low := ticks & (1<<lowBits - 1)
 		ticks = high<<lowBits | low

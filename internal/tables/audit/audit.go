@@ -35,7 +35,8 @@ type Change struct {
 	Subject
 	User string
 
-	// Action is the name of the command. These names are stored, so old entries outlive a rename.
+	// Action is the name of the command. It's stored, so existing entries keep the old name if a
+	// command is renamed.
 	Action string
 
 	ChangedAt time.Time

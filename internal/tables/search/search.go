@@ -77,6 +77,7 @@ func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Ca
 			groupsQuery:  s.callNames,
 			boundQuery:   s.callBound,
 			matchesQuery: s.callMatches,
+			floor:        "",
 		},
 		scanMatch: scanCall,
 		text:      text,
