@@ -18,115 +18,176 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// FailureLog is what [Failures] needs of a store.
+const notSavedMessage = "idempotency: operators cannot see why the event failed, because its error was not saved"
+
+var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
+
+// FailureLog is the part of a store that [Failures] uses.
 type FailureLog interface {
+	// Save stores an event's error, replacing any earlier one.
 	Save(ctx context.Context, key event.Key, topic string, outcome event.Outcome, text string) error
-	// Sweep deletes the errors of processed events. An empty eventID stands for all.
+
+	// Sweep deletes the errors of events that have since been processed. An empty eventID matches
+	// every event.
 	Sweep(ctx context.Context, eventID string) error
 }
 
-// Failures saves the errors of events that are given up. It deletes those of events that were processed after all, because they may
-// quote personal data. Healthy events pay no query for that.
+// Failures saves the error of each event that the middleware gives up on, so that operators can see
+// why it failed.
+//
+// Errors can contain personal data, so they're deleted if the event succeeds later. To avoid a
+// query for every successful event, only errors saved by this process are deleted right away. A
+// periodic sweep takes care of the rest.
 type Failures struct {
 	log    FailureLog
 	logger watermill.LoggerAdapter
-	// saving has one element for each failure that is being saved.
-	saving chan struct{}
-	// own has the keys whose errors this process has saved.
-	own   sync.Map
-	saves atomic.Int64
-	// isSweepDue reports whether an event was processed whose error another process may have saved.
+
+	// activeSaves is a semaphore that holds one element for each save in progress.
+	activeSaves chan struct{}
+
+	// savedKeys is the set of [event.Key] values whose errors this process has recently saved.
+	savedKeys sync.Map
+
+	// saveCount is the total number of saves that have been started.
+	saveCount atomic.Int64
+
+	// isSweepDue is set whenever an event succeeds, since another process may have saved an error
+	// for it.
 	isSweepDue atomic.Bool
 }
 
-// NewFailures returns the job, and starts nothing.
+// NewFailures creates the job without starting it.
 func NewFailures(log FailureLog, logger watermill.LoggerAdapter) *Failures {
-	return &Failures{log: log, logger: logger, saving: make(chan struct{}, limits.MaxSaving)}
-}
-
-// Listen saves the error of an event that is given up, and deletes that of one that is processed.
-func (f *Failures) Listen(ctx context.Context, r event.Result) {
-	switch r.Outcome {
-	case event.Processed, event.Duplicate:
-		f.isSweepDue.Store(true)
-		// A nested handler must not wait for a connection that its caller holds.
-		if f.saves.Load() == 0 || r.IsNested {
-			return
-		}
-		if _, isOwn := f.own.LoadAndDelete(r.Key); isOwn {
-			f.sweep(ctx, r.EventID)
-		}
-	case event.Failed, event.Refused, event.Conflict:
-		if !r.IsParked {
-			f.save(context.WithoutCancel(ctx), r)
-		}
-	case event.Retried, event.Returned:
+	return &Failures{
+		log:         log,
+		logger:      logger,
+		activeSaves: make(chan struct{}, limits.MaxSaving),
 	}
 }
 
-// Run sweeps by the clock until ctx ends.
+// Listen saves the error when an event fails, and deletes it when the event succeeds.
+func (f *Failures) Listen(ctx context.Context, result event.Result) {
+	switch result.Outcome {
+	case event.Processed, event.Duplicate:
+		f.isSweepDue.Store(true)
+		f.sweepIfSaved(ctx, result)
+
+	case event.Failed, event.Refused, event.Conflict:
+		// A parked event's error is stored with the event instead.
+		if !result.IsParked {
+			f.save(context.WithoutCancel(ctx), result)
+		}
+
+	case event.Retried, event.Returned:
+		// The event will be attempted again.
+	}
+}
+
+// Run sweeps periodically until ctx is canceled.
 func (f *Failures) Run(ctx context.Context, _ iter.Seq[string]) {
 	wait.Every(ctx, limits.LeftoversInterval, func() {
-		if f.isSweepDue.Swap(false) {
+		isDue := f.isSweepDue.Swap(false)
+		if isDue {
 			f.sweep(ctx, "")
 		}
 	})
 }
 
-const notSaved = "idempotency: operators cannot see why the event failed, because its error was not saved"
-
-var errSlowSave = errors.New("the database is too slow; read the event's error in the log")
-
-// save keeps the error of an event that is given up. On SQLite, that waits for the handlers of other events, so the dead
-// letter goes ahead after a moment.
-func (f *Failures) save(ctx context.Context, r event.Result) {
-	// Databases refuse invalid IDs and characters.
-	key, text := r.Key, strings.ReplaceAll(strings.ToValidUTF8(fault.Shorten(r.Err).Error(), "?"), "\x00", "?")
-	if errors.Is(r.Err, fault.ErrInvalidKey) {
-		key.EventID = ""
-	}
-	select {
-	case f.saving <- struct{}{}:
-	case <-time.After(limits.CleanupTimeout):
-		f.logger.Error(notSaved, errSlowSave, r.Fields())
-		return
-	}
-	if f.saves.Add(1)%limits.MaxRedelivered == 0 {
-		f.own.Clear()
-	}
-	f.own.Store(key, nil)
-	saved := make(chan struct{})
-	go func() {
-		defer func() { <-f.saving; close(saved) }()
-		ctx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
-		defer cancel()
-		if err := fault.Guard(func() error { return f.log.Save(ctx, key, r.Topic, r.Outcome, text) }); err != nil {
-			f.logger.Error(notSaved, err, r.Fields())
-		}
-	}()
-	if !wait.ClosesWithin(saved, limits.SaveWait) && r.MayExit() {
-		wait.ClosesWithin(saved, limits.LastSaveWait)
-	}
-}
-
-// Flush waits for the saves that are under way.
+// Flush waits up to [limits.LastSaveWait] for the saves in progress to finish.
 func (f *Failures) Flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), limits.LastSaveWait)
 	defer cancel()
-	for len(f.saving) > 0 {
+
+	for len(f.activeSaves) > 0 {
 		if !wait.Backoff(ctx, limits.FirstBackoff, 1) {
-			return fmt.Errorf("%s: %w", notSaved, errSlowSave)
+			return fmt.Errorf("%s: %w", notSavedMessage, errSlowSave)
 		}
 	}
 	return nil
 }
 
+// sweepIfSaved deletes a successful event's earlier error if this process saved one.
+func (f *Failures) sweepIfSaved(ctx context.Context, result event.Result) {
+	// A nested handler leaves this to the periodic sweep, or it could end up waiting for the
+	// connection that its caller holds.
+	if f.saveCount.Load() == 0 || result.IsNested {
+		return
+	}
+
+	_, wasSaved := f.savedKeys.LoadAndDelete(result.Key)
+	if wasSaved {
+		f.sweep(ctx, result.EventID)
+	}
+}
+
+// sweep calls [FailureLog.Sweep], and schedules another sweep if that fails.
 func (f *Failures) sweep(ctx context.Context, eventID string) {
 	ctx, cancel := context.WithTimeout(ctx, limits.CleanupTimeout)
 	defer cancel()
+
 	err := fault.Guard(func() error { return f.log.Sweep(ctx, eventID) })
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		f.isSweepDue.Store(true)
-		f.logger.Debug("idempotency: errors of processed events are still stored", watermill.LogFields{"err": err.Error()})
+		f.logger.Debug("idempotency: errors of processed events are still stored",
+			watermill.LogFields{"err": err.Error()})
 	}
+}
+
+// save stores a failed event's error in the background, and waits briefly for that to finish. On
+// SQLite, the write has to wait for other events' handlers, which shouldn't keep this message from
+// the dead-letter queue.
+func (f *Failures) save(ctx context.Context, result event.Result) {
+	text := storableText(result.Err)
+
+	key := result.Key
+	if errors.Is(result.Err, fault.ErrInvalidKey) {
+		// The database would reject the invalid ID here too.
+		key.EventID = ""
+	}
+
+	select {
+	case f.activeSaves <- struct{}{}:
+	case <-time.After(limits.CleanupTimeout):
+		f.logger.Error(notSavedMessage, errSlowSave, result.Fields())
+		return
+	}
+
+	f.rememberKey(key)
+
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer func() { <-f.activeSaves }()
+
+		ctx, cancel := context.WithTimeout(ctx, limits.BackgroundTimeout)
+		defer cancel()
+
+		err := fault.Guard(func() error { return f.log.Save(ctx, key, result.Topic, result.Outcome, text) })
+		if err != nil {
+			f.logger.Error(notSavedMessage, err, result.Fields())
+		}
+	}()
+
+	isDone := wait.ClosesWithin(done, limits.SaveWait)
+	if !isDone && result.MayExit() {
+		// The process could exit without calling Flush, so this is the last chance to wait.
+		wait.ClosesWithin(done, limits.LastSaveWait)
+	}
+}
+
+// rememberKey adds key to savedKeys. It occasionally empties the set to bound memory, which leaves
+// the forgotten errors to the periodic sweep.
+func (f *Failures) rememberKey(key event.Key) {
+	count := f.saveCount.Add(1)
+	if count%limits.MaxRedelivered == 0 {
+		f.savedKeys.Clear()
+	}
+	f.savedKeys.Store(key, nil)
+}
+
+// storableText shortens err's message and replaces the characters that databases reject.
+func storableText(err error) string {
+	text := fault.Shorten(err).Error()
+	text = strings.ToValidUTF8(text, "?")
+	return strings.ReplaceAll(text, "\x00", "?")
 }

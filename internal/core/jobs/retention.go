@@ -1,4 +1,5 @@
-// Package jobs has the background jobs of the middleware. They listen to the results of attempts, so no delivery knows them.
+// Package jobs contains the middleware's background jobs. They only listen to the results of
+// attempts, so the code that processes messages doesn't depend on them.
 package jobs
 
 import (
@@ -15,133 +16,149 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Purger is what [Retention] needs of a store.
+// Purger is the part of the root package's Operator that [Retention] uses.
 type Purger interface {
 	Activity(ctx context.Context, subscriberID string, period time.Duration, n int) ([]int64, error)
 	Purge(ctx context.Context, subscriberID string, olderThan time.Duration) (deleted int64, err error)
 }
 
-// Retention deletes old claims.
+// Retention deletes claims that are older than the retention period.
+//
+// Age alone isn't enough. After a service or broker outage, the broker redelivers the events whose
+// acks were lost, and without their claims they'd be processed again. A quiet topic looks just like
+// such an outage, so an expired claim is deleted only if the broker delivered another event at
+// least a third of the period after the claim was made. With a 30-day period, a claim from March 1
+// needs a delivery on or after March 11.
+//
+// The evidence can come from the database. In the example, any claim that's 10 to 20 days old was
+// made at least 10 days after every expired claim, and the broker has had plenty of time to
+// redeliver since. This lets even a process that runs for only minutes purge. Failing that, the job
+// relies on the deliveries that this process has seen, which [purgeSchedule] tracks.
 type Retention struct {
 	Store  Purger
 	Period time.Duration
+	Logger watermill.LoggerAdapter
+
 	// MayPark reports whether the subscriber may have had parked events.
 	MayPark func(ctx context.Context, subscriberID string) bool
-	Logger  watermill.LoggerAdapter
 
-	// purges maps subscriber IDs to *purgeSchedule.
-	purges sync.Map
+	// schedules maps each subscriber ID to its *purgeSchedule.
+	schedules sync.Map
 }
 
-// Listen purges after an event, because a middleware without a router has no clock, and some processes end before the first tick.
+// Listen starts a purge after a successful event, if one is due. [Retention.Run] alone isn't
+// enough, because it's never called without a router, and some processes exit before its first
+// tick.
 func (r *Retention) Listen(_ context.Context, result event.Result) {
-	if result.Outcome == event.Processed || result.Outcome == event.Duplicate {
-		// The retry of a parked event does not show that the broker works.
-		r.purgeIfDue(result.SubscriberID, !result.IsParkedRetry) //nolint:contextcheck // The purge outlasts the message.
+	if result.Outcome != event.Processed && result.Outcome != event.Duplicate {
+		return
 	}
+
+	trigger := triggerDelivery
+	if result.IsParkedRetry {
+		trigger = triggerParkedRetry
+	}
+	r.purgeIfDue(result.SubscriberID, trigger) //nolint:contextcheck // The purge outlives the message.
 }
 
-// Run purges by the clock until ctx ends.
+// Run periodically starts any purges that are due, until ctx is canceled.
 func (r *Retention) Run(ctx context.Context, subscriberIDs iter.Seq[string]) {
-	wait.Every(ctx, limits.FirstPurge, func() { //nolint:contextcheck // A purge outlasts the router.
+	wait.Every(ctx, limits.FirstPurge, func() { //nolint:contextcheck // A purge outlives the router.
 		for id := range subscriberIDs {
-			r.purgeIfDue(id, false)
+			r.purgeIfDue(id, triggerTimer)
 		}
 	})
 }
 
-// Flush waits for nothing, because the next purge deletes what this one has left.
-func (*Retention) Flush() error { return nil }
+// Flush returns immediately. If the process exits during a purge, the next purge deletes the rest.
+func (*Retention) Flush() error {
+	return nil
+}
 
-// purgeIfDue starts a purge if its schedule says so. The purge goes on while the router closes, for processes with a short life.
-func (r *Retention) purgeIfDue(subscriberID string, isDelivery bool) {
-	schedule, _ := r.purges.LoadOrStore(subscriberID, &purgeSchedule{})
-	deliveredAt, next, isDue := schedule.(*purgeSchedule).advance(isDelivery) //nolint:forcetypeassert // Nothing else is stored.
+// purgeIfDue starts a purge in the background if one is due. Closing the router doesn't cancel the
+// purge, so that short-lived processes make progress too.
+func (r *Retention) purgeIfDue(subscriberID string, trigger purgeTrigger) {
+	value, _ := r.schedules.LoadOrStore(subscriberID, &purgeSchedule{})
+	schedule := value.(*purgeSchedule) //nolint:forcetypeassert // The map holds no other type.
+
+	run, isDue := schedule.advance(trigger)
 	if isDue {
-		go r.purgeUntil(next, subscriberID, deliveredAt)
+		go r.purge(subscriberID, run)
 	}
 }
 
-// purgeUntil goes on for as long as it deletes claims, or until the next purge takes over. The time limit only ends one that hangs.
-func (r *Retention) purgeUntil(next time.Time, subscriberID string, deliveredAt time.Time) {
+// purge deletes expired claims until none are left or the next purge takes over. The deadline on
+// each pass is only there to stop one that hangs, so a pass that times out while making progress is
+// followed by another.
+func (r *Retention) purge(subscriberID string, run purgeRun) {
 	fields := watermill.LogFields{"subscriber": subscriberID}
-	for time.Now().Before(next) {
-		var deleted int64
-		// A driver can notice the deadline before the context does, so only the clock shows whether it has passed.
+
+	for time.Now().Before(run.nextPurgeAt) {
 		deadline := time.Now().Add(limits.BackgroundTimeout)
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+
+		var deleted int64
 		err := fault.Guard(func() (err error) {
-			deleted, err = r.purge(ctx, subscriberID, deliveredAt)
+			deleted, err = r.deleteExpired(ctx, subscriberID, run.deliveredAt)
 			return err
 		})
 		cancel()
 		if err == nil {
 			return
 		}
-		if deleted == 0 || time.Now().Before(deadline) {
+
+		// A driver can notice the deadline before the context does, so check the clock rather than
+		// ctx.Err.
+		timedOut := !time.Now().Before(deadline)
+		if deleted == 0 || !timedOut {
 			r.Logger.Error("idempotency: purge failed; the next one follows in an hour", err, fields)
 			return
 		}
-		r.Logger.Info("idempotency: purge is still deleting old claims", fields.Add(watermill.LogFields{"deleted": deleted, "err": err.Error()}))
+
+		r.Logger.Info("idempotency: purge is still deleting old claims",
+			fields.Add(watermill.LogFields{"deleted": deleted, "err": err.Error()}))
 	}
-	r.purgeIfDue(subscriberID, false)
+
+	r.purgeIfDue(subscriberID, triggerTimer)
 }
 
-// purge deletes old claims of a subscriber. After an outage of the service or the broker, events are redelivered whose acks were
-// lost. Silence may be such an outage, so a claim stays until the broker has delivered well after it.
-func (r *Retention) purge(ctx context.Context, subscriberID string, deliveredAt time.Time) (deleted int64, err error) {
-	olderThan := r.Period
-	if !r.hasRunBetween(ctx, subscriberID) {
-		if deliveredAt.IsZero() {
-			return 0, nil
-		}
-		olderThan = max(olderThan, time.Since(deliveredAt)+olderThan/3)
+// deleteExpired deletes the expired claims that are no longer needed to catch redeliveries, as
+// described at [Retention], and returns how many it deleted.
+func (r *Retention) deleteExpired(ctx context.Context, subscriberID string, deliveredAt time.Time) (int64, error) {
+	if r.wasActiveInMiddleThird(ctx, subscriberID) {
+		return r.Store.Purge(ctx, subscriberID, r.Period)
 	}
+
+	if deliveredAt.IsZero() {
+		return 0, nil
+	}
+
+	// Keep the claims that were less than a third of the period old at the time of the delivery.
+	olderThan := max(r.Period, time.Since(deliveredAt)+r.Period/3)
 	return r.Store.Purge(ctx, subscriberID, olderThan)
 }
 
-// purgeSchedule knows when a subscriber's next purge is due, and when its broker has worked.
-type purgeSchedule struct {
-	mu  sync.Mutex
-	due time.Time
-	// A recent delivery becomes the settled one when the broker has had [limits.FirstPurge] for its redeliveries.
-	recent, settled time.Time
-}
+// wasActiveInMiddleThird reports whether the stored claims prove that the broker delivered events
+// to any instance during the middle third of the retention period.
+func (r *Retention) wasActiveInMiddleThird(ctx context.Context, subscriberID string) bool {
+	const (
+		intervals = 3
+		middle    = 1
+	)
 
-// advance returns the time of the settled delivery, if there is one, and that of the next purge. It reports whether the caller must purge.
-func (s *purgeSchedule) advance(isDelivery bool) (deliveredAt, next time.Time, isDue bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	// Round drops the monotonic clock, which stands still on a suspended host while claims grow older.
-	now := time.Now().Round(0)
-	if !s.recent.IsZero() && now.Sub(s.recent) >= limits.FirstPurge {
-		s.settled, s.recent = s.recent, time.Time{}
-	}
-	if isDelivery && s.recent.IsZero() {
-		s.recent = now
-	}
-	switch {
-	case now.Before(s.due):
-		return s.settled, s.due, false
-	case s.due.IsZero():
-		s.due = now.Add(limits.FirstPurge)
-	default:
-		s.due = now.Add(limits.PurgeInterval)
-	}
-	return s.settled, s.due, true
-}
-
-// hasRunBetween reports whether any instance processed events of the subscriber in the middle third of the retention. If so, older
-// events were already redelivered, and even a process that lives for minutes may purge.
-func (r *Retention) hasRunBetween(ctx context.Context, subscriberID string) bool {
-	// Retries of parked events leave claims while the broker is down.
+	// Retries of parked events create claims even while the broker is down, so those claims prove
+	// nothing.
 	if r.MayPark(ctx, subscriberID) {
 		return false
 	}
-	var events []int64
+
+	var counts []int64
 	err := fault.Guard(func() (err error) {
-		events, err = r.Store.Activity(ctx, subscriberID, r.Period, 3)
+		counts, err = r.Store.Activity(ctx, subscriberID, r.Period, intervals)
 		return err
 	})
-	return err == nil && len(events) == 3 && events[1] > 0
+	if err != nil {
+		return false
+	}
+	return len(counts) == intervals && counts[middle] > 0
 }

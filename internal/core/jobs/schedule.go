@@ -1,0 +1,73 @@
+package jobs
+
+import (
+	"sync"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// purgeSchedule tracks when a subscriber's next purge is due, and when its broker was last known to
+// be working.
+//
+// A delivery doesn't count right away, because it may be the first after an outage, with
+// redeliveries still to come. It's confirmed once the broker has had [limits.FirstPurge] to send
+// those.
+type purgeSchedule struct {
+	// mu guards all the fields below.
+	mu sync.Mutex
+
+	nextPurgeAt         time.Time
+	pendingDeliveryAt   time.Time
+	confirmedDeliveryAt time.Time
+}
+
+// purgeRun describes a purge that has become due.
+type purgeRun struct {
+	// deliveredAt is the time of the last confirmed delivery, or zero if there hasn't been one.
+	deliveredAt time.Time
+
+	// nextPurgeAt is when the following purge takes over.
+	nextPurgeAt time.Time
+}
+
+// advance brings the schedule up to date and reports whether the caller must start a purge. The
+// first purge is due immediately, the second after [limits.FirstPurge], and the rest every
+// [limits.PurgeInterval].
+func (s *purgeSchedule) advance(trigger purgeTrigger) (run purgeRun, isDue bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// Round(0) strips the monotonic clock reading. That clock stops while the host is suspended,
+	// but claims keep aging.
+	now := time.Now().Round(0)
+
+	if !s.pendingDeliveryAt.IsZero() && now.Sub(s.pendingDeliveryAt) >= limits.FirstPurge {
+		s.confirmedDeliveryAt = s.pendingDeliveryAt
+		s.pendingDeliveryAt = time.Time{}
+	}
+	if trigger == triggerDelivery && s.pendingDeliveryAt.IsZero() {
+		s.pendingDeliveryAt = now
+	}
+
+	if now.Before(s.nextPurgeAt) {
+		return purgeRun{}, false
+	}
+
+	if s.nextPurgeAt.IsZero() {
+		s.nextPurgeAt = now.Add(limits.FirstPurge)
+	} else {
+		s.nextPurgeAt = now.Add(limits.PurgeInterval)
+	}
+	return purgeRun{deliveredAt: s.confirmedDeliveryAt, nextPurgeAt: s.nextPurgeAt}, true
+}
+
+// purgeTrigger is the reason for checking whether a purge is due. Only a delivery shows that the
+// broker is working, since parked events are retried from the database.
+type purgeTrigger int
+
+const (
+	triggerTimer purgeTrigger = iota
+	triggerDelivery
+	triggerParkedRetry
+)
