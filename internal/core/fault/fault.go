@@ -1,4 +1,5 @@
-// Package fault has the words for trouble that all parts of the middleware share: errors, their marks, and who is to blame.
+// Package fault defines the errors that the middleware's packages share, and classifies errors by
+// what caused them.
 package fault
 
 import (
@@ -10,27 +11,31 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Kind says who caused an error. The first three have the values of the root package's Fault.
+// Kind says what caused an error, which determines how the event is retried.
 type Kind uint8
 
-// A store reports one of these.
+// These are the kinds that a store reports. Their values must match the root package's Fault, which
+// documents them.
 const (
 	Handler Kind = iota
 	Database
 	Unclear
 )
 
-// The middleware finds these without the store.
+// These are the kinds that the middleware determines without asking the store.
 const (
 	// Message means that the message can never succeed.
 	Message Kind = iota + 100
+
 	// Setup means that no message can succeed until somebody changes the program or the database.
 	Setup
+
 	// Service means that the handler needs a service that is down.
 	Service
 )
 
-// Reason is what a message waits for. Its text completes a log line.
+// Reason describes what a held message is waiting for. It's worded to complete a sentence in the
+// log.
 type Reason string
 
 // A message may be held for these reasons.
@@ -58,43 +63,60 @@ var (
 	ErrNotExecuted   = errors.New("the call was not executed")
 )
 
-// ErrRepeated is the cause of a rollback that keeps the writes of a failed run from being committed with those of the next one.
-var ErrRepeated = errors.New("the handler failed and ran again in one transaction; use Install, or put middleware.Retry outside of this middleware")
+// ErrRepeated means that inner middleware reran a failed handler in the same transaction. The
+// transaction is rolled back, or the failed run's writes would commit along with the next run's.
+var ErrRepeated = errors.New("the handler failed and ran again in one transaction; " +
+	"use Install, or put middleware.Retry outside of this middleware")
 
-// ErrSharedName means that a parked event came back to another subscriber.
-var ErrSharedName = errors.New("a handler with another subscriber ID got its parked event; give each handler its own name in parking.Lot, or restore the old subscriber ID")
+// ErrSharedName means that a parked event was retried by a handler with a different subscriber ID
+// than the one that parked it.
+var ErrSharedName = errors.New("a handler with another subscriber ID got its parked event; " +
+	"give each handler its own name in parking.Lot, or restore the old subscriber ID")
 
-// ErrCorrected sends a retry back to the table. If the event is still there, it is taken again with its new payload.
+// ErrCorrected ends the retry of a parked event that has been changed or removed in the meantime.
+// If the event is still parked, it's picked up again with its new payload.
 var ErrCorrected = errors.New("the event was corrected or removed since this retry began")
 
-// shortError is an error with a long text.
-type shortError struct{ error }
+// shortError truncates the message of an error that exceeds [limits.MaxErrorText].
+type shortError struct {
+	error
+}
 
-// Shorten limits the text of err to [limits.MaxErrorText]. It returns other errors unchanged, because outer middleware may compare them.
+// Shorten limits err's message to [limits.MaxErrorText] bytes. An error that already fits isn't
+// wrapped, because outer middleware may compare it with ==.
 func Shorten(err error) error {
 	if len(err.Error()) <= limits.MaxErrorText {
 		return err
 	}
-	return shortError{err}
+	return shortError{error: err}
 }
 
-// Error implements error.
+// Error cuts out the middle of the message. It keeps the end, which describes the innermost cause.
 func (e shortError) Error() string {
 	const gap = " ... (the log has the whole text) ... "
-	// The end of the text stays, because it has the innermost cause.
-	text, end := e.error.Error(), limits.MaxErrorText/4
-	return strings.ToValidUTF8(text[:limits.MaxErrorText-end-len(gap)]+gap+text[len(text)-end:], "")
+	const tailLength = limits.MaxErrorText / 4
+	const headLength = limits.MaxErrorText - tailLength - len(gap)
+
+	text := e.error.Error()
+	head := text[:headLength]
+	tail := text[len(text)-tailLength:]
+
+	// Either cut may have split a multibyte character.
+	return strings.ToValidUTF8(head+gap+tail, "")
 }
 
-// Unwrap returns the whole error.
-func (e shortError) Unwrap() error { return e.error }
+// Unwrap returns the original error.
+func (e shortError) Unwrap() error {
+	return e.error
+}
 
-// Guard turns a panic of fn into an error.
+// Guard calls fn, and turns a panic into an error that includes the stack trace.
 func Guard(fn func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 		}
 	}()
+
 	return fn()
 }

@@ -10,15 +10,58 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Unavailable marks err as an outage of another service, which has asked for wait.
+// These are the marks that [Refusal] and [HiddenRefusal] attach.
+var (
+	errRefused       = errors.New("refused")
+	errHiddenRefusal = errors.New("hidden refusal")
+)
+
+// refusals lists the errors that mean a message can never succeed.
+var refusals = []error{
+	ErrMissingKey,
+	ErrInvalidKey,
+	ErrShardKey,
+	ErrConflict,
+	ErrTooOld,
+	ErrUnpublishable,
+	ErrUncertain,
+	errRefused,
+}
+
+// markedError classifies an error without changing its message. The mark is a sentinel error that
+// [errors.Is] matches in addition to the wrapped error.
+type markedError struct {
+	error
+	mark error
+
+	// retryAfter and service are optional details of an [ErrUnavailable] mark.
+	retryAfter time.Duration
+	service    string
+}
+
+// Is lets errors.Is find the mark.
+func (e *markedError) Is(target error) bool {
+	return target == e.mark
+}
+
+// Unwrap returns the error without the mark.
+func (e *markedError) Unwrap() error {
+	return e.error
+}
+
+// Unavailable marks err as an outage of another service, which shouldn't be retried until wait has
+// passed. It returns nil if err is nil.
 func Unavailable(err error, wait time.Duration) error {
 	if err == nil {
 		return nil
 	}
-	return &markedError{error: err, mark: ErrUnavailable, wait: min(max(wait, 0), limits.MaxRetryAfter)}
+
+	retryAfter := min(max(wait, 0), limits.MaxRetryAfter)
+	return &markedError{error: err, mark: ErrUnavailable, retryAfter: retryAfter}
 }
 
-// UnavailableService marks err as an outage of the named service, and begins its text with the name.
+// UnavailableService marks err as an outage of the named service, and prefixes its message with the
+// name.
 func UnavailableService(name string, err error) error {
 	if err == nil || name == "" {
 		return Unavailable(err, 0)
@@ -26,7 +69,7 @@ func UnavailableService(name string, err error) error {
 	return &markedError{error: fmt.Errorf("%s: %w", name, err), mark: ErrUnavailable, service: name}
 }
 
-// Permanent marks err as one that no retry can help.
+// Permanent marks err as one that retrying won't fix. It returns nil if err is nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil
@@ -34,22 +77,23 @@ func Permanent(err error) error {
 	return &markedError{error: err, mark: ErrPermanent}
 }
 
-var errHiddenRefusal = errors.New("hidden refusal")
+// HiddenRefusal marks an error that the handler swallowed after the database rejected a statement's
+// data. The handler may already have replied that the command was rejected, so the event must not
+// take effect days later. The event still gets its immediate retries, in case it just lost a race,
+// and then fails permanently.
+func HiddenRefusal(err error) error {
+	return &markedError{error: err, mark: errHiddenRefusal}
+}
 
-// HiddenRefusal marks the error of a statement whose data the database has refused, and which the handler has hidden. The handler may
-// have replied that the command is refused, so the event must not take effect days later. It keeps its immediate retries,
-// which cure a lost race, and is then permanent.
-func HiddenRefusal(err error) error { return &markedError{error: err, mark: errHiddenRefusal} }
-
-// IsHiddenRefusal reports whether err has the mark of [HiddenRefusal].
-func IsHiddenRefusal(err error) bool { return errors.Is(err, errHiddenRefusal) }
-
-var errRefused = errors.New("refused")
+// IsHiddenRefusal reports whether err was marked by [HiddenRefusal].
+func IsHiddenRefusal(err error) bool {
+	return errors.Is(err, errHiddenRefusal)
+}
 
 // Refusal returns a new error for a message that can never succeed.
-func Refusal(text string) error { return &markedError{error: errors.New(text), mark: errRefused} }
-
-var refusals = []error{ErrMissingKey, ErrInvalidKey, ErrShardKey, ErrConflict, ErrTooOld, ErrUnpublishable, ErrUncertain, errRefused}
+func Refusal(text string) error {
+	return &markedError{error: errors.New(text), mark: errRefused}
+}
 
 // IsRefusal reports whether err says that the message can never succeed.
 func IsRefusal(err error) bool {
@@ -61,33 +105,24 @@ func IsRefusal(err error) bool {
 	return false
 }
 
-type markedError struct {
-	error
-	mark    error
-	wait    time.Duration
-	service string
-}
-
-// Is lets errors.Is find the mark.
-func (e *markedError) Is(target error) bool { return target == e.mark }
-
-// Unwrap returns the error without the mark.
-func (e *markedError) Unwrap() error { return e.error }
-
-// IsUnavailable reports whether the event only has to wait for another service.
+// IsUnavailable reports whether err is an outage of another service, with nothing else in it that
+// would make a retry pointless.
 func IsUnavailable(err error) bool {
 	return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrPermanent) && !IsRefusal(err)
 }
 
-// RetryAfter returns the longest wait that err asks for, because the event needs all of its services.
-func RetryAfter(err error) (wait time.Duration) {
+// RetryAfter returns the delay that err asks for. If err joins several outages, the longest delay
+// wins, because the event needs all of those services.
+func RetryAfter(err error) time.Duration {
+	var longest time.Duration
 	for _, mark := range marksOf(err) {
-		wait = max(wait, mark.wait)
+		longest = max(longest, mark.retryAfter)
 	}
-	return wait
+	return longest
 }
 
-// Services returns the names of all services that err waits for, or "" if it names none.
+// Services returns a sorted, comma-separated list of the unavailable services named in err, or ""
+// if there are none.
 func Services(err error) string {
 	var names []string
 	for _, mark := range marksOf(err) {
@@ -95,21 +130,27 @@ func Services(err error) string {
 			names = append(names, mark.service)
 		}
 	}
+
 	slices.Sort(names)
 	return strings.Join(slices.Compact(names), ", ")
 }
 
+// marksOf returns every markedError in err's tree.
+//
 //nolint:errorlint // errors.As would stop at the first mark.
-func marksOf(err error) (marks []*markedError) {
+func marksOf(err error) []*markedError {
 	switch err := err.(type) {
 	case *markedError:
 		return append(marksOf(err.error), err)
 	case interface{ Unwrap() error }:
 		return marksOf(err.Unwrap())
 	case interface{ Unwrap() []error }:
+		var marks []*markedError
 		for _, part := range err.Unwrap() {
 			marks = append(marks, marksOf(part)...)
 		}
+		return marks
+	default:
+		return nil
 	}
-	return marks
 }

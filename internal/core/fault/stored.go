@@ -8,29 +8,37 @@ import (
 	"strings"
 )
 
-// The texts in this file are stored formats. Parked and failed events keep only the text of their error, and the library
-// recognises these errors by it. If you reword one, go on recognising the old words.
+// The error messages in this file are a storage format. Only an error's message is stored with a
+// parked or failed event, so the library has to recognize these errors by their text. If you reword
+// one, keep recognizing the old wording too.
 
-// HalfDoneText is the part of [ErrHalfDone] that is recognised, here and in SQL.
+// HalfDoneText is the part of [ErrHalfDone] that [IsHalfDone] and SQL queries search for.
 const HalfDoneText = "the handler committed part of its work"
 
-// ErrHalfDone means that a handler failed after it had committed its claim. A retry would skip the event as a duplicate.
+// ErrHalfDone means that a handler failed after it had committed its claim. A retry would skip the
+// event as a duplicate.
 var ErrHalfDone = Refusal(HalfDoneText + " and then failed; repair its writes before a replay")
 
 // IsHalfDone reports whether a stored error is [ErrHalfDone].
-func IsHalfDone(text string) bool { return strings.Contains(text, HalfDoneText) }
+func IsHalfDone(text string) bool {
+	return strings.Contains(text, HalfDoneText)
+}
 
 // ErrConflict is exported and documented by the root package.
 var ErrConflict = errors.New("event ID reused with different content")
 
-// IsConflict reports whether a stored error is [ErrConflict]. It is false if a handler has added its own words to the conflict of
-// another event.
-func IsConflict(text string) bool { return strings.HasPrefix(text, ErrConflict.Error()) }
+// IsConflict reports whether a stored error is [ErrConflict]. It matches only at the start of the
+// text, because a conflict that a handler has wrapped belongs to a different event.
+func IsConflict(text string) bool {
+	return strings.HasPrefix(text, ErrConflict.Error())
+}
 
 const discardedText = "the first event with this ID was discarded"
 
-// ErrConflictWithDiscarded mostly comes from a producer that has corrected a discarded event.
-var ErrConflictWithDiscarded = fmt.Errorf("%w: %s; look it up on the operator page for the next steps", ErrConflict, discardedText)
+// ErrConflictWithDiscarded is a conflict with an event that was discarded. It usually means that
+// the producer has sent a corrected version under the same event ID.
+var ErrConflictWithDiscarded = fmt.Errorf("%w: %s; look it up on the operator page for the next steps",
+	ErrConflict, discardedText)
 
 // IsConflictWithDiscarded reports whether a stored error is [ErrConflictWithDiscarded].
 func IsConflictWithDiscarded(text string) bool {
@@ -43,7 +51,9 @@ const uncertainText = "the call may have been executed"
 var ErrUncertain = errors.New(uncertainText + "; look it up and settle it with AnswerCall or ForgetCall")
 
 // IsUncertain reports whether a stored error is [ErrUncertain].
-func IsUncertain(text string) bool { return strings.Contains(text, uncertainText) }
+func IsUncertain(text string) bool {
+	return strings.Contains(text, uncertainText)
+}
 
 // These phrases identify the ways in which a call is refused. Each needs a different repair.
 const (
@@ -53,21 +63,34 @@ const (
 	ChangingKeyText   = "the handler asked for the same call with a new operation key each time it ran"
 )
 
-// ForOperators removes the advice for programmers from a stored [ErrUncertain].
+// ForOperators prepares a stored error for the web UI and the CLI by removing the advice in
+// [ErrUncertain], which refers to the Go API.
 func ForOperators(text string) string {
 	return strings.ReplaceAll(text, ErrUncertain.Error(), uncertainText)
 }
 
-// OfCall adds the ID of a call to an error.
-func OfCall(id fmt.Stringer, err error) error { return fmt.Errorf("call %q: %w", id, err) }
+// OfCall prefixes err with a call's ID, in the format that [CallIn] parses.
+func OfCall(id fmt.Stringer, err error) error {
+	return fmt.Errorf("call %q: %w", id, err)
+}
 
+// callPattern matches the prefix that [OfCall] adds, and captures the quoted "name/key".
 var callPattern = regexp.MustCompile(`call ("(?:[^"\\]|\\.)*/(?:[^"\\]|\\.)*"): `)
 
-// CallIn returns the ID that [OfCall] seems to have added to a stored error, or "". A handler's own words come first, so the last match
-// counts.
-func CallIn(text string) (id string) {
-	for _, match := range callPattern.FindAllStringSubmatch(text, -1) {
-		id, _ = strconv.Unquote(match[1])
+// CallIn returns the call ID that [OfCall] added to a stored error, or "" if there is none. The
+// result is a best guess, since a handler's own error could contain similar text.
+func CallIn(text string) string {
+	matches := callPattern.FindAllStringSubmatch(text, -1)
+	if len(matches) == 0 {
+		return ""
+	}
+
+	// Any text that the handler added by wrapping the error comes first, so use the last match.
+	quotedID := matches[len(matches)-1][1]
+
+	id, err := strconv.Unquote(quotedID)
+	if err != nil {
+		return ""
 	}
 	return id
 }

@@ -1,235 +1,331 @@
-// Package limits has all times and limits of the middleware. Each is a promise about somebody else's system, so each has a reason.
+// Package limits collects the middleware's timeouts, intervals and size limits. Most of them rest
+// on an assumption about a broker, a database or the user's code, which the comment spells out.
 package limits
 
 import "time"
 
-// These are the limits of IDs, in bytes. The root package documents them.
+// Maximum ID lengths, in bytes. The root package documents them.
 const (
 	MaxSubscriberIDLength = 255
 	MaxEventIDLength      = 1024
 )
 
-// These are the defaults of options.
+// Defaults for options.
 const (
+	// DefaultRetries is how many times a failed handler is retried.
 	DefaultRetries = 3
-	// RabbitMQ waits 30 minutes for an ack, and a message may be held for both the database and the publisher.
+
+	// DefaultMaxHold is half of RabbitMQ's 30-minute ack timeout, because a message can be held
+	// once for the database and again for the publisher.
 	DefaultMaxHold = 15 * time.Minute
-	// Most HTTP servers give up sooner.
+
+	// DefaultCallTimeout is longer than most HTTP servers allow a request to take.
 	DefaultCallTimeout = 30 * time.Second
 )
 
-// The backoff between attempts doubles from the first to the longest.
+// Retries and backoff.
 const (
-	// FirstBackoff is short, because most errors of a database pass at once.
+	// FirstBackoff is the initial delay after a database error. It's short because most of those
+	// errors clear up immediately.
 	FirstBackoff = 10 * time.Millisecond
-	// FirstHandlerBackoff is longer, because a handler has few retries.
+
+	// FirstHandlerBackoff is the initial delay after a handler error. It's longer because a handler
+	// gets only a few retries.
 	FirstHandlerBackoff = 100 * time.Millisecond
-	// LongestBackoff bounds how late a consumer notices the end of an outage.
+
+	// LongestBackoff caps the delay as it doubles, and so bounds how long a consumer takes to
+	// notice that an outage is over.
 	LongestBackoff = 5 * time.Second
-	// MaxRetryAfter keeps a wrong Retry-After from stopping a key for days. Most rate limits begin again within an hour.
+
+	// MaxRetryAfter keeps a bad Retry-After value from blocking an ordering key for days. Most rate
+	// limits reset within an hour.
 	MaxRetryAfter = time.Hour
-)
 
-const (
-	// Noticeable is how long a message waits before that is logged. Deadlocks and restarts of a pooler are shorter.
-	Noticeable = time.Second
-
-	// MaxUnclear is how long errors count as the database's that may as well be the handler's. A failover takes less.
+	// MaxUnclear is how long an ambiguous error is blamed on the database before it's blamed on the
+	// handler. A failover takes less time than this.
 	MaxUnclear = time.Minute
 
-	// MaxParkedHold is how long the retry of a parked event may take before trouble of the database sends it back to the table. A
-	// serialization failure or a stale connection passes sooner, and the table would be polled no sooner.
+	// MaxParkedHold is how long a parked event is retried in memory after database errors before it
+	// goes back to the parking table. A serialization failure or a stale connection clears up
+	// within this time, and the table wouldn't be polled any sooner.
 	MaxParkedHold = time.Second
 
-	// CallWaitBeforeParking is how long a new event waits for another delivery's call before it's parked.
-	// Most healthy calls finish sooner, and a parked event wouldn't be retried any sooner.
-	CallWaitBeforeParking = time.Second
-
-	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. PostgreSQL takes a second to notice one, in
-	// which so many quick handlers finish.
+	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. About this many
+	// fast handlers can finish in the second that PostgreSQL takes to detect a deadlock.
 	TurnsAfterDeadlock = 100
-	// TurnTimeout is how long an attempt waits for its turn, because another one may hang.
-	TurnTimeout = 10 * time.Second
 
-	// SelfWaitInterval is how long a handler runs before the middleware looks whether it waits for itself, and the time
-	// between looks. Most handlers take less, so healthy events cost no query.
+	// TurnTimeout is how long an attempt waits for its turn, in case the running attempt is stuck.
+	TurnTimeout = 10 * time.Second
+)
+
+// Thresholds for reporting a problem.
+const (
+	// Noticeable is how long a message is held before the wait is logged. Deadlocks and connection
+	// pooler restarts are over sooner.
+	Noticeable = time.Second
+
+	// SelfWaitInterval is how often the middleware checks whether a running handler is blocked on
+	// its own transaction. Most handlers finish before the first check, so healthy events don't
+	// cost an extra query.
 	SelfWaitInterval = 5 * time.Second
 
-	// NoProgress is how long one phase of an attempt takes before that is logged and counted. Few healthy ones take longer.
+	// NoProgress is how long one phase of an attempt can take before it's logged and counted as
+	// stuck. Healthy attempts rarely take this long.
 	NoProgress = time.Minute
 
-	// HandlerStart bounds the wait for the goroutine of a handler that was stopped right after it had subscribed. The router starts none if
-	// another decorator has failed.
-	HandlerStart = 5 * time.Second
+	// ManyFailures is how many of a handler's events must fail in a row to suggest an outage. Bad
+	// events rarely arrive together.
+	ManyFailures = 10
 
-	// CleanupTimeout bounds ROLLBACK, because a session that ends rolls back as well. It also bounds the functions of
-	// AfterCommit, which the ack waits for. COMMIT has no limit: the next attempt would take as long.
+	// ManyUnused is how many events a handler can process without using its transaction before
+	// that's logged. It allows for a correct handler that ignores some events, but is low enough to
+	// reach in a manual test.
+	ManyUnused = 100
+
+	// ManyDuplicates is how many duplicates in a row suggest that a whole topic is being replayed.
+	// Brokers redeliver fewer than this after most crashes.
+	ManyDuplicates = 1000
+)
+
+// General timeouts.
+const (
+	// CleanupTimeout limits ROLLBACK, which is safe to abandon because closing the session rolls
+	// back too. It also limits AfterCommit callbacks, since they delay the ack. COMMIT has no
+	// timeout, because the next attempt would take just as long.
 	CleanupTimeout = 10 * time.Second
-)
 
-// A second connection, the witness, shows whether an event breaks its own.
-const (
-	// LossesBeforeWitness saves the second connection after a restart, which each event meets once.
-	LossesBeforeWitness = 2
-
-	// WitnessGrace is how long the witness must outlive the lost connection, because servers close theirs one by one.
-	WitnessGrace = time.Second
-
-	// MinWitnessed keeps chance from failing an event whose handler takes most of [MaxUnclear].
-	MinWitnessed = 3
-)
-
-// The error of a failed event is saved in the background if that takes long.
-const (
-	// SaveWait is how long the dead letter waits. A database that is free takes less.
-	SaveWait = 500 * time.Millisecond
-
-	// MaxSaving bounds memory and connections. Further dead letters wait.
-	MaxSaving = 32
-)
-
-// These limits concern the handlers of AddBatchHandler.
-const (
-	// MaxBatchEvents leaves a handler 32 arguments for each event in one statement, even on SQLite. Larger batches gain little.
-	MaxBatchEvents = 1000
-	// MaxBatchBytes bounds the messages of a batch. MariaDB takes statements of 16 MB, in which some bytes count twice.
-	MaxBatchBytes = 4 << 20
-	// BatchPatience is how long a batch waits for the one before it, which may hang. Healthy batches take much less.
-	BatchPatience = time.Second
-	// MaxFailedParts is in how many failed transactions an event may be before it goes on alone. Ten find one bad event in the largest
-	// batch. Each second that they took counts as one more, so that a search does not wait for a long timeout again and again.
-	MaxFailedParts = 12
-	// MaxSingleAttempts bounds the connections of a handler if its pool does not. PostgreSQL allows 100 by default.
-	MaxSingleAttempts = 32
-	// MaxLendingBatches is how many running batches make room for further messages. One commits while the next begins. Without a
-	// bound, a slow database would get another batch each second.
-	MaxLendingBatches = 2
-	// SmallBatch is the size up to which the transaction costs about as much as its events.
-	SmallBatch = 32
-	// ManyAlone is how many lone events or small batches in a row keep a handler busy before that is logged. Events that arrive at
-	// random times would form a batch long before.
-	ManyAlone = 100
-)
-
-// ManyFailures is how many events of a handler fail in a row before that looks like an outage. Broken events rarely come together.
-const ManyFailures = 10
-
-// ManyUnused is how many events a handler processes without using its transaction before that is logged. A correct handler may
-// ignore some events, and a trial by hand should still reach the number.
-const ManyUnused = 100
-
-// ManyDuplicates is how many duplicates in a row look like a replay of a whole topic. Brokers redeliver fewer after most crashes.
-const ManyDuplicates = 1000
-
-// New calls back off when several in a row are uncertain.
-const (
-	// UncertainBeforeBackoff is more than a healthy service loses in a row.
-	UncertainBeforeBackoff = 3
-	// The backoff doubles, because each call that ends one may be uncertain again. An outage of an hour leaves 19 calls to settle.
-	FirstCallBackoff   = 5 * time.Second
-	LongestCallBackoff = 5 * time.Minute
-)
-
-// These are the waits of a shutdown. Routers have 30 seconds to close.
-const (
-	// ShutdownGrace is how long a running handler keeps its context. Most finish much sooner, so they get no error that they could hide.
-	ShutdownGrace = 3 * time.Second
-	// ShutdownWait is how long parking and publishers wait for a running handler. After its grace, the handler must still return, and a
-	// driver may take a second to cancel a statement.
-	ShutdownWait = ShutdownGrace + 1500*time.Millisecond
-	// OutboxGrace is what the router leaves to the outbox. Docker kills the process after 10 seconds, and it needs a moment to exit.
-	OutboxGrace = 9500*time.Millisecond - ShutdownWait
-
-	// LedgerGrace is the wait for each write to the record of a call, which may need the connection or the lock of a running handler.
-	// One call has at most three such writes.
-	LedgerGrace = ShutdownGrace + 2*time.Second
-	// LastSaveWait is the wait for the errors of failed events, which may need the same.
-	LastSaveWait = ShutdownGrace + 17*time.Second
-	// CloseTimeout is the wait for recovery, and then for the last acks. The latter begins anew when the running handlers have returned.
-	CloseTimeout = time.Second
-)
-
-// MaxSuspectRuns is how often a handler runs before a key that is new each time counts as random. A handler that makes 50 equal
-// calls in random order needs about 200 runs.
-const MaxSuspectRuns = 1000
-
-// The messages that one run of a handler returns are limited, because they are kept in memory and stored in one transaction.
-const (
-	MaxProduced      = 10_000
-	MaxProducedBytes = 64 << 20
-	// MaxProducedUUID is the size of a column in bytes.
-	MaxProducedUUID = 255
-)
-
-// MaxErrorText is the length of an error in bytes. PoisonQueue writes it to a header of the dead letter. Google Pub/Sub allows
-// 1,024 bytes, and RabbitMQ closes the connection if all headers together exceed a frame.
-const MaxErrorText = 1000
-
-// Stored messages are deleted once they are published.
-const (
-	// DeletionInterval bounds the number of extra transactions.
-	DeletionInterval = 100 * time.Millisecond
-	// DeletionBatch bounds the size of a transaction.
-	DeletionBatch = 500
-)
-
-// The middleware looks for messages that another instance has stored and not published.
-const (
-	LeftoversInterval = time.Minute
-	// OrphanedAfter is twice as long as a handler tries to publish its own messages by default.
-	OrphanedAfter  = 30 * time.Minute
-	LeftoversBatch = 100
-)
-
-const (
-	// PurgeInterval is the time between deletions of old claims.
-	PurgeInterval = time.Hour
-	// FirstPurge gives the broker time to redeliver, after a downtime, what was not acked.
-	FirstPurge = 10 * time.Minute
-
-	// BackgroundTimeout bounds work that no message waits for. The next deletion goes on where the last one ended.
+	// BackgroundTimeout limits work that no message is waiting for. If a deletion times out, the
+	// next one picks up where it left off.
 	BackgroundTimeout = 10 * time.Minute
 )
 
+// Detecting an event that breaks its own connection. The middleware watches a second connection,
+// the witness, which a real outage would break as well.
 const (
-	// MaxPublishing bounds the memory for publications. Messages of forgotten events stay stored and may be published again.
-	MaxPublishing = 100_000
-	// MaxRedelivered bounds the memory for events that have failed.
-	MaxRedelivered = 10_000
+	// LossesBeforeWitness is how many connections an event must lose before it gets a witness. A
+	// database restart makes every event lose one, which isn't worth a second connection.
+	LossesBeforeWitness = 2
 
-	// ManyRedeliveries is how often an event comes back before its messages count as unpublishable, without
-	// Install. With the backoff, that takes about 12 minutes.
-	ManyRedeliveries = 200
+	// WitnessGrace is how long the witness must outlive the lost connection, because a server
+	// that's shutting down closes its connections one at a time.
+	WitnessGrace = time.Second
+
+	// MinWitnessed is how many losses the witness must survive before the event is blamed. Without
+	// a minimum, a coincidence could fail an event whose handler takes most of [MaxUnclear].
+	MinWitnessed = 3
 )
 
-// These limits concern the health check.
+// Failed events.
 const (
-	// MaxHealthLines bounds its text. In an outage, further handlers would repeat the same error.
+	// SaveWait is how long a failed event waits for its error to be saved before the save continues
+	// in the background. A database that isn't busy needs less time.
+	SaveWait = 500 * time.Millisecond
+
+	// MaxSaving limits concurrent saves, and with them memory and connections. Additional failed
+	// events have to wait.
+	MaxSaving = 32
+
+	// MaxErrorText is the maximum length of an error message, in bytes. PoisonQueue copies the
+	// message into a header of the dead letter. Google Pub/Sub allows 1,024 bytes there, and
+	// RabbitMQ closes the connection if the headers don't fit in one frame.
+	MaxErrorText = 1000
+
+	// MaxRedelivered limits how many failed events are tracked in memory.
+	MaxRedelivered = 10_000
+)
+
+// Batch handlers.
+const (
+	// MaxBatchEvents is the most events in a batch. It lets a handler bind 32 arguments per event
+	// in one statement, even on SQLite. Larger batches gain little.
+	MaxBatchEvents = 1000
+
+	// MaxBatchBytes limits the total size of a batch's messages. MariaDB accepts statements of up
+	// to 16 MB, and some bytes count twice toward that limit.
+	MaxBatchBytes = 4 << 20
+
+	// BatchPatience is how long a batch waits for the previous one, which may be stuck. Healthy
+	// batches finish much sooner.
+	BatchPatience = time.Second
+
+	// MaxFailedParts is how many failed batch transactions an event can be part of before it's
+	// processed alone. Ten are enough to isolate one bad event in the largest batch. Each second
+	// that those transactions took counts as another failure, so that the search doesn't sit
+	// through a long timeout over and over.
+	MaxFailedParts = 12
+
+	// MaxSingleAttempts is how many of a batch handler's events can be processed alone at the same
+	// time. It bounds the handler's connections if the pool doesn't, since PostgreSQL allows only
+	// 100 by default.
+	MaxSingleAttempts = 32
+
+	// MaxLendingBatches is how many running batches can lend their slots to the subscriber so that
+	// it delivers more messages. Two lets one batch commit while the next begins. Without a limit,
+	// a slow database would be sent another batch every second.
+	MaxLendingBatches = 2
+
+	// SmallBatch is the batch size up to which the transaction's overhead costs about as much as
+	// its events.
+	SmallBatch = 32
+
+	// ManyAlone is how many single events or small batches in a row a busy handler can get before
+	// that's logged. Events that arrive at random times would have formed a batch long before.
+	ManyAlone = 100
+)
+
+// External calls.
+const (
+	// CallWaitBeforeParking is how long a new event waits for another delivery's call before it's
+	// parked. Most healthy calls finish sooner, and a parked event wouldn't be retried any sooner.
+	CallWaitBeforeParking = time.Second
+
+	// UncertainBeforeBackoff is how many calls in a row must end up uncertain before new calls back
+	// off. A healthy service doesn't lose this many in a row.
+	UncertainBeforeBackoff = 3
+
+	// FirstCallBackoff is the initial delay for new calls. The delay doubles, because each call
+	// that probes the service may end up uncertain too.
+	FirstCallBackoff = 5 * time.Second
+
+	// LongestCallBackoff caps the delay for new calls. With these values, an hour-long outage
+	// leaves 19 calls to resolve.
+	LongestCallBackoff = 5 * time.Minute
+
+	// MaxSuspectRuns is how many times a handler can run with a new operation key each time before
+	// its keys are considered random. A correct handler that makes 50 identical calls in random
+	// order needs about 200 runs.
+	MaxSuspectRuns = 1000
+)
+
+// Startup.
+const (
+	// HandlerStart limits the wait for the goroutine of a handler that was stopped right after it
+	// subscribed. If another decorator has failed, the router never starts that goroutine.
+	HandlerStart = 5 * time.Second
+
+	// PredecessorSearch is how long a starting router can spend looking for claims that its
+	// handlers left under earlier subscriber IDs. A handler that already has claims needs only one
+	// query. The limit guards against a locked table, and is shorter than a readiness probe usually
+	// waits.
+	PredecessorSearch = 3 * time.Second
+
+	// PredecessorGap is how long after the last search newly added handlers get a fresh
+	// [PredecessorSearch] budget.
+	PredecessorGap = time.Minute
+)
+
+// Graceful shutdown, for which a router allows 30 seconds.
+const (
+	// ShutdownGrace is how long a running handler has before its context is canceled. Most finish
+	// much sooner, so they never see a cancellation error that they might swallow.
+	ShutdownGrace = 3 * time.Second
+
+	// ShutdownWait is how long parking and publishers wait for a running handler. After the grace
+	// period, the handler still has to return, and a driver may take a second to cancel a
+	// statement.
+	ShutdownWait = ShutdownGrace + 1500*time.Millisecond
+
+	// OutboxGrace is the time that's left for the outbox once the router has closed. Docker kills
+	// the process after 10 seconds, and the process needs a moment to exit.
+	OutboxGrace = 9500*time.Millisecond - ShutdownWait
+
+	// LedgerGrace is how long to wait for each write to a call's record, which may need a
+	// connection or lock that a running handler holds. A call makes at most three such writes.
+	LedgerGrace = ShutdownGrace + 2*time.Second
+
+	// LastSaveWait is how long to wait for failed events' errors to be saved. A running handler can
+	// block those writes too.
+	LastSaveWait = ShutdownGrace + 17*time.Second
+
+	// CloseTimeout is how long to wait for the recovery of unpublished messages to stop, and then
+	// for the last acks. The wait for acks starts over once the running handlers have returned.
+	CloseTimeout = time.Second
+)
+
+// Messages that handlers return.
+const (
+	// MaxProduced limits how many messages one run of a handler can return, because they're all
+	// kept in memory and stored in one transaction.
+	MaxProduced = 10_000
+
+	// MaxProducedBytes limits the total size of those messages, for the same reason.
+	MaxProducedBytes = 64 << 20
+
+	// MaxProducedUUID is the size of the column for a message's UUID, in bytes.
+	MaxProducedUUID = 255
+
+	// MaxPublishing limits how many events are tracked in memory while their messages are
+	// published. If an event is forgotten, its messages stay stored and may be published again.
+	MaxPublishing = 100_000
+
+	// ManyRedeliveries is how many times an event is redelivered before its messages are considered
+	// unpublishable, when the middleware is used without Install. With backoff, that takes about 12
+	// minutes.
+	ManyRedeliveries = 200
+
+	// DeletionInterval is how often published messages are deleted from the store. It bounds the
+	// number of extra transactions.
+	DeletionInterval = 100 * time.Millisecond
+
+	// DeletionBatch bounds the size of a transaction that deletes published messages.
+	DeletionBatch = 500
+
+	// LeftoversInterval is how often the middleware looks for messages that another instance stored
+	// but never published.
+	LeftoversInterval = time.Minute
+
+	// LeftoversBatch is how many events with unpublished messages are fetched at a time.
+	LeftoversBatch = 100
+
+	// OrphanedAfter is the age at which unpublished messages are considered abandoned. It's twice
+	// as long as a handler tries to publish its own messages by default.
+	OrphanedAfter = 30 * time.Minute
+)
+
+// Retention.
+const (
+	// PurgeInterval is the time between deletions of old claims.
+	PurgeInterval = time.Hour
+
+	// FirstPurge is how long the broker gets to redeliver unacked events after an outage, before
+	// their claims can be deleted.
+	FirstPurge = 10 * time.Minute
+)
+
+// Health checks.
+const (
+	// MaxHealthLines limits the length of the report. During an outage, more handlers would only
+	// repeat the same error.
 	MaxHealthLines = 10
-	// LatestRedelivery is how long a returned event keeps the start of its wait. Most brokers redeliver within a minute, so another
-	// instance has the event by then.
+
+	// LatestRedelivery is how long the middleware remembers when an event was first held, after
+	// returning it to the broker. Most brokers redeliver within a minute, so by this time the event
+	// must have gone to another instance.
 	LatestRedelivery = 5 * time.Minute
 )
 
-// PredecessorSearch is how long the start of a router may look for claims that its handlers have left behind. A handler with claims
-// takes one query of that. The limit is for a locked table, and stays below the usual patience of a readiness probe.
-const PredecessorSearch = 3 * time.Second
-
-// PredecessorGap is the time without a search after which handlers that were added later get a new [PredecessorSearch].
-const PredecessorGap = time.Minute
-
-// These limits concern a handler that a person has paused.
+// Paused handlers.
 const (
-	// PauseInterval is how often each instance asks whether a handler is paused. A person waits that long without doubting the command.
+	// PauseInterval is how often each instance checks whether a handler is paused. It's short
+	// enough that an operator won't wonder whether the command worked.
 	PauseInterval = 2 * time.Second
-	// PauseSilence is how long a paused handler must show no sign of work before it counts as stopped. Each instance asks twice in that time.
+
+	// PauseSilence is how long a paused handler must be inactive before it's considered stopped.
+	// Every instance polls twice in that time.
 	PauseSilence = 2*PauseInterval + time.Second
-	// PauseGrace is how long after a pause an event may still begin, because the instance's question may wait for a connection.
+
+	// PauseGrace is how long after a pause an event may still start, because an instance's poll may
+	// have to wait for a connection.
 	PauseGrace = 10 * time.Second
 )
 
-// MaxWrappers ends the search for an optional interface if an Unwrap method returns its own receiver.
-const MaxWrappers = 100
+// Bounds on searches.
+const (
+	// MaxWrappers stops the search for an optional interface from looping forever if an Unwrap
+	// method returns its own receiver.
+	MaxWrappers = 100
 
-// MaxStackDepth bounds the search for an inner middleware.Retry. Repositories and ORMs add a few dozen calls.
-const MaxStackDepth = 256
+	// MaxStackDepth is how many stack frames are searched for an inner middleware.Retry.
+	// Repositories and ORMs add a few dozen frames.
+	MaxStackDepth = 256
+)

@@ -1,5 +1,8 @@
-// Package logs leads the lines of the stores, the outbox and the operator page to the user's logger. They write to a [slog.Logger],
-// because their default has a level for warnings, which Watermill's loggers lack.
+// Package logs routes log output from the stores, the outbox and the web UI to the user's logger.
+// Those packages write to a [slog.Logger] because it has a warning level, which Watermill's loggers
+// lack.
+//
+// The package also remembers which wiring mistakes have been logged. See [Mistake].
 package logs
 
 import (
@@ -9,66 +12,82 @@ import (
 	"github.com/ThreeDotsLabs/watermill"
 )
 
-// To returns a logger that writes to l, where warnings have the level Info. If l is nil, it returns the default logger. Do not keep
-// the result, because a program may replace the default later.
-func To(l watermill.LoggerAdapter) *slog.Logger {
-	if l == nil {
-		return slog.Default() //nolint:forbidigo // This is the one way to the default.
+// To returns a [slog.Logger] that writes to logger, with warnings downgraded to Info. If logger is
+// nil, it returns the default logger. Don't cache the result, because the program may replace the
+// default later.
+func To(logger watermill.LoggerAdapter) *slog.Logger {
+	if logger == nil {
+		return slog.Default() //nolint:forbidigo // All other code gets the default logger from here.
 	}
-	return slog.New(handler{l})
+	return slog.New(watermillHandler{logger: logger})
 }
 
-type contextKey struct{}
+// loggerKey is the context key for the logger passed to the middleware's WithLogger. The root
+// package sets it when it claims an event or a batch, and packages postgres, sqlstore and tables
+// read it. It can't be an argument because the public Store interface has no parameter for a
+// logger.
+type loggerKey struct{}
 
-// NewContext returns a context in which [From] finds l.
-func NewContext(ctx context.Context, l watermill.LoggerAdapter) context.Context {
-	if l == nil {
+// NewContext returns a context that carries logger, or ctx itself if logger is nil.
+func NewContext(ctx context.Context, logger watermill.LoggerAdapter) context.Context {
+	if logger == nil {
 		return ctx
 	}
-	return context.WithValue(ctx, contextKey{}, l)
+	return context.WithValue(ctx, loggerKey{}, logger)
 }
 
-// From returns the logger of [NewContext], or else fallback.
+// From returns the logger that [NewContext] added to ctx, or fallback if there is none.
 func From(ctx context.Context, fallback watermill.LoggerAdapter) watermill.LoggerAdapter {
-	if l, ok := ctx.Value(contextKey{}).(watermill.LoggerAdapter); ok {
-		return l
+	if logger, ok := ctx.Value(loggerKey{}).(watermill.LoggerAdapter); ok {
+		return logger
 	}
 	return fallback
 }
 
-// handler is a [slog.Handler] for a logger of Watermill, which filters levels itself and has no groups.
-type handler struct{ logger watermill.LoggerAdapter }
-
-func (handler) Enabled(context.Context, slog.Level) bool { return true }
-func (h handler) WithGroup(string) slog.Handler          { return h }
-
-func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	fields := watermill.LogFields{}
-	for _, a := range attrs {
-		fields[a.Key] = a.Value.Any()
-	}
-	return handler{h.logger.With(fields)}
+// watermillHandler is a [slog.Handler] that writes to a Watermill logger. It enables every level
+// and ignores groups, because Watermill's loggers filter by level themselves and don't support
+// groups.
+type watermillHandler struct {
+	logger watermill.LoggerAdapter
 }
 
-func (h handler) Handle(_ context.Context, r slog.Record) error {
+func (watermillHandler) Enabled(context.Context, slog.Level) bool {
+	return true
+}
+
+func (h watermillHandler) WithGroup(string) slog.Handler {
+	return h
+}
+
+func (h watermillHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	fields := watermill.LogFields{}
+	for _, attr := range attrs {
+		fields[attr.Key] = attr.Value.Any()
+	}
+	return watermillHandler{logger: h.logger.With(fields)}
+}
+
+func (h watermillHandler) Handle(_ context.Context, record slog.Record) error {
 	var cause error
 	fields := watermill.LogFields{}
-	for a := range r.Attrs {
-		fields[a.Key] = a.Value.Any()
-		if err, ok := a.Value.Any().(error); ok {
-			// Some loggers write fields as JSON, in which an error is an empty object.
-			cause, fields[a.Key] = err, err.Error()
+	for attr := range record.Attrs {
+		fields[attr.Key] = attr.Value.Any()
+		if err, ok := attr.Value.Any().(error); ok {
+			// Some loggers encode fields as JSON, which would turn an error into an empty object.
+			fields[attr.Key] = err.Error()
+			cause = err
 		}
 	}
+
 	switch {
-	case r.Level >= slog.LevelError:
-		// The logger adds this field itself.
+	case record.Level >= slog.LevelError:
+		// The logger adds its own "error" field for cause.
 		delete(fields, "error")
-		h.logger.Error(r.Message, cause, fields)
-	case r.Level >= slog.LevelInfo:
-		h.logger.Info(r.Message, fields)
+		h.logger.Error(record.Message, cause, fields)
+	case record.Level >= slog.LevelInfo:
+		h.logger.Info(record.Message, fields)
 	default:
-		h.logger.Debug(r.Message, fields)
+		h.logger.Debug(record.Message, fields)
 	}
 	return nil
 }

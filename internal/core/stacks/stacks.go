@@ -1,13 +1,16 @@
 // Package stacks grows the stack of a message's goroutine in one step.
 //
-// The router starts a goroutine for each message. Go doubles its stack whenever it is full, and then adjusts each frame. That is
-// cheap only while the frames are few. Growing early saves 5 % of an event's time, and more in batches.
+// The router starts a new goroutine for each message. Whenever its stack fills up, the runtime
+// copies it to one twice the size and adjusts every frame, which is cheap only while there are few
+// frames. Calling a function with a large frame early on avoids the later copies. That saves 5% of
+// the time per event, and more in batches.
 package stacks
 
-// touchesFrame is never set. It keeps the compiler from removing the frames, and saves the time to clear them.
+// touchesFrame is always false, but the compiler can't know that. It therefore reserves stack space
+// for the arrays below, while the code that would zero them never runs.
 var touchesFrame bool
 
-// GrowForTransaction makes the stack 16 KiB large, which is enough for a statement of the driver.
+// GrowForTransaction grows the stack to 16 KiB, which is enough for a driver to run a statement.
 //
 //go:noinline
 func GrowForTransaction() {
@@ -17,7 +20,8 @@ func GrowForTransaction() {
 	}
 }
 
-// GrowForBatch makes the stack 8 KiB large. An event in a batch mostly waits, so the garbage collector would shrink a larger stack.
+// GrowForBatch grows the stack to 8 KiB. An event in a batch spends most of its time waiting, so
+// the garbage collector would just shrink a larger stack again.
 //
 //go:noinline
 func GrowForBatch() {
@@ -27,5 +31,9 @@ func GrowForBatch() {
 	}
 }
 
+// touch uses frame so that the compiler can't optimize it away.
+//
 //go:noinline
-func touch(frame []byte) { frame[0]++ }
+func touch(frame []byte) {
+	frame[0]++
+}

@@ -7,72 +7,92 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// OneByOneVariable is the environment variable with which a person finds the event that kills or hangs a process. It is not an option,
-// because that would take a new build during the incident.
+// OneByOneVariable names the environment variable that makes events run one at a time, so that an
+// operator can find the one that crashes or hangs the process. An option would require a new build
+// in the middle of the incident.
 const OneByOneVariable = "IDEMPOTENCY_ONE_BY_ONE"
 
-// Turns keeps events that change the same rows in different orders from colliding again and again. After a deadlock, some attempts
-// of that subscriber run one at a time. Subscribers without deadlocks never wait.
+// Turns keeps events that lock the same rows in different orders from deadlocking over and over.
+// After a deadlock, the subscriber's next [limits.TurnsAfterDeadlock] attempts run one at a time.
+// Subscribers that haven't had a deadlock never wait.
 //
-// The subscribers with recent deadlocks share one queue, because no database error says whose transaction was the other one.
+// All subscribers with recent deadlocks share one queue, because the database's error doesn't say
+// which subscriber the other transaction belonged to.
 type Turns struct {
-	// IsOneByOne makes all attempts take turns, and rules out batches. Set it before the first attempt.
+	// IsOneByOne makes every attempt take turns, and disables batching. Set it before the first
+	// attempt.
 	IsOneByOne bool
 
-	mu sync.Mutex
-	// left has the number of turns that each subscriber must still take.
-	left    map[string]int
+	// running is a semaphore held by the attempt whose turn it is.
 	running chan struct{}
+
+	// mu guards remaining, which counts for each subscriber ID how many more attempts must take
+	// turns.
+	mu        sync.Mutex
+	remaining map[string]int
 }
 
-// NewTurns returns turns that let all attempts pass.
-func NewTurns() *Turns { return &Turns{left: make(map[string]int), running: make(chan struct{}, 1)} }
+// NewTurns returns a Turns that initially lets all attempts run concurrently.
+func NewTurns() *Turns {
+	return &Turns{remaining: make(map[string]int), running: make(chan struct{}, 1)}
+}
 
-// Begin makes the next attempts of a subscriber take turns.
+// Begin makes the subscriber's next attempts take turns. Call it after a deadlock.
 func (t *Turns) Begin(subscriberID string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.left[subscriberID] = limits.TurnsAfterDeadlock
+
+	t.remaining[subscriberID] = limits.TurnsAfterDeadlock
 }
 
-// Take waits until no other attempt has the turn, if the subscriber had a recent deadlock.
+// Take waits for the attempt's turn, or returns immediately if the subscriber doesn't have to take
+// turns. Call done when the attempt has finished.
 func (t *Turns) Take(subscriberID string) (done func()) {
 	if t.IsOneByOne {
-		return t.takeStrictly()
+		return t.takeOneByOne()
 	}
-	if !t.use(subscriberID, 1) {
+
+	mustWait := t.consume(subscriberID, 1)
+	if !mustWait {
 		return func() {}
 	}
+
 	select {
 	case t.running <- struct{}{}:
 		return func() { <-t.running }
-	// An attempt that hangs must not stop all others.
 	case <-time.After(limits.TurnTimeout):
-		t.use(subscriberID, limits.TurnsAfterDeadlock)
+		// The running attempt may be stuck. Stop taking turns, so that it doesn't hold up all the
+		// others.
+		t.consume(subscriberID, limits.TurnsAfterDeadlock)
 		return func() {}
 	}
 }
 
-// takeStrictly limits how long an attempt keeps the turn. With a limit for the wait, the end of a long queue would run all at once.
-func (t *Turns) takeStrictly() (done func()) {
+// takeOneByOne waits for the turn for as long as it takes, and limits how long the attempt can keep
+// it instead. With a timeout on the wait, all the attempts at the back of a long queue would start
+// at once.
+func (t *Turns) takeOneByOne() (done func()) {
 	t.running <- struct{}{}
 	timer := time.AfterFunc(limits.TurnTimeout, func() { <-t.running })
+
 	return func() {
-		if timer.Stop() {
+		stillHasTurn := timer.Stop()
+		if stillHasTurn {
 			<-t.running
 		}
 	}
 }
 
-// use subtracts n of the subscriber's turns, and reports whether it had any.
-func (t *Turns) use(subscriberID string, n int) bool {
+// consume uses up to n of the subscriber's remaining turns, and reports whether there were any.
+func (t *Turns) consume(subscriberID string, n int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	left, hasTurns := t.left[subscriberID]
-	if left > n {
-		t.left[subscriberID] = left - n
+
+	remaining, hasTurns := t.remaining[subscriberID]
+	if remaining > n {
+		t.remaining[subscriberID] = remaining - n
 	} else {
-		delete(t.left, subscriberID)
+		delete(t.remaining, subscriberID)
 	}
 	return hasTurns
 }

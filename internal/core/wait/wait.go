@@ -1,4 +1,5 @@
-// Package wait has the ways in which deliveries and background jobs wait: for a backoff, a channel, an interval or their turn.
+// Package wait provides the ways that deliveries and background jobs wait: for a backoff, a
+// channel, an interval or their turn.
 package wait
 
 import (
@@ -9,19 +10,29 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// Backoff waits for first, doubled n-1 times, with jitter. It does not wait if n is 0. It reports whether ctx is still alive.
+// maxDoublings keeps the exponential backoff from overflowing.
+const maxDoublings = 20
+
+// Backoff sleeps before the nth retry, and returns false if ctx is canceled. The delay starts at
+// first and doubles up to [limits.LongestBackoff], and jitter shortens it by up to half. There's no
+// delay if n is 0.
 func Backoff(ctx context.Context, first time.Duration, n int) bool {
 	if n == 0 {
 		return ctx.Err() == nil
 	}
-	d := min(first<<min(n-1, 20), limits.LongestBackoff)
-	return Sleep(ctx, d/2+rand.N(d/2)) //nolint:gosec // Jitter needs no secure source.
+
+	doublings := min(n-1, maxDoublings)
+	delay := min(first<<doublings, limits.LongestBackoff)
+	jitter := rand.N(delay / 2) //nolint:gosec // Jitter doesn't need a secure source.
+
+	return Sleep(ctx, delay/2+jitter)
 }
 
-// Sleep waits for d and reports whether ctx is still alive.
+// Sleep waits for d, and returns false as soon as ctx is canceled.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
+
 	select {
 	case <-timer.C:
 		return ctx.Err() == nil
@@ -30,12 +41,12 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// ClosesWithin waits for ch, and reports whether it closed in time.
-func ClosesWithin(ch <-chan struct{}, limit time.Duration) bool {
+// ClosesWithin waits for ch to be closed, and returns false if the timeout expires first.
+func ClosesWithin(ch <-chan struct{}, timeout time.Duration) bool {
 	select {
 	case <-ch:
 		return true
-	case <-time.After(limit):
+	case <-time.After(timeout):
 		return false
 	}
 }
@@ -50,14 +61,17 @@ func IsClosed(ch <-chan struct{}) bool {
 	}
 }
 
-// Detached returns a context with the message's values that ends after [limits.CleanupTimeout] and not with the message's.
+// Detached returns a context for cleanup that has to run even if ctx is canceled. It keeps ctx's
+// values and expires after [limits.CleanupTimeout].
 func Detached(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), limits.CleanupTimeout)
 }
 
-// Outlast returns a context with the values of ctx that ends only when the grace has passed after end is closed.
+// Outlast returns a context that keeps ctx's values but ignores its cancellation. Instead, it's
+// canceled a grace period after end is closed.
 func Outlast(ctx context.Context, end <-chan struct{}, grace time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+
 	go func() {
 		defer cancel()
 		select {
@@ -66,12 +80,13 @@ func Outlast(ctx context.Context, end <-chan struct{}, grace time.Duration) (con
 		case <-ctx.Done():
 		}
 	}()
+
 	return ctx, cancel
 }
 
-// Every runs pass after each interval until ctx ends.
-func Every(ctx context.Context, interval time.Duration, pass func()) {
+// Every calls fn repeatedly until ctx is canceled, waiting for interval before each call.
+func Every(ctx context.Context, interval time.Duration, fn func()) {
 	for !ClosesWithin(ctx.Done(), interval) {
-		pass()
+		fn()
 	}
 }

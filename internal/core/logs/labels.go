@@ -1,0 +1,130 @@
+package logs
+
+// Label identifies a mistake in the idempotency_wiring_mistake metric. Users match on labels in
+// their alerts, so a value must never change once it's released.
+type Label string
+
+// These labels are for mistakes in how the middleware and its handlers are set up.
+const (
+	LateInstall Label = "Install has no effect after router.Run"
+
+	UnknownIsolatedID Label = "WithIsolation names a subscriber ID that no handler has"
+
+	CannotPause Label = "WithPause cannot find a handler, which therefore ignores pauses"
+
+	CompetingHandlers Label = "two handlers compete in one consumer group or queue, " +
+		"so each gets only a part of the events"
+
+	ReplacedObserver Label = "one observer has replaced another, which gets no results"
+
+	// OneByOne covers both incorrect wiring and a store that can't claim batches.
+	OneByOne Label = "the batch handler gets its events one by one"
+
+	BatchWithoutMiddleware Label = "the batch handler has no middleware, so it may process an event twice"
+
+	EarlyAck Label = "message acked before its transaction committed"
+
+	LostByEarlyAck Label = "event lost, because its message was acked before it was processed"
+
+	InnerRetry Label = "middleware.Retry runs inside the transaction and may commit the writes of a failed run"
+)
+
+// These labels are for mistakes with event IDs.
+const (
+	ByteOrderMark Label = "a byte order mark changes the ID of a CloudEvent, so repeats may be processed twice"
+
+	SameOutgoingID Label = "two messages of one event have the same topic and event ID, so a consumer takes only one"
+
+	RepublishedEvent Label = "handler published its own event ID to its own topic, " +
+		"where it is skipped as a duplicate or refused"
+)
+
+// These labels are for mistakes in how a handler uses the event's transaction.
+const (
+	SelfWait Label = "handler waits for itself"
+
+	OuterTx Label = "other middleware has a transaction open that commits after the claim, " +
+		"so a crash can lose the event"
+
+	UnusedTx Label = "no handler has used the event's transaction yet"
+
+	NoContext Label = "statement ran without the message's context, outside the event's transaction"
+
+	KeptConn Label = "a Conn or Tx was first used without the message's context, so a retry repeats its writes"
+
+	OtherStore Label = "handler wrote through the DB of another store, so a retry repeats that write"
+
+	NoMessageContext Label = "message was published without the handler's context, so it leaves before the commit"
+
+	RefusedWithoutContext Label = "outbox refused a message without the handler's context"
+
+	TooLate Label = "statement or message was refused, because its handler had returned, " +
+		"and the event counts as processed"
+
+	RefusedMessage Label = "outbox refused a message, and its handler went on without it"
+
+	RefusedStatement Label = "statement or transaction was refused, and its handler went on without it"
+
+	OverlappingTx Label = "a rollback also undid a committed transaction inside it"
+)
+
+// These labels are for mistakes in how the store or the database is set up.
+const (
+	GuessedSerializable Label = "events now run as Serializable, which can repeat and deadlock their handler"
+
+	NoIsolation Label = "no default isolation level is named, so handlers may run again as Serializable and deadlock"
+
+	IgnoredLimits Label = "limits on store.DB() are ignored"
+
+	MissingSchema Label = "a missing schema of the search path will hide the table once it exists"
+
+	CitusTable Label = "Citus commits this table apart from your rows, so a crash can repeat an event or lose a message"
+
+	CitusTrigger Label = "the trigger for Citus fails each insert of this role"
+)
+
+// These labels are for mistakes in how the outbox is set up.
+const (
+	OutboxKeyPanic Label = "the function of outbox.WithKey panicked, so such messages share one ordering key"
+
+	OutboxWithoutLease Label = "outbox cannot take its lease, so each instance may publish each message"
+
+	OutboxPublishers Label = "outbox has two publishers, and each gets some of its messages"
+
+	OutboxDatabase Label = "outbox stored messages in another database"
+)
+
+// These labels are for mistakes in how parking is set up.
+const (
+	ParkedAndLeftOut Label = "parking: a handler that is left out has parked events, and later events overtake them"
+
+	CannotPark Label = "parking: a message cannot be parked, so later events may overtake it"
+
+	RetryWithoutTx Label = "parking: a retry has no transaction of watermill-sql"
+
+	ParkingKeyPanic Label = "parking: the function of WithKey panicked, so the event has the empty ordering key"
+
+	SharedSubscriber Label = "parking: two handlers read one topic through one subscriber, " +
+		"so each gets only a part of the events"
+
+	CoarseOrderingKey Label = "parking: unrelated events may wait behind a failed one"
+)
+
+// UnusedID returns the label for a message that has a better ID than its UUID. The argument
+// describes that ID, as returned by event.UnusedID.
+func UnusedID(found string) Label {
+	return Label("using the UUID although the message has " + found + ", so repeats may be processed twice")
+}
+
+// NoOperator returns the label for a store that can't delete old claims because it isn't an
+// Operator. The label also lists the other interfaces that the store lacks.
+func NoOperator(hasLedger, hasFailureLog bool) Label {
+	label := Label("the store lacks Operator (no retention, and no recovery of stored messages)")
+	if !hasLedger {
+		label += ", CallLedger (no Call.Once)"
+	}
+	if !hasFailureLog {
+		label += ", FailureLog (no saved errors)"
+	}
+	return label
+}
