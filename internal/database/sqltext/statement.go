@@ -1,0 +1,114 @@
+package sqltext
+
+import (
+	"slices"
+)
+
+// mysqlCommitVerbs start the statements that commit the current transaction on MySQL, most of them
+// implicitly.
+var mysqlCommitVerbs = []string{
+	"alter", "analyze", "begin", "check", "commit", "create", "drop", "flush", "grant",
+	"lock", "optimize", "rename", "repair", "revoke", "start", "truncate", "unlock",
+}
+
+// mysqlPlainVerbs start the statements described at [statement.isPlainOnMySQL].
+var mysqlPlainVerbs = []string{
+	"select", "with", "insert", "replace", "update", "delete", "do", "show", "savepoint",
+	"release", "rollback",
+}
+
+// statement is the lowercase words of one SQL statement. It has at least one word.
+type statement []string
+
+// commitsOnMySQL reports whether the statement is certain to commit the transaction on MySQL.
+func (s statement) commitsOnMySQL() bool {
+	isTemporary := s.startsWith(s.verb(), "temporary") || s.startsWith("create", "or", "replace", "temporary")
+	if isTemporary || s.startsWith("drop", "prepare") {
+		return false
+	}
+	return s.hasVerb(mysqlCommitVerbs...)
+}
+
+// isPlainOnMySQL reports whether the statement can't hide a commit. A plain statement runs no other
+// code except functions and triggers, which MySQL doesn't allow to commit.
+func (s statement) isPlainOnMySQL() bool {
+	if s.hasVerb("set") {
+		return !s.containsAny("autocommit", "password", "role", "statement")
+	}
+	return s.hasVerb(mysqlPlainVerbs...)
+}
+
+// endsTransaction reports whether the statement explicitly ends the transaction.
+func (s statement) endsTransaction() bool {
+	if s.hasVerb("rollback") {
+		// ROLLBACK TO only returns to a savepoint.
+		return !s.containsAny("to")
+	}
+	return s.hasVerb("commit", "end", "abort") || s.startsWith("prepare", "transaction")
+}
+
+// readsWithoutLock reports whether the statement may read rows without locking them.
+func (s statement) readsWithoutLock() bool {
+	if !s.containsAny("from") {
+		return false
+	}
+
+	// A locking clause doesn't cover subqueries, so every query needs its own.
+	queries := s.countPhrase("select") + s.countPhrase("table")
+	locks := s.countPhrase("for", "update") + s.countPhrase("for", "share") + s.countPhrase("in", "share", "mode")
+	if queries > locks {
+		return true
+	}
+
+	// With OF, a locking clause covers only some of the tables.
+	return s.countPhrase("update", "of") > 0 || s.countPhrase("share", "of") > 0
+}
+
+// mayWrite reports whether the statement could write. An unknown verb counts as a write.
+func (s statement) mayWrite() bool {
+	if s.hasVerb("with") {
+		// "set" identifies an UPDATE, since "update" also appears in locking clauses.
+		return s.containsAny("insert", "replace", "delete", "merge", "set")
+	}
+	return !s.hasVerb("select", "show", "set", "savepoint", "release", "rollback")
+}
+
+// changesRows reports whether the statement is meant to change rows. An unknown verb doesn't count.
+func (s statement) changesRows() bool {
+	if s.hasVerb("with") {
+		// Look for "into" because "insert" and "replace" are also function names. Without "set",
+		// "update" may be just a locking clause.
+		return s.containsAny("into", "delete") || (s.containsAny("update") && s.containsAny("set"))
+	}
+	return s.hasVerb("insert", "update", "delete", "merge", "replace", "copy", "load", "truncate", "call", "do")
+}
+
+func (s statement) verb() string {
+	return s[0]
+}
+
+func (s statement) lastWord() string {
+	return s[len(s)-1]
+}
+
+func (s statement) hasVerb(verbs ...string) bool {
+	return slices.Contains(verbs, s.verb())
+}
+
+func (s statement) containsAny(words ...string) bool {
+	return slices.ContainsFunc(s, func(word string) bool { return slices.Contains(words, word) })
+}
+
+func (s statement) startsWith(phrase ...string) bool {
+	return len(s) >= len(phrase) && slices.Equal(s[:len(phrase)], phrase)
+}
+
+func (s statement) countPhrase(phrase ...string) int {
+	count := 0
+	for i := range s {
+		if s[i:].startsWith(phrase...) {
+			count++
+		}
+	}
+	return count
+}
