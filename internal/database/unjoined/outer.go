@@ -9,48 +9,58 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
 )
 
-// messageID identifies a message on its way through the middleware of a router. Without Install, the context has no arrival. The
-// goroutine then stands for the message, because the router starts one for each.
+// messageID identifies a message as it passes through a router's middleware. Without Install, the
+// context has no [inbound.Arrival], so the goroutine ID is used instead. That works because the
+// router starts a goroutine for each message.
 type messageID struct {
 	arrival   *inbound.Arrival
 	goroutine string
 }
 
-// outerTxs counts the open transactions of each message that has any.
+// outerTxs counts each message's open transactions on store.DB(), other than the event's own. If
+// outer middleware has one open, it commits after the claim, so a crash in between loses its
+// writes. The counts are global because beginning a transaction can't add anything to the caller's
+// context.
 var outerTxs = struct {
-	sync.Mutex
-	of map[messageID]int
-}{of: map[messageID]int{}}
+	// mu guards counts.
+	mu     sync.Mutex
+	counts map[messageID]int
+}{counts: map[messageID]int{}}
 
-// NoteTx records a transaction that the DB of a store has begun on its pool, until end is called. It returns nil if ctx belongs to no
-// message of a router.
+// NoteTx records that store.DB() has begun a transaction directly on its pool. Call end when that
+// transaction is over. NoteTx returns nil if ctx doesn't belong to a message from a router.
 func NoteTx(ctx context.Context) (end func()) {
 	if message.HandlerNameFromCtx(ctx) == "" {
 		return nil
 	}
-	id := idOf(ctx)
-	count(id, 1)
-	return sync.OnceFunc(func() { count(id, -1) })
+
+	id := messageIDOf(ctx)
+	addOpenTxs(id, 1)
+	return sync.OnceFunc(func() { addOpenTxs(id, -1) })
 }
 
-// HasOpenTx reports whether the message that ctx belongs to has a transaction of [NoteTx].
+// HasOpenTx reports whether a transaction recorded by [NoteTx] is still open for ctx's message.
 func HasOpenTx(ctx context.Context) bool {
-	outerTxs.Lock()
-	defer outerTxs.Unlock()
-	return len(outerTxs.of) > 0 && outerTxs.of[idOf(ctx)] > 0
+	outerTxs.mu.Lock()
+	defer outerTxs.mu.Unlock()
+
+	// Checking the length first usually avoids reading the goroutine ID, which is slow.
+	return len(outerTxs.counts) > 0 && outerTxs.counts[messageIDOf(ctx)] > 0
 }
 
-func idOf(ctx context.Context) messageID {
+func messageIDOf(ctx context.Context) messageID {
 	if arrival := inbound.Received(ctx); arrival != nil {
 		return messageID{arrival: arrival}
 	}
-	return messageID{goroutine: goroutine()}
+	return messageID{goroutine: goroutineID()}
 }
 
-func count(id messageID, n int) {
-	outerTxs.Lock()
-	defer outerTxs.Unlock()
-	if outerTxs.of[id] += n; outerTxs.of[id] == 0 {
-		delete(outerTxs.of, id)
+func addOpenTxs(id messageID, delta int) {
+	outerTxs.mu.Lock()
+	defer outerTxs.mu.Unlock()
+
+	outerTxs.counts[id] += delta
+	if outerTxs.counts[id] == 0 {
+		delete(outerTxs.counts, id)
 	}
 }

@@ -1,13 +1,16 @@
-// Package unjoined finds the statements of a message that a store's DB runs outside of the event's transaction. If one lacks the
-// message's context, only the goroutine's stack links it to the handler, so such statements of other goroutines are never reported.
+// Package unjoined detects statements that a handler runs through store.DB() but that don't join
+// the event's transaction, usually because they weren't given the message's context.
+//
+// Without that context, only the call stack links a statement to a handler. [Watcher.Watch]
+// therefore runs the handler under a recognizable stack frame, which [Note] searches for. Any
+// findings are kept under the goroutine's ID until the handler returns and Watch reports them. As a
+// result, a statement that lacks the context and runs on another goroutine is never reported.
 package unjoined
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -15,170 +18,188 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/sqltext"
 )
 
-// maxDepth bounds the search of a stack. Repositories and ORMs add a few dozen calls.
-const maxDepth = 256
-
-// A search takes microseconds, which statements outside of handlers must not pay each time. So up to maxSkipped statements pass
-// unchecked after one of those, except during the first thoroughRuns of a subscriber.
+// Searching a stack takes microseconds, which is too much to add to every statement in the rest of
+// the program, so statements are sampled.
 const (
-	maxSkipped   = 64
+	// maxSkipped bounds how many statements go unchecked after a search that finds no handler.
+	maxSkipped = 64
+
+	// thoroughRuns is how many times a subscriber's handler runs before sampling begins.
 	thoroughRuns = 1000
 )
 
-// Pool is where a statement has run. Its values must be comparable.
+// This state is global because a statement without the message's context has no other way to reach
+// its handler.
+var (
+	// findingsByGoroutine maps a goroutine ID to the [findings] of the handler running on that
+	// goroutine.
+	findingsByGoroutine sync.Map
+
+	// findingsCount is the number of entries in findingsByGoroutine. While it's zero, there's no
+	// need for the slow lookup of the goroutine ID.
+	findingsCount atomic.Int64
+
+	// runningHandlers counts the handlers being watched. While it's zero, no stacks are searched.
+	runningHandlers atomic.Int64
+
+	// thoroughHandlers counts the running handlers that are within their first [thoroughRuns].
+	thoroughHandlers atomic.Int64
+
+	// skipsLeft is the number of statements to skip before the next search.
+	skipsLeft atomic.Int64
+)
+
+// Pool is the connection pool that a statement runs on. Implementations must be comparable, because
+// they're used in map keys.
 type Pool interface {
-	// Owns reports whether the transaction that a handler got is from this pool.
+	// Owns reports whether a handler's transaction came from this pool.
 	Owns(tx any) bool
+
+	// Syntax returns the SQL syntax of the pool's database.
 	Syntax() sqltext.Syntax
 }
 
-// places has the file and line of the first read and the first write on each pool.
-type places map[use]string
-
-// use has no pool if it stands for a published message. It then has the miss instead.
-type use struct {
+// operation is a kind of work that a handler did without the message's context: reading from a
+// pool, writing to a pool, or publishing a message.
+type operation struct {
+	// pool and isWrite describe a statement. For a published message, pool is nil.
 	pool    Pool
 	isWrite bool
-	miss    handlerctx.Miss
+
+	// miss is the mistake to report for a published message.
+	miss handlerctx.Miss
 }
 
-var (
-	// notes maps goroutines to their places, until their handlers return.
-	notes sync.Map
-	// These count the running handlers and the entries of notes. Reading a stack is slow, and needless while they are zero.
-	watched, noted atomic.Int64
-	// thorough counts the running handlers that allow no skipping, and toSkip the statements before the next search.
-	thorough, toSkip atomic.Int64
-)
+// findings maps each operation to the file and line where a run of a handler first performed it.
+type findings map[operation]string
 
-// marker is the return address that a stack contains while [Watcher.Watch] runs a handler.
-var marker = func() uintptr {
-	var callers [1]uintptr
-	mark(func() { runtime.Callers(2, callers[:]) })
-	return callers[0]
-}()
+// Watcher watches the handlers of one subscriber. It's safe for concurrent use.
+type Watcher struct {
+	runs atomic.Int64
+}
 
-//go:noinline
-func mark(run func()) { run() }
-
-// Watcher watches the handlers of one subscriber. It is safe for concurrent use.
-type Watcher struct{ runs atomic.Int64 }
-
-// Watch runs a handler. It calls report for a statement without a context that has used the pool of tx, or written to another pool.
-// It does so even after a panic, and passes the file and line.
-func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss, place string)) {
-	if w.runs.Add(1) <= thoroughRuns {
-		thorough.Add(1)
-		defer thorough.Add(-1)
+// Watch runs handler, then calls report with the file and line of the work it did without the
+// message's context: statements on the pool that tx came from, writes to other pools, and published
+// messages. It reports them even if handler panics.
+func (w *Watcher) Watch(tx any, handler func(), report func(miss handlerctx.Miss, location string)) {
+	runs := w.runs.Add(1)
+	if runs <= thoroughRuns {
+		thoroughHandlers.Add(1)
+		defer thoroughHandlers.Add(-1)
 	}
-	// One handler may call another, which must not get the blame for earlier statements.
-	outer := take()
-	watched.Add(1)
+
+	// If another handler called this one, set its findings aside so that this handler isn't blamed
+	// for them.
+	outer := takeFindings()
+
+	runningHandlers.Add(1)
 	defer func() {
-		watched.Add(-1)
-		own := take()
-		put(outer)
-		for use, place := range own {
-			switch {
-			case use.pool == nil:
-				report(use.miss, place)
-			case use.pool.Owns(tx):
-				report(handlerctx.NoContext, place)
-			case use.isWrite:
-				report(handlerctx.OtherStore, place)
-			}
-		}
+		runningHandlers.Add(-1)
+
+		found := takeFindings()
+		putFindings(outer)
+		reportFindings(found, tx, report)
 	}()
-	mark(handler)
+
+	runMarked(handler)
 }
 
-// Note checks a statement that is about to run on a pool, and reports whether a handler runs it. handler is that of the statement's
-// context, or nil.
+// Note checks a statement that's about to run directly on a pool, and reports whether it found that
+// a handler is running the statement. The handler argument comes from the statement's context, and
+// may be nil.
 func Note(handler *handlerctx.Context, pool Pool, text string) (isInHandler bool) {
-	switch {
-	case !handler.IsRunning():
-		return noteByStack(use{pool: pool}, text)
-	case pool.Owns(handler.Tx):
+	if !handler.IsRunning() {
+		return noteByStack(operation{pool: pool}, text)
+	}
+
+	if pool.Owns(handler.Tx) {
+		// The context is right, so the statement must be on a Conn or Tx that was first used
+		// without it.
 		handler.Tracer.TxMissed(handler, handlerctx.KeptConn)
-	case pool.Syntax().Effects(text).Writes:
+	} else if pool.Syntax().Effects(text).Writes {
 		handler.Tracer.TxMissed(handler, handlerctx.OtherStore)
 	}
 	return true
 }
 
-// NoteMessage checks a message that the outbox does not store, because its context leads to no transaction.
-func NoteMessage(miss handlerctx.Miss) { noteByStack(use{miss: miss}, "") }
+// NoteMessage is like [Note], but for a message that the outbox doesn't store because the message's
+// context has no transaction.
+func NoteMessage(miss handlerctx.Miss) {
+	noteByStack(operation{miss: miss}, "")
+}
 
-func noteByStack(u use, text string) (isInHandler bool) {
-	if watched.Load() == 0 || thorough.Load() == 0 && toSkip.Add(-1) >= 0 {
+// noteByStack searches the stack for a watched handler, and adds op to that handler's findings.
+func noteByStack(op operation, text string) (isInHandler bool) {
+	if runningHandlers.Load() == 0 {
 		return false
 	}
+	if thoroughHandlers.Load() == 0 {
+		remaining := skipsLeft.Add(-1)
+		if remaining >= 0 {
+			return false
+		}
+	}
+
 	var buffer [maxDepth]uintptr
-	callers := buffer[:runtime.Callers(2, buffer[:])]
-	if !slices.Contains(callers, marker) {
-		// A fixed number could skip the same statement of a regular load each time.
-		toSkip.Store(rand.Int64N(maxSkipped)) //nolint:gosec // The number is not a secret.
+	depth := runtime.Callers(skipToCaller, buffer[:])
+	callers := buffer[:depth]
+
+	if !slices.Contains(callers, markerPC) {
+		// With a fixed number, a regular workload could have the same statement skipped every time.
+		skipsLeft.Store(rand.Int64N(maxSkipped)) //nolint:gosec // Sampling doesn't need a secure source.
 		return false
 	}
-	own := take()
-	if own == nil {
-		own = places{}
+
+	found := takeFindings()
+	if found == nil {
+		found = findings{}
 	}
-	u.isWrite = u.pool != nil && u.pool.Syntax().Effects(text).Writes
-	if own[u] == "" {
-		// The copy keeps the buffer off the heap for all other statements.
-		own[u] = placeOf(slices.Clone(callers))
+
+	op.isWrite = op.pool != nil && op.pool.Syntax().Effects(text).Writes
+	if found[op] == "" {
+		// Without the copy, buffer would escape to the heap on every search.
+		found[op] = userLocation(slices.Clone(callers))
 	}
-	put(own)
+
+	putFindings(found)
 	return true
 }
 
-func take() places {
-	if noted.Load() == 0 {
+// takeFindings removes and returns the current goroutine's findings, or nil if it has none.
+func takeFindings() findings {
+	if findingsCount.Load() == 0 {
 		return nil
 	}
-	value, _ := notes.LoadAndDelete(goroutine())
-	own, ok := value.(places)
+
+	value, _ := findingsByGoroutine.LoadAndDelete(goroutineID())
+	found, ok := value.(findings)
 	if ok {
-		noted.Add(-1)
+		findingsCount.Add(-1)
 	}
-	return own
+	return found
 }
 
-func put(own places) {
-	if own != nil {
-		noted.Add(1)
-		notes.Store(goroutine(), own)
+// putFindings stores the current goroutine's findings. It must follow a call to [takeFindings], or
+// the goroutine could be counted twice.
+func putFindings(found findings) {
+	if found == nil {
+		return
 	}
+
+	findingsCount.Add(1)
+	findingsByGoroutine.Store(goroutineID(), found)
 }
 
-// goroutine returns the number in the first line of a stack trace, such as "goroutine 7 [running]".
-func goroutine() string {
-	trace := make([]byte, 32)
-	number, _, _ := strings.Cut(strings.TrimPrefix(string(trace[:runtime.Stack(trace, false)]), "goroutine "), " ")
-	return number
-}
-
-// libraries are parts of the names of functions that only pass a context on.
-var libraries = []string{
-	"/idempotency/postgres.", "/idempotency/sqlstore.", "database/sql.", "/jackc/pgx/", "gorm.io/", "/jmoiron/sqlx.", "/uptrace/bun", "entgo.io/",
-	"/idempotency/outbox.", "/idempotency/internal/database/unjoined.", "/idempotency/internal/core/warnings.",
-	"/idempotency/internal/core/handlerctx.", "/idempotency/internal/database/handlertx.", "/watermill/components/cqrs.",
-	"/idempotency/idempotencytest.", "/watermill-idempotency/idempotency.",
-}
-
-// Place returns the file and line of the user's code that has led to this call.
-func Place() string {
-	callers := make([]uintptr, maxDepth)
-	return placeOf(callers[:runtime.Callers(2, callers)])
-}
-
-func placeOf(callers []uintptr) string {
-	frames := runtime.CallersFrames(callers)
-	for {
-		frame, more := frames.Next()
-		if !more || !slices.ContainsFunc(libraries, func(name string) bool { return strings.Contains(frame.Function, name) }) {
-			return fmt.Sprintf("%s:%d", frame.File, frame.Line)
+// reportFindings reports everything except reads from other pools, which are harmless.
+func reportFindings(found findings, tx any, report func(miss handlerctx.Miss, location string)) {
+	for op, location := range found {
+		switch {
+		case op.pool == nil:
+			report(op.miss, location)
+		case op.pool.Owns(tx):
+			report(handlerctx.NoContext, location)
+		case op.isWrite:
+			report(handlerctx.OtherStore, location)
 		}
 	}
 }
