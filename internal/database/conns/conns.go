@@ -1,4 +1,5 @@
-// Package conns shares the connections of a pool between the transactions of events and the rest of the program.
+// Package conns keeps event transactions from taking every connection in a pool that they share
+// with the rest of the program.
 package conns
 
 import (
@@ -15,42 +16,53 @@ import (
 )
 
 const (
-	// maxWait is how long a caller waits for a full pool. Some brokers want a message back after 30 seconds, and the reason
-	// should be logged before that.
+	// maxWait is how long a caller waits when the pool is exhausted. Some brokers redeliver a
+	// message after 30 seconds, and the reason for the delay should be logged before then.
 	maxWait = 10 * time.Second
 
-	// connectTimeout bounds opening a connection, for which a paused database may need to start.
+	// connectTimeout limits how long opening a connection can take. It leaves time for a paused
+	// database to start up.
 	connectTimeout = 30 * time.Second
+
+	// unlimitedSize stands in for the size of a pool that has no maximum.
+	unlimitedSize = 1 << 20
 )
 
-// OneWriter is the size for [LimitOf] that allows one transaction at a time, because the limit leaves one connection free.
+// OneWriter is the size to pass to [LimitOf] to allow one transaction at a time. It's 2 because the
+// limit keeps one connection free.
 const OneWriter = 2
 
-// Limit bounds how many connections of a pool the transactions of events hold at once. A nil Limit sets no bound.
+// Limit is a semaphore that bounds how many of a pool's connections event transactions can hold at
+// once. A nil Limit is unbounded.
 type Limit chan struct{}
 
-// limits maps a weak pointer to each pool to its Limit. An entry is deleted when its pool is garbage collected.
+// limits maps a weak pointer to each pool to its Limit. It's global so that all stores on a pool
+// share one Limit. An entry is deleted when its pool is garbage collected.
 var limits sync.Map
 
-// LimitOf returns the limit of a pool that opens at most size connections, or any number if size is 0. All stores on the
-// pool share it. One connection is left to others: if every handler takes a second one, one of them gets it and the others
-// follow.
+// LimitOf returns the shared limit for a pool of at most size connections. A size of 0 means that
+// the pool has no maximum.
+//
+// The limit keeps one connection free. If every running handler needs a second connection, they can
+// then take turns with the free one instead of deadlocking.
 func LimitOf[Pool any](pool *Pool, size int) Limit {
 	if size == 0 {
-		size = 1 << 20
+		size = unlimitedSize
 	}
+
 	key := weak.Make(pool)
-	l, isKnown := limits.LoadOrStore(key, make(Limit, max(1, size-1)))
+	limit, isKnown := limits.LoadOrStore(key, make(Limit, max(1, size-1)))
 	if !isKnown {
 		runtime.AddCleanup(pool, limits.Delete, any(key))
 	}
-	return l.(Limit) //nolint:forcetypeassert // nothing else is stored
+	return limit.(Limit) //nolint:forcetypeassert // The map holds no other type.
 }
 
-// Usage returns how many connections of a pool are in use, and how many it opens at most. That is 0 for any number.
+// Usage reports how many of a pool's connections are in use, and the pool's maximum size, which is
+// 0 if there is none.
 type Usage func() (inUse, size int)
 
-// UsageOf returns the usage of a pool of database/sql.
+// UsageOf returns the [Usage] of a database/sql pool.
 func UsageOf(db *sql.DB) Usage {
 	return func() (inUse, size int) {
 		stats := db.Stats()
@@ -58,31 +70,48 @@ func UsageOf(db *sql.DB) Usage {
 	}
 }
 
-// Acquire takes a connection. Call [Limit.Release] when it is back in the pool.
-func Acquire[Conn any](ctx context.Context, l Limit, connect func(ctx context.Context) (Conn, error)) (Conn, error) {
-	return AcquireSoon(ctx, l, nil, connect)
+// Acquire waits until the limit has room, then calls connect. If it succeeds, call [Limit.Release]
+// once the connection is back in the pool.
+func Acquire[Conn any](
+	ctx context.Context,
+	limit Limit,
+	connect func(ctx context.Context) (Conn, error),
+) (Conn, error) {
+	return AcquireSoon(ctx, limit, nil, connect)
 }
 
-// AcquireSoon is [Acquire], but fails with [idempotency.ErrSetup] if others use all connections for too long. A nil usage turns
-// that check off.
-func AcquireSoon[Conn any](ctx context.Context, l Limit, usage Usage, connect func(ctx context.Context) (Conn, error)) (conn Conn, err error) {
-	if err := l.take(ctx, usage); err != nil {
-		return conn, err
+// AcquireSoon is like [Acquire], but fails with [idempotency.ErrSetup] if the pool stays exhausted
+// for too long. A nil usage disables that check.
+func AcquireSoon[Conn any](
+	ctx context.Context,
+	limit Limit,
+	usage Usage,
+	connect func(ctx context.Context) (Conn, error),
+) (Conn, error) {
+	if err := limit.take(ctx, usage); err != nil {
+		var zero Conn
+		return zero, err
 	}
-	ctx, stop := context.WithTimeout(ctx, connectTimeout)
-	defer stop()
+
+	ctx, cancelTimeout := context.WithTimeout(ctx, connectTimeout)
+	defer cancelTimeout()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
+	// The pool can be exhausted even though the limit had room, because the rest of the program
+	// uses it too.
 	if usage != nil {
 		timer := time.AfterFunc(maxWait, func() {
 			if inUse, size := usage(); size > 0 && inUse >= size {
-				cancel(errFull(size))
+				cancel(poolExhaustedError(size))
 			}
 		})
 		defer timer.Stop()
 	}
-	if conn, err = connect(ctx); err != nil {
-		l.Release()
+
+	conn, err := connect(ctx)
+	if err != nil {
+		limit.Release()
 		if cause := context.Cause(ctx); errors.Is(cause, idempotency.ErrSetup) {
 			return conn, cause
 		}
@@ -91,40 +120,45 @@ func AcquireSoon[Conn any](ctx context.Context, l Limit, usage Usage, connect fu
 	return conn, nil
 }
 
-// take waits until the limit allows another connection.
-func (l Limit) take(ctx context.Context, usage Usage) error {
-	if l == nil {
-		return nil
-	}
-	// Only a caller that must wait needs a timer.
-	select {
-	case l <- struct{}{}:
-		return nil
-	default:
-	}
-	var expired <-chan time.Time
-	if usage != nil {
-		expired = time.After(maxWait)
-	}
-	select {
-	case l <- struct{}{}:
-		return nil
-	case <-expired:
-		_, size := usage()
-		return errFull(size)
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func errFull(size int) error {
-	return fmt.Errorf("%w: no connection became free within %v; let the pool open more than %d, one for each message in flight and one more",
-		idempotency.ErrSetup, maxWait, size)
-}
-
 // Release lets another transaction take a connection.
 func (l Limit) Release() {
 	if l != nil {
 		<-l
 	}
+}
+
+// take waits until the limit has room for another connection. Unless usage is nil, it gives up
+// after [maxWait].
+func (l Limit) take(ctx context.Context, usage Usage) error {
+	if l == nil {
+		return nil
+	}
+
+	// Try without blocking first, to avoid creating a timer in the common case.
+	select {
+	case l <- struct{}{}:
+		return nil
+	default:
+	}
+
+	var expired <-chan time.Time
+	if usage != nil {
+		expired = time.After(maxWait)
+	}
+
+	select {
+	case l <- struct{}{}:
+		return nil
+	case <-expired:
+		_, size := usage()
+		return poolExhaustedError(size)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func poolExhaustedError(size int) error {
+	return fmt.Errorf("%w: no connection became free within %v; "+
+		"let the pool open more than %d, one for each message in flight and one more",
+		idempotency.ErrSetup, maxWait, size)
 }

@@ -7,39 +7,46 @@ import (
 	"net"
 )
 
-// wrapper is a connection of a store's DB. Its Raw leads to the driver's connection.
-type wrapper interface {
-	Raw(do func(driverConn any) error) error
+// storeConn is a connection from store.DB(). It wraps a connection from the user's pool, which Raw
+// exposes.
+type storeConn interface {
+	Raw(fn func(driverConn any) error) error
 }
 
-// IsWrapper reports whether conn belongs to the DB of a store instead of a driver's own pool.
-func IsWrapper(conn *sql.Conn) (is bool) {
+// IsWrapper reports whether conn comes from store.DB() rather than directly from a driver's pool.
+func IsWrapper(conn *sql.Conn) bool {
+	var isWrapper bool
+
+	// Raw fails only if conn is closed, in which case the result is false.
 	_ = conn.Raw(func(driverConn any) error {
-		_, is = driverConn.(wrapper)
+		_, isWrapper = driverConn.(storeConn)
 		return nil
 	})
-	return is
+	return isWrapper
 }
 
-// PoolOf returns the pool below the DB of a store, or else db itself.
+// PoolOf returns the underlying pool if db comes from store.DB(), and db itself otherwise.
 func PoolOf(ctx context.Context, db *sql.DB) (*sql.DB, error) {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
+
+	pool := db
 	err = conn.Raw(func(driverConn any) error {
-		if upper, ok := driverConn.(interface{ Pool() *sql.DB }); ok {
-			db = upper.Pool()
+		if wrapper, ok := driverConn.(interface{ Pool() *sql.DB }); ok {
+			pool = wrapper.Pool()
 		}
 		return nil
 	})
-	return db, err
+	return pool, err
 }
 
-// Watch calls [WatchSocket] for a connection of pgx, pgdriver or go-sql-driver/mysql. It ignores other drivers.
+// Watch calls [WatchSocket] on the socket of a pgx, pgdriver or go-sql-driver/mysql connection. It
+// ignores other drivers.
 func Watch(conn *sql.Conn) {
-	onDriver(conn, func(driverConn any) error {
+	withDriverConn(conn, func(driverConn any) error {
 		WatchSocket(socketOf(driverConn))
 		return nil
 	})
@@ -50,42 +57,52 @@ func Discard(conn *sql.Conn) {
 	type closer interface {
 		Close(ctx context.Context) error
 	}
-	onDriver(conn, func(driverConn any) error {
-		// A pgxpool below database/sql would keep a connection that only database/sql has closed.
-		if pgx, ok := get(driverConn, methodConn).(closer); ok {
-			// The cancelled context keeps Close from waiting for the network.
+
+	withDriverConn(conn, func(driverConn any) error {
+		// If database/sql is backed by a pgxpool, closing its connection only returns the session
+		// to that pool, so close the pgx connection directly.
+		if pgx, ok := callChain(driverConn, methodConn).(closer); ok {
+			// A canceled context keeps Close from waiting for the network.
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
 			_ = pgx.Close(ctx)
 		}
+
+		// This error makes database/sql drop the connection.
 		return driver.ErrBadConn
 	})
 }
 
-// onDriver is [sql.Conn.Raw], but looks through the DB of a store and through otelsql. It does nothing if conn is closed.
-func onDriver(conn *sql.Conn, do func(driverConn any) error) {
-	belowTracer := func(driverConn any) error {
+// withDriverConn is like [sql.Conn.Raw], but unwraps connections from store.DB() and otelsql. It
+// does nothing if conn is closed. An error from fn is only a signal to database/sql, so it isn't
+// returned.
+func withDriverConn(conn *sql.Conn, fn func(driverConn any) error) {
+	unwrapTracer := func(driverConn any) error {
 		if tracer, ok := driverConn.(interface{ Raw() driver.Conn }); ok {
-			return do(tracer.Raw())
+			return fn(tracer.Raw())
 		}
-		return do(driverConn)
+		return fn(driverConn)
 	}
+
 	_ = conn.Raw(func(driverConn any) error {
-		if upper, ok := driverConn.(wrapper); ok {
-			return upper.Raw(belowTracer)
+		if wrapper, ok := driverConn.(storeConn); ok {
+			return wrapper.Raw(unwrapTracer)
 		}
-		return belowTracer(driverConn)
+		return unwrapTracer(driverConn)
 	})
 }
 
-// socketOf returns the network connection below a driver's connection, or nil.
+// socketOf returns the network connection that driverConn uses, or nil if the driver is unknown.
 func socketOf(driverConn any) net.Conn {
-	// MySQL's driver and pgdriver keep it in unexported fields. Only the first has rawConn, which is the socket below TLS.
+	// The MySQL driver and pgdriver keep the socket in unexported fields. Only the MySQL driver has
+	// rawConn, which is the socket underneath TLS.
 	for _, name := range []string{"rawConn", "netConn"} {
-		if socket := socketIn(driverConn, name); socket != nil {
+		if socket := socketInField(driverConn, name); socket != nil {
 			return socket
 		}
 	}
-	socket, _ := get(driverConn, methodConn, methodPgConn, methodConn).(net.Conn)
+
+	// pgx exposes the socket as Conn().PgConn().Conn().
+	socket, _ := callChain(driverConn, methodConn, methodPgConn, methodConn).(net.Conn)
 	return socket
 }

@@ -1,3 +1,4 @@
-// Package drivers holds all that this library assumes about the internals of database drivers. It uses reflection, because
-// importing a driver would link it into every program. It imports only the standard library, so that every package can use it.
+// Package drivers contains everything that the library assumes about the internals of database
+// drivers. It uses reflection, because importing a driver would link that driver into every user's
+// program. It depends only on the standard library, so any package can import it.
 package drivers

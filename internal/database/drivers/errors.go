@@ -7,101 +7,147 @@ import (
 	"strings"
 )
 
-// postgresError is what the errors of pgx and lib/pq have in common.
-type postgresError interface{ SQLState() string }
+// These are the PostgreSQL SQLSTATEs that this package checks for.
+const (
+	inFailedTransaction = "25P02"
+	deadlockDetected    = "40P01"
+	queryCanceled       = "57014"
+)
 
-// bunError is an error of bun's pgdriver. Its fields have the letters of PostgreSQL's protocol.
-type bunError interface{ Field(letter byte) string }
+// These letters identify the fields of an error in PostgreSQL's wire protocol.
+const (
+	fieldSQLState = 'C'
+	fieldRoutine  = 'R'
+)
 
-// PostgreSQLState returns the SQLSTATE of an error of pgx, lib/pq or pgdriver, or "".
-func PostgreSQLState(err error) string {
-	var e postgresError
-	if errors.As(err, &e) {
-		return e.SQLState()
-	}
-	return bunField(err, 'C')
+// postgresError is implemented by errors from pgx and lib/pq.
+type postgresError interface {
+	SQLState() string
 }
 
-// PostgreSQLRoutine returns the name of the server's function that raised an error, or "".
+// bunError is implemented by errors from bun's pgdriver.
+type bunError interface {
+	Field(letter byte) string
+}
+
+// PostgreSQLState returns the SQLSTATE of a pgx, lib/pq or pgdriver error, or "" for other errors.
+func PostgreSQLState(err error) string {
+	var pgErr postgresError
+	if errors.As(err, &pgErr) {
+		return pgErr.SQLState()
+	}
+	return bunField(err, fieldSQLState)
+}
+
+// PostgreSQLRoutine returns the name of the function in PostgreSQL's source code that raised err,
+// or "" if it's unknown.
 func PostgreSQLRoutine(err error) string {
-	var e postgresError
-	if errors.As(err, &e) {
-		if routine := field(e, "Routine"); routine.Kind() == reflect.String {
+	var pgErr postgresError
+	if errors.As(err, &pgErr) {
+		if routine := structField(pgErr, "Routine"); routine.Kind() == reflect.String {
 			return routine.String()
 		}
 	}
-	return bunField(err, 'R')
+	return bunField(err, fieldRoutine)
 }
 
-// ClosesAfter reports whether the driver has closed a healthy connection because of err. pgdriver does so after a statement in an
-// aborted transaction, and after one that the server has cancelled.
+// ClosesAfter reports whether err makes the driver close an otherwise healthy connection. pgdriver
+// does that when a statement runs in an aborted transaction or is canceled by the server.
 func ClosesAfter(err error) bool {
-	state := bunField(err, 'C')
-	return state == "25P02" || state == "57014"
+	state := bunField(err, fieldSQLState)
+	return state == inFailedTransaction || state == queryCanceled
 }
 
 func bunField(err error, letter byte) string {
-	var e bunError
-	if !errors.As(err, &e) {
+	var bunErr bunError
+	if !errors.As(err, &bunErr) {
 		return ""
 	}
-	return e.Field(letter)
+	return bunErr.Field(letter)
 }
 
-// MySQLCode returns the number and the SQLSTATE of an error of go-sql-driver/mysql, or 0 and "". Before version 1.7, the driver
-// drops the SQLSTATE.
+// MySQLCode returns the error number and SQLSTATE of a go-sql-driver/mysql error, or zero values
+// for other errors. Driver versions before 1.7 don't report the SQLSTATE.
 func MySQLCode(err error) (number uint64, state string) {
-	for _, err := range causes(err) {
-		switch n, s := field(err, "Number"), field(err, "SQLState"); {
-		case n.Kind() != reflect.Uint16:
-		case s.Kind() == reflect.Array && !s.IsZero():
-			return n.Uint(), fmt.Sprintf("%s", s.Interface())
-		case reflect.Indirect(reflect.ValueOf(err)).Type().Name() == "MySQLError":
-			return n.Uint(), ""
+	for _, cause := range causes(err) {
+		numberField := structField(cause, "Number")
+		stateField := structField(cause, "SQLState")
+		if numberField.Kind() != reflect.Uint16 {
+			continue
+		}
+
+		if stateField.Kind() == reflect.Array && !stateField.IsZero() {
+			return numberField.Uint(), fmt.Sprintf("%s", stateField.Interface())
+		}
+
+		// Without a SQLSTATE, only the type's name shows that the error is the driver's.
+		if reflect.Indirect(reflect.ValueOf(cause)).Type().Name() == "MySQLError" {
+			return numberField.Uint(), ""
 		}
 	}
 	return 0, ""
 }
 
-// SQLiteCode returns the primary result code of an error of SQLite, or 0. Drivers have it in a method or a field, or their
-// error is the code itself. Only the name of its package distinguishes that from other numbers, such as a reset or an alert of TLS.
+// SQLiteCode returns the primary result code of a SQLite error, or 0 for other errors.
 func SQLiteCode(err error) int {
-	for _, err := range causes(err) {
-		var code reflect.Value
-		if result := get(err, methodCode); result != nil {
-			code = reflect.ValueOf(result)
-		} else if value := field(err, "Code"); value.IsValid() {
-			code = value
-		} else if strings.Contains(reflect.TypeOf(err).String(), "sqlite") {
-			code = reflect.ValueOf(err)
+	// The primary code is the low byte of an extended result code.
+	const primaryCodeMask = 0xff
+
+	for _, cause := range causes(err) {
+		code := findSQLiteCode(cause)
+		if code.CanInt() {
+			return int(code.Int()) & primaryCodeMask
 		}
-		switch {
-		case code.CanInt():
-			return int(code.Int()) & 0xff
-		case code.CanUint():
-			return int(code.Uint()) & 0xff //nolint:gosec // A code has 32 bits at most.
+		if code.CanUint() {
+			return int(code.Uint()) & primaryCodeMask //nolint:gosec // A code has at most 32 bits.
 		}
 	}
 	return 0
 }
 
-// IsDeadlock reports whether PostgreSQL, MySQL or MariaDB ended a transaction because of a deadlock.
+// findSQLiteCode returns the value that may hold err's result code, or the zero Value. Depending on
+// the driver, the code comes from a method or a field, or is the error itself.
+func findSQLiteCode(err error) reflect.Value {
+	if code := callChain(err, methodCode); code != nil {
+		return reflect.ValueOf(code)
+	}
+	if code := structField(err, "Code"); code.IsValid() {
+		return code
+	}
+
+	// Only the package name distinguishes a bare code from other numeric errors, such as a
+	// connection reset or a TLS alert.
+	if strings.Contains(reflect.TypeOf(err).String(), "sqlite") {
+		return reflect.ValueOf(err)
+	}
+	return reflect.Value{}
+}
+
+// IsDeadlock reports whether PostgreSQL, MySQL or MariaDB ended a transaction because of a
+// deadlock.
 func IsDeadlock(err error) bool {
 	const mysqlDeadlock = 1213
+
 	number, _ := MySQLCode(err)
 	return number == mysqlDeadlock || IsPostgreSQLDeadlock(err)
 }
 
-// IsPostgreSQLDeadlock is [IsDeadlock] for PostgreSQL only. Its deadlocks cost more, because it takes a second to notice one.
-func IsPostgreSQLDeadlock(err error) bool { return PostgreSQLState(err) == "40P01" }
+// IsPostgreSQLDeadlock is like [IsDeadlock], but only for PostgreSQL. Deadlocks are more expensive
+// there, because the server takes a second to detect one.
+func IsPostgreSQLDeadlock(err error) bool {
+	return PostgreSQLState(err) == deadlockDetected
+}
 
-// causes returns err and all errors that it wraps or joins, in the order of [errors.As].
-func causes(err error) (all []error) {
+// causes returns err and every error that it wraps or joins, in the order that [errors.As] visits
+// them.
+func causes(err error) []error {
+	var all []error
 	for ; err != nil; err = errors.Unwrap(err) {
 		all = append(all, err)
+
 		if joined, ok := err.(interface{ Unwrap() []error }); ok {
-			for _, err := range joined.Unwrap() {
-				all = append(all, causes(err)...)
+			for _, part := range joined.Unwrap() {
+				all = append(all, causes(part)...)
 			}
 		}
 	}

@@ -6,31 +6,43 @@ import (
 	"sync"
 )
 
-// field returns a field of the struct that v is or points to. It returns the zero Value if there is no such field.
-func field(v any, name string) reflect.Value {
-	fields := reflect.Indirect(reflect.ValueOf(v))
-	if fields.Kind() != reflect.Struct {
+// structField returns the named field of v, which can be a struct or a pointer to one. It returns
+// the zero Value if there is no such field.
+func structField(v any, name string) reflect.Value {
+	value := reflect.Indirect(reflect.ValueOf(v))
+	if value.Kind() != reflect.Struct {
 		return reflect.Value{}
 	}
-	return fields.FieldByName(name)
+	return value.FieldByName(name)
 }
 
-// socketIn returns the network connection in a [field], even in an unexported one. It returns nil if there is none.
-func socketIn(v any, name string) net.Conn {
-	f := field(v, name)
-	if f.Kind() != reflect.Interface || f.Elem().Kind() != reflect.Pointer {
+// socketInField returns the network connection in the named field of v, even if the field is
+// unexported. It returns nil if there is none.
+func socketInField(v any, name string) net.Conn {
+	field := structField(v, name)
+	if field.Kind() != reflect.Interface || field.Elem().Kind() != reflect.Pointer {
 		return nil
 	}
-	socket, _ := reflect.NewAt(f.Elem().Type().Elem(), f.Elem().UnsafePointer()).Interface().(net.Conn)
+
+	// Interface panics on a value from an unexported field, so build a new pointer to the same
+	// address.
+	pointer := field.Elem()
+	accessible := reflect.NewAt(pointer.Type().Elem(), pointer.UnsafePointer())
+
+	socket, _ := accessible.Interface().(net.Conn)
 	return socket
 }
 
-// method is an exported method whose signature has a driver's types, so that no interface here can describe it.
+// method is an exported method that has to be called through reflection. Its signature mentions a
+// driver's types, so we can't declare an interface for it.
 type method struct {
-	// find must spell out the name. After a MethodByName with a variable, the linker keeps all exported methods of the user's program.
+	// find must call MethodByName with a constant. With a variable, the linker would have to keep
+	// every exported method in the user's program.
 	find func(t reflect.Type) (reflect.Method, bool)
-	// found maps types to the results of find, which is too slow for each event.
-	found sync.Map
+
+	// cache maps each reflect.Type to the result of find, which is too slow to call for every
+	// event.
+	cache sync.Map
 }
 
 var (
@@ -42,28 +54,31 @@ var (
 	methodSendBatch = &method{find: func(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("SendBatch") }}
 )
 
-// of returns the method as a function that takes the receiver first. It returns the zero Value if v has no such method.
-func (m *method) of(v reflect.Value) reflect.Value {
-	found, isKnown := m.found.Load(v.Type())
-	if !isKnown {
+// lookup returns v's method as a function that takes the receiver as its first argument. It returns
+// the zero Value if v has no such method.
+func (m *method) lookup(v reflect.Value) reflect.Value {
+	found, isCached := m.cache.Load(v.Type())
+	if !isCached {
 		found, _ = m.find(v.Type())
-		m.found.Store(v.Type(), found)
+		m.cache.Store(v.Type(), found)
 	}
-	return found.(reflect.Method).Func //nolint:forcetypeassert // Nothing else is stored.
+	return found.(reflect.Method).Func //nolint:forcetypeassert // The map holds no other type.
 }
 
-// get calls a chain of methods without arguments and returns the last result. It returns nil if a method is missing.
-func get(v any, methods ...*method) any {
+// callChain calls each method on the result of the previous one, as in v.A().B(). It returns nil if
+// a method is missing, takes arguments or doesn't return exactly one value.
+func callChain(v any, methods ...*method) any {
 	for _, m := range methods {
 		if v == nil {
 			return nil
 		}
+
 		receiver := reflect.ValueOf(v)
-		f := m.of(receiver)
-		if !f.IsValid() || f.Type().NumIn() != 1 || f.Type().NumOut() != 1 {
+		fn := m.lookup(receiver)
+		if !fn.IsValid() || fn.Type().NumIn() != 1 || fn.Type().NumOut() != 1 {
 			return nil
 		}
-		v = f.Call([]reflect.Value{receiver})[0].Interface()
+		v = fn.Call([]reflect.Value{receiver})[0].Interface()
 	}
 	return v
 }

@@ -8,30 +8,45 @@ import (
 	"weak"
 )
 
-// timeout is how long the server's host may leave a packet unacknowledged.
-const timeout = 25 * time.Second
+// userTimeout is how long the server's host can leave a packet unacknowledged before the connection
+// fails.
+const userTimeout = 25 * time.Second
 
-// watched has the sockets whose options are set, which saves system calls for each event. An entry is deleted when its socket
-// is garbage collected.
+// watched is the set of sockets that are already configured, which saves repeating the system calls
+// for every event. Its keys are weak pointers, and an entry is deleted when its socket is garbage
+// collected.
 var watched sync.Map
 
-// WatchSocket makes a TCP connection fail 25 seconds after the server's host has vanished, where Linux would wait for 15 minutes.
-// Slow statements are not affected, because the host answers. It ignores other connections and those that have a timeout already.
-// The statement tables.KeepAlive does the same for the server's side.
+// WatchSocket makes a TCP connection fail 25 seconds after the server's host disappears, instead of
+// the 15 minutes that Linux would wait. Slow statements aren't affected, because the host still
+// acknowledges packets. The tables.KeepAlive statement does the same for the server's end.
+//
+// WatchSocket ignores connections that don't use TCP or already have a timeout.
 func WatchSocket(conn net.Conn) {
-	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok {
-		conn = secure.NetConn()
+	if tlsConn, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		conn = tlsConn.NetConn()
 	}
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
 		return
 	}
+
 	key := weak.Make(tcp)
-	if _, isWatched := watched.LoadOrStore(key, nil); isWatched {
+	_, isWatched := watched.LoadOrStore(key, nil)
+	if isWatched {
 		return
 	}
 	runtime.AddCleanup(tcp, func(key weak.Pointer[net.TCPConn]) { watched.Delete(key) }, key)
-	if setUserTimeout(tcp) {
-		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: 5 * time.Second, Count: 3})
+
+	needsKeepAlive := setUserTimeout(tcp)
+	if needsKeepAlive {
+		// These probes add up to userTimeout. They're best effort, since the connection works
+		// without them.
+		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{
+			Enable:   true,
+			Idle:     10 * time.Second,
+			Interval: 5 * time.Second,
+			Count:    3,
+		})
 	}
 }

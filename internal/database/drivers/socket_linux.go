@@ -8,16 +8,25 @@ import (
 // tcpUserTimeout is TCP_USER_TIMEOUT, which package syscall lacks.
 const tcpUserTimeout = 18
 
-// setUserTimeout sets the timeout and reports whether the connection had none.
-func setUserTimeout(conn *net.TCPConn) (isNew bool) {
+// setUserTimeout sets TCP_USER_TIMEOUT unless the connection already has one, and reports whether
+// it did.
+func setUserTimeout(conn *net.TCPConn) bool {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return false
 	}
+
+	var wasSet bool
+
+	// If Control fails, it doesn't call the function and the result is false.
 	_ = raw.Control(func(fd uintptr) {
-		now, err := syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout)
-		isNew = err == nil && now == 0 &&
-			syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(timeout.Milliseconds())) == nil
+		current, err := syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout)
+		if err != nil || current != 0 {
+			return
+		}
+
+		err = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(userTimeout.Milliseconds()))
+		wasSet = err == nil
 	})
-	return isNew
+	return wasSet
 }

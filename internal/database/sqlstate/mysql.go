@@ -6,7 +6,7 @@ import (
 	"github.com/watermill-idempotency/idempotency"
 )
 
-// Callers handle these error numbers of MySQL and MariaDB one by one.
+// These are the MySQL and MariaDB error numbers that callers check for individually.
 const (
 	NoDatabase      = 1049
 	TableExists     = 1050
@@ -22,9 +22,10 @@ const (
 	CannotLog       = 1665
 )
 
-// mysqlFaults has the errors whose SQLSTATE says nothing ("HY000") or suggests the wrong fault.
+// mysqlFaults classifies the MySQL and MariaDB errors whose SQLSTATE is either generic ("HY000") or
+// would suggest the wrong fault.
 var mysqlFaults = map[uint64]idempotency.Fault{
-	3:               unclear,  // a file cannot be written, mostly a temporary one
+	3:               unclear,  // a file cannot be written, usually a temporary one
 	5:               database, // out of memory
 	1004:            unclear,  // a file cannot be created
 	1016:            unclear,  // a file cannot be opened
@@ -32,10 +33,10 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 	1021:            database, // disk full
 	1024:            unclear,  // a file cannot be read
 	1026:            database, // a file cannot be written
-	1030:            unclear,  // an error of the storage engine
+	1030:            unclear,  // storage engine error
 	1037:            database, // out of memory
 	1041:            database, // out of memory
-	1114:            database, // table full, mostly because the disk is
+	1114:            database, // table full, usually because the disk is
 	1129:            database, // host blocked
 	1135:            database, // no thread can be created
 	1153:            unclear,  // packet too large: the server closes the connection, so it looks like a lost one
@@ -43,18 +44,18 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 	1181:            database, // an error during ROLLBACK
 	1194:            database, // the table needs a repair
 	1195:            database, // the repair of the table has failed
-	1203:            database, // too many connections of the user
+	1203:            database, // too many connections for this user
 	LockWaitTimeout: database,
 	1206:            database, // no room for more locks
-	1226:            database, // a limit of the user
+	1226:            database, // the user has exceeded a resource limit
 	1290:            database, // read_only: the server has become a replica
-	1297:            database, // a temporary error of the storage engine
+	1297:            database, // temporary storage engine error
 	1317:            unclear,  // query interrupted
 	1412:            database, // the table has changed since the snapshot
 	1461:            database, // max_prepared_stmt_count, which all clients share
 	1598:            database, // the binary log cannot be written
-	1613:            database, // a timeout of an XA transaction
-	1614:            database, // a deadlock of an XA transaction
+	1613:            database, // XA transaction timeout
+	1614:            database, // XA transaction deadlock
 	1615:            database, // the statement must be prepared again
 	1637:            database, // too many transactions at once
 	1689:            database, // a lock wait gave way to an exclusive lock
@@ -67,17 +68,17 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 	1878:            unclear,  // a temporary file cannot be written
 	1881:            database, // innodb_force_recovery
 	1927:            database, // connection killed
-	1969:            unclear,  // max_statement_time, because of a lock or of a slow statement
-	2002:            database, // a proxy cannot reach the socket of its server
-	2003:            database, // a proxy cannot reach the port of its server
-	2006:            database, // the server of a proxy has gone away
+	1969:            unclear,  // max_statement_time, because of a lock or a slow statement
+	2002:            database, // a proxy cannot reach its server's socket
+	2003:            database, // a proxy cannot reach its server's port
+	2006:            database, // a proxy's server has gone away
 	2013:            unclear,  // a proxy has lost its server, or has ended a slow statement
 	3015:            database, // the storage engine is out of memory
 	3019:            database, // undo log full
 	3024:            unclear,  // max_execution_time
 	3032:            database, // offline_mode
-	3058:            database, // a deadlock of GET_LOCK
-	3100:            unclear,  // replication refuses the transaction, because of its size or of a lost group
+	3058:            database, // a deadlock in GET_LOCK
+	3100:            unclear,  // replication refuses the transaction, because of its size or a lost group
 	3132:            database, // a deadlock in the locking service
 	3133:            database, // a timeout in the locking service
 	3168:            database, // the server is not available
@@ -92,14 +93,18 @@ var mysqlFaults = map[uint64]idempotency.Fault{
 	3985:            database, // no room for more metadata locks
 	3989:            database, // the schema is read-only
 	4031:            database, // disconnected after inactivity
-	4081:            unclear,  // global_connection_memory_limit on MySQL, but a wrong statement on MariaDB
+	4081:            unclear,  // global_connection_memory_limit on MySQL, but an invalid statement on MariaDB
 }
 
-// mysqlStates has the SQLSTATEs that decide something. Before version 1.7, the driver drops them. Of class 42, it has those
-// that the state of a session can cause.
+// mysqlStates lists the error numbers for each SQLSTATE that the library acts on, because driver
+// versions before 1.7 report only the number. For class 42, it includes only the errors that
+// leftover session state can cause.
 var mysqlStates = map[string][]uint64{
 	"08004": {1040, 1251},
-	"08S01": {1042, 1043, 1047, 1053, 1080, 1081, 1152, 1153, 1154, 1155, 1156, 1157, 1158, 1159, 1160, 1161, 1184, 1189, 1190, 1218, 3068},
+	"08S01": {
+		1042, 1043, 1047, 1053, 1080, 1081, 1152, 1153, 1154, 1155,
+		1156, 1157, 1158, 1159, 1160, 1161, 1184, 1189, 1190, 1218, 3068,
+	},
 	"22001": {1406},
 	"22007": {1292, 1366, 1367},
 	"25000": {1179, 1207},
@@ -113,11 +118,12 @@ var mysqlStates = map[string][]uint64{
 	"42S22": {1054},
 }
 
+// mysqlState returns the SQLSTATE for an error number that the driver reported without one.
 func mysqlState(number uint64) string {
 	for state, numbers := range mysqlStates {
 		if slices.Contains(numbers, number) {
 			return state
 		}
 	}
-	return "HY000"
+	return generalError
 }

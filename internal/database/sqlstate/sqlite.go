@@ -5,8 +5,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-// These are primary result codes of SQLite. An error is the database's if the same transaction may succeed later. All codes
-// that are not here are the handler's.
+// These are SQLite's primary result codes.
 const (
 	SQLiteError = 1
 	SQLiteBusy  = 5
@@ -24,13 +23,15 @@ const (
 	sqliteNotADB    = 26
 )
 
-// SQLiteFault returns who caused an error of SQLite.
+// SQLiteFault is like [Fault], but for SQLite errors.
 func SQLiteFault(err error) idempotency.Fault {
 	switch drivers.SQLiteCode(err) {
-	case SQLiteBusy, sqliteLocked, sqliteNoMemory, sqliteReadOnly, sqliteIO, sqliteCorrupt, sqliteFull, sqliteCantOpen, sqliteProtocol, sqliteSchema, sqliteNotADB:
+	case SQLiteBusy, sqliteLocked, sqliteNoMemory, sqliteReadOnly, sqliteIO, sqliteCorrupt,
+		sqliteFull, sqliteCantOpen, sqliteProtocol, sqliteSchema, sqliteNotADB:
 		return database
 	case sqliteInterrupt:
 		return unclear
+	default:
+		return handler
 	}
-	return handler
 }

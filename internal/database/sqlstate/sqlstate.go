@@ -1,4 +1,5 @@
-// Package sqlstate decides from the code of an error whether the handler or the database caused it.
+// Package sqlstate uses an error's code to decide whether the handler or the database caused it.
+// The database is at fault if the same transaction could succeed later.
 package sqlstate
 
 import (
@@ -6,7 +7,7 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-// Callers handle these SQLSTATEs one by one.
+// These are the SQLSTATEs that are checked for individually.
 const (
 	DivisionByZero        = "22012"
 	InFailedTransaction   = "25P02"
@@ -17,16 +18,26 @@ const (
 	LockNotAvailable      = "55P03"
 
 	featureNotSupported = "0A000"
+	generalError        = "HY000"
 )
 
+// These are the SQLSTATE classes that are checked for individually.
+const (
+	classDataException           = "22"
+	classInvalidTransactionState = "25"
+	classInvalidSchemaName       = "3F"
+	classSyntaxOrAccessRule      = "42"
+)
+
+// These short names keep the tables in this package readable.
 const (
 	handler  = idempotency.FaultHandler
 	database = idempotency.FaultDatabase
 	unclear  = idempotency.FaultUnclear
 )
 
-// faults says who causes the errors of each class in appendix A of PostgreSQL's manual. A code that differs from its class
-// follows it. An error is the database's if the same transaction may succeed later.
+// faults classifies every SQLSTATE class in appendix A of the PostgreSQL manual. The five-character
+// entries are exceptions to their class.
 var faults = map[string]idempotency.Fault{
 	"00":    handler,  // Successful Completion
 	"01":    handler,  // Warning
@@ -49,7 +60,7 @@ var faults = map[string]idempotency.Fault{
 	"24":    handler,  // Invalid Cursor State
 	"25":    handler,  // Invalid Transaction State
 	"25006": database, // read-only transaction: the server has become a standby
-	"25P03": database, // idle-in-transaction timeout: the consumer's host stood still
+	"25P03": database, // idle-in-transaction timeout: the consumer's host stalled
 	"25P04": database, // transaction timeout
 	"26":    database, // Invalid SQL Statement Name: a pooler or DEALLOCATE has dropped a prepared statement
 	"27":    handler,  // Triggered Data Change Violation
@@ -72,7 +83,7 @@ var faults = map[string]idempotency.Fault{
 	"55":    handler,  // Object Not In Prerequisite State
 	"55P03": database, // lock not available
 	"57":    database, // Operator Intervention
-	"57014": unclear,  // query cancelled: the statement timeout, because of a lock or of a slow statement
+	"57014": unclear,  // query canceled: the statement timeout, because of a lock or a slow statement
 	"58":    database, // System Error
 	"72":    database, // Snapshot Failure
 	"F0":    database, // Configuration File Error
@@ -81,41 +92,18 @@ var faults = map[string]idempotency.Fault{
 	"XX":    unclear,  // Internal Error
 }
 
-// Of returns the code of an error, or "".
-func Of(err error) string {
-	if state := drivers.PostgreSQLState(err); state != "" {
-		return state
-	}
-	number, state := drivers.MySQLCode(err)
-	if number != 0 && state == "" {
-		return mysqlState(number)
-	}
-	return state
-}
-
-// IsDataException reports whether the database cannot store a value, for example because of its encoding.
-func IsDataException(err error) bool { return class(Of(err)) == "22" }
-
-// SuggestsDirtySession reports whether an earlier handler may have caused an error. It may have left a role, a search path or a temporary
-// table on the session.
-func SuggestsDirtySession(err error) bool {
-	switch class(Of(err)) {
-	// These classes cover the state of the transaction, schema names, and other names and privileges.
-	case "25", "3F", "42":
-		return true
-	}
-	return false
-}
-
-// Fault returns who caused an error. Errors without a code are the handler's.
+// Fault classifies a PostgreSQL, MySQL or Vitess error, using the most specific rule that matches.
+// An error without a known code is blamed on the handler.
 func Fault(err error) idempotency.Fault {
 	if fault, ok := vitessFault(err); ok {
 		return fault
 	}
+
 	number, _ := drivers.MySQLCode(err)
 	if fault, ok := mysqlFaults[number]; ok {
 		return fault
 	}
+
 	code := Of(err)
 	if fault, ok := faults[code]; ok {
 		return fault
@@ -126,15 +114,50 @@ func Fault(err error) idempotency.Fault {
 	return faults[class(code)]
 }
 
-func class(code string) string { return code[:min(2, len(code))] }
+// Of returns the SQLSTATE of a PostgreSQL or MySQL error, or "" for other errors.
+func Of(err error) string {
+	if state := drivers.PostgreSQLState(err); state != "" {
+		return state
+	}
 
-// isStalePlan reports whether a statement failed because its table has changed since it was prepared. The next attempt
-// prepares it again. The code stands for many other errors, and the text depends on the server's language. So this looks at
-// the name of the function in the server.
-func isStalePlan(err error) bool { return drivers.PostgreSQLRoutine(err) == "RevalidateCachedQuery" }
+	number, state := drivers.MySQLCode(err)
+	if number != 0 && state == "" {
+		return mysqlState(number)
+	}
+	return state
+}
+
+// IsDataException reports whether the database cannot store a value, for example because of its
+// encoding.
+func IsDataException(err error) bool {
+	return class(Of(err)) == classDataException
+}
+
+// SuggestsDirtySession reports whether err could be caused by state that an earlier handler left on
+// the connection, such as a role, a search path or a temporary table.
+func SuggestsDirtySession(err error) bool {
+	switch class(Of(err)) {
+	case classInvalidTransactionState, classInvalidSchemaName, classSyntaxOrAccessRule:
+		return true
+	default:
+		return false
+	}
+}
 
 // IsLockTimeout reports whether PostgreSQL or MySQL has given up waiting for a lock.
 func IsLockTimeout(err error) bool {
 	number, _ := drivers.MySQLCode(err)
 	return number == LockWaitTimeout || Of(err) == LockNotAvailable
+}
+
+// class returns the class of a SQLSTATE, which is its first two characters.
+func class(code string) string {
+	return code[:min(2, len(code))]
+}
+
+// isStalePlan reports whether a prepared statement failed because its table has changed, which the
+// next attempt fixes by preparing it again. Many other errors share the SQLSTATE, and the message
+// depends on the server's language, so this checks which server function raised the error.
+func isStalePlan(err error) bool {
+	return drivers.PostgreSQLRoutine(err) == "RevalidateCachedQuery"
 }

@@ -3,65 +3,138 @@ package sqlstate
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/database/drivers"
 )
 
-// Vitess has four numbers for most of its own errors, so only their texts distinguish them.
+// Vitess reports most of its own errors under these four MySQL error numbers, so they can only be
+// told apart by their messages.
+const (
+	vitessUnknown     = 1105
+	vitessExhausted   = 1203
+	vitessInterrupted = 1317
+	vitessInternal    = 1815
+)
+
 var (
-	vitessOutage = regexp.MustCompile(`VT15001|VT09032|VT1400[1-3]|code = (Unavailable|Code\(1[78]\))|no healthy tablet|is either down or nonexistent` +
-		`|operation not allowed in state|(wrong|invalid) tablet type|not serving|being resharded|reparent operation|enforce denied tables` +
-		`|Connection Closed|connection pool|primary buffer|buffer full|transaction \d+: not found`)
+	// vitessOutage matches temporary conditions, such as a failover or resharding.
+	vitessOutage = regexp.MustCompile(strings.Join([]string{
+		`VT15001`,
+		`VT09032`,
+		`VT1400[1-3]`,
+		`code = (Unavailable|Code\(1[78]\))`,
+		`no healthy tablet`,
+		`is either down or nonexistent`,
+		`operation not allowed in state`,
+		`(wrong|invalid) tablet type`,
+		`not serving`,
+		`being resharded`,
+		`reparent operation`,
+		`enforce denied tables`,
+		`Connection Closed`,
+		`connection pool`,
+		`primary buffer`,
+		`buffer full`,
+		`transaction \d+: not found`,
+	}, "|"))
+
+	// vitessLimit matches errors for a statement that exceeds a size limit.
 	vitessLimit = regexp.MustCompile(`[rR]ow count exceeded|message larger than max`)
+
+	// vitessShard captures the keyspace and the name of a shard.
 	vitessShard = regexp.MustCompile(`keyspace: *"([^"]*)" +shard: *"([^"]*)"`)
 )
 
-const secondShard = "multi-db transaction attempted"
+// secondShardText appears in vtgate's error for a transaction that touches a second shard.
+const secondShardText = "multi-db transaction attempted"
 
-// Explain adds the remedy to the error with which vtgate refuses a second shard. It returns other errors as they are.
+// Explain adds advice to the error that vtgate returns when a handler touches a second shard. It
+// returns other errors unchanged.
 func Explain(err error) error {
-	if strings.Contains(vitessText(err), secondShard) && Fault(err) == handler {
-		return fmt.Errorf("the handler used a second shard or keyspace; use only rows on the shard of its claim: %w", err)
+	if strings.Contains(vitessText(err), secondShardText) && Fault(err) == handler {
+		return fmt.Errorf("the handler used a second shard or keyspace; "+
+			"use only rows on the shard of its claim: %w", err)
 	}
 	return err
 }
 
+// vitessFault classifies an error that Vitess itself raised. The fault is meaningful only if
+// isKnown is true.
 func vitessFault(err error) (fault idempotency.Fault, isKnown bool) {
 	text := vitessText(err)
 	if text == "" {
 		return handler, false
 	}
-	if strings.Contains(text, secondShard) {
-		// Two shards share rows only if resharding has replaced the first one during the transaction.
-		shards := vitessShard.FindAllStringSubmatch(text, -1)
-		for i, s := range shards {
-			if first := shards[0]; i > 0 && s[1] == first[1] && beginsBeforeEnd(s[2], first[2]) && beginsBeforeEnd(first[2], s[2]) {
-				return database, true
-			}
+
+	switch {
+	case strings.Contains(text, secondShardText):
+		if wasResharded(text) {
+			return database, true
 		}
 		return handler, true
-	}
-	if vitessLimit.MatchString(text) {
+	case vitessLimit.MatchString(text):
 		return handler, true
+	case vitessOutage.MatchString(text):
+		return database, true
+	default:
+		return handler, false
 	}
-	return database, vitessOutage.MatchString(text)
 }
 
-// vitessText returns the text of an error that may be Vitess' own, without the statement and its values.
+// vitessText returns err's message if Vitess may have raised the error, and "" otherwise. It cuts
+// off the quoted statement and its values, which could match a pattern by accident.
 func vitessText(err error) string {
-	const unknown, exhausted, interrupted, internal = 1105, 1203, 1317, 1815
-	if number, _ := drivers.MySQLCode(err); number != unknown && number != exhausted && number != interrupted && number != internal {
+	number, _ := drivers.MySQLCode(err)
+	switch number {
+	case vitessUnknown, vitessExhausted, vitessInterrupted, vitessInternal:
+		text, _, _ := strings.Cut(err.Error(), "Sql: ")
+		return text
+	default:
 		return ""
 	}
-	text, _, _ := strings.Cut(err.Error(), "Sql: ")
-	return text
 }
 
-// beginsBeforeEnd takes the names of shards, such as "40-80", "80-" and "0".
-func beginsBeforeEnd(shard, other string) bool {
-	begin, _, _ := strings.Cut(shard, "-")
-	_, end, _ := strings.Cut(other, "-")
-	return end == "" || strings.TrimRight(begin, "0") < strings.TrimRight(end, "0")
+// wasResharded reports whether the first shard named in an error message overlaps one of the
+// others. That happens only if resharding replaced the first shard during the transaction.
+func wasResharded(text string) bool {
+	shards := parseShards(text)
+	if len(shards) == 0 {
+		return false
+	}
+	return slices.ContainsFunc(shards[1:], shards[0].overlaps)
+}
+
+// shard is a range of keys in a Vitess keyspace.
+type shard struct {
+	keyspace string
+
+	// start and end are hexadecimal prefixes taken from the shard's name, such as "40-80", "80-" or
+	// "0". An empty string leaves that side unbounded.
+	start string
+	end   string
+}
+
+// parseShards returns the shards named in an error message, in order.
+func parseShards(text string) []shard {
+	var shards []shard
+	for _, match := range vitessShard.FindAllStringSubmatch(text, -1) {
+		keyspace := match[1]
+		name := match[2]
+
+		start, end, _ := strings.Cut(name, "-")
+		shards = append(shards, shard{keyspace: keyspace, start: start, end: end})
+	}
+	return shards
+}
+
+func (s shard) overlaps(other shard) bool {
+	return s.keyspace == other.keyspace && s.startsBefore(other.end) && other.startsBefore(s.end)
+}
+
+func (s shard) startsBefore(end string) bool {
+	// Trailing zeros don't matter: "80" and "8000" are the same boundary.
+	return end == "" || strings.TrimRight(s.start, "0") < strings.TrimRight(end, "0")
 }
