@@ -59,8 +59,9 @@ type action struct {
 
 	kind targetKind
 
-	// prepare loads the change's target, and leaves it unset if there is nothing to change. It may
-	// also reword the prompt, add a caution, or refuse with an error that wraps [errRefused].
+	// prepare loads the change's target. If there is none, it leaves the target unset or returns
+	// [errNothingToChange]. It may also reword the prompt, add a caution, or refuse with an error
+	// that wraps [errRefused].
 	prepare func(ctx context.Context, store Store, c *change) error
 
 	apply applyFunc

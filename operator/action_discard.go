@@ -93,6 +93,9 @@ func applyDiscardKey(ctx context.Context, store Store, c *change) (bool, error) 
 	changed, err := c.updateParked(store, func(table *parking.Table) (int64, error) {
 		return table.Discard(ctx, seen...)
 	})
+
+	// If the table became unavailable before anything was discarded, the change is reported as
+	// stale.
 	return changed, ignoreUnsupported(err)
 }
 

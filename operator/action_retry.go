@@ -120,6 +120,7 @@ func applyRetryAll(ctx context.Context, store Store, c *change) (bool, error) {
 // recordRetryStart reads the database's clock before a bulk retry, so that the web UI can count the
 // events that fail after it.
 func (c *change) recordRetryStart(ctx context.Context, store Store) error {
+	// Only the time is needed, so a cutoff of 0 leaves no events to count.
 	progress, err := internalTable(store).Progress(ctx, c.Owner, 0)
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ const (
 )
 
 var (
-	// errRefused is wrapped by every error that rejects a request, as opposed to a database
+	// errRefused is wrapped by the errors that reject a change, as opposed to a database
 	// failure. Nothing was changed, and the message tells the user what to do instead.
 	errRefused = parked.ErrDeclined
 

@@ -62,7 +62,8 @@ func audited(apply applyFunc) applyFunc {
 	}
 }
 
-// saveAuditRecord records a change in the shard that routingID selects, as in [databasesOf].
+// saveAuditRecord records a change in the shard that routingID selects, as in [databasesOf]. A
+// change without an ID, such as a pause, is recorded in the first shard.
 func saveAuditRecord(ctx context.Context, store Store, routingID string, subject audit.Subject) {
 	databases, err := databasesOf(ctx, store, routingID)
 	if len(databases) == 0 {

@@ -25,8 +25,9 @@ const (
 	anyGroup = ""
 )
 
-// runExport prints a group's events and their complete messages as a JSON array. After an error,
-// the array is left unclosed, so that no program can mistake it for a complete backup.
+// runExport prints a group's events and their complete messages as a JSON array, or all of the
+// handler's parked events for [anyGroup]. After an error, the array is left unclosed, so that no
+// program can mistake it for a complete backup.
 func (c *cli) runExport(ctx context.Context, nameOrID, groupID string) error {
 	e := &exporter{
 		store:      c.store,

@@ -85,7 +85,7 @@ func (c *cli) newFinder(jsonPayloadBytes int) finder {
 	if c.flags.noPayloads {
 		payloadBytes = noPayload
 	}
-	return newFinder(c.store, 1, payloadBytes)
+	return newFinder(c.store, firstPageNumber, payloadBytes)
 }
 
 // showLookup prints a result as the flags ask. If some sections couldn't be read, it prints the

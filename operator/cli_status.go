@@ -12,7 +12,7 @@ import (
 // runStatus prints the overview. If some sections can't be read, it prints the rest and then
 // returns an error.
 func (c *cli) runStatus(ctx context.Context) error {
-	s := readStatus(ctx, c.store, 1)
+	s := readStatus(ctx, c.store, firstPageNumber)
 	readErr := missingError(s.Missing)
 
 	// The name is only a label, so failing to read it doesn't fail the command.

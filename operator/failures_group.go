@@ -75,7 +75,7 @@ func (g failureGroup) Errors() parked.Errors {
 	return parked.ListErrors(counts, perPage)
 }
 
-// token identifies the group's current members by their number and the time of the newest failure.
+// token identifies the group's current members by their count and the time of the newest failure.
 // See [isSameGroup] for the format.
 func (g failureGroup) token() string {
 	newest := g[0]

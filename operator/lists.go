@@ -9,6 +9,8 @@ import (
 )
 
 const (
+	firstPageNumber = 1
+
 	// perPage is how many items of each list appear on one page.
 	perPage = 20
 
@@ -153,7 +155,7 @@ func onPage[T any](items []T, page int) []T {
 }
 
 func firstPage[T any](items []T) []T {
-	return onPage(items, 1)
+	return onPage(items, firstPageNumber)
 }
 
 // filter returns a new slice with the items for which keep returns true.

@@ -11,7 +11,8 @@ import (
 	"github.com/watermill-idempotency/idempotency/parking"
 )
 
-// maxParked is the most events or groups that one query on the parking table returns.
+// maxParked is the most events or groups that one query on the parking table returns. web_page.html
+// quotes this value.
 const maxParked = 1000
 
 // queryParking runs query on the store's parking table. Parking is optional, so it isn't an error

@@ -42,17 +42,21 @@ type problems struct {
 
 // readProblems reads each list up to the given page, and [maxItems] further.
 func (r *sectionReader) readProblems(ctx context.Context, page int) problems {
+	const (
+		anyCallName     = ""
+		anySubscriberID = ""
+	)
 	limit := page*perPage + maxItems
 
 	failures := readSection(ctx, r, "failed events", func(ctx context.Context) (failureLogContents, error) {
 		return readFailureLog(ctx, r.store, anyEventID, limit)
 	})
 	openCalls := readSection(ctx, r, "calls", func(ctx context.Context) ([]idempotency.CallRecord, error) {
-		return r.store.OpenCalls(ctx, "", uncertainCallMinAge, limit)
+		return r.store.OpenCalls(ctx, anyCallName, uncertainCallMinAge, limit)
 	})
 	unpublished := readSection(ctx, r, "unpublished messages",
 		func(ctx context.Context) ([]idempotency.UnpublishedEvent, error) {
-			return r.store.Unpublished(ctx, "", unpublishedMinAge, limit)
+			return r.store.Unpublished(ctx, anySubscriberID, unpublishedMinAge, limit)
 		})
 	outboxes := readSection(ctx, r, "outboxes", func(ctx context.Context) (outboxList, error) {
 		return listOutboxes(ctx, r.store)

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// A handler's chart covers chartPeriod, with one bar for every 6 hours.
+	// A handler's chart covers chartPeriod, with one bar for every 6 hours. web_page.html repeats
+	// both values.
 	chartPeriod = 14 * 24 * time.Hour
 	chartBars   = 56
 

@@ -150,7 +150,7 @@ func (ui *webUI) lookUp(ctx context.Context, query url.Values, visitor visitor) 
 // means the first page.
 func pageNumber(query url.Values) int {
 	number, _ := strconv.Atoi(query.Get("page"))
-	return min(max(number, 1), maxItems)
+	return min(max(number, firstPageNumber), maxItems)
 }
 
 func (ui *webUI) databaseName(ctx context.Context) string {

@@ -8,9 +8,13 @@ import (
 )
 
 var (
+	// pageHTML is the template for every page. It renders whichever parts of a [view] are set.
+	//
 	//go:embed web_page.html
 	pageHTML string
 
+	// partsHTML defines the fragments that pageHTML includes.
+	//
 	//go:embed web_parts.html
 	partsHTML string
 

@@ -8,7 +8,7 @@ import (
 )
 
 // webSkipTimeout is how long a skip waits for the user to restart a hanging instance. Proxies often
-// abort a request after a minute.
+// abort a request after a minute. The confirmation page in web_page.html quotes this value.
 const webSkipTimeout = 50 * time.Second
 
 // serveChange makes a change if the request is a POST, and otherwise asks for confirmation. The

@@ -34,18 +34,18 @@ func whitespaceWarnings(command string, args []string) []string {
 // idLabels names the leading arguments of a command that are IDs, as opposed to a file name or an
 // answer.
 func idLabels(command string) []string {
-	a, isAction := actions[command]
+	act, isAction := actions[command]
 
 	switch {
 	case command == "event", command == "parked":
 		return []string{"ID"}
-	case command == "export", command == "changes", !a.needsID():
+	case command == "export", command == "changes", !act.needsID():
 		return []string{"subscriber ID"}
-	case command == "group", a.kind == kindGroup:
+	case command == "group", act.kind == kindGroup:
 		return []string{"subscriber ID", "group"}
-	case command == "outbox", a.kind == kindOutbox:
+	case command == "outbox", act.kind == kindOutbox:
 		return []string{"outbox name", "message number"}
-	case a.kind == kindCall:
+	case act.kind == kindCall:
 		return []string{"call name", "operation key"}
 	case isAction:
 		return []string{"subscriber ID", "event ID"}
