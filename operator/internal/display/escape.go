@@ -11,7 +11,12 @@ import (
 	"unicode/utf8"
 )
 
-var unicodeEscapePattern = regexp.MustCompile(`\\u[0-9a-f]{4}`)
+// maxShortEscape is the highest code point that fits in \uXXXX. Higher ones are written as
+// \UXXXXXXXX, as in Go. Both forms need a fixed length, or [Unescape] couldn't tell their digits
+// from the text that follows.
+const maxShortEscape = 0xffff
+
+var unicodeEscapePattern = regexp.MustCompile(`\\u[0-9a-f]{4}|\\U[0-9a-f]{8}`)
 
 // escape replaces invalid UTF-8, invisible characters and characters that reorder text with escape
 // sequences. A hostile producer could otherwise use them to disguise an event ID.
@@ -27,6 +32,8 @@ func escape(text string) string {
 			fmt.Fprintf(&b, `\x%02x`, text[i])
 		case isVisible || r == ' ':
 			b.WriteRune(r)
+		case r > maxShortEscape:
+			fmt.Fprintf(&b, `\U%08x`, r)
 		default:
 			fmt.Fprintf(&b, `\u%04x`, r)
 		}
@@ -34,9 +41,9 @@ func escape(text string) string {
 	return b.String()
 }
 
-// Unescape reverses the \uXXXX sequences that this package writes, so that an operator can paste an
-// ID as it was displayed. Sequences that it wouldn't have written, such as \u0041 for "A", are left
-// alone.
+// Unescape reverses the \uXXXX and \UXXXXXXXX sequences that this package writes, so that an
+// operator can paste an ID as it was displayed. Sequences that it wouldn't have written, such as
+// \u0041 for "A", are left alone.
 func Unescape(text string) string {
 	return unicodeEscapePattern.ReplaceAllStringFunc(text, func(sequence string) string {
 		r, _, _, err := strconv.UnquoteChar(sequence, 0)
