@@ -1,139 +1,211 @@
 package compat
 
 import (
-	"context"
-	"reflect"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// These are constants of Sarama, whose package would bring further dependencies.
-const offsetNewest, offsetOldest = -1, -2
+// This file works out how a broker behaves from its subscriber's configuration. The subscribers
+// have no methods for that, so config.go reads the fields by name.
 
-// config is the private configuration of a subscriber, whose type is owner.
-type config struct {
-	reflect.Value
-	owner reflect.Type
+// These are the adapters whose behavior we know.
+const (
+	kafkaAdapter = "kafka"
+	amqpAdapter  = "amqp"
+	sqlAdapter   = "sql"
+)
+
+// These repeat Sarama's constants, because importing Sarama would add dependencies.
+const (
+	offsetNewest int64 = -1
+	offsetOldest int64 = -2
+)
+
+const initialOffsetField = "OverwriteSaramaConfig.Consumer.Offsets.Initial"
+
+// Settings describes a subscription to Kafka or RabbitMQ. The zero value means that nothing is
+// known.
+type Settings struct {
+	// StartsAtNewest reports whether a Kafka subscriber skips the existing events in partitions
+	// that have no committed offset.
+	StartsAtNewest bool
+
+	// HasNoGroup reports whether a Kafka subscriber has no consumer group.
+	HasNoGroup bool
+
+	// DropsNacked reports whether RabbitMQ drops or dead-letters every nacked message instead of
+	// requeueing it.
+	DropsNacked bool
+
+	// HasTransientQueue reports whether a restart can make RabbitMQ delete the queue.
+	HasTransientQueue bool
+
+	// Source is zero if it's unknown, or if subscriptions don't compete for events, as on a
+	// RabbitMQ stream.
+	Source Source
 }
 
-// Boundary is the type of a subscriber's first field if [KeepsEvents] and [SettingsOf] must not look at the subscriber inside of it.
-type Boundary struct{}
+// Source identifies a queue, or a topic within a consumer group. Subscriptions with equal sources
+// compete: each event goes to only one of them.
+type Source struct {
+	// Name describes the source in log lines.
+	Name string
 
-// KeepsEvents reports whether each broker of sub is known to keep events while nobody subscribes. The subscribers have no method for
-// that, so it reads their private configuration. If a later version has other fields, the answer is false, which loses nothing.
+	// broker tells apart sources with the same name on different brokers. It may contain a
+	// password, so never log it.
+	broker string
+}
+
+// SettingsOf returns the settings with which sub would subscribe to topic. If sub wraps subscribers
+// whose settings differ, nothing is known, because any of them may serve the topic.
+//
+// If an adapter renames a field, that setting reads as false and the startup warning about it
+// disappears.
+func SettingsOf(sub message.Subscriber, topic string) Settings {
+	var all []Settings
+	for _, c := range configsOf(sub) {
+		all = append(all, c.settings(topic))
+	}
+
+	distinct := slices.Compact(all)
+	if len(distinct) != 1 {
+		return Settings{}
+	}
+	return distinct[0]
+}
+
+// KeepsEvents reports whether every broker behind sub is known to keep events while nobody is
+// subscribed.
+//
+// If an adapter renames the fields that prove this, the result is false. That's safe, since a
+// paused handler then just stays subscribed.
 func KeepsEvents(sub message.Subscriber) bool {
-	configs := configsOf(reflect.ValueOf(sub), 0)
-	return configs != nil && !slices.ContainsFunc(configs, func(c config) bool { return !keepsEvents(c) })
-}
-
-func keepsEvents(c config) bool {
-	adapter := adapterOf(c.Value)
-	switch adapter {
-	case "kafka":
-		// With OffsetNewest, a group skips the events of each partition for which it has no offset yet.
-		return has(c, "OverwriteSaramaConfig.Consumer.Offsets.Initial", int64(offsetOldest)) && !has(c, "ConsumerGroup", "")
-	case "amqp":
-		isTemporary := !has(c, "Queue.AutoDelete", false) || !has(c, "Queue.Exclusive", false) ||
-			c.at("Queue.Arguments.x-expires").IsValid()
-		// A stream keeps no position for its reader, and NoRequeueOnNack drops the events that a pause hands back.
-		return !isTemporary && !has(c, "Queue.Arguments.x-queue-type", "stream") && has(c, "Consume.NoRequeueOnNack", false)
-	}
-	return adapter == "sql"
-}
-
-// CountsDeliveries reports whether a broker of sub is known to make dead letters of events that go back too often.
-func CountsDeliveries(sub message.Subscriber) bool {
-	return slices.ContainsFunc(configsOf(reflect.ValueOf(sub), 0), func(c config) bool { return adapterOf(c.Value) == "amqp" })
-}
-
-// subscribing is the type of anything that a wrapper could subscribe to.
-var subscribing = reflect.TypeFor[interface {
-	Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error)
-}]()
-
-// configsOf returns the configuration of each subscriber of Watermill inside v. If any subscriber is unknown, it returns nil, because
-// that one may get the topic. The depth ends the search if subscribers refer to each other.
-func configsOf(v reflect.Value, depth int) (configs []config) {
-	v = concrete(v)
-	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
-		return nil
-	}
-	for i := range v.NumField() {
-		switch field := v.Field(i); {
-		case adapterOf(field) != "":
-			configs = append(configs, config{field, v.Type()})
-		case field.Type().Implements(subscribing):
-			inner := configsOf(field, depth+1)
-			if inner == nil {
-				return nil
-			}
-			configs = append(configs, inner...)
-		case field.Type() == reflect.TypeFor[Boundary](), leadsToSubscriber(field.Type(), map[reflect.Type]bool{}):
-			return nil
-		}
-	}
-	return configs
-}
-
-// leadsToSubscriber reports whether a value of the type can hold or return a subscriber, as a map of topics does.
-func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
-	if seen[t] {
+	configs := configsOf(sub)
+	if len(configs) == 0 {
 		return false
 	}
-	seen[t] = true
-	if t.Implements(subscribing) || reflect.PointerTo(t).Implements(subscribing) {
-		return true
-	}
-	switch t.Kind() { //nolint:exhaustive // The other kinds show no further types.
-	case reflect.Map, reflect.Slice, reflect.Array, reflect.Pointer:
-		return leadsToSubscriber(t.Elem(), seen)
-	case reflect.Func:
-		return t.NumOut() > 0 && leadsToSubscriber(t.Out(0), seen)
-	case reflect.Struct:
-		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool {
-			return !isPrivateToWatermill(f) && leadsToSubscriber(f.Type, seen)
-		})
-	}
-	return false
-}
 
-// isPrivateToWatermill reports whether f is an unexported field of a type such as a router, a handler
-// or a CQRS processor. These hold subscribers but never hand them out, so a wrapper can't use them.
-func isPrivateToWatermill(f reflect.StructField) bool {
-	return strings.HasPrefix(f.PkgPath, "github.com/ThreeDotsLabs/watermill/")
-}
-
-// adapterOf returns a name such as "kafka" if v is the configuration of a subscriber of Watermill, or else "".
-func adapterOf(v reflect.Value) string {
-	path, ok := strings.CutPrefix(v.Type().PkgPath(), "github.com/ThreeDotsLabs/watermill-")
-	if name := v.Type().Name(); !ok || name != "Config" && name != "SubscriberConfig" {
-		return ""
-	}
-	adapter, _, _ := strings.Cut(path, "/")
-	return adapter
-}
-
-// has reports whether a nested field exists and has the value.
-func has[T comparable](c config, path string, value T) bool {
-	return c.at(path).Equal(reflect.ValueOf(value))
-}
-
-// at follows the names of fields and the keys of maps. It returns the zero Value if one is missing.
-func (c config) at(path string) reflect.Value {
-	v := c.Value
-	for name := range strings.SplitSeq(path, ".") {
-		switch v = reflect.Indirect(v); {
-		case v.Kind() == reflect.Struct:
-			v = v.FieldByName(name)
-		case v.Kind() == reflect.Map && v.Type().Key() == reflect.TypeFor[string]():
-			v = v.MapIndex(reflect.ValueOf(name))
-		default:
-			return reflect.Value{}
+	for _, c := range configs {
+		if !c.keepsEvents() {
+			return false
 		}
 	}
-	return v
+	return true
+}
+
+// CountsDeliveries reports whether any broker behind sub is known to support a delivery limit,
+// which dead-letters events that are returned too often.
+func CountsDeliveries(sub message.Subscriber) bool {
+	return slices.ContainsFunc(configsOf(sub), func(c config) bool {
+		return c.adapter == amqpAdapter
+	})
+}
+
+func (c config) settings(topic string) Settings {
+	switch c.adapter {
+	case kafkaAdapter:
+		return kafkaSettings(c, topic)
+	case amqpAdapter:
+		return amqpSettings(c, topic)
+	default:
+		return Settings{}
+	}
+}
+
+func (c config) keepsEvents() bool {
+	switch c.adapter {
+	case kafkaAdapter:
+		return kafkaKeepsEvents(c)
+	case amqpAdapter:
+		return amqpKeepsEvents(c)
+	case sqlAdapter:
+		return true
+	default:
+		return false
+	}
+}
+
+func kafkaSettings(c config, topic string) Settings {
+	return Settings{
+		StartsAtNewest: fieldEquals(c, initialOffsetField, offsetNewest),
+		HasNoGroup:     fieldEquals(c, "ConsumerGroup", ""),
+		Source:         kafkaSource(c, topic),
+	}
+}
+
+func kafkaSource(c config, topic string) Source {
+	group := readField[string](c, "ConsumerGroup")
+	brokers := readField[[]string](c, "Brokers")
+	if group == "" || brokers == nil {
+		return Source{}
+	}
+
+	return Source{
+		Name:   fmt.Sprintf("topic %q in consumer group %q", topic, group),
+		broker: strings.Join(slices.Sorted(slices.Values(brokers)), ","),
+	}
+}
+
+func kafkaKeepsEvents(c config) bool {
+	// With OffsetNewest, a group skips the events in any partition that it has no offset for yet.
+	return fieldEquals(c, initialOffsetField, offsetOldest) && !fieldEquals(c, "ConsumerGroup", "")
+}
+
+func amqpSettings(c config, topic string) Settings {
+	// amqpmessage.ParallelByKey keeps the healthy messages that the middleware nacks, and logs its
+	// own warning if failed ones are deleted.
+	isParallelByKey := c.owner.String() == "amqpmessage.Subscriber"
+
+	isTransient := fieldEquals(c, "Queue.Durable", false) ||
+		fieldEquals(c, "Queue.AutoDelete", true) ||
+		fieldEquals(c, "Queue.Exclusive", true)
+
+	return Settings{
+		DropsNacked:       fieldEquals(c, "Consume.NoRequeueOnNack", true) && !isParallelByKey,
+		HasTransientQueue: isTransient,
+		Source:            amqpSource(c, topic),
+	}
+}
+
+func amqpSource(c config, topic string) Source {
+	generateName := readField[func(topic string) string](c, "Queue.GenerateName")
+	if generateName == nil || isAMQPStream(c) {
+		return Source{}
+	}
+
+	queue := generateName(topic)
+	if queue == "" {
+		// RabbitMQ creates a new queue for each subscription that doesn't name one.
+		return Source{}
+	}
+
+	broker := readField[string](c, "Connection.AmqpURI")
+	if broker == "" {
+		// A subscriber that was given an open connection needs no URI. All we know then is that its
+		// own subscriptions share a broker.
+		broker = c.identity()
+	}
+	vhost := readField[string](c, "Connection.AmqpConfig.Vhost")
+
+	return Source{
+		Name:   fmt.Sprintf("queue %q", queue),
+		broker: broker + " " + vhost,
+	}
+}
+
+func amqpKeepsEvents(c config) bool {
+	outlivesConsumer := fieldEquals(c, "Queue.AutoDelete", false) &&
+		fieldEquals(c, "Queue.Exclusive", false) &&
+		!hasField(c, "Queue.Arguments.x-expires")
+
+	// A stream doesn't remember its reader's position, and NoRequeueOnNack would drop the events
+	// that a pause returns to the broker.
+	return outlivesConsumer && !isAMQPStream(c) && fieldEquals(c, "Consume.NoRequeueOnNack", false)
+}
+
+func isAMQPStream(c config) bool {
+	return fieldEquals(c, "Queue.Arguments.x-queue-type", "stream")
 }

@@ -1,0 +1,72 @@
+package compat
+
+import (
+	"reflect"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// This file recognizes Watermill's middleware.Retry on the call stack.
+//
+// A Retry between our middleware and the handler reruns a failed handler in the same transaction,
+// and only returns the last result. Middleware is just a function, so the stack is the only
+// evidence that a Retry is there. If we stop recognizing it, the writes of a failed run commit
+// along with those of the next run, and nothing is logged.
+
+// isRetryCache holds the results of [IsRetry]. It never needs evicting, since it has at most one
+// entry for each pair of call sites in the program.
+var isRetryCache sync.Map
+
+// IsRetry reports whether callers, the two innermost frames that led to a context's Done method,
+// show middleware.Retry waiting in its backoff library to rerun a handler.
+func IsRetry(callers [2]uintptr) bool {
+	if cached, ok := isRetryCache.Load(callers); ok {
+		return cached.(bool) //nolint:forcetypeassert // Nothing else is stored.
+	}
+
+	// Without the copy, callers would escape to the heap even when the result is cached.
+	frames := runtime.CallersFrames(slices.Clone(callers[:]))
+	inner, _ := frames.Next()
+	outer, _ := frames.Next()
+
+	isRetry := strings.Contains(inner.File, "/cenkalti/backoff/") && isRetryFrame(outer)
+	isRetryCache.Store(callers, isRetry)
+	return isRetry
+}
+
+// HasInnerRetry reports whether middleware.Retry is on the stack between the caller and runHandler,
+// which must be a function. It returns false if runHandler isn't on the stack.
+func HasInnerRetry(runHandler any) bool {
+	outermost := runtime.FuncForPC(reflect.ValueOf(runHandler).Pointer()).Name()
+
+	var callers [limits.MaxStackDepth]uintptr
+	depth := runtime.Callers(0, callers[:])
+	frames := runtime.CallersFrames(callers[:depth])
+
+	hasRetry := false
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if frame.Function == outermost {
+			return hasRetry
+		}
+		if isRetryFrame(frame) {
+			hasRetry = true
+		}
+	}
+	return false
+}
+
+// isRetryFrame reports whether a frame belongs to middleware.Retry. It accepts a match on either
+// the file or the function, so that it keeps working if Watermill renames one of them.
+func isRetryFrame(frame runtime.Frame) bool {
+	// Identify the package by its directory, because inlining puts the caller's name in front of
+	// the function's.
+	_, file, isMiddleware := strings.Cut(frame.File, "/message/router/middleware/")
+	if !isMiddleware {
+		return false
+	}
+	return file == "retry.go" || strings.Contains(frame.Function, ".Retry.Middleware")
+}

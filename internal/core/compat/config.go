@@ -1,0 +1,183 @@
+package compat
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// This file reads the configuration of Watermill's subscribers. They keep it in a private field and
+// have no accessor for it, and importing their packages would make every user depend on every
+// broker's client.
+//
+// If a subscriber is unknown or a field has been renamed, the lookup finds nothing. [KeepsEvents]
+// and [SettingsOf] describe what happens then.
+
+// Boundary marks one of the library's own subscriber wrappers. If it's the type of a wrapper's
+// first field, [KeepsEvents] and [SettingsOf] don't look inside the wrapper, which leaves the
+// wrapper to inspect its inner subscriber itself.
+type Boundary struct{}
+
+// subscriberType matches anything that a wrapper could subscribe to, even if it has no Close
+// method.
+var subscriberType = reflect.TypeFor[interface {
+	Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error)
+}]()
+
+// config is the configuration struct of one of Watermill's broker adapters.
+type config struct {
+	value reflect.Value
+
+	// adapter is the last part of the adapter's module name, such as "kafka" for watermill-kafka.
+	adapter string
+
+	// owner is the type of the subscriber that holds the configuration.
+	owner reflect.Type
+}
+
+// configsOf returns the configuration of sub, or of every subscriber that sub wraps. It returns nil
+// if any of them is unknown, because that could be the one that serves the topic.
+func configsOf(sub message.Subscriber) []config {
+	return collectConfigs(reflect.ValueOf(sub), 0)
+}
+
+// collectConfigs implements [configsOf]. The depth is limited in case subscribers refer to each
+// other.
+func collectConfigs(v reflect.Value, depth int) []config {
+	v = concrete(v)
+	if v.Kind() != reflect.Struct || depth > limits.MaxWrappers {
+		return nil
+	}
+
+	var configs []config
+	for i := range v.NumField() {
+		field := v.Field(i)
+		adapter := adapterOf(field.Type())
+
+		switch {
+		case adapter != "":
+			configs = append(configs, config{value: field, adapter: adapter, owner: v.Type()})
+
+		case field.Type().Implements(subscriberType):
+			inner := collectConfigs(field, depth+1)
+			if inner == nil {
+				return nil
+			}
+			configs = append(configs, inner...)
+
+		case field.Type() == reflect.TypeFor[Boundary]():
+			return nil
+
+		case leadsToSubscriber(field.Type(), map[reflect.Type]bool{}):
+			// The wrapper may use subscribers that we can't inspect.
+			return nil
+		}
+	}
+	return configs
+}
+
+// adapterOf returns the name of the adapter whose subscriber configuration has type t, or "" for
+// any other type.
+func adapterOf(t reflect.Type) string {
+	path, isAdapter := strings.CutPrefix(t.PkgPath(), "github.com/ThreeDotsLabs/watermill-")
+	isConfig := t.Name() == "Config" || t.Name() == "SubscriberConfig"
+	if !isAdapter || !isConfig {
+		return ""
+	}
+
+	adapter, _, _ := strings.Cut(path, "/")
+	return adapter
+}
+
+// leadsToSubscriber reports whether a value of type t can hold or return a subscriber, as a map
+// from topics to subscribers does.
+func leadsToSubscriber(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+
+	if t.Implements(subscriberType) || reflect.PointerTo(t).Implements(subscriberType) {
+		return true
+	}
+
+	switch t.Kind() { //nolint:exhaustive // The search doesn't follow other kinds.
+	case reflect.Map, reflect.Slice, reflect.Array, reflect.Pointer:
+		return leadsToSubscriber(t.Elem(), seen)
+	case reflect.Func:
+		return t.NumOut() > 0 && leadsToSubscriber(t.Out(0), seen)
+	case reflect.Struct:
+		return slices.ContainsFunc(reflect.VisibleFields(t), func(f reflect.StructField) bool {
+			return !isPrivateToWatermill(f) && leadsToSubscriber(f.Type, seen)
+		})
+	default:
+		return false
+	}
+}
+
+// isPrivateToWatermill reports whether f is an unexported field of a type such as a router, a
+// handler or a CQRS processor. These hold subscribers but never hand them out, so a wrapper can't
+// use them.
+func isPrivateToWatermill(f reflect.StructField) bool {
+	return strings.HasPrefix(f.PkgPath, "github.com/ThreeDotsLabs/watermill/")
+}
+
+// identity returns a string that distinguishes c from the configuration of every other subscriber.
+// It requires c to be addressable, which it is if [readField] has found a field in it.
+func (c config) identity() string {
+	return fmt.Sprint(c.value.UnsafeAddr())
+}
+
+// hasField reports whether the field at path exists.
+func hasField(c config, path string) bool {
+	return c.lookup(path).IsValid()
+}
+
+// fieldEquals reports whether the field at path exists and has the given type and value. A missing
+// field equals neither true nor false.
+func fieldEquals[T comparable](c config, path string, value T) bool {
+	return c.lookup(path).Equal(reflect.ValueOf(value))
+}
+
+// readField returns a copy of the field at path, or the zero value if there is no readable field of
+// type T.
+func readField[T any](c config, path string) T {
+	var result T
+
+	field := c.lookup(path)
+	isAddressable := c.value.CanAddr() && field.CanAddr()
+	if !isAddressable || !field.Type().AssignableTo(reflect.TypeFor[T]()) {
+		return result
+	}
+
+	// Package reflect refuses to copy a private field, so we reach the same memory through its
+	// address.
+	readable := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
+	reflect.ValueOf(&result).Elem().Set(readable)
+	return result
+}
+
+// lookup follows a dot-separated path of field names and map keys. It returns the zero Value if any
+// of them is missing.
+func (c config) lookup(path string) reflect.Value {
+	v := c.value
+	for name := range strings.SplitSeq(path, ".") {
+		v = reflect.Indirect(v)
+
+		switch {
+		case v.Kind() == reflect.Struct:
+			v = v.FieldByName(name)
+		case v.Kind() == reflect.Map && v.Type().Key() == reflect.TypeFor[string]():
+			v = v.MapIndex(reflect.ValueOf(name))
+		default:
+			return reflect.Value{}
+		}
+	}
+	return v
+}

@@ -1,0 +1,64 @@
+package compat
+
+import (
+	"maps"
+
+	"github.com/ThreeDotsLabs/watermill/components/delay"
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// poisonedHandlerKey is the metadata in which middleware.PoisonQueue records the handler that
+// failed. It repeats middleware.PoisonedHandlerKey, because importing that package would add
+// dependencies. If the two ever differ, dead letters are no longer recognized.
+const poisonedHandlerKey = "handler_poisoned"
+
+// IsDeadLetter reports whether middleware.PoisonQueue has marked msg as failed in the handler that
+// msg's context belongs to.
+func IsDeadLetter(msg *message.Message) bool {
+	handler := msg.Metadata.Get(poisonedHandlerKey)
+	return handler != "" && handler == message.HandlerNameFromCtx(msg.Context())
+}
+
+// HasFailedIn reports whether middleware.PoisonQueue has marked msg as failed in the given handler.
+// An empty name counts too, since that's what PoisonQueue records if other middleware has replaced
+// the message's context.
+func HasFailedIn(msg *message.Message, handler string) bool {
+	marked, ok := msg.Metadata[poisonedHandlerKey]
+	return ok && (marked == handler || marked == "")
+}
+
+// ClearFailure removes PoisonQueue's mark from a replayed dead letter, so that [HasFailedIn] only
+// reports a new failure.
+func ClearFailure(msg *message.Message, handler string) {
+	if !HasFailedIn(msg, handler) {
+		return
+	}
+
+	msg.Metadata = maps.Clone(msg.Metadata)
+	delete(msg.Metadata, poisonedHandlerKey)
+}
+
+// WithDelay returns a copy of msg that has the delay from delay.WithContext, if any, in its
+// metadata. A stored message loses its context, so it would otherwise lose the delay too.
+func WithDelay(msg *message.Message) *message.Message {
+	delayed := msg.CopyWithContext()
+
+	// Publish can't fail, because AllowNoDelay is set.
+	_ = delayWriter.Publish("", delayed)
+	return delayed
+}
+
+// delayWriter copies a message's delay from its context to its metadata. Only Watermill's delay
+// publisher can read that context value, so we use one that publishes nowhere. NewPublisher never
+// returns an error.
+var delayWriter, _ = delay.NewPublisher(discardPublisher{}, delay.PublisherConfig{AllowNoDelay: true})
+
+// discardPublisher drops every message. It's never closed.
+type discardPublisher struct {
+	message.Publisher
+}
+
+// Publish implements message.Publisher.
+func (discardPublisher) Publish(string, ...*message.Message) error {
+	return nil
+}

@@ -1,0 +1,62 @@
+package compat
+
+import (
+	"database/sql"
+	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// watermill-sql's subscriber puts its own transaction in each message's context for the handler to
+// use. That transaction only commits when the message is acked, which is after the claim has
+// committed, so a crash in between would keep the claim and lose the handler's writes. We hand out
+// the event's transaction instead.
+//
+// The context key is private and the library doesn't import watermill-sql, so this takes
+// reflection. If the package path changes, the handler's writes silently commit separately from the
+// claim again. If the transaction's wrapper changes, the attempt fails with an error.
+
+// IsWatermillSQL reports whether a context key belongs to watermill-sql.
+func IsWatermillSQL(key any) bool {
+	return strings.HasPrefix(reflect.TypeOf(key).PkgPath(), "github.com/ThreeDotsLabs/watermill-sql/")
+}
+
+// ReplaceTx takes a context value that watermill-sql has set. If the value is a transaction,
+// ReplaceTx returns the event's transaction tx in the form that watermill-sql expects. Other values
+// are returned unchanged.
+func ReplaceTx(value, tx any) (any, error) {
+	if _, isTx := value.(interface{ Commit() error }); !isTx {
+		return value, nil
+	}
+
+	eventTx := reflect.ValueOf(tx)
+	subscriberTx := reflect.ValueOf(value)
+	if eventTx.Type() == subscriberTx.Type() {
+		return tx, nil
+	}
+
+	wrapper := reflect.Indirect(subscriberTx)
+	if !canWrap(wrapper, eventTx.Type()) {
+		return nil, fmt.Errorf("%w: the handler uses the transaction of watermill-sql's subscriber, "+
+			"which commits apart from the claim; use the store's DB() or package sqlstore", fault.ErrNoTx)
+	}
+
+	replacement := reflect.New(wrapper.Type())
+	replacement.Elem().Set(wrapper)
+	replacement.Elem().Field(wrappedTxField).Set(eventTx)
+	return replacement.Interface(), nil
+}
+
+// wrappedTxField is the index of the *sql.Tx or pgx.Tx in the struct that watermill-sql v4 wraps it
+// in.
+const wrappedTxField = 0
+
+// canWrap reports whether wrapper is a watermill-sql v4 wrapper for transactions of the given type.
+func canWrap(wrapper reflect.Value, txType reflect.Type) bool {
+	if wrapper.Kind() != reflect.Struct || wrapper.Type() == reflect.TypeFor[sql.Tx]() {
+		return false
+	}
+	return txType.AssignableTo(wrapper.Field(wrappedTxField).Type())
+}

@@ -1,0 +1,125 @@
+package compat
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// This file searches private fields for the subscribers inside a router, and for the subscribers
+// and publishers inside wrappers. Watermill has no accessor for a handler's subscriber and no way
+// to unwrap a decorator. A message's context does name the subscriber, but by then it's too late to
+// reject an invalid setup.
+//
+// Fields are matched by type, so Watermill is free to rename them. If its structure changes more
+// than that, the searches find nothing. Handlers then miss their startup checks and can't be paused
+// (which is logged), parking fails at startup, and a wrapped GoChannel can lose messages during a
+// shutdown.
+
+// publisherType matches anything that a wrapper could publish to, even if it has no Close method.
+var publisherType = reflect.TypeFor[interface {
+	Publish(topic string, messages ...*message.Message) error
+}]()
+
+// SubscriberFields searches each of the router's handlers, its subscriber and any subscribers
+// inside that one for a field that satisfies isWanted. It returns the first match for each handler,
+// by handler name.
+//
+// It reads the router's map of handlers without locking it. Call it only from a plugin, a decorator
+// or Subscribe, because the map may change at any other time.
+func SubscriberFields(router *message.Router, isWanted func(field reflect.Value) bool) map[string]reflect.Value {
+	found := make(map[string]reflect.Value)
+
+	routerValue := reflect.ValueOf(router).Elem()
+	for i := range routerValue.NumField() {
+		candidate := routerValue.Field(i)
+		isHandlerMap := candidate.Kind() == reflect.Map && candidate.Type().Key().Kind() == reflect.String
+		if !isHandlerMap {
+			continue
+		}
+
+		for name, handler := range candidate.Seq2() {
+			search := newFieldSearch(reflect.TypeFor[message.Subscriber](), isWanted)
+			field, ok := search.find(handler)
+			if ok {
+				found[name.String()] = field
+			}
+		}
+	}
+	return found
+}
+
+// HandlerNames returns the names of the handlers that [SubscriberFields] can find, and may be
+// called from the same places. The router holds its lock while it starts a handler, so calling
+// Router.Handlers there would deadlock if Watermill ever made that method take the lock.
+func HandlerNames(router *message.Router) []string {
+	anyField := func(reflect.Value) bool { return true }
+	return slices.Collect(maps.Keys(SubscriberFields(router, anyField)))
+}
+
+// ReachesGoChannel reports whether pub is a GoChannel or wraps one, as decorators and the outbox's
+// publisher do.
+func ReachesGoChannel(pub message.Publisher) bool {
+	v := reflect.ValueOf(pub)
+	if IsGoChannel(v) {
+		return true
+	}
+
+	search := newFieldSearch(publisherType, func(field reflect.Value) bool {
+		return field.Type().Implements(publisherType) && IsGoChannel(field)
+	})
+	_, isFound := search.find(v)
+	return isFound
+}
+
+// fieldSearch is a depth-first search for a struct field through nested wrappers.
+type fieldSearch struct {
+	// wrapped is an interface type. The search only descends into fields that implement it.
+	wrapped reflect.Type
+
+	isWanted func(field reflect.Value) bool
+
+	// visitsLeft ends the search if wrappers refer to each other.
+	visitsLeft int
+}
+
+func newFieldSearch(wrapped reflect.Type, isWanted func(field reflect.Value) bool) *fieldSearch {
+	return &fieldSearch{wrapped: wrapped, isWanted: isWanted, visitsLeft: limits.MaxWrappers}
+}
+
+// find returns the first wanted field in v or in anything that v wraps.
+func (s *fieldSearch) find(v reflect.Value) (reflect.Value, bool) {
+	v = concrete(v)
+	s.visitsLeft--
+	if s.visitsLeft < 0 || v.Kind() != reflect.Struct {
+		return reflect.Value{}, false
+	}
+
+	for i := range v.NumField() {
+		field := v.Field(i)
+		if s.isWanted(field) {
+			return field, true
+		}
+		if !field.Type().Implements(s.wrapped) {
+			continue
+		}
+
+		inner, ok := s.find(field)
+		if ok {
+			return inner, true
+		}
+	}
+	return reflect.Value{}, false
+}
+
+// concrete returns the value behind an interface and a pointer, or the zero Value if either is nil.
+func concrete(v reflect.Value) reflect.Value {
+	if v.Kind() == reflect.Interface {
+		v = v.Elem()
+	}
+	return reflect.Indirect(v)
+}
