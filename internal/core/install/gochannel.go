@@ -19,18 +19,23 @@ import (
 // only counts between the router's startup and the beginning of its shutdown.
 type goChannelGuard struct {
 	message.Publisher
+
 	installation *installation
+
 	// running is closed once all of the router's handlers have subscribed.
 	running <-chan struct{}
+
 	// closing is closed when this handler's shutdown begins.
 	closing <-chan struct{}
 }
 
-// guardGoChannel adds a [goChannelGuard] if the handler needs one. Call it before the first message.
+// guardGoChannel adds a [goChannelGuard] if the handler needs one. Call it before the first
+// message.
 func (s *subscription) guardGoChannel(closing <-chan struct{}) {
 	if s.publisher == nil || !compat.ReachesGoChannel(s.publisher.Publisher) {
 		return
 	}
+
 	s.publisher.Publisher = &goChannelGuard{
 		Publisher:    s.publisher.Publisher,
 		installation: s.installation,
@@ -53,8 +58,8 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 		return err
 	}
 
-	// Check afterwards, because a shutdown also ends a Publish that is waiting for an ack.
-	// The router stops its handlers one by one, so a reader may be gone before this handler notices.
+	// Check afterwards, because a shutdown also ends a Publish that is waiting for an ack. The
+	// router stops its handlers one by one, so a reader may be gone before this handler notices.
 	isShuttingDown := wait.IsClosed(g.closing) || g.installation.isRouterClosing.Load()
 	if isShuttingDown || slices.ContainsFunc(readers, wait.IsClosed) {
 		return produced.ErrMaybeDropped
@@ -64,7 +69,7 @@ func (g *goChannelGuard) Publish(topic string, messages ...*message.Message) err
 
 // topicReaders tracks a router's subscriptions by the Done channels of their contexts.
 type topicReaders struct {
-	mu      sync.Mutex
+	mu      sync.Mutex // guards byTopic
 	byTopic map[string][]<-chan struct{}
 }
 
@@ -72,6 +77,7 @@ type topicReaders struct {
 func (r *topicReaders) add(ctx context.Context, topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.byTopic == nil {
 		r.byTopic = make(map[string][]<-chan struct{})
 	}
@@ -83,6 +89,7 @@ func (r *topicReaders) add(ctx context.Context, topic string) {
 func (r *topicReaders) removeStopped(topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.byTopic[topic] = slices.DeleteFunc(r.byTopic[topic], wait.IsClosed)
 	if len(r.byTopic[topic]) == 0 {
 		delete(r.byTopic, topic)
@@ -92,5 +99,6 @@ func (r *topicReaders) removeStopped(topic string) {
 func (r *topicReaders) active(topic string) []<-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return slices.Clone(r.byTopic[topic])
 }

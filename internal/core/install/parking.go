@@ -2,64 +2,69 @@ package install
 
 import (
 	"cmp"
-	"reflect"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// tagsOf returns the tag of each handler whose subscriber comes from parking.Subscriber.
-func tagsOf(router *message.Router) map[string]parked.Tag {
-	tags := make(map[string]parked.Tag)
-	isTag := func(field reflect.Value) bool { return field.Type() == reflect.TypeFor[parked.Tag]() }
-	for handler, field := range compat.SubscriberFields(router, isTag) {
-		tags[handler] = parked.Tag{SubscriberID: field.FieldByName("SubscriberID").String(), Serial: field.FieldByName("Serial").Uint()}
-	}
-	return tags
-}
-
-// host returns what the middleware lends to the subscriber with the tag, or nil if it knows no such handler.
-func (s *subscription) host(tag parked.Tag) (*parked.Host, error) {
+// findParkingHost gives one of package parking's subscribers access to the middleware's store,
+// logger and subscriber IDs. The subscriber calls it through [parked.FindHost] while subscribing.
+// It returns nil if this middleware doesn't know the subscriber's handler.
+func (s *subscription) findParkingHost(tag parked.Tag) (*parked.Host, error) {
 	if tag == (parked.Tag{}) {
-		return s.hostOfOwnHandler()
+		return s.hostForOwnHandler()
 	}
-	in, m := s.installation, s.installation.m
-	for handler, found := range tagsOf(s.router) {
-		if found != tag || !in.covers(handler) {
-			continue
+
+	for handler, handlerTag := range parkingTags(s.router) {
+		if handlerTag == tag && s.installation.covers(handler) {
+			return s.installation.hostForTaggedHandler(handler, tag)
 		}
-		// The handler may have been added after router.Run.
-		if entry := in.roster.find(handler); entry == nil || entry.id != tag.SubscriberID {
-			if _, err := in.roster.register(m, handler, handler, tag); err != nil {
-				return nil, err
-			}
-		}
-		// The options need not give the handler any ID.
-		defaultID, _ := m.SubscriberIDOf(handler)
-		return in.hostFor(defaultID), nil
 	}
 	return nil, nil
 }
 
-// hostOfOwnHandler is for parking.Wrap, whose subscriber may belong to several handlers. Only this decorator belongs to exactly one.
-func (s *subscription) hostOfOwnHandler() (*parked.Host, error) {
-	handler, ok := s.handler()
+// hostForOwnHandler returns the host for a subscriber from parking.Wrap. Several handlers may share
+// that subscriber, so we identify the handler by s, which belongs to exactly one.
+func (s *subscription) hostForOwnHandler() (*parked.Host, error) {
+	handler, ok := s.findHandler()
 	if !ok {
 		return nil, nil
 	}
-	if s.installation.covers(handler) {
+
+	in := s.installation
+	if in.covers(handler) {
 		id, err := s.SubscriberID(handler)
-		return s.installation.hostFor(id), err
+		return in.newHost(id), err
 	}
-	// The options need not give the handler any ID.
-	id, _ := s.installation.m.SubscriberIDOf(handler)
-	host := s.installation.hostFor(cmp.Or(id, handler))
+
+	// The handler is left out, so it's fine if the options don't give it an ID.
+	id, _ := in.installer.SubscriberIDOf(handler)
+	host := in.newHost(cmp.Or(id, handler))
 	host.IsLeftOut = true
 	return host, nil
 }
 
-func (in *installation) hostFor(defaultID string) *parked.Host {
-	return &parked.Host{Store: in.m.Store, Logger: in.m.Logger, DefaultID: defaultID, IsRunning: in.m.IsRunning, Subscribed: &in.parking}
+// hostForTaggedHandler returns the host for a subscriber from parking.Subscriber, which brings its
+// own subscriber ID.
+func (in *installation) hostForTaggedHandler(handler string, tag parked.Tag) (*parked.Host, error) {
+	// A handler that was added after router.Run isn't registered under the tag's ID yet.
+	entry := in.handlers.find(handler)
+	if entry == nil || entry.id != tag.SubscriberID {
+		if _, err := in.handlers.register(in.installer, handler, handler, tag); err != nil {
+			return nil, err
+		}
+	}
+
+	// The tag provides the ID, so it's fine if the options don't.
+	defaultID, _ := in.installer.SubscriberIDOf(handler)
+	return in.newHost(defaultID), nil
+}
+
+func (in *installation) newHost(defaultID string) *parked.Host {
+	return &parked.Host{
+		Store:      in.installer.Store,
+		Logger:     in.installer.Logger,
+		DefaultID:  defaultID,
+		IsRunning:  in.installer.IsRunning,
+		Subscribed: &in.parkingIDs,
+	}
 }

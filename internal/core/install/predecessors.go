@@ -13,68 +13,100 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// History is a store that can say where the claims of a subscriber ID may be if it has none.
+// History is implemented by stores that can suggest where a handler's claims went if its subscriber
+// ID has none.
 type History interface {
-	// FindPredecessors returns other subscriber IDs with claims of the topic, and other schemas with claims of the same ID.
+	// FindPredecessors returns the other subscriber IDs that have claims for the topic, and the
+	// other schemas that have claims for the same subscriber ID.
 	FindPredecessors(ctx context.Context, subscriberID, topic string) (ids, schemas []string, err error)
 }
 
-// checkHistory runs before the handler gets a message, because the first claim would hide that there were none. The handlers that
-// start together share one limit of time.
-func (s *subscription) checkHistory(ctx context.Context, handler, topic string) {
+// checkPredecessors warns if a deployment seems to have separated a handler from its claims, by
+// changing its subscriber ID or schema. Such a handler would process old events again.
+//
+// The check has to run before the handler gets a message, since its first claim would hide the fact
+// that it had none.
+func (s *subscription) checkPredecessors(ctx context.Context, handler, topic string) {
 	in := s.installation
-	if time.Since(in.searchedAt) > limits.PredecessorGap {
-		in.searched = 0
-	}
-	left := limits.PredecessorSearch - in.searched
-	if in.m.History == nil || left <= 0 {
+
+	in.searchBudget.resetIfIdle()
+	timeout := limits.PredecessorSearch - in.searchBudget.spent
+	if in.installer.History == nil || timeout <= 0 {
 		return
 	}
-	if id := in.idOf(handler); id != "" && in.covers(handler) {
-		in.searchedAt = time.Now()
-		neighbours, done := compat.HandlerNames(s.router), make(chan struct{})
-		// Some drivers ignore the context while their server is silent.
-		go func() {
-			defer close(done)
-			ctx, cancel := context.WithTimeout(ctx, left)
-			defer cancel()
-			in.logPredecessors(ctx, id, topic, neighbours)
-		}()
-		wait.ClosesWithin(done, left)
-		in.searched += time.Since(in.searchedAt)
+
+	id := in.expectedID(handler)
+	if id == "" || !in.covers(handler) {
+		return
 	}
+
+	in.searchBudget.lastStartedAt = time.Now()
+	routerHandlers := compat.HandlerNames(s.router)
+
+	// Search in a goroutine that we can abandon, because some drivers ignore the context while
+	// their server is unresponsive.
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+
+		in.logPredecessors(ctx, id, topic, routerHandlers)
+	}()
+	wait.ClosesWithin(done, timeout)
+
+	in.searchBudget.spent += time.Since(in.searchBudget.lastStartedAt)
 }
 
-// logPredecessors names the claims that a deployment may have left behind. A new handler or tenant looks the same, so the lines do not
-// count as mistakes in the wiring.
-func (in *installation) logPredecessors(ctx context.Context, id, topic string, neighbours []string) {
-	m, fields := in.m, watermill.LogFields{"subscriber": id, "topic": topic}
-	ids, schemas, err := m.History.FindPredecessors(ctx, id, topic)
+// logPredecessors searches for claims that a handler may have left behind, and logs where they are.
+// A new handler or tenant looks just the same, so these lines don't count as wiring mistakes.
+func (in *installation) logPredecessors(ctx context.Context, id, topic string, routerHandlers []string) {
+	logger := in.installer.Logger
+	fields := watermill.LogFields{"subscriber": id, "topic": topic}
+
+	ids, schemas, err := in.installer.History.FindPredecessors(ctx, id, topic)
 	if err != nil {
-		// The handler works without the answer, and its events report trouble of the database.
-		m.Logger.Debug("idempotency: cannot look for earlier claims of a handler", fields.Add(watermill.LogFields{"err": err.Error()}))
+		// The handler works without this check, and its events will report any database problem.
+		logger.Debug("idempotency: cannot look for earlier claims of a handler",
+			fields.Add(watermill.LogFields{"err": err.Error()}))
 	}
-	// An ID was not left behind if a handler of another router or of this one still has it.
-	ids = slices.DeleteFunc(ids, m.IsRunning)
-	for _, handler := range neighbours {
-		ids = slices.DeleteFunc(ids, func(other string) bool { return other == in.idOf(handler) })
-	}
+
+	ids = in.removeIDsInUse(ids, routerHandlers)
 	if len(ids) > 0 {
-		m.Logger.Error("idempotency: the subscriber ID is new, so old events count as new; if this handler had another ID, keep that with WithSubscriberIDs",
-			fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
+		const line = "idempotency: the subscriber ID is new, so old events count as new; " +
+			"if this handler had another ID, keep that with WithSubscriberIDs"
+		logger.Error(line, fmt.Errorf("other subscriber IDs with claims of the topic: %q", ids), fields)
 	}
+
 	if len(schemas) > 0 {
-		m.Logger.Error("idempotency: the subscriber ID has claims only in another schema, so old events count as new; unless this is a new tenant, name that schema with WithSchema",
-			fmt.Errorf("schemas with claims of the subscriber ID: %s", schemas), fields)
+		const line = "idempotency: the subscriber ID has claims only in another schema, so old events count as new; " +
+			"unless this is a new tenant, name that schema with WithSchema"
+		logger.Error(line, fmt.Errorf("schemas with claims of the subscriber ID: %s", schemas), fields)
 	}
 }
 
-// idOf returns the subscriber ID that a handler has or would get, or "" if the options give it none.
-func (in *installation) idOf(handler string) string {
-	if entry := in.roster.find(handler); entry != nil {
-		return entry.id
+// removeIDsInUse drops the subscriber IDs that still belong to a handler, on this router or
+// another, since those weren't left behind.
+func (in *installation) removeIDsInUse(ids, routerHandlers []string) []string {
+	ids = slices.DeleteFunc(ids, in.installer.IsRunning)
+	for _, handler := range routerHandlers {
+		ids = slices.DeleteFunc(ids, func(id string) bool { return id == in.expectedID(handler) })
 	}
-	// A handler that was added after router.Run is registered with its first message, which also reports this error.
-	id, _ := in.m.SubscriberIDOf(handler)
-	return id
+	return ids
+}
+
+// searchBudget tracks how long the searches for predecessors have delayed a router's startup.
+// Handlers that start together share one time limit. The router starts them one at a time, so no
+// lock is needed.
+type searchBudget struct {
+	spent         time.Duration
+	lastStartedAt time.Time
+}
+
+// resetIfIdle gives a full budget to handlers that start long after the last search.
+func (b *searchBudget) resetIfIdle() {
+	if time.Since(b.lastStartedAt) > limits.PredecessorGap {
+		b.spent = 0
+	}
 }

@@ -12,190 +12,198 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// registry is global because handlers that collide by mistake often have a middleware and a store each.
+// registry keeps two handlers from accidentally using the same subscriber ID, which would make them
+// silently skip each other's events. It's global because such handlers often each have their own
+// middleware and store value.
 var registry = struct {
-	sync.Mutex
-	// subscribers has the owner of each subscriber ID, for each roster that uses the ID.
-	subscribers map[subscriberKey]map[*roster]string
-	// starting has the installations of each router while its plugins run.
+	// mu guards both maps, and the isReleased field of every handlerSet.
+	mu sync.Mutex
+
+	// owners records which sets have reserved each subscriber ID, and for which owner.
+	owners map[subscriberKey]map[*handlerSet]string
+
+	// starting holds each router's installations while its plugins run, so that separate calls to
+	// Install can find each other.
 	starting map[weak.Pointer[message.Router]][]*installation
 }{
-	subscribers: make(map[subscriberKey]map[*roster]string),
-	starting:    make(map[weak.Pointer[message.Router]][]*installation),
+	owners:   make(map[subscriberKey]map[*handlerSet]string),
+	starting: make(map[weak.Pointer[message.Router]][]*installation),
 }
 
-// subscriberKey is a subscriber ID in the store with that identity.
-type subscriberKey struct{ store, id string }
+// subscriberKey is a subscriber ID together with the identity of the store that holds its claims.
+type subscriberKey struct {
+	store string
+	id    string
+}
 
-// roster is a set of handlers that release their subscriber IDs together.
-type roster struct {
-	// handlers maps names to *registration. Deliveries read it without the registry's lock.
-	handlers   sync.Map
+// IsRunning reports whether any handler in this process has reserved the subscriber ID in the
+// middleware's store.
+func (i *Installer) IsRunning(subscriberID string) bool {
+	key := subscriberKey{store: i.Store.Identity(), id: subscriberID}
+
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	return len(registry.owners[key]) > 0
+}
+
+// handlerSet is a group of handlers that reserve their subscriber IDs in the registry and release
+// them together, such as the handlers of one installation.
+type handlerSet struct {
+	// byName maps handler names to *registration. Deliveries read it without locking the registry.
+	byName sync.Map
+
 	isReleased bool
 }
 
-// registration is a handler that has a subscriber ID.
+// registration is the subscriber ID that a handler has been given.
 type registration struct {
 	subscriberKey
-	// owner identifies who may use the subscriber ID, so that a second user is refused. It is the handler's name, or a list of names if
-	// the handlers of a router share one ID on purpose. Without a router it is empty, and the ID is not reserved.
+
+	// owner identifies who may use the subscriber ID. It's the handler's name, or a list of names
+	// if several handlers share the ID on purpose. A handler that runs without a router has no
+	// name, so its owner is empty and its ID isn't reserved.
 	owner string
 }
 
-// newRoster returns a roster that is released at the latest when its holder is garbage collected.
-func newRoster[T any](holder *T) *roster {
-	r := &roster{}
-	runtime.AddCleanup(holder, (*roster).release, r)
-	return r
+// newHandlerSet returns an empty set. Its subscriber IDs are released when holder is garbage
+// collected, if not before.
+func newHandlerSet[T any](holder *T) *handlerSet {
+	s := &handlerSet{}
+	runtime.AddCleanup(holder, (*handlerSet).release, s)
+	return s
 }
 
-// register gives a handler its subscriber ID. It refuses a second owner, because the two would silently skip each other's events.
-func (r *roster) register(m *Installer, handler, owner string, tag parked.Tag) (*registration, error) {
-	id, err := m.SubscriberIDOf(handler)
+// register gives a handler its subscriber ID, and fails if another owner has reserved that ID. tag
+// is zero unless the handler uses parking.Subscriber, whose ID takes precedence over the options.
+func (s *handlerSet) register(installer *Installer, handler, owner string, tag parked.Tag) (*registration, error) {
+	id, err := installer.SubscriberIDOf(handler)
 	if tag != (parked.Tag{}) {
-		id, err = tag.SubscriberID, m.CheckParkingID(handler, tag.SubscriberID)
+		// The options don't have to provide an ID in this case, as long as they don't contradict
+		// the tag.
+		id = tag.SubscriberID
+		err = installer.CheckParkingID(handler, id)
 	}
 	if err != nil {
 		return nil, err
 	}
-	entry := &registration{subscriberKey: subscriberKey{m.Store.Identity(), id}, owner: owner}
-	registry.Lock()
-	defer registry.Unlock()
-	for _, first := range registry.subscribers[entry.subscriberKey] {
-		if owner != "" && first != owner {
-			return nil, fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
-				"give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs; "+
-				"if they share their claims on purpose, name both in one Install", fault.ErrSetup, first, owner, id)
-		}
+
+	entry := &registration{
+		subscriberKey: subscriberKey{store: installer.Store.Identity(), id: id},
+		owner:         owner,
 	}
-	// A handler that has stopped can be added again with another ID.
-	if old := r.find(handler); old != nil {
-		r.free(old)
+
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	if err := checkOwnerLocked(entry); err != nil {
+		return nil, err
 	}
-	r.handlers.Store(handler, entry)
-	r.reserve(entry)
+
+	// A handler that has stopped can be added again with a different ID.
+	if previous := s.find(handler); previous != nil {
+		s.unreserveLocked(previous)
+	}
+	s.byName.Store(handler, entry)
+	s.reserveLocked(entry)
 	return entry, nil
 }
 
-// idOf registers a handler that Install has not seen.
-func (r *roster) idOf(m *Installer, handler string) (id string, err error) {
-	entry := r.find(handler)
-	if entry == nil {
-		if entry, err = r.register(m, handler, handler, parked.Tag{}); err != nil {
-			return "", err
-		}
+// ensureID returns a handler's subscriber ID. It registers the handler first if Install hasn't seen
+// it.
+func (s *handlerSet) ensureID(installer *Installer, handler string) (string, error) {
+	if entry := s.find(handler); entry != nil {
+		return entry.id, nil
+	}
+
+	entry, err := s.register(installer, handler, handler, parked.Tag{})
+	if err != nil {
+		return "", err
 	}
 	return entry.id, nil
 }
 
-func (r *roster) ids(yield func(string) bool) {
-	r.all(func(entry *registration) bool { return yield(entry.id) })
+// release makes the set's subscriber IDs available to other handlers. The set still remembers them,
+// because its last messages may be in flight.
+func (s *handlerSet) release() {
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	s.isReleased = true
+	for entry := range s.all {
+		s.unreserveLocked(entry)
+	}
 }
 
-// find returns nil if the handler is not registered.
-func (r *roster) find(handler string) *registration {
-	value, _ := r.handlers.Load(handler)
+// reacquire undoes release. It's needed because a router can start a handler after all the others
+// have stopped.
+func (s *handlerSet) reacquire() {
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	s.isReleased = false
+	for entry := range s.all {
+		s.reserveLocked(entry)
+	}
+}
+
+// find returns a handler's registration, or nil if it has none.
+func (s *handlerSet) find(handler string) *registration {
+	value, _ := s.byName.Load(handler)
 	entry, _ := value.(*registration)
 	return entry
 }
 
-func (r *roster) all(yield func(*registration) bool) {
-	r.handlers.Range(func(_, entry any) bool {
+// ids iterates over the subscriber IDs of the registered handlers.
+func (s *handlerSet) ids(yield func(string) bool) {
+	s.all(func(entry *registration) bool {
+		return yield(entry.id)
+	})
+}
+
+// all iterates over the registrations.
+func (s *handlerSet) all(yield func(*registration) bool) {
+	s.byName.Range(func(_, entry any) bool {
 		return yield(entry.(*registration)) //nolint:forcetypeassert // Nothing else is stored.
 	})
 }
 
-// reserve records that the entry's owner uses its subscriber ID. The caller must hold the registry's lock.
-func (r *roster) reserve(entry *registration) {
-	if entry.owner == "" || r.isReleased {
-		return
+// checkOwnerLocked returns an error if entry's subscriber ID is reserved for a different owner. The
+// caller must hold registry.mu.
+func checkOwnerLocked(entry *registration) error {
+	if entry.owner == "" {
+		return nil
 	}
-	if registry.subscribers[entry.subscriberKey] == nil {
-		registry.subscribers[entry.subscriberKey] = make(map[*roster]string)
-	}
-	registry.subscribers[entry.subscriberKey][r] = entry.owner
-}
 
-// release frees the subscriber IDs for other handlers. The roster still knows them, because its last messages may be under way.
-func (r *roster) release() {
-	registry.Lock()
-	defer registry.Unlock()
-	r.isReleased = true
-	for entry := range r.all {
-		r.free(entry)
-	}
-}
-
-// free undoes [roster.reserve], and needs the registry's lock.
-func (r *roster) free(entry *registration) {
-	delete(registry.subscribers[entry.subscriberKey], r)
-	if len(registry.subscribers[entry.subscriberKey]) == 0 {
-		delete(registry.subscribers, entry.subscriberKey)
-	}
-}
-
-// resume undoes [roster.release], because a router can start a handler after all others have stopped.
-func (r *roster) resume() {
-	registry.Lock()
-	defer registry.Unlock()
-	r.isReleased = false
-	for entry := range r.all {
-		r.reserve(entry)
-	}
-}
-
-// IsRunning reports whether a handler of this process has the subscriber ID.
-func (m *Installer) IsRunning(subscriberID string) bool {
-	k := subscriberKey{m.Store.Identity(), subscriberID}
-	registry.Lock()
-	defer registry.Unlock()
-	return len(registry.subscribers[k]) > 0
-}
-
-// installationOn returns the installation of m on a starting router, and those of all middlewares there.
-func (m *Installer) installationOn(router *message.Router) (own *installation, all []*installation) {
-	registry.Lock()
-	defer registry.Unlock()
-	key := weak.Make(router)
-	for _, in := range registry.starting[key] {
-		if in.m == m {
-			return in, registry.starting[key]
+	for _, owner := range registry.owners[entry.subscriberKey] {
+		if owner != entry.owner {
+			return fmt.Errorf("%w: handlers %q and %q share subscriber ID %q and would skip each other's events; "+
+				"give each its own with WithSubscriberPrefix, and keep an ID that has claims with WithSubscriberIDs; "+
+				"if they share their claims on purpose, name both in one Install",
+				fault.ErrSetup, owner, entry.owner, entry.id)
 		}
 	}
-	own = newInstallation(m, router)
-	registry.starting[key] = append(registry.starting[key], own)
-	// If another plugin fails, the router never starts a handler.
-	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { endStart(key) }, key)
-	return own, registry.starting[key]
+	return nil
 }
 
-// endStart forgets a starting router. Only the first call returns its installations.
-func endStart(router weak.Pointer[message.Router]) []*installation {
-	registry.Lock()
-	defer registry.Unlock()
-	all := registry.starting[router]
-	delete(registry.starting, router)
-	return all
-}
-
-// topics counts the subscriptions to each topic, on all routers of an [Installer].
-type topics struct {
-	mu      sync.Mutex
-	readers map[string]int
-}
-
-func (t *topics) count(topic string, change int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.readers[topic] += change; t.readers[topic] == 0 {
-		delete(t.readers, topic)
+// reserveLocked reserves entry's subscriber ID for its owner. The caller must hold registry.mu.
+func (s *handlerSet) reserveLocked(entry *registration) {
+	if entry.owner == "" || s.isReleased {
+		return
 	}
+
+	key := entry.subscriberKey
+	if registry.owners[key] == nil {
+		registry.owners[key] = make(map[*handlerSet]string)
+	}
+	registry.owners[key][s] = entry.owner
 }
 
-// IsRead reports whether a handler of the middleware reads the topic.
-func (m *Installer) IsRead(topic string) bool {
-	t := &m.topics
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.readers[topic] > 0
+// unreserveLocked undoes reserveLocked. The caller must hold registry.mu.
+func (s *handlerSet) unreserveLocked(entry *registration) {
+	key := entry.subscriberKey
+	delete(registry.owners[key], s)
+	if len(registry.owners[key]) == 0 {
+		delete(registry.owners, key)
+	}
 }

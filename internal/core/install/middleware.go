@@ -1,0 +1,102 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/batch"
+	"github.com/watermill-idempotency/idempotency/internal/core/delivery"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/stacks"
+)
+
+// Middleware protects a handler without Install. It never batches events, because a batch would
+// bypass any middleware between this one and the handler.
+//
+//nolint:contextcheck,nolintlint // Each message has its own context. Without this line, the linter reports all callers.
+func (i *Installer) Middleware(next message.HandlerFunc) message.HandlerFunc {
+	protected := i.protect(&i.withoutBatches, next)
+
+	return func(msg *message.Message) ([]*message.Message, error) {
+		handler := message.HandlerNameFromCtx(msg.Context())
+		if handler != "" && !i.isChosen(handler) {
+			return next(msg)
+		}
+		return protected(msg)
+	}
+}
+
+// middleware is what Install adds to the router. It wraps every handler, so it decides for each
+// message whether the handler is covered.
+func (in *installation) middleware(next message.HandlerFunc) message.HandlerFunc {
+	protected := in.installer.protect(in.installer.Runner, next)
+
+	return func(msg *message.Message) ([]*message.Message, error) {
+		handler := message.HandlerNameFromCtx(msg.Context())
+		if handler == "" && !in.leftOut.has(msg) {
+			return nil, in.installer.holdWithoutContext()
+		}
+		if handler != "" && in.covers(handler) {
+			return protected(msg)
+		}
+		return next(msg)
+	}
+}
+
+// protect returns a handler that has runner deliver each message to next.
+func (i *Installer) protect(runner *delivery.Runner, next message.HandlerFunc) message.HandlerFunc {
+	return func(msg *message.Message) ([]*message.Message, error) {
+		if batch.HandlerOf(msg.Context()) == nil {
+			stacks.GrowForTransaction()
+		}
+
+		arrival := inbound.ArrivalOf(msg)
+		return runner.Deliver(msg, arrival, i.subscriptionOf(arrival), next)
+	}
+}
+
+// subscriptionOf returns the subscription that a message came from. Another middleware's
+// subscription doesn't count, since it assigns that middleware's subscriber IDs.
+func (i *Installer) subscriptionOf(arrival *inbound.Arrival) inbound.Subscription {
+	if s, ok := arrival.Subscription.(*subscription); ok && s.installation.installer == i {
+		return s
+	}
+	return directSubscription{installer: i}
+}
+
+// holdWithoutContext holds a message whose context was replaced by outer middleware, and returns an
+// error after MaxHold.
+//
+// We can't run the handler, because without its name we don't know whether it's covered. We can't
+// return the message to the broker either, because it may be a copy.
+func (i *Installer) holdWithoutContext() error {
+	err := fmt.Errorf("%w: outer middleware replaced the message's context; "+
+		"derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
+
+	removeHold := i.Outages.Holds.AddStray(err)
+	defer removeHold()
+
+	i.Outages.Enter(fault.CorrectSetup, err, nil)
+	defer i.Outages.Leave(fault.CorrectSetup)
+
+	<-time.After(i.MaxHold)
+	return err
+}
+
+// directSubscription stands in for a [subscription] when the middleware is used without Install.
+type directSubscription struct {
+	installer *Installer
+}
+
+// SubscriberID implements [inbound.Subscription].
+func (d directSubscription) SubscriberID(handler string) (string, error) {
+	return d.installer.directHandlers.ensureID(d.installer, handler)
+}
+
+// Delivered implements [inbound.Subscription]. It doesn't start recovering unpublished messages,
+// because without Install nothing would tell the recovery when to stop.
+func (directSubscription) Delivered(context.Context, string) {}

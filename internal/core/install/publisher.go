@@ -1,0 +1,67 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+)
+
+// publisher wraps one handler's publisher, so that the middleware finds out when the messages that
+// the handler returned have been published.
+type publisher struct {
+	message.Publisher
+
+	installer *Installer
+
+	// recoveryOnce is used up by startRecovery or Close, whichever comes first.
+	recoveryOnce sync.Once
+
+	// stopRecovery is nil unless recovery has started.
+	stopRecovery func()
+}
+
+// Publish implements message.Publisher.
+func (p *publisher) Publish(topic string, messages ...*message.Message) error {
+	for _, msg := range messages {
+		// A handler that is left out may return a message whose context still refers to the
+		// handler's own transaction. That transaction has ended, so the outbox must not try to use
+		// it.
+		msg.SetContext(handlerctx.WithScope(msg.Context(), handlerctx.Committed))
+	}
+	return p.installer.Produced.Publish(p.Publisher, topic, messages)
+}
+
+// Close implements message.Publisher. The router waits for it, which gives background jobs a chance
+// to finish before the process exits.
+func (p *publisher) Close() error {
+	// Wait for a recovery that is just starting, and keep one from starting later.
+	p.recoveryOnce.Do(func() {})
+	if p.stopRecovery != nil {
+		p.stopRecovery()
+	}
+
+	errs := []error{p.installer.Produced.Flush()}
+	for _, job := range p.installer.Jobs {
+		errs = append(errs, job.Flush())
+	}
+	errs = append(errs, p.Publisher.Close())
+	return errors.Join(errs...)
+}
+
+// startRecovery starts publishing messages that the handler stored earlier but that were never
+// published. ctx is the context of a message that the handler has received.
+func (p *publisher) startRecovery(ctx context.Context, subscriberID string, closing <-chan struct{}) {
+	tracker := p.installer.Produced
+	if tracker.Finder == nil || compat.HasNoPublisher(ctx) {
+		return
+	}
+
+	p.recoveryOnce.Do(func() {
+		p.stopRecovery = tracker.Recover(ctx, subscriberID, p.Publisher, p.installer, closing)
+	})
+}

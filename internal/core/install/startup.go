@@ -1,0 +1,107 @@
+package install
+
+import (
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"weak"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+)
+
+// installationOn returns this Installer's installation on a router that is starting, and creates it
+// if necessary. It also returns the installations of all middlewares on that router so far.
+func (i *Installer) installationOn(router *message.Router) (own *installation, all []*installation) {
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	key := weak.Make(router)
+	for _, in := range registry.starting[key] {
+		if in.installer == i {
+			return in, registry.starting[key]
+		}
+	}
+
+	own = newInstallation(i, router)
+	registry.starting[key] = append(registry.starting[key], own)
+
+	// The entry is normally removed when the first handler starts, but that never happens if
+	// another plugin fails.
+	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { finishStartup(key) }, key)
+
+	return own, registry.starting[key]
+}
+
+// finishStartup removes a starting router from the registry and returns its installations. Later
+// calls for the same router return nil.
+func finishStartup(router weak.Pointer[message.Router]) []*installation {
+	registry.mu.Lock()
+	defer registry.mu.Unlock()
+
+	installations := registry.starting[router]
+	delete(registry.starting, router)
+	return installations
+}
+
+// checkCoverage looks for handlers and options that the calls to Install have missed. It's called
+// before each handler starts, by which time every plugin has run. initialHandlers are the handlers
+// that were added before router.Run.
+func (in *installation) checkCoverage(router *message.Router, initialHandlers []string) {
+	// Only the first caller gets the installations, so these lines are logged once per router.
+	installations := finishStartup(weak.Make(router))
+	if len(installations) > 0 {
+		in.logLeftOutHandlers(initialHandlers, installations)
+		in.logUnknownIsolatedIDs()
+	}
+
+	handlers := append(compat.HandlerNames(router), initialHandlers...)
+	in.leftOut.isNothingCovered.Store(!slices.ContainsFunc(handlers, in.covers))
+}
+
+// logLeftOutHandlers lists the handlers that none of the router's middlewares protects.
+func (in *installation) logLeftOutHandlers(handlers []string, installations []*installation) {
+	var leftOut []string
+	for _, handler := range handlers {
+		coversHandler := func(other *installation) bool { return other.covers(handler) }
+		if !compat.IsRelay(handler) && !slices.ContainsFunc(installations, coversHandler) {
+			leftOut = append(leftOut, handler)
+		}
+	}
+	if len(leftOut) == 0 {
+		return
+	}
+
+	const prefix = "idempotency: these handlers are left out, so they may process an event twice: "
+	fields := watermill.LogFields{"note": "handlers that you add after router.Run are not listed"}
+	in.installer.Logger.Info(prefix+strings.Join(leftOut, ", "), fields)
+}
+
+// logUnknownIsolatedIDs reports isolation levels that have no effect because no handler has their
+// subscriber ID.
+func (in *installation) logUnknownIsolatedIDs() {
+	const line = "idempotency: WithIsolation names a subscriber ID that no handler has; " +
+		"correct it, unless that handler comes later or has another router"
+
+	installer := in.installer
+	for _, id := range installer.IsolatedIDs {
+		if installer.IsRunning(id) {
+			continue
+		}
+
+		fields := watermill.LogFields{"subscriber": id}
+		if installer.Chooses != nil {
+			// A service that uses WithHandlers may add the handler after router.Run, which
+			// shouldn't raise an alert.
+			installer.Logger.Info(line, fields)
+			continue
+		}
+
+		installer.Logger.Error(logs.Mistake(logs.UnknownIsolatedID, line),
+			fmt.Errorf("the handlers have the IDs %q", slices.Sorted(in.handlers.ids)), fields)
+	}
+}

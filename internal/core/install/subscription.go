@@ -1,0 +1,191 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill"
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/contract"
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/inbound"
+	"github.com/watermill-idempotency/idempotency/internal/core/logs"
+	"github.com/watermill-idempotency/idempotency/internal/core/pause"
+	"github.com/watermill-idempotency/idempotency/internal/core/settings"
+	"github.com/watermill-idempotency/idempotency/internal/parked"
+)
+
+// subscription wraps one handler's subscriber. That lets it see when the handler starts and stops,
+// and see each message before any middleware does.
+type subscription struct {
+	_ compat.Boundary
+	message.Subscriber
+
+	installation *installation
+	router       *message.Router
+
+	// publisher is the handler's publisher, or nil if it has none.
+	publisher *publisher
+
+	firstEvent sync.Once
+
+	// closing is closed when the subscription's context is canceled.
+	closing <-chan struct{}
+
+	// onClose holds the functions that Close calls. Close can't leave this to the subscription's
+	// context, because if the handler was added after router.Run, that context may not be canceled
+	// until Close has returned.
+	onClose []context.CancelFunc
+}
+
+// Subscribe implements message.Subscriber. The router cancels ctx when it closes or fails to start.
+//
+//nolint:contextcheck // Messages and background jobs have their own contexts.
+func (s *subscription) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	in := s.installation
+	in.addSubscription(topic)
+	removeSubscription := sync.OnceFunc(func() { in.removeSubscription(topic) })
+	in.readers.add(ctx, topic)
+
+	handler, isFound := s.findHandler()
+	if isFound {
+		ctx = s.prepareHandler(ctx, handler, topic)
+	} else if in.installer.MayPause {
+		s.logCannotPause(topic)
+	}
+
+	received, err := s.subscribeInner(ctx, topic)
+	if err != nil {
+		removeSubscription()
+		return nil, err
+	}
+
+	in.innermost.afterSubscribe(ctx)
+	if isFound {
+		s.checkPredecessors(ctx, handler, topic)
+	}
+
+	shutdown, beginShutdown := inbound.NewShutdown(ctx)
+	s.closing = ctx.Done()
+	s.onClose = append(s.onClose, beginShutdown)
+	if !isFound || in.covers(handler) {
+		s.guardGoChannel(shutdown.Closing)
+	}
+	context.AfterFunc(ctx, removeSubscription)
+
+	out := make(chan *message.Message)
+	go func() {
+		s.forward(ctx, shutdown, received, out)
+
+		// Router.Close may return before ctx is canceled, but it does wait for out to be closed, so
+		// clean up first.
+		beginShutdown()
+		removeSubscription()
+		close(out)
+	}()
+	return out, nil
+}
+
+// Close implements message.Subscriber. It begins the shutdown, and stops a paused handler from
+// waiting to be resumed.
+func (s *subscription) Close() error {
+	s.installation.isRouterClosing.Store(true)
+	for _, cancel := range s.onClose {
+		cancel()
+	}
+	return s.Subscriber.Close()
+}
+
+// SubscriberID implements [inbound.Subscription].
+func (s *subscription) SubscriberID(handler string) (string, error) {
+	return s.installation.handlers.ensureID(s.installation.installer, handler)
+}
+
+// Delivered implements [inbound.Subscription]. The first event starts the recovery of the handler's
+// unpublished messages. Recovery can't start any sooner, because only a message's context has the
+// handler's name and topics.
+func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
+	s.firstEvent.Do(func() {
+		s.installation.idle.Settle(subscriberID)
+		if s.publisher != nil {
+			s.publisher.startRecovery(ctx, subscriberID, s.closing)
+		}
+	})
+}
+
+// prepareHandler starts watching for a pause of the handler and checks its subscriber's settings.
+// It returns the context to subscribe with.
+func (s *subscription) prepareHandler(ctx context.Context, handler, topic string) context.Context {
+	id := s.protectedID(handler)
+	ctx = s.obeyPause(ctx, id)
+
+	h := settings.Handler{Name: handler, SubscriberID: id, Logger: s.installation.installer.Logger}
+	return settings.Check(ctx, h, s.Subscriber, topic)
+}
+
+// protectedID returns a handler's subscriber ID, or "" if this middleware doesn't protect the
+// handler.
+func (s *subscription) protectedID(handler string) string {
+	if !s.installation.covers(handler) {
+		return ""
+	}
+
+	// A handler that was added after router.Run isn't registered yet, so an ID that was passed to
+	// parking.Subscriber is only known from the tag.
+	tag := parkingTags(s.router)[handler]
+	return cmp.Or(tag.SubscriberID, s.installation.expectedID(handler))
+}
+
+// obeyPause returns a context that makes [pause.Subscribe] stop delivering while the handler is
+// paused. An unprotected handler has no subscriber ID, so it can't be paused.
+func (s *subscription) obeyPause(ctx context.Context, subscriberID string) context.Context {
+	installer := s.installation.installer
+	if !installer.MayPause || subscriberID == "" {
+		return ctx
+	}
+
+	ctx, stop := context.WithCancel(ctx)
+	s.onClose = append(s.onClose, stop)
+	return installer.Pauses.Obey(ctx, subscriberID)
+}
+
+func (s *subscription) logCannotPause(topic string) {
+	const line = "idempotency: WithPause cannot find a handler, which therefore ignores pauses; " +
+		"add plugins that wrap subscribers before Install, and use a Watermill from docs/versions.md"
+	fields := watermill.LogFields{"topic": topic}
+	s.installation.installer.Logger.Error(logs.Mistake(logs.CannotPause, line), nil, fields)
+}
+
+// subscribeInner subscribes to the wrapped subscriber. The library's own subscribers may be hidden
+// behind other wrappers, so the context is the only way to pass them what they need from the
+// middleware.
+func (s *subscription) subscribeInner(ctx context.Context, topic string) (<-chan *message.Message, error) {
+	ctx, stopHosting := parked.WithHost(ctx, s.findParkingHost)
+	ctx = context.WithValue(ctx, contract.MistakeKey{}, logs.MistakeOfSubscriber)
+
+	received, err := pause.Subscribe(ctx, s.Subscriber, topic)
+	stopHosting()
+	return received, err
+}
+
+// forward records each message and passes it on to the router, until received is closed.
+//
+//nolint:contextcheck,nolintlint // Each message has its own context.
+func (s *subscription) forward(
+	ctx context.Context,
+	shutdown inbound.Shutdown,
+	received <-chan *message.Message,
+	out chan<- *message.Message,
+) {
+	in := s.installation
+	for msg := range received {
+		if in.covers(message.HandlerNameFromCtx(msg.Context())) {
+			inbound.Receive(ctx, s, shutdown, msg)
+		} else {
+			in.leftOut.add(msg, in.installer.Logger)
+		}
+		out <- msg
+	}
+}
