@@ -11,55 +11,66 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// This file has the mistakes that do not fail an attempt, because released handlers may rely on the commit.
-
+// mistake is a bug in a handler that we log instead of failing the attempt, because handlers
+// written for earlier releases may rely on the commit.
 type mistake struct {
 	label  logs.Label
 	advice string
 	cause  error
 }
 
-// Report notes a mistake for [Context.LogMistakes]. Use it with an error that a handler may ignore, if [MarkRollback] would break
-// released programs. It returns the errors of MarkRollback.
+// outgoingKey identifies an outgoing message the way its consumer would. It includes the outbox
+// because two outboxes may lead to different brokers, so it's fine to send both the same message.
+type outgoingKey struct {
+	outbox  string
+	topic   string
+	eventID string
+}
+
+// Report records a mistake for [Context.LogMistakes]. Use it for an error that a handler might
+// ignore, where [MarkRollback] would break existing programs. Like MarkRollback, it returns an
+// error if ctx doesn't belong to a running handler.
 func Report(ctx context.Context, label logs.Label, advice string, cause error) error {
-	return whileRunning(ctx, func(c *Context) { c.note(mistake{label, advice, cause}) })
+	return whileRunning(ctx, func(c *Context) {
+		c.addMistakeLocked(mistake{label: label, advice: advice, cause: cause})
+	})
 }
 
-// note keeps only the first mistake of each kind, because a loop may repeat it thousands of times.
-func (c *Context) note(m mistake) {
-	if !slices.ContainsFunc(c.mistakes, func(other mistake) bool { return other.label == m.label }) {
-		c.mistakes = append(c.mistakes, m)
-	}
-}
-
-// address is what a consumer knows a message by. Two outboxes may lead to two brokers, so each may get the same message.
-type address struct{ outbox, topic, eventID string }
-
-// NoteOutgoing reports messages that have the topic and the event ID of an earlier one in this run. outbox is empty for returned
-// messages, which are compared with those of all outboxes. c may be nil.
+// NoteOutgoing records outgoing messages, and reports any that has the same topic and event ID as
+// an earlier one from this run. outbox is empty for messages that the handler returns, which are
+// compared with the messages of every outbox. c may be nil.
 func (c *Context) NoteOutgoing(outbox, topic string, messages []*message.Message) {
 	if c == nil || len(messages) == 0 {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.outgoing == nil {
-		c.outgoing = make(map[address]bool)
+		c.outgoing = make(map[outgoingKey]bool)
 	}
 	for _, msg := range messages {
+		// The error is ignored because this check must not fail the attempt.
 		id, _ := event.DefaultKey(msg)
-		if c.outgoing[address{outbox, topic, id}] {
-			const advice = "give each message its own role in OutgoingID, for example with a line number"
-			c.note(mistake{logs.SameOutgoingID, advice, fmt.Errorf("topic %q has event ID %q twice", topic, id)})
+		key := outgoingKey{outbox: outbox, topic: topic, eventID: id}
+		if c.outgoing[key] {
+			c.addMistakeLocked(mistake{
+				label:  logs.SameOutgoingID,
+				advice: "give each message its own role in OutgoingID, for example with a line number",
+				cause:  fmt.Errorf("topic %q has event ID %q twice", topic, id),
+			})
 		}
-		c.outgoing[address{outbox, topic, id}] = true
-		c.outgoing[address{"", topic, id}] = true
+
+		keyIfReturned := outgoingKey{topic: topic, eventID: id}
+		c.outgoing[key] = true
+		c.outgoing[keyIfReturned] = true
 	}
 }
 
 // NoteRepublished reports a message that takes the handler's own event ID back to its own topic.
-// The claim will have committed by the time that message arrives, so the handler never gets it.
-// c may be nil.
+// The claim will have committed by the time that message arrives, so the handler never gets it. c
+// may be nil.
 func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 	if c == nil || topic != message.SubscribeTopicFromCtx(c) {
 		return
@@ -67,7 +78,8 @@ func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 
 	var ownIDs []string
 	for _, msg := range messages {
-		// The copy has no context, where a key function could find the consumed record's position.
+		// Copying drops the context, where a key function could find the consumed record's
+		// position.
 		id, _, err := c.Events.ID(msg.Copy())
 		if err != nil {
 			continue
@@ -77,24 +89,44 @@ func (c *Context) NoteRepublished(topic string, messages []*message.Message) {
 		}
 	}
 
-	// These bypass note, which would keep only the first event of a batch.
-	const advice = "return an error to retry the event, or give the message a new event ID with OutgoingID"
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	// Append directly, since addMistakeLocked would keep only the first event of a batch.
 	for _, id := range ownIDs {
-		cause := fmt.Errorf("event %q was published to topic %q", id, topic)
-		c.mistakes = append(c.mistakes, mistake{logs.RepublishedEvent, advice, cause})
+		c.mistakes = append(c.mistakes, mistake{
+			label:  logs.RepublishedEvent,
+			advice: "return an error to retry the event, or give the message a new event ID with OutgoingID",
+			cause:  fmt.Errorf("event %q was published to topic %q", id, topic),
+		})
 	}
 }
 
-// LogMistakes is called just before the commit, so that no crash can hide a mistake. A failed attempt has an error of its own.
-// Each event gets its lines, because a person needs all IDs for the repair.
+// LogMistakes logs the recorded mistakes. Call it just before the commit, so that a crash can't
+// hide a mistake that was committed. A failed attempt doesn't need it, because it reports its own
+// error.
+//
+// Mistakes are logged for every event rather than once per handler, since an operator needs all the
+// event IDs to repair the damage.
 func (c *Context) LogMistakes() {
 	c.mu.Lock()
 	mistakes := c.mistakes
 	c.mistakes = nil
 	c.mu.Unlock()
+
 	for _, m := range mistakes {
-		c.Logger.Error(logs.Mistake(m.label, fmt.Sprintf("idempotency: %s; %s", m.label, m.advice)), m.cause, c.Fields())
+		line := fmt.Sprintf("idempotency: %s; %s", m.label, m.advice)
+		c.Logger.Error(logs.Mistake(m.label, line), m.cause, c.Fields())
 	}
+}
+
+// addMistakeLocked keeps only the first mistake with each label, because a loop may repeat a
+// mistake thousands of times. The caller must hold c.mu.
+func (c *Context) addMistakeLocked(m mistake) {
+	for _, earlier := range c.mistakes {
+		if earlier.label == m.label {
+			return
+		}
+	}
+	c.mistakes = append(c.mistakes, m)
 }

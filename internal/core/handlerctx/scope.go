@@ -1,41 +1,53 @@
 package handlerctx
 
 import (
-	"cmp"
 	"context"
 )
 
-// Scope says what a context stands for, if that is not the run of a handler. An in-memory broker can pass the context of one handler
-// on to the next, so only the innermost scope or handler counts.
+// Scope describes the work that a context belongs to, when that work isn't a protected handler's
+// run. The outbox uses it to decide whether a message has to wait for a commit.
+//
+// An in-memory broker can pass one handler's context on to the next, so a context may contain
+// several scopes and handlers. Only the innermost one counts.
 type Scope uint8
 
 const (
-	// UserTx is a transaction that the user has begun.
+	// UserTx is the scope of a transaction that the user began.
 	UserTx Scope = iota + 1
-	// Committed is work that follows a handler's commit: its returned messages and its functions of [AfterCommit].
+
+	// Committed is the scope of work that follows a handler's commit: publishing its returned
+	// messages and running its [AfterCommit] callbacks.
 	Committed
-	// LeftOut is a message for a handler that Install does not cover.
+
+	// LeftOut is the scope of a message whose handler Install doesn't cover.
 	LeftOut
 )
 
-// scopeKey finds a [Scope] or a *[Context].
+// scopeKey finds the innermost [Scope] or *[Context]. Scopes are set by [Context.RunAfterCommit]
+// and by packages install, produced and outbox. They're read by outbox, batch and idempotencytest.
+// A scope can't be an argument, because Watermill's publishers and handlers receive nothing but
+// messages.
 type scopeKey struct{}
 
-// WithScope returns a context with that scope. With [LeftOut], it no longer leads to the handler that has published the message.
-func WithScope(ctx context.Context, s Scope) context.Context {
-	if s == LeftOut {
+// WithScope returns a context whose innermost scope is scope. With [LeftOut], the context also
+// stops leading to the handler that published the message.
+func WithScope(ctx context.Context, scope Scope) context.Context {
+	if scope == LeftOut {
 		ctx = context.WithValue(ctx, contextKey{}, nil)
 	}
-	return context.WithValue(ctx, scopeKey{}, s)
+	return context.WithValue(ctx, scopeKey{}, scope)
 }
 
-// HasScope reports whether s is the innermost scope of ctx.
-func HasScope(ctx context.Context, s Scope) bool { return ctx.Value(scopeKey{}) == s }
+// HasScope reports whether scope is the innermost scope of ctx.
+func HasScope(ctx context.Context, scope Scope) bool {
+	return ctx.Value(scopeKey{}) == scope
+}
 
-// AwaitsCommit reports whether a message with ctx may be published only if a transaction commits. That transaction may have ended.
+// AwaitsCommit reports whether a message with this context may only be published if a transaction
+// commits. It doesn't check that the transaction is still open.
 func AwaitsCommit(ctx context.Context) bool {
 	if c, ok := ctx.Value(scopeKey{}).(*Context); ok {
-		return !cmp.Or(c.First, c).isAfterCommit.Load()
+		return !c.firstInBatch().isAfterCommit.Load()
 	}
 	return HasScope(ctx, UserTx)
 }

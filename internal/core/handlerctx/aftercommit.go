@@ -1,0 +1,86 @@
+package handlerctx
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// AfterCommit registers a callback for [Context.RunAfterCommit]. It returns an error if ctx doesn't
+// belong to a running handler.
+func AfterCommit(ctx context.Context, fn func(ctx context.Context) error) error {
+	return whileRunning(ctx, func(c *Context) {
+		c.Tracer.TxUsed(c)
+		c.afterCommit = append(c.afterCommit, fn)
+	})
+}
+
+// RunAfterCommit runs the [AfterCommit] callbacks that haven't run yet, and reports whether they
+// used up their shared timeout. Their errors are only logged, since the event has already
+// committed.
+func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, info func() event.Info) bool {
+	callbacks := c.afterCommit
+	c.afterCommit = nil
+	if len(callbacks) == 0 {
+		return false
+	}
+
+	// A callback may publish with its handler's context, or with that of another event in the
+	// batch, instead of the one we pass it. The flag tells [AwaitsCommit] about the commit in those
+	// cases too.
+	first := c.firstInBatch()
+	first.isAfterCommit.Store(true)
+	defer first.isAfterCommit.Store(false)
+
+	deadline := time.Now().Add(timeout)
+	ctx = WithScope(context.WithoutCancel(ctx), Committed)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+
+	for _, callback := range callbacks {
+		if err := fault.Guard(func() error { return callback(ctx) }); err != nil {
+			const line = "idempotency: function of AfterCommit failed; the event stays committed"
+			c.Logger.Error(line, err, info().Fields())
+		}
+	}
+
+	// Check the clock rather than ctx.Err, because a socket with the same deadline may time out
+	// just before ctx does.
+	return time.Until(deadline) <= 0
+}
+
+// Waker is notified of commits, as the outbox's forwarder is. Implementations must be comparable.
+type Waker interface {
+	// Wake must not block.
+	Wake()
+}
+
+// WakeAfterCommit registers w to be woken by [Context.Wake], once for the whole batch. Unlike
+// [AfterCommit], it has no effect that a handler or a [Tracer] could observe.
+func (c *Context) WakeAfterCommit(w Waker) {
+	// If the handler has already returned, it's too late to register and there's nothing to do.
+	_ = whileRunning(c.firstInBatch(), func(first *Context) {
+		if !slices.Contains(first.wakers, w) {
+			first.wakers = append(first.wakers, w)
+		}
+	})
+}
+
+// Wake notifies the registered Wakers. Call it after the commit.
+func (c *Context) Wake() {
+	for _, w := range c.wakers {
+		w.Wake()
+	}
+}
+
+// firstInBatch returns the context that holds the state shared by c's whole batch. For an event
+// that runs alone, that's c itself.
+func (c *Context) firstInBatch() *Context {
+	if c.First != nil {
+		return c.First
+	}
+	return c
+}

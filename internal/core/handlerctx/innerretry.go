@@ -1,0 +1,72 @@
+package handlerctx
+
+import (
+	"fmt"
+	"runtime"
+	"slices"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/compat"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// This file detects a middleware.Retry between our middleware and the handler. Such a Retry reruns
+// a failed handler in the same transaction, so the failed run's writes would commit along with
+// those of the next run.
+//
+// Retry hides the failure from outer middleware. Unless the handler comes from idempotency.Handler,
+// the call stack is therefore the only way to notice. If Watermill changes how Retry waits, or
+// package compat stops recognizing its frames, those writes commit undetected.
+
+// Done implements context.Context. Retry calls it while waiting to rerun a handler that has failed,
+// so a call from Retry marks the transaction for rollback.
+func (c *Context) Done() <-chan struct{} {
+	// Skip runtime.Callers and Done itself. Moving this code to a helper would change the count.
+	const skippedFrames = 2
+	var callers [2]uintptr
+	runtime.Callers(skippedFrames, callers[:])
+
+	if compat.IsRetry(callers) {
+		c.mu.Lock()
+		c.markRollbackLocked(fault.ErrRepeated)
+		c.mu.Unlock()
+	}
+	return c.Context.Done()
+}
+
+// HasInnerRetry reports whether middleware.Retry is on the call stack between our middleware and
+// the caller.
+//
+// It covers a case that [Context.Done] misses. If middleware such as Timeout derives a cancelable
+// context, Retry calls that context's Done instead of ours. Nothing then reveals that a run has
+// failed, so all we can do is warn that Retry is there.
+func HasInnerRetry() bool {
+	return compat.HasInnerRetry((*Context).Run)
+}
+
+// handlerRun identifies a call to a handler that was created by idempotency.Handler.
+type handlerRun struct {
+	handlerID *byte
+	msg       *message.Message
+}
+
+// Enter records that a handler created by idempotency.Handler is about to process msg. If it has
+// already done so in this transaction, Enter returns an error and marks the transaction for
+// rollback.
+//
+// Functions can't be compared, so each handler identifies itself with a unique pointer.
+func (c *Context) Enter(handlerID *byte, msg *message.Message) error {
+	run := handlerRun{handlerID: handlerID, msg: msg}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if slices.Contains(c.runs, run) {
+		c.rollbackCause = fmt.Errorf("%w: the handler ran twice in one transaction; "+
+			"use Install, or put middleware.Retry outside of this middleware", fault.ErrSetup)
+		return c.rollbackCause
+	}
+	c.runs = append(c.runs, run)
+	return nil
+}

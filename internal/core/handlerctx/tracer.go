@@ -1,0 +1,60 @@
+package handlerctx
+
+// Tracer is told how a handler uses its transaction. Its methods run on the handler's goroutine.
+type Tracer interface {
+	// TxTaken is called when the handler gets the transaction to run statements on it.
+	TxTaken(c *Context)
+
+	// TxUsed is called when the handler relies on the transaction in some other way, such as
+	// through [AfterCommit].
+	TxUsed(c *Context)
+
+	// TxMissed is called when one of the handler's statements is about to run outside the
+	// transaction, or has been refused.
+	TxMissed(c *Context, miss Miss)
+}
+
+// Miss is the reason why a statement or outgoing message didn't become part of the handler's
+// transaction.
+type Miss uint8
+
+const (
+	// NoContext means that a statement ran without the handler's context.
+	NoContext Miss = iota
+
+	// KeptConn means that a statement ran on a connection or transaction that was taken from the
+	// pool with a different context.
+	KeptConn
+
+	// OtherStore means that a statement wrote through the DB of a store with a different pool.
+	OtherStore
+
+	// NoMessageContext means that a message was published to the outbox without the handler's
+	// context.
+	NoMessageContext
+
+	// RefusedWithoutContext means that an Outbox refused a message without the handler's context,
+	// because it has no broker's publisher to pass the message to.
+	RefusedWithoutContext
+
+	// TooLate means that a statement or message was refused because the handler had already
+	// returned.
+	TooLate
+)
+
+// NoteRefusal tells the [Tracer] that a statement or message was refused because the handler had
+// returned. If the attempt failed, nothing is reported, since the retry will repeat the work. c may
+// be nil.
+func (c *Context) NoteRefusal() {
+	if c == nil {
+		return
+	}
+
+	c.mu.Lock()
+	isWorkLost := c.hasSucceeded && c.rollbackCause == nil
+	c.mu.Unlock()
+
+	if isWorkLost {
+		c.Tracer.TxMissed(c, TooLate)
+	}
+}

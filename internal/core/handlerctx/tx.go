@@ -1,0 +1,72 @@
+package handlerctx
+
+import (
+	"context"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+)
+
+// Tx returns the running handler's transaction, and reports whether isWanted accepts it. The
+// handler only counts as having used the transaction if it's accepted.
+func Tx(ctx context.Context, isWanted func(tx any) bool) (tx any, ok bool, err error) {
+	err = whileRunning(ctx, func(c *Context) {
+		tx = c.Tx
+		ok = isWanted(tx)
+		if ok {
+			c.Tracer.TxTaken(c)
+		}
+	})
+	return tx, ok, err
+}
+
+// LazyTx is a transaction that only creates the value that handlers see, such as a *sql.Tx, when a
+// handler asks for it. Handlers that go through the store's DB never do.
+type LazyTx interface {
+	// OpenRaw returns the same value on every call. It is safe for concurrent use.
+	OpenRaw() any
+}
+
+// OpenTx converts [Context.Tx] to the value that handlers see, opening it first if it's a [LazyTx].
+func OpenTx(tx any) any {
+	if lazy, ok := tx.(LazyTx); ok {
+		return lazy.OpenRaw()
+	}
+	return tx
+}
+
+// MarkRollback makes the attempt fail even if the handler returns nil. If it's called more than
+// once, the first cause is kept. It returns an error if ctx doesn't belong to a running handler.
+func MarkRollback(ctx context.Context, cause error) error {
+	return whileRunning(ctx, func(c *Context) {
+		c.markRollbackLocked(cause)
+	})
+}
+
+// Ask returns the saved response of a call to another service. If there is none, it marks the
+// transaction for rollback and returns an error that names the call. After [calls.ErrPending], the
+// middleware makes the call outside any transaction and runs the handler again.
+func Ask(ctx context.Context, call *calls.Pending) ([]byte, error) {
+	var (
+		response []byte
+		callErr  error
+	)
+	err := whileRunning(ctx, func(c *Context) {
+		c.Tracer.TxUsed(c)
+		response, callErr = c.Calls.Ask(call, c.rollbackCause)
+		if callErr != nil {
+			c.markRollbackLocked(callErr)
+		}
+	})
+	if err != nil {
+		return nil, fault.OfCall(call.ID, err)
+	}
+	return response, callErr
+}
+
+// markRollbackLocked records cause unless there already is one. The caller must hold c.mu.
+func (c *Context) markRollbackLocked(cause error) {
+	if c.rollbackCause == nil {
+		c.rollbackCause = cause
+	}
+}
