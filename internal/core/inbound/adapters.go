@@ -7,68 +7,102 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/contract"
 )
 
-// isRevoked reports whether ctx has ended because another consumer owns the message now.
-func isRevoked(ctx context.Context) bool {
-	var cause contract.Revocation
-	return errors.As(context.Cause(ctx), &cause) && cause.Revoked()
-}
+// This file uses the features that the subscribers in kafkamessage and amqpmessage offer through a
+// message's context. Package contract defines them, and with any other subscriber they're simply
+// absent.
 
-// ErrLost returns a message to its subscriber without counting as a failure of the handler.
+// ErrLost returns a message to its subscriber without counting as a handler failure.
 var ErrLost = errors.New("the subscriber can no longer ack the message; the broker redelivers it")
 
-// IsLost reports whether the subscriber can no longer ack the message. Unlike the end of Ctx, that interrupts no handler and no call.
+// IsLost reports whether the subscriber can no longer ack the message, having lost its partition or
+// channel. Unlike the cancellation of Ctx, this doesn't interrupt a handler or external call that
+// is already running.
 func (a *Arrival) IsLost() bool {
 	isLost, ok := a.Ctx.Value(contract.LostKey{}).(contract.LostFunc)
-	// An in-memory broker may pass on the context of another arrival, and would redeliver its message forever.
-	// A message that middleware has already acked would not be redelivered at all.
-	return ok && isLost() && !a.IsAcked() && a.Ctx.Value(arrivalKey{}) == nil
+	if !ok || !isLost() {
+		return false
+	}
+
+	// A message that other middleware has already acked won't be redelivered, so it has to be
+	// processed now.
+	if a.IsAcked() {
+		return false
+	}
+
+	// An in-memory broker may have passed on another arrival's context. It's then the other message
+	// that is lost, and refusing this one would have it redelivered forever.
+	isOwnContext := a.Ctx.Value(arrivalKey{}) == nil
+	return isOwnContext
 }
 
-// positionOf returns the metadata that lets a dead letter keep the key and the position of its record.
-func positionOf(ctx context.Context) map[string]string {
-	position, _ := ctx.Value(contract.PositionKey).(map[string]string)
-	return position
+// Line returns the subscriber's key queue for the message's ordering key. It returns nil unless the
+// message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey. a may be nil.
+func (a *Arrival) Line() contract.OrderedLine {
+	if a == nil {
+		return nil
+	}
+
+	keyQueue, _ := a.Ctx.Value(contract.LineKey{}).(contract.OrderedLine)
+	return keyQueue
 }
 
-// KeepOnNack asks a subscriber that drops nacked messages to keep this one, because its handler has not failed.
+// KeepOnNack asks a subscriber that drops nacked messages to keep this one, because its handler
+// hasn't failed.
 func KeepOnNack(ctx context.Context) {
 	if keep, ok := ctx.Value(contract.KeepKey{}).(contract.KeepFunc); ok {
 		keep()
 	}
 }
 
-// Slot is the place of a message among those that its subscriber delivers at once. The methods of a nil Slot do nothing.
+// Slot is the unit of a subscriber's concurrency limit that a message occupies. The methods of a
+// nil Slot do nothing.
 type Slot contract.SlotFunc
 
-// SlotOf returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey.
+// These are the arguments of a [contract.SlotFunc].
+const (
+	slotNeeded    = true
+	slotNotNeeded = false
+)
+
+// SlotOf returns a message's slot, for a batch to lend out. It returns nil unless the message comes
+// from kafkamessage.Parallel or amqpmessage.ParallelByKey.
 func SlotOf(ctx context.Context) Slot {
 	if slot, ok := ctx.Value(contract.BatchSlotKey{}).(contract.SlotFunc); ok {
 		return slot
 	}
+
 	slot, _ := ctx.Value(contract.SlotKey{}).(contract.SlotFunc)
 	return slot
 }
 
-// Lend lets the subscriber deliver another message.
+// Lend lets the subscriber use the slot to deliver another message.
 func (s Slot) Lend() {
 	if s != nil {
-		s(false)
+		s(slotNotNeeded)
 	}
 }
 
-// TakeBack takes the next free slot, so that the subscriber delivers no further message in it. It does not wait for that, because the
-// messages that have the slots may be waiting for this one, as in middleware that limits concurrency.
+// TakeBack undoes Lend by occupying the next slot that becomes free. It doesn't wait for that,
+// because the messages that hold the slots may be waiting for this one, for example in middleware
+// that limits concurrency.
 func (s Slot) TakeBack() {
 	if s != nil {
-		go s(true)
+		go s(slotNeeded)
 	}
 }
 
-// Line returns nil unless the message comes from kafkamessage.Parallel or amqpmessage.ParallelByKey. The arrival may be nil.
-func (a *Arrival) Line() contract.OrderedLine {
-	if a == nil {
-		return nil
+// isRevoked reports whether ctx was canceled because another consumer now owns the message.
+func isRevoked(ctx context.Context) bool {
+	var cause contract.Revocation
+	if !errors.As(context.Cause(ctx), &cause) {
+		return false
 	}
-	line, _ := a.Ctx.Value(contract.LineKey{}).(contract.OrderedLine)
-	return line
+	return cause.Revoked()
+}
+
+// positionOf returns the key and position of a message's Kafka record as metadata, or nil if the
+// subscriber doesn't provide them.
+func positionOf(ctx context.Context) map[string]string {
+	position, _ := ctx.Value(contract.PositionKey).(map[string]string)
+	return position
 }

@@ -1,167 +1,160 @@
-// Package inbound follows a message as the broker sees it, whatever outer middleware does to the message and its context.
+// Package inbound tracks a message as the broker sees it, no matter what outer middleware does to
+// the message or its context.
+//
+// "Outer middleware" is any middleware that runs between the router and ours, such as Watermill's
+// Retry, Timeout and PoisonQueue.
 package inbound
 
 import (
 	"context"
-	"maps"
 	"sync/atomic"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 	"github.com/watermill-idempotency/idempotency/internal/core/pause"
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Arrival is a message as it came from the broker. Outer middleware may have replaced it by a copy, which the router does not
-// ack, or changed its context.
+// Arrival is a message as the broker delivered it. By the time our middleware runs, outer
+// middleware may have changed the message's context, or replaced the message with a copy that the
+// router doesn't ack.
+//
+// An outer Retry calls our middleware several times for one message, so the Arrival also holds the
+// state that has to survive between those calls.
 type Arrival struct {
 	Msg *message.Message
-	// Ctx ends when the broker wants the message back.
+
+	// Ctx is canceled when the broker wants the message back.
 	Ctx context.Context //nolint:containedctx // It lasts as long as the message.
-	At  time.Time
-	// Subscription has given the message to [Receive]. It is nil without Install.
+
+	// At is when the message arrived.
+	At time.Time
+
+	// Subscription is where the message came from. It's nil without Install.
 	Subscription Subscription
+
 	Shutdown
-	// Pause is nil unless the handler obeys pauses.
+
+	// Pause is nil unless the handler can be paused.
 	Pause *pause.Switch
-	// HasTriedBatch lasts over the calls of an outer Retry, so that a bad event breaks only one batch.
+
+	// HasTriedBatch reports whether the event has been offered to a batch. It keeps a bad event
+	// from breaking another batch each time an outer Retry calls.
 	HasTriedBatch atomic.Bool
-	// HasRetried reports whether an error of the handler has used a retry, in any call of an outer Retry.
+
+	// HasRetried reports whether a handler error has used up one of our retries, in this call or an
+	// earlier one.
 	HasRetried atomic.Bool
-	// HasFailed reports whether an outer Retry has got an error for the message before.
+
+	// HasFailed reports whether we've already returned an error for the message to outer
+	// middleware.
 	HasFailed atomic.Bool
 
-	// outer is the context that outer middleware gets. It is nil without Install.
-	outer context.Context //nolint:containedctx // It lasts as long as the message.
-	// timeout is that of an outer middleware.Timeout, or 0.
+	// outerCtx is the context that [Receive] gave outer middleware. It's nil without Install.
+	outerCtx context.Context //nolint:containedctx // It lasts as long as the message.
+
+	// timeout is the duration of an outer middleware.Timeout, or 0 if there is none.
 	timeout time.Duration
 
-	// halfDone is the answer to an outer Retry after [fault.ErrHalfDone]. Another attempt would repeat its writes or be a duplicate.
-	halfDone error
-	// permanent is the answer to an outer Retry after a permanent error of the event permanentID.
-	permanent   error
-	permanentID string
+	// These fields hold the errors for [Arrival.FinalError].
+	halfDoneErr      error
+	permanentErr     error
+	permanentEventID string
 }
 
-// Subscription is where a message came from.
+// Subscription is the source of a handler's messages.
 type Subscription interface {
 	// SubscriberID returns the subscriber ID of a handler.
 	SubscriberID(handler string) (string, error)
-	// Delivered is called after each delivery that had a subscriber ID.
+
+	// Delivered is called after each delivery that got as far as having a subscriber ID.
 	Delivered(ctx context.Context, subscriberID string)
 }
 
+// arrivalKey finds a message's *[Arrival]. [Receive] sets it, and [Received], [IsSameArrival] and
+// [Arrival.IsLost] read it. It can't be an argument, because the router and outer middleware pass
+// on nothing but the message.
 type arrivalKey struct{}
 
 func newArrival(msg *message.Message) *Arrival {
 	return &Arrival{Msg: msg, Ctx: msg.Context(), At: time.Now()}
 }
 
-// Receive records the arrival of a message, and gives outer middleware a context that does not end. Otherwise middleware.Retry returns
-// an error without calling this middleware when the router closes, and PoisonQueue takes a healthy message.
+// Receive records a message's arrival before any middleware sees it. ctx is the subscription's
+// context.
+//
+// It also gives the message a context that is never canceled. Otherwise, when the router closes, an
+// outer Retry would return an error without calling our middleware, and a PoisonQueue would
+// dead-letter a healthy message.
 func Receive(ctx context.Context, subscription Subscription, shutdown Shutdown, msg *message.Message) {
-	if a, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && a.Msg == msg {
+	if existing, ok := msg.Context().Value(arrivalKey{}).(*Arrival); ok && existing.Msg == msg {
 		return
 	}
+
 	a := newArrival(msg)
-	a.Subscription, a.Shutdown, a.Pause = subscription, shutdown, pause.From(ctx)
-	// The subscriber of watermill-redisstream resends a copy without a context.
+	a.Subscription = subscription
+	a.Shutdown = shutdown
+	a.Pause = pause.From(ctx)
+
+	// watermill-redisstream redelivers a copy that has no context, so fall back to the
+	// subscription's cancellation.
 	if a.Ctx.Done() == nil {
-		a.Ctx = endingContext{a.Ctx, ctx}
+		a.Ctx = endingContext{values: a.Ctx, Context: ctx}
 	}
-	a.outer = context.WithValue(context.WithoutCancel(a.Ctx), arrivalKey{}, a)
-	msg.SetContext(a.outer) //nolint:contextcheck // The message has its own context.
+
+	a.outerCtx = context.WithValue(context.WithoutCancel(a.Ctx), arrivalKey{}, a)
+	msg.SetContext(a.outerCtx) //nolint:contextcheck // The message has its own context.
 }
 
-// endingContext has the values of one context and ends with another.
-type endingContext struct {
-	values          context.Context //nolint:containedctx // It is a context itself.
-	context.Context                 //nolint:containedctx // It is a context itself.
-}
-
-// Value implements context.Context.
-func (c endingContext) Value(key any) any { return c.values.Value(key) }
-
-// AfterFunc saves package context a goroutine for each context that is derived from c.
-func (c endingContext) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.Context, f) }
-
-// ArrivalOf returns the arrival that [Receive] has recorded, or else a new one. It undoes [Arrival.PrepareDeadLetter], so call it
-// before you read the message's context.
+// ArrivalOf returns the arrival that [Receive] recorded for msg, or a new one if there is none. It
+// also restores the context that [Arrival.PrepareDeadLetter] replaced, so call it before reading
+// the message's context.
 func ArrivalOf(msg *message.Message) *Arrival {
-	if failed, ok := msg.Context().(deadLetterContext); ok {
-		msg.SetContext(failed.timed)
+	if replaced, ok := msg.Context().(deadLetterContext); ok {
+		msg.SetContext(replaced.original)
 	}
+
 	if a := Received(msg.Context()); a != nil {
 		return a
 	}
 	return newArrival(msg)
 }
 
-// Received returns the arrival that [Receive] has recorded for the message that ctx belongs to, or nil.
+// Received returns the arrival that [Receive] recorded for the message that ctx belongs to, or nil
+// if there is none.
 func Received(ctx context.Context) *Arrival {
 	a, ok := ctx.Value(arrivalKey{}).(*Arrival)
-	// An in-memory broker may pass on the context, and so the arrival, of the handler that published the message.
-	if !ok || message.HandlerNameFromCtx(a.Ctx) != message.HandlerNameFromCtx(ctx) { //nolint:contextcheck // It only compares values.
+	if !ok {
+		return nil
+	}
+
+	// An in-memory broker may pass on the context of the handler that published the message,
+	// including that handler's arrival.
+	arrivalHandler := message.HandlerNameFromCtx(a.Ctx) //nolint:contextcheck // It only reads a value.
+	if arrivalHandler != message.HandlerNameFromCtx(ctx) {
 		return nil
 	}
 	return a
 }
 
-// IsSameArrival reports whether two contexts belong to one message from the broker.
-func IsSameArrival(a, b context.Context) bool { return a.Value(arrivalKey{}) == b.Value(arrivalKey{}) }
-
-// IsAcked reports whether the broker has its ack already.
-func (a *Arrival) IsAcked() bool { return wait.IsClosed(a.Msg.Acked()) }
-
-// IsNacked reports whether the message has gone back to the broker.
-func (a *Arrival) IsNacked() bool { return wait.IsClosed(a.Msg.Nacked()) }
-
-// MayExit reports whether the router could close without another call of its publisher's Close, which waits for background work.
-func (a *Arrival) MayExit(ctx context.Context) bool {
-	if a.Closing == nil {
-		return message.HandlerNameFromCtx(ctx) != ""
-	}
-	return wait.IsClosed(a.Closing) || compat.HasNilPublisher(ctx)
+// IsSameArrival reports whether two contexts belong to the same message from the broker. It's also
+// true if neither has a recorded arrival.
+func IsSameArrival(a, b context.Context) bool {
+	return a.Value(arrivalKey{}) == b.Value(arrivalKey{})
 }
 
-// RememberHalfDone saves the error of a handler that committed part of its work. If an outer Retry passes the message on again,
-// [Arrival.FinalError] returns this error, so that the handler does not repeat those writes.
-func (a *Arrival) RememberHalfDone(err error) { a.halfDone = err }
-
-// RememberPermanent saves an error that no retry can cure, for [Arrival.FinalError]. It applies to one event only, because outer
-// middleware may split a message into several.
-func (a *Arrival) RememberPermanent(eventID string, err error) {
-	a.permanent, a.permanentID = err, eventID
+// IsAcked reports whether the broker's message has been acked.
+func (a *Arrival) IsAcked() bool {
+	return wait.IsClosed(a.Msg.Acked())
 }
 
-// FinalError returns the error that an outer Retry gets again without another attempt, or nil.
-func (a *Arrival) FinalError(eventID func() string) error {
-	if a.permanent != nil && eventID() == a.permanentID {
-		return a.permanent
-	}
-	return a.halfDone
+// IsNacked reports whether the broker's message has been nacked.
+func (a *Arrival) IsNacked() bool {
+	return wait.IsClosed(a.Msg.Nacked())
 }
 
-// deadLetterContext never ends. If an outer Retry calls again, the message gets its timed context back.
-type deadLetterContext struct {
-	context.Context                 //nolint:containedctx // It is a context itself.
-	timed           context.Context //nolint:containedctx // It is a context itself.
-}
-
-// PrepareDeadLetter makes the message fit for PoisonQueue, which writes to its metadata and publishes with its context.
-// middleware.Timeout would leave that context cancelled.
-func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
-	if position := positionOf(a.Ctx); msg.Metadata == nil || position != nil {
-		metadata := message.Metadata{}
-		maps.Copy(metadata, msg.Metadata)
-		maps.Copy(metadata, position)
-		msg.Metadata = metadata
-	}
-	ctx := msg.Context()
-	_, isTimed := ctx.Deadline()
-	if message.HandlerNameFromCtx(ctx) != "" && !isInHandler && (isTimed || a.outer != nil && ctx.Done() != nil) {
-		msg.SetContext(deadLetterContext{context.WithoutCancel(ctx), ctx})
-	}
+// isInstalled reports whether the message came through [Receive], which only happens with Install.
+func (a *Arrival) isInstalled() bool {
+	return a.outerCtx != nil
 }

@@ -3,175 +3,159 @@ package inbound
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
-	"github.com/ThreeDotsLabs/watermill/message"
-
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
-	"github.com/watermill-idempotency/idempotency/internal/core/limits"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Deadlines decides when the contexts of a delivery end. The broker, the router and outer middleware each have a deadline.
+// Deadlines decides when a delivery's contexts are canceled. Three parties can cancel a message's
+// context, and each needs different treatment:
+//
+//   - When the broker's ack deadline passes, we stop waiting and retrying, but let a running
+//     handler finish. The redelivery will wait for the claim and be skipped as a duplicate.
+//   - When the router shuts down, a running handler gets a grace period.
+//   - An outer middleware.Timeout limits each attempt, but not how long a message is held.
+//
+// Telling them apart takes the [Arrival] that Install records. Without it, [directAttempt] has to
+// approximate.
 type Deadlines struct {
-	// Ctx ends when the broker wants the message back. handlerCtx stays alive after the broker's ack deadline.
-	Ctx, handlerCtx context.Context //nolint:containedctx // They last as long as the delivery.
-	arrival         *Arrival
-	maxHold         time.Duration
-	slow            SlowHandlers
+	// Ctx is canceled when the broker wants the message back.
+	Ctx context.Context //nolint:containedctx // It lasts as long as the delivery.
+
+	// handlerCtx is the parent of the handler's contexts. It survives the broker's ack deadline.
+	handlerCtx context.Context //nolint:containedctx // It lasts as long as the delivery.
+
+	arrival *Arrival
+	maxHold time.Duration
+	slow    SlowHandlers
 }
 
-// SlowHandlers learns of handlers that outlast the broker's deadline.
+// SlowHandlers is told about handlers that run past the broker's ack deadline.
 type SlowHandlers interface {
 	SlowHandler(handler, subscriberID string)
 }
 
-// Deadlines derives two contexts from ctx, one for the delivery and one for its handler. Call cancel when the delivery ends.
-// caller is nil unless the handler is nested in another.
-func (a *Arrival) Deadlines(ctx context.Context, caller *handlerctx.Context, maxHold time.Duration, slow SlowHandlers) (Deadlines, context.CancelFunc) {
-	delivery, handler, cancel := a.contexts(ctx, caller)
-	return Deadlines{Ctx: delivery, handlerCtx: handler, arrival: a, maxHold: maxHold, slow: slow}, cancel
+// Deadlines derives a delivery's contexts from ctx, the message's context as our middleware
+// received it. caller is nil unless the handler was called by another protected handler. Call the
+// returned function when the delivery ends.
+func (a *Arrival) Deadlines(
+	ctx context.Context,
+	caller *handlerctx.Context,
+	maxHold time.Duration,
+	slow SlowHandlers,
+) (Deadlines, context.CancelFunc) {
+	d := Deadlines{Ctx: ctx, handlerCtx: ctx, arrival: a, maxHold: maxHold, slow: slow}
+	if !a.isInstalled() {
+		return d, func() {}
+	}
+
+	// If outer middleware hasn't touched the context, the broker's own context will do.
+	if ctx == a.outerCtx {
+		d.Ctx = a.Ctx
+		return d, func() {}
+	}
+
+	handlerCtx := a.extractTimeout(ctx)
+	deliveryCtx, cancel := a.withBrokerCancel(handlerCtx, caller)
+	d.Ctx = deliveryCtx
+	d.handlerCtx = handlerCtx
+	return d, cancel
 }
 
-// Timeout returns the duration of an outer middleware.Timeout, or 0.
-func (d *Deadlines) Timeout() time.Duration { return d.arrival.timeout }
+// Timeout returns the duration of an outer middleware.Timeout, or 0 if there is none.
+func (d *Deadlines) Timeout() time.Duration {
+	return d.arrival.timeout
+}
 
-// contexts returns two contexts with the values of ctx. The one of the delivery ends when the broker wants the message back, and
-// the one of its handler does not. Both ignore the timeout of outer middleware, which must not end the hold of a message.
-func (a *Arrival) contexts(ctx context.Context, caller *handlerctx.Context) (delivery, handler context.Context, cancel context.CancelFunc) {
-	if a.outer == nil {
-		return ctx, ctx, func() {}
+// IsRecalled reports whether Ctx has ended because the broker wants the message back.
+func (d *Deadlines) IsRecalled() bool {
+	if errors.Is(d.Ctx.Err(), context.Canceled) {
+		return true
 	}
-	if ctx == a.outer {
-		return a.Ctx, ctx, func() {}
+
+	// Without Install, an expired deadline could just as well come from outer middleware.
+	return d.Ctx.Err() != nil && d.arrival.isInstalled()
+}
+
+// AttemptContext returns the contexts for one attempt. Claim the event with claimCtx, call
+// newHandlerCtx once the claim has succeeded, and call cancel when the attempt ends.
+//
+// The claim and the handler each get the full timeout, so that neither an outage nor waiting for a
+// connection eats into the handler's time.
+func (d *Deadlines) AttemptContext(
+	subscriberID string,
+) (claimCtx context.Context, newHandlerCtx func() context.Context, cancel func()) {
+	if !d.arrival.isInstalled() {
+		attempt := newDirectAttempt(d)
+		return d.Ctx, attempt.newHandlerCtx, attempt.end
 	}
-	if deadline, ok := ctx.Deadline(); ok {
-		// The first call sets the timeout, because an outer Retry may call again when little time is left.
-		if a.timeout == 0 {
-			// The timeout counts from the arrival, because an outer Throttle may have used most of it.
-			a.timeout = deadline.Sub(a.At)
-		}
-		ctx = context.WithoutCancel(ctx)
+
+	attempt := newInstalledAttempt(d, subscriberID)
+	return attempt.newClaimCtx(), attempt.newHandlerCtx, attempt.end
+}
+
+// Within returns a context that has this message's values but is canceled with attemptCtx. It's for
+// the events in a batch, which share one attempt.
+func (d *Deadlines) Within(attemptCtx context.Context) context.Context {
+	return endingContext{values: d.handlerCtx, Context: attemptCtx}
+}
+
+// extractTimeout removes the deadline that outer middleware has put on ctx, if any, and saves it as
+// the timeout for each attempt.
+func (a *Arrival) extractTimeout(ctx context.Context) context.Context {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return ctx
 	}
+
+	// Keep the first value, because an outer Retry may call again when little time is left. Measure
+	// from the arrival, because an outer Throttle may already have used most of the time.
+	if a.timeout == 0 {
+		a.timeout = deadline.Sub(a.At)
+	}
+	return context.WithoutCancel(ctx)
+}
+
+// withBrokerCancel derives a context from ctx that is also canceled when the broker wants the
+// message back.
+func (a *Arrival) withBrokerCancel(
+	ctx context.Context,
+	caller *handlerctx.Context,
+) (context.Context, context.CancelFunc) {
 	if ctx.Done() == nil && caller == nil {
-		return endingContext{ctx, a.Ctx}, ctx, func() {}
+		return endingContext{values: ctx, Context: a.Ctx}, func() {}
 	}
-	delivery, end := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.Ctx, func() {
-		// A nested handler is part of its caller's work, so it may still begin during the caller's grace.
+
+	deliveryCtx, cancel := context.WithCancel(ctx)
+	stopWatching := context.AfterFunc(a.Ctx, func() {
+		// A nested handler is part of its caller's work, so it may still start during the caller's
+		// grace period.
 		if caller != nil {
 			<-caller.Done()
 		}
-		end()
+		cancel()
 	})
-	return delivery, ctx, func() { stop(); end() }
-}
 
-// IsRecalled reports whether Ctx ended because the broker wants the message back. Without Install, a deadline may also be that of
-// outer middleware.
-func (d *Deadlines) IsRecalled() bool {
-	return errors.Is(d.Ctx.Err(), context.Canceled) || d.Ctx.Err() != nil && d.arrival.outer != nil
-}
-
-// AttemptContext returns the context of a claim, and onClaimed returns that of its handler. Each gets the whole timeout, so that
-// neither an outage nor the wait for a connection uses up the handler's time.
-func (d *Deadlines) AttemptContext(subscriberID string) (claiming context.Context, onClaimed func() context.Context, cancel func()) {
-	if d.arrival.outer == nil {
-		return d.withoutInstall()
+	return deliveryCtx, func() {
+		stopWatching()
+		cancel()
 	}
-	ctx, outlast, end := d.untimed(subscriberID)
-	timeout := d.arrival.timeout
-	if timeout <= 0 {
-		return ctx, func() context.Context { outlast(); return ctx }, end
-	}
-	claiming, stopClaiming := context.WithTimeout(ctx, timeout)
-	stopHandling := func() {}
-	return claiming, func() (handling context.Context) {
-		outlast()
-		handling, stopHandling = context.WithTimeout(ctx, timeout) //nolint:gosec // The returned cancel calls it.
-		return handling
-	}, func() { stopHandling(); stopClaiming(); end() }
 }
 
-// withoutInstall knows only the message's deadline, so it moves that by the time that the claim took. It cannot see the router, so
-// each cancellation of a router's message may be a shutdown.
-func (d *Deadlines) withoutInstall() (claiming context.Context, onClaimed func() context.Context, cancel func()) {
-	deadline, isTimed := d.Ctx.Deadline()
-	left, stop := time.Until(deadline), func() {}
-	// A nested handler shares the grace of its caller.
-	hasGrace := d.Ctx.Done() != nil && message.HandlerNameFromCtx(d.Ctx) != "" && handlerctx.From(d.Ctx) == nil
-	return d.Ctx, func() context.Context {
-		if !isTimed && !hasGrace || d.IsRecalled() {
-			return d.Ctx
-		}
-		handling, end := detached(d.Ctx, isTimed, left)
-		detach := context.AfterFunc(d.Ctx, func() {
-			if hasGrace && !isRevoked(d.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
-				wait.Sleep(handling, limits.ShutdownGrace)
-			}
-			if d.IsRecalled() {
-				end()
-			}
-		})
-		stop = func() { detach(); end() }
-		return handling
-	}, func() { stop() }
+// endingContext takes its values from one context, and its deadline and cancellation from the
+// embedded one.
+type endingContext struct {
+	values          context.Context //nolint:containedctx // It is a context itself.
+	context.Context                 //nolint:containedctx // It is a context itself.
 }
 
-// detached returns a context with the values of ctx that does not end with it.
-func detached(ctx context.Context, isTimed bool, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if isTimed {
-		return context.WithTimeout(context.WithoutCancel(ctx), timeout)
-	}
-	return context.WithCancel(context.WithoutCancel(ctx))
+// Value implements context.Context.
+func (c endingContext) Value(key any) any {
+	return c.values.Value(key)
 }
 
-// untimed returns a context that ends when the broker wants the message back, until outlast is called. The handler may take longer than
-// that, because the redelivery waits for the claim and is a duplicate.
-func (d *Deadlines) untimed(subscriberID string) (ctx context.Context, outlast, cancel func()) {
-	handling, end := context.WithCancel(d.handlerCtx)
-	var outlasts atomic.Bool
-	stop := context.AfterFunc(d.Ctx, func() {
-		if outlasts.Load() {
-			d.outlastBroker(handling, subscriberID)
-		}
-		end()
-	})
-	// AfterFunc runs in the background, so a quick claim could overtake it.
-	endIfRecalled := func() {
-		if d.Ctx.Err() != nil {
-			end()
-		}
-	}
-	endIfRecalled()
-	return handling, func() { outlasts.Store(true); endIfRecalled() }, func() { stop(); end() }
-}
-
-// Within returns a context with the values of this message, for a handler that shares the attempt of another.
-func (d *Deadlines) Within(attempt context.Context) context.Context {
-	return endingContext{d.handlerCtx, attempt}
-}
-
-// outlastBroker waits until the handler has returned, or has had the grace of a shutdown or the longest hold.
-func (d *Deadlines) outlastBroker(handling context.Context, subscriberID string) {
-	if isRevoked(d.arrival.Ctx) { //nolint:contextcheck // Only the broker's context has the cause.
-		return
-	}
-	// A closing router may end the message's context first. So the log line waits a moment, and a short hold does not cut the grace.
-	noticed, limit := time.After(limits.Noticeable), time.After(max(d.maxHold, limits.ShutdownGrace))
-	for {
-		select {
-		case <-noticed:
-			if !d.arrival.Pause.IsOn() && !wait.IsClosed(d.arrival.Closing) {
-				d.slow.SlowHandler(message.HandlerNameFromCtx(handling), subscriberID)
-			}
-		case <-handling.Done():
-			return
-		case <-d.arrival.overdue:
-			return
-		case <-limit:
-			return
-		}
-	}
+// AfterFunc lets package context propagate cancellation without starting a goroutine for each
+// context derived from c.
+func (c endingContext) AfterFunc(f func()) (stop func() bool) {
+	return context.AfterFunc(c.Context, f)
 }

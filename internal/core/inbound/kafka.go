@@ -9,30 +9,62 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// KafkaKeyType returns the type of watermill-kafka's context keys, or nil. Its own subscriber shows them only to context.WithValue.
+// KafkaKeyType returns the type of watermill-kafka's context keys, or nil if ctx has none. Package
+// parking needs the type to save a record's key and position, and to restore them for a retry.
+//
+// The type is private to watermill-kafka. kafkamessage's subscriber reveals it on request, but
+// Watermill's own subscriber only ever passes its keys to context.WithValue, so we have to read
+// them from package context's private fields. If Go changes those fields, nothing is found, and
+// events parked from that subscriber lose their record key and position.
 func KafkaKeyType(ctx context.Context) reflect.Type {
 	if keyType := reflect.TypeOf(ctx.Value(contract.KafkaKey{})); IsKafkaKey(keyType) {
 		return keyType
 	}
+
 	current := reflect.ValueOf(ctx)
 	for range limits.MaxWrappers {
-		if current = reflect.Indirect(current); current.Kind() != reflect.Struct || current.NumField() == 0 {
-			break
+		current = reflect.Indirect(current)
+		if current.Kind() != reflect.Struct || current.NumField() == 0 {
+			return nil
 		}
-		if current.Type().String() == "context.valueCtx" {
-			if key := current.FieldByName("key"); key.Kind() == reflect.Interface && IsKafkaKey(key.Elem().Type()) {
-				return key.Elem().Type()
-			}
+
+		if keyType := storedKeyType(current); IsKafkaKey(keyType) {
+			return keyType
 		}
-		// The first field of a context leads to its parent.
-		if current = current.Field(0); current.Kind() == reflect.Interface {
-			current = current.Elem()
-		}
+		current = parentContext(current)
 	}
 	return nil
 }
 
-// IsKafkaKey reports whether this is the type of watermill-kafka's context keys.
+// IsKafkaKey reports whether keyType, which may be nil, is the type of watermill-kafka's context
+// keys.
 func IsKafkaKey(keyType reflect.Type) bool {
-	return keyType != nil && keyType.Kind() == reflect.Int && strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-kafka/")
+	if keyType == nil || keyType.Kind() != reflect.Int {
+		return false
+	}
+	return strings.HasPrefix(keyType.PkgPath(), "github.com/ThreeDotsLabs/watermill-kafka/")
+}
+
+// storedKeyType returns the type of the key in a struct that context.WithValue created, or nil for
+// any other struct.
+func storedKeyType(ctxStruct reflect.Value) reflect.Type {
+	if ctxStruct.Type().String() != "context.valueCtx" {
+		return nil
+	}
+
+	key := ctxStruct.FieldByName("key")
+	if key.Kind() != reflect.Interface {
+		return nil
+	}
+	return key.Elem().Type()
+}
+
+// parentContext returns the first field of a context's struct, which by convention leads to its
+// parent.
+func parentContext(ctxStruct reflect.Value) reflect.Value {
+	parent := ctxStruct.Field(0)
+	if parent.Kind() == reflect.Interface {
+		return parent.Elem()
+	}
+	return parent
 }

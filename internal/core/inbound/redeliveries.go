@@ -11,75 +11,105 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Redeliveries remembers events that came back to this process after a nack, so that they do not spin, or not silently.
+// Redeliveries tracks events that keep coming back to this process after a nack, so that the
+// middleware can slow such a loop down and report it. The zero value is ready to use, and it is
+// safe for concurrent use.
 type Redeliveries struct {
-	mu     sync.Mutex
+	mu     sync.Mutex // guards events
 	events map[event.Key]redelivery
 }
 
+// redelivery describes an unbroken series of failed deliveries of one event.
 type redelivery struct {
+	// times counts the deliveries after the first.
 	times int
+
+	// since is when the first delivery failed.
 	since time.Time
-	// isStuck reports whether the event has been redelivered for longer than [limits.NoProgress].
+
+	// isStuck reports whether the series has lasted longer than [limits.NoProgress].
 	isStuck bool
-	// acked and nacked belong to the last delivery.
-	acked, nacked <-chan struct{}
-	// spent counts the calls of [Redeliveries.SpendRetry].
+
+	// acked and nacked are the channels of the latest delivery's message.
+	acked  <-chan struct{}
+	nacked <-chan struct{}
+
+	// spent counts the calls to [Redeliveries.SpendRetry].
 	spent int
 }
 
-// spentRetries is 0 after a dead letter, because a person may send that again.
-func (e redelivery) spentRetries() int {
-	if wait.IsClosed(e.acked) {
-		return 0
-	}
-	return e.spent
-}
-
-// Count notes a delivery that failed. It returns how often the event has come back, and whether that has just become too long.
+// Count records a failed delivery. It returns how many times the event has been redelivered.
+// gotStuck is true once per series, when the event has been coming back for longer than
+// [limits.NoProgress].
 func (r *Redeliveries) Count(key event.Key, msg *message.Message) (times int, gotStuck bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	// Starting over when the map is full keeps its memory bounded.
 	if r.events == nil || len(r.events) >= limits.MaxRedelivered {
 		r.events = make(map[event.Key]redelivery)
 	}
-	e := r.events[key]
-	switch {
-	// An outer Retry may call twice for one delivery.
-	case e.nacked == msg.Nacked():
-		return e.times, false
-	// The count begins again if a dead-letter queue took the last delivery.
-	case !wait.IsClosed(e.nacked):
-		e = redelivery{times: -1, since: time.Now(), spent: e.spentRetries()}
+	entry := r.events[key]
+
+	// An outer Retry can make the same delivery fail more than once.
+	isSameDelivery := entry.nacked == msg.Nacked()
+	if isSameDelivery {
+		return entry.times, false
 	}
-	wasStuck := e.isStuck
-	e.times, e.isStuck = e.times+1, time.Since(e.since) > limits.NoProgress
-	e.acked, e.nacked = msg.Acked(), msg.Nacked()
-	r.events[key] = e
-	return e.times, e.isStuck && !wasStuck
+
+	if wait.IsClosed(entry.nacked) {
+		entry.times++
+	} else {
+		// Without an earlier nack, a new series begins. That's the case on the first failure, or if
+		// a dead-letter queue took the last delivery.
+		entry = redelivery{since: time.Now(), spent: entry.spentRetries()}
+	}
+
+	wasStuck := entry.isStuck
+	entry.isStuck = time.Since(entry.since) > limits.NoProgress
+	entry.acked = msg.Acked()
+	entry.nacked = msg.Nacked()
+	r.events[key] = entry
+
+	return entry.times, entry.isStuck && !wasStuck
 }
 
-// SpendRetry notes that the broker has taken back a message during its retries, after [Redeliveries.Count]. If each redelivery got all
-// retries, an event whose retries outlast the broker's ack deadline would never reach a dead-letter queue.
+// SpendRetry records that the broker took a message back while it was being retried. Call it after
+// [Redeliveries.Count].
+//
+// If every redelivery got a full set of retries, an event whose retries take longer than the
+// broker's ack deadline would never reach a dead-letter queue.
 func (r *Redeliveries) SpendRetry(key event.Key) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if e, ok := r.events[key]; ok {
-		e.spent++
-		r.events[key] = e
+
+	if entry, ok := r.events[key]; ok {
+		entry.spent++
+		r.events[key] = entry
 	}
 }
 
-// SpentRetries returns how many retries the earlier deliveries of an event have used up.
+// SpentRetries returns how many retries an event's earlier deliveries have used up.
 func (r *Redeliveries) SpentRetries(key event.Key) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	return r.events[key].spentRetries()
 }
 
-// Forget notes a delivery that succeeded.
+// Forget discards an event's history, for example because a delivery has succeeded.
 func (r *Redeliveries) Forget(key event.Key) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	delete(r.events, key)
+}
+
+func (r redelivery) spentRetries() int {
+	// A failed message that was acked went to a dead-letter queue. If an operator replays it, it
+	// should get all of its retries again.
+	if wait.IsClosed(r.acked) {
+		return 0
+	}
+	return r.spent
 }

@@ -1,0 +1,206 @@
+package inbound
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// installedAttempt manages the contexts of one attempt when the middleware was added with Install.
+// If the broker recalls the message, by canceling its context, while the event is being claimed,
+// the attempt is canceled at once. If the handler has already started, it gets time to finish.
+type installedAttempt struct {
+	deadlines    *Deadlines
+	subscriberID string
+
+	// timeout applies to the claim and the handler separately, and only if it's positive.
+	timeout time.Duration
+
+	// ctx is the parent of the claim's and the handler's contexts.
+	ctx context.Context //nolint:containedctx // It lasts as long as the attempt.
+
+	hasHandlerStarted atomic.Bool
+
+	cancel       context.CancelFunc
+	stopWatching func() bool
+
+	// cancelClaim and cancelHandler are nil until the respective timeout has started.
+	cancelClaim   context.CancelFunc
+	cancelHandler context.CancelFunc
+}
+
+func newInstalledAttempt(d *Deadlines, subscriberID string) *installedAttempt {
+	ctx, cancel := context.WithCancel(d.handlerCtx)
+	a := &installedAttempt{
+		deadlines:    d,
+		subscriberID: subscriberID,
+		timeout:      d.arrival.timeout,
+		ctx:          ctx,
+		cancel:       cancel,
+	}
+	a.stopWatching = context.AfterFunc(d.Ctx, a.onRecall)
+	return a
+}
+
+func (a *installedAttempt) newClaimCtx() context.Context {
+	a.cancelIfRecalled()
+	if a.timeout <= 0 {
+		return a.ctx
+	}
+
+	ctx, cancel := context.WithTimeout(a.ctx, a.timeout)
+	a.cancelClaim = cancel
+	return ctx
+}
+
+func (a *installedAttempt) newHandlerCtx() context.Context {
+	a.hasHandlerStarted.Store(true)
+	a.cancelIfRecalled()
+	if a.timeout <= 0 {
+		return a.ctx
+	}
+
+	ctx, cancel := context.WithTimeout(a.ctx, a.timeout)
+	a.cancelHandler = cancel
+	return ctx
+}
+
+// end cancels all of the attempt's contexts.
+func (a *installedAttempt) end() {
+	if a.cancelHandler != nil {
+		a.cancelHandler()
+	}
+	if a.cancelClaim != nil {
+		a.cancelClaim()
+	}
+	a.stopWatching()
+	a.cancel()
+}
+
+// cancelIfRecalled cancels the attempt if the broker already wants the message back. We can't leave
+// this to onRecall, because it runs in its own goroutine and a quick claim could overtake it.
+func (a *installedAttempt) cancelIfRecalled() {
+	if a.deadlines.Ctx.Err() != nil {
+		a.cancel()
+	}
+}
+
+// onRecall runs when the broker wants the message back.
+func (a *installedAttempt) onRecall() {
+	// A handler gets no extra time if another consumer already owns its message.
+	if a.hasHandlerStarted.Load() && !isRevoked(a.deadlines.arrival.Ctx) {
+		a.waitForHandler()
+	}
+	a.cancel()
+}
+
+// waitForHandler waits until the attempt has ended, a shutdown's grace period is over, or the
+// maximum hold time has passed.
+func (a *installedAttempt) waitForHandler() {
+	d := a.deadlines
+
+	// A closing router may cancel the message's context just before we learn of the shutdown. So we
+	// wait a moment before calling the handler slow, and never give up sooner than the grace
+	// period.
+	reportSlow := time.After(limits.Noticeable)
+	giveUp := time.After(max(d.maxHold, limits.ShutdownGrace))
+
+	for {
+		select {
+		case <-reportSlow:
+			isAckDeadline := !d.arrival.Pause.IsOn() && !wait.IsClosed(d.arrival.Closing)
+			if isAckDeadline {
+				d.slow.SlowHandler(message.HandlerNameFromCtx(a.ctx), a.subscriberID)
+			}
+		case <-a.ctx.Done():
+			return
+		case <-d.arrival.graceExpired:
+			return
+		case <-giveUp:
+			return
+		}
+	}
+}
+
+// directAttempt manages the handler's context for one attempt when the middleware is used without
+// Install.
+//
+// All it has to go on is the message's context. It extends that context's deadline by the time the
+// claim took, and since it can't see the router, it treats any cancellation of a router's message
+// as a possible shutdown.
+type directAttempt struct {
+	deadlines *Deadlines
+
+	// timeout is the time that was left before the claim. It's only valid if hasTimeout is true.
+	timeout    time.Duration
+	hasTimeout bool
+
+	hasGracePeriod bool
+
+	// cancel and stopWatching are nil unless the handler has been given its own context.
+	cancel       context.CancelFunc
+	stopWatching func() bool
+}
+
+func newDirectAttempt(d *Deadlines) *directAttempt {
+	deadline, hasDeadline := d.Ctx.Deadline()
+	return &directAttempt{
+		deadlines:      d,
+		timeout:        time.Until(deadline),
+		hasTimeout:     hasDeadline,
+		hasGracePeriod: needsGracePeriod(d.Ctx),
+	}
+}
+
+func (a *directAttempt) newHandlerCtx() context.Context {
+	d := a.deadlines
+	needsOwnContext := a.hasTimeout || a.hasGracePeriod
+	if !needsOwnContext || d.IsRecalled() {
+		return d.Ctx
+	}
+
+	handlerCtx, cancel := a.detachedContext()
+	a.cancel = cancel
+	a.stopWatching = context.AfterFunc(d.Ctx, func() {
+		//nolint:contextcheck // Only the broker's context has the cause.
+		if a.hasGracePeriod && !isRevoked(d.Ctx) {
+			wait.Sleep(handlerCtx, limits.ShutdownGrace)
+		}
+		if d.IsRecalled() {
+			cancel()
+		}
+	})
+	return handlerCtx
+}
+
+// end cancels the handler's context.
+func (a *directAttempt) end() {
+	if a.stopWatching != nil {
+		a.stopWatching()
+		a.cancel()
+	}
+}
+
+// detachedContext returns a context that has the message's values and a fresh timeout, and isn't
+// canceled along with the message's context.
+func (a *directAttempt) detachedContext() (context.Context, context.CancelFunc) {
+	ctx := context.WithoutCancel(a.deadlines.Ctx)
+	if a.hasTimeout {
+		return context.WithTimeout(ctx, a.timeout)
+	}
+	return context.WithCancel(ctx)
+}
+
+// needsGracePeriod reports whether a handler should keep running for a while after ctx is canceled.
+func needsGracePeriod(ctx context.Context) bool {
+	canRouterCancel := ctx.Done() != nil && message.HandlerNameFromCtx(ctx) != ""
+
+	// A nested handler shares its caller's grace period.
+	return canRouterCancel && handlerctx.From(ctx) == nil
+}

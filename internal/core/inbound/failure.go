@@ -1,0 +1,68 @@
+package inbound
+
+import (
+	"context"
+	"maps"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+)
+
+// RememberHalfDone saves the error of a handler that committed part of its work, for
+// [Arrival.FinalError]. Another attempt would either repeat those writes or be skipped as a
+// duplicate.
+func (a *Arrival) RememberHalfDone(err error) {
+	a.halfDoneErr = err
+}
+
+// RememberPermanent saves an error that no retry can fix, for [Arrival.FinalError]. The error only
+// applies to the given event, because outer middleware may split one message into several.
+func (a *Arrival) RememberPermanent(eventID string, err error) {
+	a.permanentErr = err
+	a.permanentEventID = eventID
+}
+
+// FinalError returns the saved error to give an outer Retry that calls again, or nil if the event
+// may have another attempt. It only calls eventID if a permanent error has been saved.
+func (a *Arrival) FinalError(eventID func() string) error {
+	if a.permanentErr != nil && eventID() == a.permanentEventID {
+		return a.permanentErr
+	}
+	return a.halfDoneErr
+}
+
+// PrepareDeadLetter gets a failed message ready for an outer PoisonQueue, which writes to the
+// message's metadata and publishes it with its context. isInHandler reports whether that context
+// comes from another protected handler, in which case it's left alone.
+func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
+	// PoisonQueue can't write to nil metadata, and the dead letter should keep its record's
+	// position.
+	position := positionOf(a.Ctx)
+	if msg.Metadata == nil || position != nil {
+		metadata := message.Metadata{}
+		maps.Copy(metadata, msg.Metadata)
+		maps.Copy(metadata, position)
+		msg.Metadata = metadata
+	}
+
+	ctx := msg.Context()
+	_, hasDeadline := ctx.Deadline()
+	isOnRouter := message.HandlerNameFromCtx(ctx) != ""
+	if !isOnRouter || isInHandler {
+		return
+	}
+
+	// Middleware such as Timeout cancels its context on the way out, before PoisonQueue publishes.
+	// With Install, any cancelable context must have come from such middleware.
+	mayBeCanceled := hasDeadline || (a.isInstalled() && ctx.Done() != nil)
+	if mayBeCanceled {
+		msg.SetContext(deadLetterContext{Context: context.WithoutCancel(ctx), original: ctx})
+	}
+}
+
+// deadLetterContext is a failed message's context with the cancellation removed. If an outer Retry
+// calls again, [ArrivalOf] puts the original back.
+type deadLetterContext struct {
+	context.Context //nolint:containedctx // It is a context itself.
+
+	original context.Context //nolint:containedctx // It is a context itself.
+}
