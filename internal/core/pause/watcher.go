@@ -13,63 +13,101 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/wait"
 )
 
-// Watcher looks for the pauses of one middleware's handlers. It logs those that a handler does not obey, because only this log can
-// name the instance that goes on.
+// Watcher watches for pauses of one middleware's handlers.
+//
+// A handler that can be paused gets a [Switch] from [Watcher.Obey]. For the other handlers,
+// [Watcher.Listen] logs when they ignore a pause, since only an instance's own log can tell the
+// operator which instance is still running.
 type Watcher struct {
 	Store  Store
 	Logger watermill.LoggerAdapter
 
-	// handlers maps subscriber IDs to *handler.
+	// handlers maps subscriber IDs to *handlerState.
 	handlers sync.Map
 }
 
-type handler struct {
-	obeys atomic.Bool
-	// These describe the last look of a handler that does not obey.
-	lookedAt  atomic.Pointer[time.Time]
+// handlerState is what a [Watcher] knows about one handler.
+type handlerState struct {
+	hasSwitch atomic.Bool
+
+	// checkedAt and wasPaused describe the latest check for an ignored pause.
+	checkedAt atomic.Pointer[time.Time]
 	wasPaused atomic.Bool
 }
 
-// Obey follows the pause of a handler until ctx ends, and returns a context for [Subscribe]. It waits a moment for the first answer,
-// so that a handler that is not paused subscribes before its router reports that it runs.
+// Obey polls for a pause of the handler until ctx is canceled, and returns the context to pass to
+// [Subscribe].
 func (w *Watcher) Obey(ctx context.Context, subscriberID string) context.Context {
-	w.handler(subscriberID).obeys.Store(true)
-	s := &Switch{subscriberID: subscriberID, store: w.Store, logger: w.Logger.With(watermill.LogFields{"subscriber": subscriberID})}
-	first := s.begin(ctx, unknown)
-	go s.watch(ctx)
-	wait.ClosesWithin(first.ctx.Done(), limits.PauseInterval)
+	w.stateOf(subscriberID).hasSwitch.Store(true)
+
+	s := &Switch{
+		subscriberID: subscriberID,
+		store:        w.Store,
+		logger:       w.Logger.With(watermill.LogFields{"subscriber": subscriberID}),
+	}
+	initial := s.beginPhase(ctx, stateUnknown)
+	go s.poll(ctx)
+
+	// Wait briefly for the first poll, so that a handler that isn't paused has subscribed by the
+	// time its router reports that it's running.
+	wait.ClosesWithin(initial.ctx.Done(), limits.PauseInterval)
+
 	return context.WithValue(ctx, switchKey{}, s)
 }
 
-// Listen looks for an ignored pause in the background, if the last look is old. So an idle handler costs no query.
+// Listen is an [event.Listener] that occasionally checks, in the background, whether a handler is
+// ignoring a pause. The checks are triggered by processed events, so an idle handler costs no
+// queries.
 func (w *Watcher) Listen(_ context.Context, result event.Result) {
 	if result.Outcome != event.Processed {
 		return
 	}
-	h := w.handler(result.SubscriberID)
-	last := h.lookedAt.Load()
-	if h.obeys.Load() || last != nil && time.Since(*last) < limits.PauseGrace {
+
+	handler := w.stateOf(result.SubscriberID)
+	lastCheck := handler.checkedAt.Load()
+	if handler.hasSwitch.Load() {
 		return
 	}
-	// The first event only starts the clock, so that short processes and tests send no query.
-	if now := time.Now(); h.lookedAt.CompareAndSwap(last, &now) && last != nil {
-		go w.look(result.SubscriberID, h) //nolint:contextcheck,gosec // The query outlasts the message.
+	if lastCheck != nil && time.Since(*lastCheck) < limits.PauseGrace {
+		return
 	}
+
+	now := time.Now()
+	swapped := handler.checkedAt.CompareAndSwap(lastCheck, &now)
+	if !swapped {
+		// A concurrent event got here first.
+		return
+	}
+	if lastCheck == nil {
+		// The first event only starts the clock, so that short-lived processes and tests never send
+		// the query.
+		return
+	}
+
+	go w.logIfPaused(result.SubscriberID, handler) //nolint:contextcheck,gosec // The query outlasts the message.
 }
 
-func (w *Watcher) handler(subscriberID string) *handler {
-	h, ok := w.handlers.Load(subscriberID)
+func (w *Watcher) stateOf(subscriberID string) *handlerState {
+	handler, ok := w.handlers.Load(subscriberID)
 	if !ok {
-		h, _ = w.handlers.LoadOrStore(subscriberID, &handler{})
+		handler, _ = w.handlers.LoadOrStore(subscriberID, &handlerState{})
 	}
-	return h.(*handler) //nolint:forcetypeassert // Nothing else is stored.
+	return handler.(*handlerState) //nolint:forcetypeassert // Nothing else is stored.
 }
 
-func (w *Watcher) look(subscriberID string, h *handler) {
-	// The handler's events report the trouble of the database.
-	is, err := isPaused(context.Background(), w.Store, subscriberID)
-	if err == nil && !h.wasPaused.Swap(is) && is {
-		w.Logger.Error("idempotency: the handler is paused, but this instance goes on; stop it, or use WithPause and Install", nil,
-			watermill.LogFields{"subscriber": subscriberID})
+// logIfPaused logs an error, once per pause, if a handler that is still processing events should be
+// paused.
+func (w *Watcher) logIfPaused(subscriberID string, handler *handlerState) {
+	isPaused, err := queryPaused(context.Background(), w.Store, subscriberID)
+	if err != nil {
+		// The handler's events report database problems themselves.
+		return
+	}
+
+	wasPaused := handler.wasPaused.Swap(isPaused)
+	if isPaused && !wasPaused {
+		const line = "idempotency: the handler is paused, but this instance goes on; " +
+			"stop it, or use WithPause and Install"
+		w.Logger.Error(line, nil, watermill.LogFields{"subscriber": subscriberID})
 	}
 }

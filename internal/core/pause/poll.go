@@ -1,0 +1,88 @@
+package pause
+
+import (
+	"context"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// poll keeps the switch and this instance's heartbeat up to date until ctx is canceled.
+func (s *Switch) poll(ctx context.Context) {
+	var heartbeat event.Key
+	wasBlocked := false
+
+	for ctx.Err() == nil {
+		err := s.refreshState(ctx)
+		if err == nil {
+			heartbeat = s.renewHeartbeat(ctx, heartbeat)
+		}
+
+		// Only log an error that keeps the handler waiting. If the handler is active, its events
+		// report database problems themselves.
+		isBlocked := err != nil && s.IsOn() && ctx.Err() == nil
+		if isBlocked && !wasBlocked {
+			const line = "idempotency: cannot read whether the handler is paused, so it waits; check the database"
+			s.logger.Error(line, err, nil)
+		}
+		wasBlocked = isBlocked
+
+		wait.Sleep(ctx, limits.PauseInterval)
+	}
+}
+
+// refreshState sets the switch to the stored state. If the query fails, the switch stays as it is.
+func (s *Switch) refreshState(ctx context.Context) error {
+	isPaused, err := queryPaused(ctx, s.store, s.subscriberID)
+	if err != nil {
+		return err
+	}
+
+	previous := s.phase.Load().state
+	switch {
+	case isPaused && previous != statePaused:
+		s.beginPhase(ctx, statePaused)
+		s.logger.Info("idempotency: the handler is paused; to start it, run idempotency resume", nil)
+
+	case !isPaused && previous != stateActive:
+		s.beginPhase(ctx, stateActive)
+		if previous == statePaused {
+			s.logger.Info("idempotency: the handler is resumed", nil)
+		}
+	}
+	return nil
+}
+
+// renewHeartbeat writes a new heartbeat if the handler is paused but still running events, and
+// deletes the previous one. It returns the new heartbeat's key, or the zero key if none was needed.
+//
+// An operator must not undo a handler's work until it has really stopped, and needs the heartbeats
+// because its open transactions aren't visible. An instance that crashes leaves its heartbeat
+// behind, which is harmless since only recent ones count.
+func (s *Switch) renewHeartbeat(ctx context.Context, previous event.Key) event.Key {
+	var next event.Key
+	err := callStore(ctx, func(ctx context.Context) error {
+		if s.IsOn() && s.running.Load() > 0 {
+			next = newHeartbeatKey(s.subscriberID)
+			if err := s.store.Save(ctx, next); err != nil {
+				return err
+			}
+		}
+
+		if previous == (event.Key{}) {
+			return nil
+		}
+		return s.store.Delete(ctx, previous)
+	})
+
+	// A failure is normal on SQLite, where the running event holds the only write lock. The CLI
+	// waits for that lock instead of relying on heartbeats.
+	if err != nil && ctx.Err() == nil {
+		s.logger.Info("idempotency: cannot note in the database whether events of a paused handler still run",
+			watermill.LogFields{"err": err.Error()})
+	}
+	return next
+}
