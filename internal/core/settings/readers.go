@@ -13,56 +13,83 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/logs"
 )
 
-// reader is the subscription of a handler to a topic.
+// reader is one handler's subscription to a topic. Two readers compete if they share a queue or
+// consumer group, so that each gets only some of the events.
 type reader struct {
 	Handler
+
 	sub    message.Subscriber
 	topic  string
 	source compat.Source
-	// ended is the Err of the subscription's context, because a stopped handler may be replaced before it has left the list.
-	ended func() error
+
+	// ctxErr is the Err method of the subscription's context. Readers are unregistered
+	// asynchronously, so a stopped handler may still be listed when its replacement subscribes.
+	ctxErr func() error
 }
 
-// readers belongs to the process, because handlers that compete often have a middleware or a router each.
+// readers lists the subscriptions whose source is known. It's global because competing handlers
+// often each have their own middleware or router.
 var readers struct {
-	sync.Mutex
+	mu  sync.Mutex // guards all
 	all []*reader
 }
 
-// join lists the reader until ctx ends. It returns a reader that takes a part of its events, or nil.
-func (r *reader) join(ctx context.Context) (competitor *reader) {
+// register lists r until ctx is canceled. It returns a reader that competes with r, or nil if there
+// is none.
+func (r *reader) register(ctx context.Context) (competitor *reader) {
 	if r.source == (compat.Source{}) {
 		return nil
 	}
-	readers.Lock()
-	defer readers.Unlock()
+
+	readers.mu.Lock()
+	defer readers.mu.Unlock()
+
 	readers.all = append(readers.all, r)
-	context.AfterFunc(ctx, r.leave)
+	context.AfterFunc(ctx, r.unregister)
+
 	for _, other := range readers.all {
-		// Readers with equal IDs are instances of one handler, or are both unprotected.
-		if other.source == r.source && other.SubscriberID != r.SubscriberID && other.ended() == nil {
+		if r.competesWith(other) {
 			return other
 		}
 	}
 	return nil
 }
 
-func (r *reader) leave() {
-	readers.Lock()
-	defer readers.Unlock()
+func (r *reader) unregister() {
+	readers.mu.Lock()
+	defer readers.mu.Unlock()
+
 	readers.all = slices.DeleteFunc(readers.all, func(other *reader) bool { return other == r })
 }
 
-func logCompetition(r, other *reader) {
-	if !r.isProtected() {
-		r, other = other, r
+// competesWith reports whether other is still running and takes events away from r. Readers with
+// the same subscriber ID don't count, since they're either instances of one handler or both
+// unprotected.
+func (r *reader) competesWith(other *reader) bool {
+	return other.source == r.source && other.SubscriberID != r.SubscriberID && other.ctxErr() == nil
+}
+
+// logCompetition reports two competing readers. At least one of them is protected, and only that
+// one is sure to have a logger.
+func logCompetition(newer, older *reader) {
+	if newer.isProtected() {
+		newer.logCompetitor(older)
+	} else {
+		older.logCompetitor(newer)
 	}
+}
+
+func (r *reader) logCompetitor(other *reader) {
+	// The router wraps each handler's subscriber separately, so only package parking can pass us
+	// the same subscriber twice. That case keeps the label that it has in released versions.
 	label := logs.CompetingHandlers
-	// The router wraps the subscriber of each handler, so only parking can pass the same one twice. That case has a released label.
-	if r.topic == other.topic && reflect.ValueOf(r.sub).Comparable() && r.sub == other.sub {
+	sharesSubscriber := r.topic == other.topic && reflect.ValueOf(r.sub).Comparable() && r.sub == other.sub
+	if sharesSubscriber {
 		label = logs.SharedSubscriber
 	}
-	r.log(logs.Mistake(label, string(label)+"; if they do the same work, keep only one; "+
-		"otherwise, give the newer one its own consumer group or queue, as docs/guides/handlers.md#add-a-handler shows"),
-		fmt.Errorf("handlers %q and %q both read %s", r.Name, other.Name, r.source.Name))
+
+	line := string(label) + "; if they do the same work, keep only one; " +
+		"otherwise, give the newer one its own consumer group or queue, as docs/guides/handlers.md#add-a-handler shows"
+	reason := fmt.Errorf("handlers %q and %q both read %s", r.Name, other.Name, r.source.Name)
+	r.log(logs.Mistake(label, line), reason)
 }

@@ -30,11 +30,11 @@ func TestCompetitors(t *testing.T) {
 			var log logtest.Log
 			shared := &struct{ message.Subscriber }{}
 			read := func(ctx context.Context, handler string) {
-				r := &reader{Handler: Handler{SubscriberID: handler}, sub: shared, source: compat.Source{Name: t.Name()}, ended: ctx.Err}
+				r := &reader{Handler: Handler{SubscriberID: handler}, sub: shared, source: compat.Source{Name: t.Name()}, ctxErr: ctx.Err}
 				if handler != "" {
 					r.Logger = log.Logger()
 				}
-				if competitor := r.join(ctx); competitor != nil {
+				if competitor := r.register(ctx); competitor != nil {
 					logCompetition(r, competitor)
 				}
 			}

@@ -1,4 +1,5 @@
-// Package settings logs the settings of a subscriber with which a protected handler loses events.
+// Package settings warns at startup about subscriber settings that can make a protected handler
+// lose events.
 package settings
 
 import (
@@ -12,51 +13,89 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/compat"
 )
 
-// Handler is the handler that subscribes. If it is not protected, it has no SubscriberID and needs no Logger.
+// Handler describes the handler that is subscribing. An unprotected handler has no SubscriberID and
+// doesn't need a Logger.
 type Handler struct {
-	Name, SubscriberID string
-	Logger             watermill.LoggerAdapter
+	Name         string
+	SubscriberID string
+	Logger       watermill.LoggerAdapter
 }
 
+func (h Handler) isProtected() bool {
+	return h.SubscriberID != ""
+}
+
+// handlerKey finds the [Handler] in a subscription's context. [Check] sets it for the calls to
+// Check in nested wrappers. It can't be an argument, because it has to pass through Watermill's
+// Subscriber interface.
 type handlerKey struct{}
 
-// Check logs the settings of sub, and returns the context for its Subscribe. The handler counts as subscribed until ctx ends.
+// Check logs any of sub's settings that can lose events, and returns the context to pass to
+// sub.Subscribe. The handler counts as subscribed until ctx is canceled.
 //
-// Each of the library's wrappers calls Check, and has a [compat.Boundary]. So only the innermost call sees the settings, and nothing is
-// logged twice. That call takes the handler from the context, because it may belong to a middleware that leaves the handler out.
-func Check(ctx context.Context, h Handler, sub message.Subscriber, topic string) context.Context {
-	if outer, ok := ctx.Value(handlerKey{}).(Handler); ok && (outer.isProtected() || !h.isProtected()) {
-		h = outer
-	}
+// Each of the library's subscriber wrappers calls Check, so the calls may be nested. Nothing is
+// logged twice, because a wrapper's [compat.Boundary] hides the settings from all but the innermost
+// call.
+func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic string) context.Context {
+	handler = resolveHandler(ctx, handler)
 	found := compat.SettingsOf(sub, topic)
-	r := &reader{Handler: h, sub: sub, topic: topic, source: found.Source, ended: ctx.Err}
-	if h.isProtected() {
-		r.logLosses(found)
+	r := &reader{
+		Handler: handler,
+		sub:     sub,
+		topic:   topic,
+		source:  found.Source,
+		ctxErr:  ctx.Err,
 	}
-	if competitor := r.join(ctx); competitor != nil {
+
+	if handler.isProtected() {
+		r.logUnsafeSettings(found)
+	}
+
+	competitor := r.register(ctx)
+	if competitor != nil {
 		logCompetition(r, competitor)
 		ctx = context.WithValue(ctx, contract.CompetesKey{}, true)
 	}
-	return context.WithValue(ctx, handlerKey{}, h)
+
+	return context.WithValue(ctx, handlerKey{}, handler)
 }
 
-func (h Handler) isProtected() bool { return h.SubscriberID != "" }
+// resolveHandler chooses between the caller's description of the handler and one from an outer call
+// to Check. The outer one wins unless only the caller protects the handler, because the innermost
+// call may come from a middleware that leaves the handler out.
+func resolveHandler(ctx context.Context, own Handler) Handler {
+	outer, ok := ctx.Value(handlerKey{}).(Handler)
+	if !ok {
+		return own
+	}
 
-// logLosses notes no mistake in the wiring, because each of these settings may be deliberate.
-func (r *reader) logLosses(s compat.Settings) {
+	if outer.isProtected() || !own.isProtected() {
+		return outer
+	}
+	return own
+}
+
+// logUnsafeSettings logs each setting that can lose events. Any of them may be deliberate, so they
+// don't count as wiring mistakes, which would raise an alert.
+func (r *reader) logUnsafeSettings(s compat.Settings) {
 	if s.HasNoGroup {
-		r.log("the subscriber has no consumer group; set ConsumerGroup, as docs/guides/kafka.md#an-existing-subscriber shows",
+		r.log("the subscriber has no consumer group; set ConsumerGroup, "+
+			"as docs/guides/kafka.md#an-existing-subscriber shows",
 			errors.New("without one, Kafka does not remember which events are unfinished when the service stops"))
 	}
+
 	if s.StartsAtNewest {
 		r.log("the subscriber starts at OffsetNewest; commit the group's offsets, and then set OffsetOldest, "+
 			"as docs/guides/kafka.md#an-existing-subscriber shows",
 			errors.New("it skips the events of each partition without an offset, such as those of a new topic"))
 	}
+
 	if s.DropsNacked {
-		r.log("the subscriber has NoRequeueOnNack; turn that off, and let parking.Wrap or a PoisonQueue take failed events",
+		r.log("the subscriber has NoRequeueOnNack; "+
+			"turn that off, and let parking.Wrap or a PoisonQueue take failed events",
 			errors.New("at a shutdown or in an outage, RabbitMQ drops healthy events or makes dead letters of them"))
 	}
+
 	if s.HasTransientQueue {
 		r.log("the queue does not survive a restart; replace it with a durable one that has a fixed name, "+
 			"as docs/guides/rabbitmq.md#replace-a-queue shows",
@@ -65,5 +104,6 @@ func (r *reader) logLosses(s compat.Settings) {
 }
 
 func (r *reader) log(line string, reason error) {
-	r.Logger.Error("idempotency: "+line, reason, watermill.LogFields{"handler": r.Name, "subscriber": r.SubscriberID, "topic": r.topic})
+	fields := watermill.LogFields{"handler": r.Name, "subscriber": r.SubscriberID, "topic": r.topic}
+	r.Logger.Error("idempotency: "+line, reason, fields)
 }

@@ -1,10 +1,14 @@
-// Package suspects names the events that may have killed the last process, before their handlers run again. A process cannot log its
-// own death, and a line for each event would cost too much.
+// Package suspects helps an operator find the event that keeps crashing a process. A process can't
+// log its own death, and logging every event would cost too much, so we log only the likely
+// culprits, just before their handlers run.
 //
-// An event that kills the process is never acked, so it comes first after the restart, perhaps behind duplicates. Duplicates do not reach
-// the handler, so each handler names only the first event that it runs. A parked event is named if its last retry never ended.
+// An event that kills the process is never acked, so it's redelivered first after the restart,
+// possibly behind some duplicates. Duplicates don't reach the handler, which makes the first event
+// that each handler runs a suspect. A parked event is a suspect if its previous retry never
+// finished.
 //
-// If a handler gets several events at once, the first one may be innocent. A person then lets events run one by one, and each is named.
+// If a handler processes events concurrently, its first event may be innocent. The operator can
+// then make events run one at a time, and every event is logged.
 package suspects
 
 import (
@@ -17,60 +21,89 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// Prefix begins each log line, so that one search finds them all. Healthy starts have such lines, so they must not sound like an alarm.
+// Prefix starts each of this package's log lines, so that one search finds them all. A healthy
+// startup logs these lines too, so they must not sound alarming.
 const Prefix = "idempotency: handler starts "
 
-// Log follows the deliveries of one middleware. It is safe for concurrent use.
+// Log logs the suspects among one middleware's events. It is safe for concurrent use.
 type Log struct {
-	logger watermill.LoggerAdapter
-	// namesAll logs each run of a handler, whether its event is a suspect or not.
-	namesAll bool
+	logger         watermill.LoggerAdapter
+	logsEveryEvent bool
 
-	mu      sync.Mutex
+	// mu guards started and retries.
+	mu sync.Mutex
+
+	// started holds the subscriptions whose first event has been logged.
 	started map[subscription]bool
-	// retries has the parked events that are being retried. The value is true for a suspect that no line has named yet.
+
+	// retries holds the parked events that are being retried. The value is true for a suspect that
+	// hasn't been logged yet.
 	retries map[event.Key]bool
 }
 
-type subscription struct{ subscriberID, topic string }
-
-// New returns the log of a process that has just started.
-func New(logger watermill.LoggerAdapter, namesAll bool) *Log {
-	return &Log{logger: logger, namesAll: namesAll, started: make(map[subscription]bool), retries: make(map[event.Key]bool)}
+type subscription struct {
+	subscriberID string
+	topic        string
 }
 
-// Arrived notes the retry of a parked event, which must not take the place of the broker's first event.
-func (l *Log) Arrived(ctx context.Context, info event.Info) {
-	if ticket, ok := ctx.Value(parked.HooksKey{}).(parked.Hooks); ok && ticket.Retry() != nil {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.retries[info.Key] = ticket.Retry().Abandoned > 0
+// New returns a Log for a process that has just started. If logsEveryEvent is true, every run of a
+// handler is logged, whether or not its event is a suspect.
+func New(logger watermill.LoggerAdapter, logsEveryEvent bool) *Log {
+	return &Log{
+		logger:         logger,
+		logsEveryEvent: logsEveryEvent,
+		started:        make(map[subscription]bool),
+		retries:        make(map[event.Key]bool),
 	}
 }
 
-// Starting must be called before a handler runs. A batch is named as a whole, because any of its events may be the culprit.
-func (l *Log) Starting(info event.Info, eventIDs ...string) {
-	// The lock covers the line, so that no later event can kill the process before it is written.
+// Arrived checks a message's parking hooks to see whether it's the retry of a parked event. A retry
+// must not be mistaken for the first event from the broker.
+func (l *Log) Arrived(ctx context.Context, info event.Info) {
+	hooks, ok := ctx.Value(parked.HooksKey{}).(parked.Hooks)
+	if !ok || hooks.Retry() == nil {
+		return
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	l.retries[info.Key] = hooks.Retry().Abandoned > 0
+}
+
+// Starting logs an event if it's a suspect, and must be called before the handler runs. For a
+// batch, it logs all of the event IDs, since any of them may be the culprit.
+func (l *Log) Starting(info event.Info, eventIDs ...string) {
+	// Hold the lock while logging, so that a later event can't kill the process before the line is
+	// written.
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	sub := subscription{subscriberID: info.SubscriberID, topic: info.Topic}
 	isSuspect, isRetry := l.retries[info.Key]
-	switch s := (subscription{info.SubscriberID, info.Topic}); {
-	case l.namesAll:
+
+	switch {
+	case l.logsEveryEvent:
 		l.logger.Info(Prefix+"an event", info.BatchFields(eventIDs))
+
 	case isSuspect:
 		l.retries[info.Key] = false
 		l.logger.Info(Prefix+"a parked event whose last retry never ended", info.BatchFields(eventIDs))
-	case !isRetry && !l.started[s]:
-		l.started[s] = true
+
+	case !isRetry && !l.started[sub]:
+		l.started[sub] = true
 		l.logger.Info(Prefix+"its first event", info.BatchFields(eventIDs))
 	}
 }
 
-// Listen is an [event.Listener] that forgets a retry when it ends.
-func (l *Log) Listen(_ context.Context, r event.Result) {
-	if r.Outcome != event.Retried {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		delete(l.retries, r.Key)
+// Listen is an [event.Listener] that forgets a parked event's retry after its last attempt.
+func (l *Log) Listen(_ context.Context, result event.Result) {
+	if result.Outcome == event.Retried {
+		return
 	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	delete(l.retries, result.Key)
 }

@@ -7,36 +7,49 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/core/limits"
 )
 
-// rolledBack has the events whose writes were rolled back, until one of their attempts commits.
-type rolledBack struct {
-	mu     sync.Mutex
-	events map[event.Key]bool
-}
-
-// Ended logs a retry that has probably been stopped by a mark that the failed attempt left in memory. The handler may have another
-// reason to do nothing, so the line raises no alert.
+// Ended is called when an attempt's transaction ends. It reports a retry that commits without
+// running any statement, even though a failed attempt had written something.
+//
+// That usually means the failed attempt left something in memory, such as a cache entry, that made
+// the retry skip its work. The handler may have another reason to do nothing, so the line doesn't
+// raise an alert.
 func (l *Listener) Ended(info event.Info, writes event.Writes, isCommitted bool) {
-	if !isCommitted && writes == event.HasWritten {
-		l.rolledBack.add(info.Key)
+	if !isCommitted {
+		if writes == event.HasWritten {
+			l.rolledBack.add(info.Key)
+		}
+		return
 	}
-	if isCommitted && l.rolledBack.take(info.Key) && writes == event.NoStatement {
+
+	wasRolledBack := l.rolledBack.remove(info.Key)
+	if wasRolledBack && writes == event.NoStatement {
 		l.Logger.Info("idempotency: retry committed without a statement, although the failed attempt had written; "+
 			"if a throttle or a cache stopped it, the writes are lost, so change those in AfterCommit", info.Fields())
 	}
 }
 
-func (r *rolledBack) add(key event.Key) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.events == nil || len(r.events) >= limits.MaxRedelivered {
-		r.events = make(map[event.Key]bool)
-	}
-	r.events[key] = true
+// eventSet is a set of events that bounds its memory by starting over when it's full.
+type eventSet struct {
+	mu     sync.Mutex // guards events
+	events map[event.Key]bool
 }
 
-func (r *rolledBack) take(key event.Key) (wasThere bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	defer delete(r.events, key)
-	return r.events[key]
+func (s *eventSet) add(key event.Key) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.events == nil || len(s.events) >= limits.MaxRedelivered {
+		s.events = make(map[event.Key]bool)
+	}
+	s.events[key] = true
+}
+
+// remove deletes an event, and reports whether it was in the set.
+func (s *eventSet) remove(key event.Key) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	wasPresent := s.events[key]
+	delete(s.events, key)
+	return wasPresent
 }

@@ -15,125 +15,188 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/database/unjoined"
 )
 
-// This file reports writes that miss the event's transaction.
+// This file warns about writes and messages that bypass the event's transaction. They don't commit
+// or roll back with the claim, so they can be lost or applied twice.
 
-var errUnprotected = errors.New("writes are not protected; if that is intended, name the handler in idempotency.WithUnprotectedWrites")
+var errUnprotected = errors.New("writes are not protected; " +
+	"if that is intended, name the handler in idempotency.WithUnprotectedWrites")
 
-const (
-	outerTx = "idempotency: other middleware has a transaction open that commits after the claim, so a crash can lose the event; " +
-		"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
-	neverUsed  = "idempotency: no handler has used the event's transaction yet; " + useTheTx
-	notUsedYet = "idempotency: handler has not used the event's transaction yet; " + useTheTx
-	useTheTx   = "if it has written or published, give it store.DB() and outbox.Publisher; if it never does, leave it out of Install"
-)
-
-var misses = [...]struct {
+// missWarnings holds the warning for each [handlerctx.Miss].
+var missWarnings = [...]struct {
 	label logs.Label
+	cause error
 	line  string
 }{
-	handlerctx.NoContext: {logs.NoContext, "idempotency: statement ran without the message's context, outside the event's transaction; " +
-		"pass msg.Context(), in GORM with db.WithContext"},
-	handlerctx.KeptConn: {logs.KeptConn, "idempotency: a Conn or Tx was first used without the message's context, so a retry repeats its writes; " +
-		"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin"},
-	handlerctx.OtherStore: {logs.OtherStore, "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
-		"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows"},
-	handlerctx.NoMessageContext: {logs.NoMessageContext, "idempotency: message was published without the handler's context, so it leaves before the commit; " +
-		"pass msg.Context() to its SetContext, or to your bus"},
-	handlerctx.RefusedWithoutContext: {logs.RefusedWithoutContext, "idempotency: outbox refused a message without the handler's context; " +
-		"pass msg.Context() to its SetContext, or to your bus"},
-	handlerctx.TooLate: {logs.TooLate, "idempotency: statement or message was refused, because its handler had returned, and the event counts as processed; " +
-		"wait for the goroutine in the handler, or leave the handler out of Install"},
+	handlerctx.NoContext: {
+		label: logs.NoContext,
+		cause: errUnprotected,
+		line: "idempotency: statement ran without the message's context, outside the event's transaction; " +
+			"pass msg.Context(), in GORM with db.WithContext",
+	},
+	handlerctx.KeptConn: {
+		label: logs.KeptConn,
+		cause: errUnprotected,
+		line: "idempotency: a Conn or Tx was first used without the message's context, " +
+			"so a retry repeats its writes; " +
+			"get it inside the handler, and pass msg.Context(), as with BeginTx in place of Begin",
+	},
+	handlerctx.OtherStore: {
+		label: logs.OtherStore,
+		cause: errUnprotected,
+		line: "idempotency: handler wrote through the DB of another store, so a retry repeats that write; " +
+			"use the DB of the event's store, or give each database its own handler as docs/guides/stores.md shows",
+	},
+	handlerctx.NoMessageContext: {
+		label: logs.NoMessageContext,
+		cause: errUnprotected,
+		line: "idempotency: message was published without the handler's context, so it leaves before the commit; " +
+			"pass msg.Context() to its SetContext, or to your bus",
+	},
+	handlerctx.RefusedWithoutContext: {
+		label: logs.RefusedWithoutContext,
+		cause: fault.ErrNoTx,
+		line: "idempotency: outbox refused a message without the handler's context; " +
+			"pass msg.Context() to its SetContext, or to your bus",
+	},
+	handlerctx.TooLate: {
+		label: logs.TooLate,
+		cause: fault.ErrTxEnded,
+		line: "idempotency: statement or message was refused, because its handler had returned, " +
+			"and the event counts as processed; " +
+			"wait for the goroutine in the handler, or leave the handler out of Install",
+	},
 }
 
-// writes is what a [Listener] knows about the writes of one handler.
-type writes struct {
+// writeState is what a [Listener] knows about one handler's writes.
+type writeState struct {
 	statements unjoined.Watcher
-	hasMissed  [len(misses)]atomic.Bool
+	hasMissed  [len(missWarnings)]atomic.Bool
 	hasOuterTx atomic.Bool
-	// isKnown reports whether the handler has used its transaction, or a log line has said why it does not.
-	isKnown atomic.Bool
-	// unknown counts the processed events until then.
-	unknown atomic.Int64
+
+	// isAccountedFor reports whether we know where the handler's writes go: either it has used its
+	// transaction, or a warning has explained why it doesn't.
+	isAccountedFor atomic.Bool
+
+	// eventsWithoutTx counts the events that were processed before isAccountedFor was set.
+	eventsWithoutTx atomic.Int64
 }
 
-// Handle runs the handler, and logs if it runs a statement on a store's DB without its context.
+// Handle calls run, which runs the handler, and warns if the handler uses a store's DB or the
+// outbox without passing its context.
 func (l *Listener) Handle(info event.Info, tx any, run func()) {
-	w := &l.handler(info.SubscriberID, info.Handler).writes
-	// The search for such statements is slow while a handler has them.
-	if w.hasMissed[handlerctx.NoContext].Load() || l.IsUnprotected(info.Handler) {
+	writes := &l.handler(info.SubscriberID, info.Handler).writes
+
+	// Watching slows down every statement that lacks the context, so skip it if we've already
+	// warned or the statements are deliberate.
+	if writes.hasMissed[handlerctx.NoContext].Load() || l.IsUnprotected(info.Handler) {
 		run()
 		return
 	}
-	w.statements.Watch(tx, run, func(miss handlerctx.Miss, place string) {
-		if w.isFirstMiss(miss) {
-			l.logMiss(miss, place, info.Fields())
+
+	writes.statements.Watch(tx, run, func(miss handlerctx.Miss, location string) {
+		shouldLog := writes.recordMiss(miss)
+		if shouldLog {
+			l.logMiss(miss, location, info.Fields())
 		}
 	})
 }
 
-// TxMissed logs a statement that has missed the transaction, although it had the handler's context.
+// TxMissed implements [handlerctx.Tracer]. It warns about a statement that missed the transaction
+// even though it had the handler's context.
 func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
-	// Nobody wants a statement to be refused, so no option turns that line off.
+	// Nobody has a statement refused on purpose, so WithUnprotectedWrites doesn't silence that
+	// warning.
 	isIntended := miss != handlerctx.TooLate && l.IsUnprotected(c.Handler)
-	if !isIntended && l.handler(c.Key.SubscriberID, c.Handler).writes.isFirstMiss(miss) {
+	if isIntended {
+		return
+	}
+
+	shouldLog := l.handler(c.Key.SubscriberID, c.Handler).writes.recordMiss(miss)
+	if shouldLog {
 		l.logMiss(miss, unjoined.Place(), c.Fields())
 	}
 }
 
-// TxUsed notes that the handler relies on its transaction.
-func (l *Listener) TxUsed(c *handlerctx.Context) { l.noteUse(l.handler(c.Key.SubscriberID, c.Handler)) }
+// recordMiss records a miss, and reports whether it should be logged. Each kind of miss is logged
+// once per handler.
+func (w *writeState) recordMiss(miss handlerctx.Miss) bool {
+	w.isAccountedFor.Store(true)
 
-func (l *Listener) noteUse(h *handler) {
-	l.isAnyTxUsed.Store(true)
-	h.writes.isKnown.Store(true)
-}
-
-// isFirstMiss reports whether the caller must log a miss. An outer transaction causes misses too, and has its own line.
-func (w *writes) isFirstMiss(miss handlerctx.Miss) bool {
-	w.isKnown.Store(true)
-	// A transaction that a handler begins without its context misses in both ways.
+	// Beginning a transaction without the handler's context causes both kinds of miss, and one
+	// warning is enough.
 	if miss == handlerctx.KeptConn {
 		miss = handlerctx.NoContext
 	}
-	return !w.hasMissed[miss].Swap(true) && !w.hasOuterTx.Load()
+	hasMissedBefore := w.hasMissed[miss].Swap(true)
+
+	// An outer transaction also causes misses, but it has its own warning.
+	return !hasMissedBefore && !w.hasOuterTx.Load()
 }
 
-func (l *Listener) logMiss(miss handlerctx.Miss, place string, fields watermill.LogFields) {
-	cause := errUnprotected
-	switch miss { //nolint:exhaustive // The others may be intended.
-	case handlerctx.TooLate:
-		cause = fault.ErrTxEnded
-	case handlerctx.RefusedWithoutContext:
-		cause = fault.ErrNoTx
-	}
-	l.Logger.Error(logs.Mistake(misses[miss].label, misses[miss].line), cause, fields.Add(watermill.LogFields{"statement_at": place}))
+// logMiss logs the warning for a miss. location is the file and line in the user's code.
+func (l *Listener) logMiss(miss handlerctx.Miss, location string, fields watermill.LogFields) {
+	warning := missWarnings[miss]
+	fields = fields.Add(watermill.LogFields{"statement_at": location})
+	l.Logger.Error(logs.Mistake(warning.label, warning.line), warning.cause, fields)
 }
 
-// checkOuterTx runs before the claim, which may have to wait for the connection or the locks of the outer transaction.
+// checkOuterTx warns if other middleware has opened a transaction around ours. It has to run before
+// the claim, which may block on that transaction's connection or locks.
 func (l *Listener) checkOuterTx(ctx context.Context, info event.Info) {
 	if !unjoined.HasOpenTx(ctx) || l.IsUnprotected(info.Handler) {
 		return
 	}
-	w := &l.handler(info.SubscriberID, info.Handler).writes
-	w.isKnown.Store(true)
-	if !w.hasOuterTx.Swap(true) {
-		l.Logger.Error(logs.Mistake(logs.OuterTx, outerTx), errUnprotected, info.Fields())
+
+	writes := &l.handler(info.SubscriberID, info.Handler).writes
+	writes.isAccountedFor.Store(true)
+
+	wasLogged := writes.hasOuterTx.Swap(true)
+	if !wasLogged {
+		const line = "idempotency: other middleware has a transaction open that commits after the claim, " +
+			"so a crash can lose the event; " +
+			"remove that middleware, or wrap the handler's function in it as docs/guides/one-transaction.md shows"
+		l.Logger.Error(logs.Mistake(logs.OuterTx, line), errUnprotected, info.Fields())
 	}
 }
 
-// countUnused logs a handler whose transactions have held nothing but claims. If other handlers use theirs, the service is probably
-// wired correctly, and this one only waits for a rare kind of event.
-func (l *Listener) countUnused(h *handler, r event.Result) {
-	if r.Produced > 0 {
-		l.noteUse(h)
+// checkUnusedTx warns about a handler that has processed many events without its transactions ever
+// containing more than the claim.
+func (l *Listener) checkUnusedTx(handler *handlerState, result event.Result) {
+	// Returned messages are stored in the transaction, so they count as using it.
+	if result.Produced > 0 {
+		l.recordTxUse(handler)
 	}
-	if r.Outcome != event.Processed || h.writes.isKnown.Load() || h.writes.unknown.Add(1) != limits.ManyUnused || l.IsUnprotected(r.Handler) {
+	if result.Outcome != event.Processed || handler.writes.isAccountedFor.Load() {
 		return
 	}
-	fields := watermill.LogFields{"handler": r.Handler, "subscriber": r.SubscriberID, "events": limits.ManyUnused}
+
+	events := handler.writes.eventsWithoutTx.Add(1)
+	if events == limits.ManyUnused && !l.IsUnprotected(result.Handler) {
+		l.logUnusedTx(result)
+	}
+}
+
+func (l *Listener) recordTxUse(handler *handlerState) {
+	l.isAnyTxUsed.Store(true)
+	handler.writes.isAccountedFor.Store(true)
+}
+
+func (l *Listener) logUnusedTx(result event.Result) {
+	const advice = "if it has written or published, give it store.DB() and outbox.Publisher; " +
+		"if it never does, leave it out of Install"
+	fields := watermill.LogFields{
+		"handler":    result.Handler,
+		"subscriber": result.SubscriberID,
+		"events":     limits.ManyUnused,
+	}
+
+	// If other handlers use their transactions, the service is probably wired correctly, and this
+	// handler only acts on a rare kind of event.
 	if l.isAnyTxUsed.Load() {
-		l.Logger.Info(notUsedYet, fields)
+		l.Logger.Info("idempotency: handler has not used the event's transaction yet; "+advice, fields)
 		return
 	}
-	l.Logger.Error(logs.Mistake(logs.UnusedTx, neverUsed), errUnprotected, fields)
+
+	const line = "idempotency: no handler has used the event's transaction yet; " + advice
+	l.Logger.Error(logs.Mistake(logs.UnusedTx, line), errUnprotected, fields)
 }

@@ -1,0 +1,66 @@
+package warnings
+
+import (
+	"errors"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/fault"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// checkFailureStreak warns when many different events fail in a row, which is what an outage looks
+// like if the handler doesn't wrap its errors in Unavailable. It logs once per streak.
+func (l *Listener) checkFailureStreak(handler *handlerState, result event.Result) {
+	if result.Outcome == event.Processed && handler.failures.Load() > 0 {
+		handler.failedIDs.Clear()
+		handler.failures.Store(0)
+	}
+	if result.Outcome != event.Failed {
+		return
+	}
+
+	wasLogged := handler.failures.Load() >= limits.ManyFailures
+	if wasLogged || errors.Is(result.Err, fault.ErrPermanent) {
+		return
+	}
+
+	_, isRedelivery := handler.failedIDs.LoadOrStore(result.EventID, nil)
+	if isRedelivery {
+		return
+	}
+
+	failures := handler.failures.Add(1)
+	if failures == limits.ManyFailures {
+		const line = "idempotency: many events fail in a row; " +
+			"return idempotency.Unavailable(err) if another service is down, " +
+			"or idempotency.Permanent(err) if no retry can help"
+		l.Logger.Error(line, nil, watermill.LogFields{"handler": result.Handler, "subscriber": result.SubscriberID})
+	}
+}
+
+// checkDuplicateStreak reports the first long streak of duplicates. If a user rebuilds their tables
+// from a topic but keeps the claims, every event is silently skipped. An ordinary replay looks the
+// same, so this isn't logged as an error.
+func (l *Listener) checkDuplicateStreak(result event.Result) {
+	subscriber := l.subscriber(result.SubscriberID)
+	if result.Outcome == event.Processed {
+		subscriber.duplicates.Store(0)
+	}
+	if result.Outcome != event.Duplicate {
+		return
+	}
+
+	duplicates := subscriber.duplicates.Add(1)
+	if duplicates != limits.ManyDuplicates {
+		return
+	}
+
+	wasLogged := subscriber.hasLoggedReplay.Swap(true)
+	if !wasLogged {
+		const line = "idempotency: skipping many duplicates in a row, which is normal in a replay; " +
+			"if you are rebuilding emptied tables, delete the subscriber's claims with Purge and start over"
+		l.Logger.Info(line, watermill.LogFields{"subscriber": result.SubscriberID, "duplicates": limits.ManyDuplicates})
+	}
+}
