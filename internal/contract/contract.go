@@ -1,9 +1,14 @@
-// Package contract has all that this module and the modules kafkamessage, amqpmessage and otel agree on.
+// Package contract defines everything that this module and the kafkamessage, amqpmessage and otel
+// modules expect of each other. They exchange values through contexts, because Watermill's
+// interfaces stand between them and have no room for extra arguments.
 //
-// They do not import this package, so that a service can combine any versions of them. So each module repeats what it needs in
-// its file contract.go, under the same names. The types are aliases of unnamed types, which are identical in all modules.
+// The other modules don't import this package, so that a service can combine any versions of them.
+// Instead, each one repeats the declarations it needs in its own contract.go, under the same names
+// but unexported. That works because the types are aliases of unnamed types, which are identical
+// wherever they're declared.
 //
-// Never change a declaration, because the other side would silently find nothing. Add a new key instead.
+// Never change a declaration, or a module from another release will silently find nothing in the
+// context. Add a new key instead.
 package contract
 
 import (
@@ -12,70 +17,106 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// A subscriber answers these keys in the context of a message.
+// The subscribers in kafkamessage and amqpmessage provide these keys in a message's context.
 type (
-	// SlotKey finds a [SlotFunc].
+	// SlotKey finds a [SlotFunc]. Both subscribers set it, and packages inbound and shards read it.
 	SlotKey = struct{ IdempotencySlot bool }
-	// BatchSlotKey finds the [SlotFunc] for batches, if the subscriber distinguishes their loans from those of package shards.
+
+	// BatchSlotKey finds a separate [SlotFunc] for batches. amqpmessage sets it to tell slots lent
+	// by a batch from those lent by package shards, and package inbound prefers it to [SlotKey].
 	BatchSlotKey = struct{ IdempotencyBatchSlot bool }
-	// LineKey finds an [OrderedLine].
+
+	// LineKey finds the message's key queue, an [OrderedLine]. Both subscribers set it, and package
+	// inbound reads it for batching.
 	LineKey = struct{ IdempotencyLine bool }
-	// KeepKey finds a [KeepFunc].
+
+	// KeepKey finds a [KeepFunc]. amqpmessage sets it, and package inbound reads it.
 	KeepKey = struct{ IdempotencyKeep bool }
-	// LostKey finds a [LostFunc].
+
+	// LostKey finds a [LostFunc]. Both subscribers set it, and package inbound reads it.
 	LostKey = struct{ IdempotencyLost bool }
-	// OrderKey finds the ordering key as a string, so that the message is parked with the same one.
+
+	// OrderKey finds the message's ordering key as a string. amqpmessage sets it, and package
+	// parking reads it to park the message under the same key.
 	OrderKey = struct{ IdempotencyOrder bool }
-	// KafkaKey finds one context key of watermill-kafka, from which package parking derives the others.
+
+	// KafkaKey finds one of watermill-kafka's private context keys. kafkamessage sets it, and
+	// package inbound reads it so that package parking can derive the other keys.
 	KafkaKey = struct{ IdempotencyKafka bool }
 )
 
-// PositionKey finds a map[string]string in the context of a message. The middleware adds it to the metadata of a message that fails.
-// A dead letter then keeps the key and the position of its record.
+// PositionKey finds a Kafka record's key and position, as a map[string]string, in a message's
+// context. kafkamessage sets it, and package inbound copies it to the metadata of a failed message
+// so that the dead letter keeps it.
 const PositionKey = "idempotency.position"
 
-// CapacityKey finds a [CapacityFunc], which package parking puts into the context of Subscribe.
+// CapacityKey finds a [CapacityFunc] in the context passed to Subscribe. Package parking sets it,
+// and both subscribers read it.
 type CapacityKey = struct{ IdempotencyCapacity bool }
 
-// MistakeKey finds a [MistakeFunc], which the middleware puts into the context of Subscribe.
+// MistakeKey finds a [MistakeFunc] in the context passed to Subscribe. Package install sets it, and
+// both subscribers read it.
 type MistakeKey = struct{ IdempotencyMistake bool }
 
-// CompetesKey finds true in the context of Subscribe if the middleware has logged that the subscription competes with another one.
+// CompetesKey finds true in the context passed to Subscribe if the middleware has already logged
+// that the subscription competes with another for events. Package settings sets it, and both
+// subscribers read it so that they don't log the problem again.
 type CompetesKey = struct{ IdempotencyCompetes bool }
 
-// TraceKey finds a [TraceFunc], which package otel puts into the context of a message.
+// TraceKey finds a [TraceFunc] in a message's context. Package otel sets it, and the outbox reads
+// it.
 type TraceKey = struct{ IdempotencyTrace bool }
 
-// The keys find these functions.
+// These are the functions that the keys above find.
 type (
-	// TraceFunc returns the metadata with the trace of ctx, for the outbox to store. It does not change the map that it gets.
+	// TraceFunc returns metadata with ctx's trace added, for the outbox to store. It doesn't modify
+	// the map that it's given.
 	TraceFunc = func(ctx context.Context, metadata message.Metadata) message.Metadata
-	// SlotFunc lends the place of a message among those that its subscriber delivers at once. With false, the subscriber gives the slot to
-	// another message. With true, the function waits until the message has a slot or is recalled.
+
+	// SlotFunc lends out or takes back a message's slot, the unit of the subscriber's concurrency
+	// limit that the message occupies. If isNeeded is false, the subscriber may give the slot to
+	// another message. If it's true, the call blocks until the message has a slot again or its
+	// context is canceled.
 	SlotFunc = func(isNeeded bool)
-	// KeepFunc precedes the nack of a healthy message, so that a subscriber that drops nacked messages keeps this one.
+
+	// KeepFunc is called before a healthy message is nacked, so that a subscriber that normally
+	// drops nacked messages keeps this one.
 	KeepFunc = func()
-	// LostFunc reports whether the subscriber has lost the partition or channel of a message. The middleware then does not start the handler.
+
+	// LostFunc reports whether the subscriber has lost the message's partition or channel, in which
+	// case the middleware doesn't start the handler.
 	LostFunc = func() bool
-	// CapacityFunc is called by a subscriber that delivers n messages at once. Subscriptions with equal owners share those with their
-	// retries.
+
+	// CapacityFunc is called by a subscriber to announce that it delivers up to n messages at once.
+	// All subscriptions with the same owner share that limit with the retries of their parked
+	// events.
 	CapacityFunc = func(owner message.Subscriber, n int)
-	// MistakeFunc notes the label of a mistake in the wiring for the metrics. It ignores all from a semicolon on, and returns its argument.
+
+	// MistakeFunc records a wiring mistake for the metrics, using the text before the first
+	// semicolon as its label. It returns line unchanged.
 	MistakeFunc = func(line string) string
 )
 
-// OrderedLine is a subscriber's queue of the messages with one ordering key, as one delivery sees it.
+// OrderedLine is one delivery's view of its key queue, which is the subscriber's queue of messages
+// that share an ordering key. It lets a batch contain several messages with the same key.
 type OrderedLine = interface {
-	// Invite lets the subscriber deliver the next message before this one is acked. It does nothing unless msg is the subscriber's own.
+	// Invite lets the subscriber deliver the next message in the queue before this one is acked. It
+	// does nothing unless msg is the very message that the subscriber delivered.
 	Invite(msg *message.Message, token any)
-	// Token returns what the previous message has passed to Invite. It returns nil only if all earlier messages are finished.
+
+	// Token returns the token that was passed to Invite for the previous message. It only returns
+	// nil if all earlier messages are finished.
 	Token() any
-	// Postpone says that the following nack is not a failure. The subscriber delivers the message again in order, without the broker.
+
+	// Postpone tells the subscriber that the coming nack isn't a failure. The subscriber redelivers
+	// the message in order, without involving the broker.
 	Postpone()
-	// Length returns how many messages of the ordering key the subscriber has.
+
+	// Length returns the number of messages in the queue.
 	Length() int
 }
 
-// Revocation is the cause with which a message's context ends if another consumer owns the message now. The middleware then ends the
-// handler's context, which outlasts the ack deadlines of other brokers.
+// Revocation is the cause that a message's context is canceled with when another consumer has taken
+// over the message. The middleware then cancels the handler's context too, whereas it lets a
+// handler run past an ordinary ack deadline.
 type Revocation = interface{ Revoked() bool }
