@@ -22,7 +22,7 @@ type Config struct {
 	// Schema is the unquoted name of the tables' schema, or empty for the default.
 	Schema string
 
-	// ForOperators is set for a store that doesn't write claims.
+	// ForOperators is set for a store that doesn't process events, so its role may be read-only.
 	ForOperators bool
 
 	// RequireLatest makes optional migrations mandatory.

@@ -16,8 +16,9 @@ var markPattern = regexp.MustCompile(`\{([a-zA-Z]\w*) ?([^{}]*)\}`)
 
 // Marks maps the names of marks to the SQL that replaces them. A mark is a placeholder for a part
 // of a statement that varies between databases, and is written {name} or {name argument}. The
-// argument replaces {arg} in the mark's SQL, so Marks{"bytes": "hex({arg})"} turns "{bytes
-// payload}" into "hex(payload)".
+// argument replaces {arg} in the mark's SQL, as in this example:
+//
+//	Marks{"bytes": "hex({arg})"}.Expand("{bytes payload}") // returns "hex(payload)"
 //
 // Two more marks stand for user-supplied values, which could themselves contain braces. They're
 // therefore filled in after all the others: {schema} by [In], and {shardKey} by [Bind].

@@ -16,9 +16,9 @@ type RowList [][]any
 // convert user input to it.
 type BoundSQL string
 
-// Bind replaces $1, $2 and so on in a MySQL query with the arguments as literals. A prepared
-// statement would cost another round trip, and would convert strings to the session's character
-// set, which a handler may have changed.
+// Bind replaces $1, $2 and so on in a MySQL query with the arguments as escaped literals. A
+// prepared statement would cost another round trip, and would convert strings to the session's
+// character set, which a handler may have changed.
 //
 // Bind also fills in {shardKey}. A query with that mark must take the event ID as $2; see
 // [shardKeyFromArgs].

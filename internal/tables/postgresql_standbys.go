@@ -7,12 +7,13 @@ import (
 )
 
 const (
-	// slowCommit is the duration from which a COMMIT is suspected of having been interrupted by
+	// slowCommit is how long a COMMIT must take before it's treated as possibly interrupted by
 	// pg_cancel_backend. The duration is the only clue, because the server reports the interruption
 	// as a warning, which drivers don't return.
 	slowCommit = 200 * time.Millisecond
 
-	// maxStandbyWaits limits how many times AwaitStandbys waits.
+	// maxStandbyWaits limits how many times AwaitStandbys waits. If every wait is slow, it assumes
+	// that the last one wasn't interrupted.
 	maxStandbyWaits = 5
 )
 

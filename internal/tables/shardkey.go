@@ -33,7 +33,7 @@ const (
 // PlainID is an SQL expression for a row's event ID without its shard key.
 const PlainID = `left(event_id, length(event_id) - length(substring_index(event_id, '@', -1)) - 1)`
 
-// numericVindexes lists the vindex types that accept only numbers.
+// numericVindexes lists the values of [Sharding.Vindex] that accept only numeric shard keys.
 var numericVindexes = []string{"hash", "numeric", "numeric_static_map", "reverse_bits"}
 
 // Sharding describes tables that have a shard_key column, which lets Vitess keep an event's claim
@@ -42,7 +42,7 @@ var numericVindexes = []string{"hash", "numeric", "numeric_static_map", "reverse
 // The shard key travels as a suffix of the event ID, as in "order-1@42", so any code that has the
 // event ID can find the shard. [Sharding.Suffix] creates the suffix, and [ShardKeyOf] parses it.
 type Sharding struct {
-	// ShardKey is copied from [Config]. It's nil in a store for operators.
+	// ShardKey is the function passed to WithShardKey. Only a store for operators may leave it nil.
 	ShardKey *func(msg *message.Message) string
 
 	// Keyspace is the tables' Vitess keyspace. It's empty on plain MySQL.
@@ -57,8 +57,8 @@ type Sharding struct {
 // in claims, so its format must not change.
 func (s *Sharding) Suffix(msg *message.Message) (string, error) {
 	if s.ShardKey == nil {
-		// An error here would reject the message. An empty shard key makes the claim fail instead,
-		// so the message is held.
+		// This store is for operators and can't process the message. An error here would reject the
+		// message, whereas an empty shard key makes the claim fail, so the message is held.
 		return shardKeySeparator, nil
 	}
 

@@ -87,27 +87,32 @@ func (t *Tables) runOnTarget(ctx context.Context, conn *sql.Conn, do func(conn *
 		return do(conn)
 	}
 
-	wrap := func(err error) error {
+	previous, err := switchTarget(ctx, conn, t.target)
+	if err != nil {
 		return fmt.Errorf("shard %s: %w", t.target, err)
 	}
 
-	var original sql.NullString
-	if err := conn.QueryRowContext(ctx, "select database()").Scan(&original); err != nil {
-		return wrap(err)
-	}
-	if err := useTarget(ctx, conn, t.target); err != nil {
-		return wrap(err)
-	}
-
 	if err := do(conn); err != nil {
-		return wrap(err)
+		return fmt.Errorf("shard %s: %w", t.target, err)
 	}
 
-	if err := useTarget(ctx, conn, cmp.Or(original.String, defaultTarget)); err != nil {
+	if err := useTarget(ctx, conn, previous); err != nil {
 		// The work itself succeeded, so it's enough to keep this session out of the pool.
 		t.Discard(conn)
 	}
 	return nil
+}
+
+// switchTarget points a vtgate session at target, and returns the target that it had before.
+func switchTarget(ctx context.Context, conn *sql.Conn, target string) (string, error) {
+	var previous sql.NullString
+	if err := conn.QueryRowContext(ctx, "select database()").Scan(&previous); err != nil {
+		return "", err
+	}
+	if err := useTarget(ctx, conn, target); err != nil {
+		return "", err
+	}
+	return cmp.Or(previous.String, defaultTarget), nil
 }
 
 func useTarget(ctx context.Context, conn *sql.Conn, target string) error {

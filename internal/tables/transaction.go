@@ -39,8 +39,8 @@ func runAndCommit(ctx context.Context, d Dialect, conn *sql.Conn, do func() erro
 // Rollback rolls back the transaction on conn, if there is one, even if ctx is already canceled. If
 // the rollback fails, the connection is discarded.
 func Rollback(ctx context.Context, d Dialect, conn *sql.Conn) error {
-	// A server may never respond, so a context that is still live keeps its power to interrupt the
-	// rollback. An embedded database always responds.
+	// Ignore a cancellation that has already happened. A later one must still interrupt the
+	// rollback, because a server may never respond, unlike an embedded database.
 	if ctx.Err() != nil || d.IsEmbedded() {
 		ctx = context.WithoutCancel(ctx)
 	}

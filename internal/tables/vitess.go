@@ -11,7 +11,7 @@ import (
 )
 
 // StreamResults switches a vtgate session to streaming, which lifts the limits of 10,000 rows and
-// 16 MB that a tablet otherwise puts on a result.
+// 16 MB that a tablet (a shard's server) otherwise puts on a result.
 const StreamResults = "set autocommit = 1, workload = 'olap'"
 
 // ErrClaimLost means that vtgate has rolled back an event's transaction.

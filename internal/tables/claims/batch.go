@@ -20,7 +20,7 @@ type OthersInserter func(first idempotency.Tx, others []idempotency.Claim) (allN
 
 // ClaimBatch implements [idempotency.BatchStore] on behalf of store. If every event is new, it
 // returns a transaction that holds all the claims. Otherwise it claims nothing, and returns the
-// records of the duplicates.
+// records of the duplicates. All the claims must have the same subscriber ID and topic.
 func (t *Table) ClaimBatch(
 	ctx context.Context,
 	store idempotency.Store,
@@ -99,6 +99,7 @@ func claimAll(
 	// checks in the same way as a single event.
 	tx, _, err := store.Claim(ctx, batch[0])
 	if tx == nil {
+		// Either the claim failed, or the event is a duplicate and err is nil.
 		return nil, err
 	}
 

@@ -104,7 +104,8 @@ func Explain(record *idempotency.Record, err error) error {
 // Claimed describes a claim that has just been inserted.
 type Claimed struct {
 	// Mark is At in a text format that the database can parse whatever the session's settings.
-	// Later statements use it to recognize the transaction that inserted the claim.
+	// Later statements use it to recognize the transaction that inserted the claim. It's unrelated
+	// to the placeholders in [tables.Marks].
 	Mark string
 
 	// At is the time of the claim, by the database's clock.

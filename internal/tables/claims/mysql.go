@@ -25,7 +25,10 @@ func (mySQL) marks() tables.Marks {
 	return tables.Marks{
 		// PrepareSession lowers wait_timeout to this value.
 		"isNewSession": "@@wait_timeout > 1800",
-		"rollback":     "rollback and no chain no release",
+
+		// The options override completion_type, with which a handler can make a plain ROLLBACK
+		// begin another transaction.
+		"rollback": "rollback and no chain no release",
 	}
 }
 

@@ -27,8 +27,9 @@ const ownRoutinesReadQuery = `select
 const ownViewsQuery = `select table_name from information_schema.views where table_schema = database()`
 
 // readingDatabasesQuery lists the databases with triggers, functions or views that may read. The
-// database's name is enough, since a statement has to mention it to reach those objects. A view's
-// own name could be confused with a table in the current database.
+// database's name is enough, since a statement has to mention it to reach those objects. Listing
+// those views by name wouldn't work, because a table in the current database may have the same
+// name.
 const readingDatabasesQuery = `select event_object_schema from information_schema.triggers where ` + triggerReads + `
 		union all select routine_schema from information_schema.routines where ` + functionReads + `
 		union all select table_schema from information_schema.views where table_schema not in ('mysql', 'sys', coalesce(database(), ''))`
@@ -40,17 +41,19 @@ func (mySQL) readLevels(
 	const query = "show variables where variable_name in ('transaction_isolation', 'tx_isolation')"
 
 	var variable, value string
-	err := db.QueryRowContext(ctx, query).Scan(&variable, &value)
+	if err := db.QueryRowContext(ctx, query).Scan(&variable, &value); err != nil {
+		return nil, err
+	}
 	levels := &handlertx.Levels{Syntax: sqltext.MySQL, Default: tables.ParseLevel(value), Named: named}
 
 	// The search reads the whole server's catalog, so skip it unless the store has to guess levels.
 	if levels.NeedsChoice() {
-		if searchErr := findIndirectReaders(ctx, db, levels); searchErr != nil {
+		if err := findIndirectReaders(ctx, db, levels); err != nil {
 			// Without the catalog, the safe assumption is that routines do read.
 			levels.RoutinesRead = true
 		}
 	}
-	return levels, err
+	return levels, nil
 }
 
 // findIndirectReaders tells levels about the triggers, functions and views through which a

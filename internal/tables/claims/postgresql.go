@@ -84,7 +84,8 @@ func (postgreSQL) statements(fill tables.Filler) Statements {
 					where l.pid = waiting.pid and l.relation = to_regclass('{schema}idempotency_claim') and l.mode = 'RowExclusiveLock')
 			limit 1`),
 
-		// Waits on the library's own tables don't count, such as a duplicate waiting for a claim.
+		// Statements about claims or parked events don't count as waiting, since it's normal for a
+		// duplicate to wait for a claim.
 		rowWaits: fill(`select count(*), count(*) filter (where waits), coalesce(mode() within group (order by query) filter (where waits), '') from (
 				select query, wait_event in ('tuple', 'transactionid') and query !~ 'idempotency_(claim|parked)' as waits
 				from pg_stat_activity where datname = current_database() and pid = any(array(

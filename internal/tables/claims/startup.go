@@ -17,6 +17,7 @@ import (
 // changing anything. If readOnly is set, it skips the statements that write. Errors wrap
 // [idempotency.ErrSetup].
 func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, readOnly bool) error {
+	// Nothing is executed, so an empty claim is enough to supply the arguments.
 	var claim idempotency.Claim
 
 	if err := dryRun(ctx, conn, t.Record, claim.SubscriberID, claim.EventID); err != nil {

@@ -57,8 +57,8 @@ func (t *Table) Witness(ctx context.Context, limit conns.Limit) (isAlive func() 
 type witness struct {
 	tables *tables.Tables
 
-	// alive is unbuffered, and is ready to receive from between a successful ping and the next
-	// ping.
+	// alive is unbuffered. monitor offers a value on it only between pings, so receiving one shows
+	// that the latest statement succeeded.
 	alive chan struct{}
 
 	// done is closed when run returns.
@@ -88,6 +88,7 @@ func (w *witness) monitor(ctx context.Context, conn *sql.Conn) error {
 	}
 
 	if _, ok := w.tables.Dialect.(tables.PostgreSQL); ok {
+		// transaction_timeout would end the witness's session, which would look like an outage.
 		// Going through pg_settings makes this a no-op on versions that don't have the setting.
 		const disableTimeout = "select set_config(name, '0', true) from pg_catalog.pg_settings " +
 			"where name = 'transaction_timeout'"

@@ -2,8 +2,9 @@
 //
 // # Query costs
 //
-// No store method may read more rows as claims or completed calls accumulate. The costtest package
-// enforces the following bounds, which also cover the claims, ledger and failurelog packages:
+// The number of rows that a store method reads must not grow as claims or completed calls
+// accumulate. The costtest package enforces the following bounds, which also cover the claims,
+// ledger and failurelog packages:
 //
 //   - A new event, a duplicate, Call.Once, Forget and DeleteProduced read only their own rows.
 //   - Find reads a few rows for each subscriber.
@@ -133,8 +134,8 @@ func (q *Queries) Unpublished(
 	return events, tables.Describe("list unpublished events", err)
 }
 
-// Name returns a display name for the database, without the host or user. On error, it returns a
-// placeholder that can be displayed instead.
+// Name returns a human-readable name for the database, without the host or user. On error, it
+// returns a placeholder that can be displayed instead.
 func (q *Queries) Name(ctx context.Context) (string, error) {
 	var database string
 	if q.name != "" {

@@ -30,8 +30,8 @@ type Statements struct {
 	// stats returns a row of [idempotency.SubscriberStats] for each subscriber.
 	stats string
 
-	// statsLimit is the number at which stats stops counting a subscriber's claims, or 0 if stats
-	// estimates large numbers itself.
+	// statsLimit is the number at which stats stops counting a subscriber's claims, and must match
+	// the limit in that query. It's 0 if stats estimates large numbers itself.
 	statsLimit int64
 
 	// oldest finds the end of the next batch for [Queries.inBatches]. It takes the subscriber ID, a

@@ -115,8 +115,9 @@ func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
 	}
 }
 
-// newParts creates every part except Levels. The constructors fail only if one of the library's
-// statements has a wrong mark, and all such errors are reported together.
+// newParts creates every part except Levels, for tables at the given migration version. The
+// constructors fail only if one of the library's statements has an unknown or missing placeholder
+// (see [tables.Marks]), and all such errors are reported together.
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	claimTable, claimsErr := claims.New(t)
 	callTable, callsErr := ledger.New(t)
@@ -158,6 +159,7 @@ func (p Parts) checkDatabase(ctx context.Context, db *sql.DB, config tables.Conf
 		return err
 	}
 
+	// The version check only recognizes PostgreSQL, MySQL and MariaDB.
 	if p.Tables.IsEmbedded() || conn.IsVitess() {
 		return nil
 	}
