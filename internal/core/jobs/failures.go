@@ -98,6 +98,7 @@ func (f *Failures) Flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), limits.LastSaveWait)
 	defer cancel()
 
+	// Always passing 1 as the retry number keeps the polling interval from growing.
 	for len(f.activeSaves) > 0 {
 		if !wait.Backoff(ctx, limits.FirstBackoff, 1) {
 			return fmt.Errorf("%s: %w", notSavedMessage, errSlowSave)

@@ -32,8 +32,9 @@ type Purger interface {
 //
 // The evidence can come from the database. In the example, any claim that's 10 to 20 days old was
 // made at least 10 days after every expired claim, and the broker has had plenty of time to
-// redeliver since. This lets even a process that runs for only minutes purge. Failing that, the job
-// relies on the deliveries that this process has seen, which [purgeSchedule] tracks.
+// redeliver since. That way, even a short-lived process can purge. If there is no such claim, or it
+// may come from the retry of a parked event, the job relies on the deliveries that this process has
+// seen, which [purgeSchedule] tracks.
 type Retention struct {
 	Store  Purger
 	Period time.Duration

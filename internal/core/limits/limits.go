@@ -45,9 +45,9 @@ const (
 	// handler. A failover takes less time than this.
 	MaxUnclear = time.Minute
 
-	// MaxParkedHold is how long a parked event is retried in memory after database errors before it
-	// goes back to the parking table. A serialization failure or a stale connection clears up
-	// within this time, and the table wouldn't be polled any sooner.
+	// MaxParkedHold is how long the retry of a parked event can take, including the failed attempt,
+	// before a database error sends the event back to the parking table. A serialization failure or
+	// a stale connection clears up within this time, and the table wouldn't be polled any sooner.
 	MaxParkedHold = time.Second
 
 	// TurnsAfterDeadlock is how many attempts run one at a time after a deadlock. About this many
@@ -130,7 +130,7 @@ const (
 	// RabbitMQ closes the connection if the headers don't fit in one frame.
 	MaxErrorText = 1000
 
-	// MaxRedelivered limits how many failed events are tracked in memory.
+	// MaxRedelivered limits how many failed or held events are tracked in memory.
 	MaxRedelivered = 10_000
 )
 
@@ -271,7 +271,7 @@ const (
 	DeletionBatch = 500
 
 	// LeftoversInterval is how often the middleware looks for messages that another instance stored
-	// but never published.
+	// but never published, and for saved errors whose events have since succeeded.
 	LeftoversInterval = time.Minute
 
 	// LeftoversBatch is how many events with unpublished messages are fetched at a time.
@@ -288,7 +288,8 @@ const (
 	PurgeInterval = time.Hour
 
 	// FirstPurge is how long the broker gets to redeliver unacked events after an outage, before
-	// their claims can be deleted.
+	// their claims can be deleted. It's also how often the middleware checks whether a purge is
+	// due.
 	FirstPurge = 10 * time.Minute
 )
 

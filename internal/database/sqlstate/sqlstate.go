@@ -111,6 +111,8 @@ func Fault(err error) idempotency.Fault {
 	if code == featureNotSupported && isStalePlan(err) {
 		return database
 	}
+
+	// An unknown class yields the zero value, which is FaultHandler.
 	return faults[class(code)]
 }
 

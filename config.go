@@ -1,0 +1,201 @@
+package idempotency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+
+	"github.com/watermill-idempotency/idempotency/internal/core/event"
+	"github.com/watermill-idempotency/idempotency/internal/core/limits"
+)
+
+// config collects the options passed to [New]. Options only record their arguments, and
+// [config.validate] checks them afterward. A pointer or map is nil if its option wasn't used.
+type config struct {
+	// handlerFilter selects the handlers to protect. hasHandlerFilter distinguishes
+	// WithHandlers(nil), which is an error, from not using the option.
+	handlerFilter    func(handler string) bool
+	hasHandlerFilter bool
+
+	// These fields determine each handler's subscriber ID. See [config.subscriberIDOf].
+	subscriberID     *string
+	subscriberIDs    map[string]string
+	subscriberPrefix *string
+
+	// areIDsReplaced is set if WithSubscriberIDs was passed more than once.
+	areIDsReplaced bool
+
+	// These fields determine how events are identified and compared.
+	key          KeyFunc
+	hasCustomKey bool
+	isDebezium   bool
+	comparison   event.Comparison
+
+	// These fields limit the age of claims and events.
+	retention  *time.Duration
+	horizon    *time.Duration
+	happenedAt TimeFunc
+
+	retries                 int
+	maxHold                 time.Duration
+	mayPause                bool
+	allowsUnprotectedWrites func(handler string) bool
+	observers               []func(ctx context.Context, r Result)
+	logger                  watermill.LoggerAdapter
+
+	// customLogger is the logger that's passed on to the store. Unlike logger, it's nil without
+	// WithLogger, so that the default doesn't override the store's own logger.
+	customLogger watermill.LoggerAdapter
+
+	// legacyObserver is set by the deprecated WithObserver, and isObserverReplaced records that it
+	// overwrote an earlier one.
+	legacyObserver     func(ctx context.Context, r Result)
+	isObserverReplaced bool
+}
+
+func defaultConfig() config {
+	return config{
+		key:                     event.DefaultKey,
+		retries:                 limits.DefaultRetries,
+		maxHold:                 limits.DefaultMaxHold,
+		logger:                  watermill.NewSlogLogger(nil),
+		allowsUnprotectedWrites: func(string) bool { return false },
+	}
+}
+
+// validate checks the options and reports all mistakes at once.
+func (c *config) validate() error {
+	errs := []error{c.comparison.Validate()}
+	errs = append(errs, c.validateSubscriberOptions()...)
+	errs = append(errs, c.validateMappedIDs()...)
+	errs = append(errs, c.validateEventOptions()...)
+	errs = append(errs, c.validateProcessingOptions()...)
+	return errors.Join(errs...)
+}
+
+// validateSubscriberOptions checks the three options that set subscriber IDs, and how they're
+// combined.
+func (c *config) validateSubscriberOptions() []error {
+	var errs []error
+
+	if c.subscriberID != nil {
+		if err := event.CheckID(*c.subscriberID, MaxSubscriberIDLength); err != nil {
+			errs = append(errs, fmt.Errorf("WithSubscriberID: %w", err))
+		}
+	}
+
+	if c.subscriberPrefix != nil {
+		if err := event.CheckID(*c.subscriberPrefix, MaxSubscriberIDLength); err != nil {
+			errs = append(errs, fmt.Errorf("WithSubscriberPrefix: %w", err))
+		}
+		if c.subscriberID != nil {
+			errs = append(errs, errors.New("WithSubscriberPrefix has no effect with WithSubscriberID; remove one"))
+		}
+	}
+
+	if c.subscriberIDs != nil {
+		if len(c.subscriberIDs) == 0 && c.subscriberPrefix == nil {
+			errs = append(errs, errors.New("WithSubscriberIDs: the map is empty"))
+		}
+		if c.subscriberID != nil {
+			errs = append(errs, errors.New("WithSubscriberIDs sets whole IDs; remove WithSubscriberID"))
+		}
+		if c.areIDsReplaced && c.subscriberPrefix != nil {
+			errs = append(errs, errors.New("WithSubscriberIDs is given twice, so the first map would be ignored; "+
+				"list all renamed handlers in one map"))
+		}
+	}
+
+	return errs
+}
+
+// validateMappedIDs checks each entry in the map passed to WithSubscriberIDs.
+func (c *config) validateMappedIDs() []error {
+	var errs []error
+	handlerByID := make(map[string]string)
+
+	for _, handler := range slices.Sorted(maps.Keys(c.subscriberIDs)) {
+		id := c.subscriberIDs[handler]
+		if err := event.CheckID(id, MaxSubscriberIDLength); err != nil {
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: the ID of handler %q: %w", handler, err))
+		}
+
+		if other := handlerByID[id]; other != "" {
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: handlers %q and %q share ID %q "+
+				"and would skip each other's events; give each its own", other, handler, id))
+		}
+		handlerByID[id] = handler
+
+		if c.lacksPrefix(id) {
+			errs = append(errs, fmt.Errorf("WithSubscriberIDs: ID %q of handler %q lacks the prefix; "+
+				"write the whole old ID, such as %q; "+
+				"if its claims have no prefix, remove WithSubscriberPrefix and list every handler in the map",
+				id, handler, *c.subscriberPrefix+id))
+		}
+	}
+
+	return errs
+}
+
+// validateEventOptions checks the options that decide which events are deduplicated, by what ID and
+// for how long.
+func (c *config) validateEventOptions() []error {
+	var errs []error
+
+	if c.hasHandlerFilter && c.handlerFilter == nil {
+		errs = append(errs, errors.New("WithHandlers: the function is nil"))
+	}
+	if c.key == nil {
+		errs = append(errs, errors.New("WithKey: the function is nil"))
+	}
+	if c.isDebezium && c.hasCustomKey {
+		errs = append(errs, errors.New("WithDebezium and WithKey both set the event ID; remove one"))
+	}
+	if c.retention != nil && *c.retention < time.Second {
+		errs = append(errs, errors.New("WithRetention: the duration must be at least a second; "+
+			"give it a unit, such as 30*24*time.Hour"))
+	}
+
+	if c.horizon != nil {
+		if *c.horizon <= 0 {
+			errs = append(errs, errors.New("WithReplayHorizon: the duration must be positive"))
+		}
+		if c.happenedAt == nil {
+			errs = append(errs, errors.New("WithReplayHorizon: the function is nil"))
+		}
+		if c.retention != nil && *c.horizon > *c.retention {
+			errs = append(errs, errors.New("WithReplayHorizon: events between the retention and the horizon "+
+				"would be processed twice; raise WithRetention"))
+		}
+	}
+
+	return errs
+}
+
+// validateProcessingOptions checks the options that control how attempts are retried and reported.
+func (c *config) validateProcessingOptions() []error {
+	var errs []error
+
+	for _, observer := range c.observers {
+		if observer == nil {
+			errs = append(errs, errors.New("WithObservers: a function is nil"))
+		}
+	}
+
+	if c.retries < 0 {
+		errs = append(errs, fmt.Errorf("WithRetries: %d is negative", c.retries))
+	}
+	if c.maxHold <= 0 {
+		errs = append(errs, errors.New("WithMaxHold: the duration must be positive"))
+	}
+	if c.logger == nil {
+		errs = append(errs, errors.New("WithLogger: the logger is nil; use watermill.NopLogger{} for silence"))
+	}
+
+	return errs
+}
