@@ -129,17 +129,22 @@ func (l lexer) startsLineComment(text string) bool {
 
 // skipBlockComment skips a /* ... */ comment. Only PostgreSQL allows these comments to nest.
 func (l lexer) skipBlockComment(text string) string {
+	rest := text[len("/*"):]
 	depth := 1
-	for depth > 0 && text != "" {
-		comment, rest, _ := strings.Cut(strings.TrimPrefix(text, "/*"), "*/")
-		if l.syntax == PostgreSQL {
-			depth += strings.Count(comment, "/*")
-		}
 
-		depth--
-		text = rest
+	for depth > 0 && rest != "" {
+		switch {
+		case strings.HasPrefix(rest, "*/"):
+			depth--
+			rest = rest[len("*/"):]
+		case l.syntax == PostgreSQL && strings.HasPrefix(rest, "/*"):
+			depth++
+			rest = rest[len("/*"):]
+		default:
+			rest = rest[1:]
+		}
 	}
-	return text
+	return rest
 }
 
 // skipPast returns what follows the first delimiter in text, or "" if there is none.

@@ -46,6 +46,26 @@ func TestMayEnd(t *testing.T) {
 	}
 }
 
+func TestBlockCommentsNestOnlyOnPostgreSQL(t *testing.T) {
+	t.Parallel()
+	for _, comment := range []string{
+		"/* /* *//* */ x */",
+		"/* /*/ */ x */",
+		"/*/**/ x **/",
+		"/*/ x */",
+		"/**//**/",
+	} {
+		require.True(t, sqltext.PostgreSQL.Effects(comment+" commit").MayEnd, comment)
+	}
+	require.Zero(t, sqltext.PostgreSQL.Effects("/* /* *//* */ commit */"))
+	require.Zero(t, sqltext.PostgreSQL.Effects("/* /* */ commit"))
+
+	for _, syntax := range []sqltext.Syntax{sqltext.MySQL, sqltext.SQLite} {
+		require.Equal(t, "commit", syntax.Effects("/* /* */ commit").Verb)
+		require.Equal(t, "commit", syntax.Effects("/*/ x /*/ commit").Verb)
+	}
+}
+
 func TestMayRead(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]bool{
