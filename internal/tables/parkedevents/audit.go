@@ -12,8 +12,9 @@ import (
 // transactAudited runs change in a durable transaction, and returns the number of events that it
 // changed.
 //
-// If an operator asked for the change, the audit entries commit in the same transaction. That keeps
-// the audit log complete even if the process dies halfway through a large group.
+// If an operator asked for the change (see [audit.AuthorOf]), the audit entries commit in the same
+// transaction. That keeps the audit log complete even if the process dies halfway through a large
+// group.
 func (t *Table) transactAudited(
 	ctx context.Context, limit conns.Limit, change func(conn tables.Conn) ([]audit.Subject, error),
 ) (int64, error) {
@@ -79,6 +80,7 @@ func scanAuditSubject(rows *sql.Rows, s *audit.Subject) error {
 		return err
 	}
 
+	// The message UUID stands in for a missing event ID.
 	if s.EventID == "" {
 		s.EventID = uuid
 	}

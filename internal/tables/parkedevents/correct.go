@@ -103,8 +103,8 @@ func (tx nameTx) correctIfUnchanged(
 	return correctionResult{corrected: subjects}, nil
 }
 
-// saveCorrection stores the payload in the event's notes, and counts the added bytes toward the
-// limits.
+// saveCorrection stores the payload in the event's notes, makes the event due unless it's behind
+// another, and counts the added bytes toward the limits.
 func (tx nameTx) saveCorrection(ctx context.Context, msg storedMessage, payload []byte) error {
 	if err := tx.invalidateWaitingRetries(ctx, msg.id); err != nil {
 		return err
@@ -134,7 +134,7 @@ func (tx nameTx) saveCorrection(ctx context.Context, msg storedMessage, payload 
 	if err := tx.addToQueueTotal(ctx, &msg.row, growth); err != nil {
 		return err
 	}
-	return tx.exec(ctx, tx.addUsage, 0, growth.bytes, tx.name)
+	return tx.addToNameTotal(ctx, growth)
 }
 
 // invalidateWaitingRetries keeps a retry that's waiting for our claim lock from missing the

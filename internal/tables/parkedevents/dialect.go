@@ -43,7 +43,8 @@ type dialect interface {
 	// Locks:
 	//
 	//	{forUpdate}         locks a row exclusively on PostgreSQL
-	//	{forKeyShare}       conflicts with {forUpdate} and DELETE, but not with a plain UPDATE
+	//	{forKeyShare}       locks a row on PostgreSQL against {forUpdate} and DELETE, but not
+	//	                    against a plain UPDATE
 	//	{skipLocked}        locks the rows that aren't locked already
 	//
 	// Batches:

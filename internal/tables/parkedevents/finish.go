@@ -122,6 +122,7 @@ func (tx nameTx) finishBatch(ctx context.Context, batch []*finishRequest) error 
 		req.next = nil
 	}
 
+	// Only PostgreSQL has this statement.
 	if tx.finish != "" {
 		return tx.finishInOneStatement(ctx, batch)
 	}

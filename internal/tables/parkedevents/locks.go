@@ -26,7 +26,7 @@ type nameTx struct {
 }
 
 // withNameLock runs do in a new transaction that has locked the name. It may call do several times,
-// and the commit isn't durable; see [mayBeLost].
+// and a database crash may undo the commit; see [mayBeLost].
 func (t *Table) withNameLock(ctx context.Context, name string, do func(tx nameTx) error) error {
 	return t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) error {
 		tx, err := t.lockName(ctx, conn, name)
@@ -56,6 +56,11 @@ func (tx nameTx) execOnRows(ctx context.Context, rows []row, statement string) e
 	return tx.exec(ctx, tx.expand(statement+" where id in "+list+" {bounded}"), ids...)
 }
 
+// addToNameTotal adds delta to the totals in the name's row. It doesn't update tx.total.
+func (tx nameTx) addToNameTotal(ctx context.Context, delta usage) error {
+	return tx.exec(ctx, tx.addUsage, delta.events, delta.bytes, tx.name)
+}
+
 // lockClaim waits for running deliveries of an event, and makes later ones wait for the transaction
 // on conn. It reports whether the event has a committed claim.
 //
@@ -67,11 +72,15 @@ func (t *Table) lockClaim(ctx context.Context, conn tables.Conn, key idempotency
 	}
 
 	inserted, err := tables.Affected(conn.ExecContext(ctx, t.holdClaim, key.SubscriberID, key.EventID))
-	if inserted > 0 {
-		_, err := conn.ExecContext(ctx, t.dropClaim, key.SubscriberID, key.EventID)
+	if err != nil {
 		return false, err
 	}
-	return inserted == 0, err
+	if inserted == 0 {
+		return true, nil
+	}
+
+	_, err = conn.ExecContext(ctx, t.dropClaim, key.SubscriberID, key.EventID)
+	return false, err
 }
 
 // coordinator makes a name's most frequent transactions wait inside the process rather than on the

@@ -146,7 +146,5 @@ func (tx nameTx) recountName(ctx context.Context) error {
 	if err := tx.conn.Scan(ctx, tx.expand(query), []any{tx.name}, &actual.events, &actual.bytes); err != nil {
 		return err
 	}
-
-	delta := actual.minus(tx.total)
-	return tx.exec(ctx, tx.addUsage, delta.events, delta.bytes, tx.name)
+	return tx.addToNameTotal(ctx, actual.minus(tx.total))
 }

@@ -49,11 +49,11 @@ func (t *Table) parkInTx(
 		return parked.ErrClaimed, nil
 	}
 
-	coordinator := t.coordinatorFor(event.Name)
-	if err := coordinator.lockPark(ctx); err != nil {
+	c := t.coordinatorFor(event.Name)
+	if err := c.lockPark(ctx); err != nil {
 		return nil, err
 	}
-	defer coordinator.unlockPark()
+	defer c.unlockPark()
 
 	tx, err := t.lockName(ctx, conn, event.Name)
 	if err != nil {
@@ -62,7 +62,8 @@ func (t *Table) parkInTx(
 
 	err = tx.add(ctx, event, limits)
 	if errors.Is(err, parked.ErrFull) {
-		return err, tx.markFull(ctx)
+		declined = err
+		return declined, tx.markFull(ctx)
 	}
 	return nil, err
 }
@@ -179,7 +180,7 @@ func (tx nameTx) insertEvent(ctx context.Context, event incomingEvent, queueTota
 	if err := tx.exec(ctx, tx.insert, args...); err != nil {
 		return err
 	}
-	return tx.exec(ctx, tx.addUsage, 1, event.size.bytes, tx.name)
+	return tx.addToNameTotal(ctx, event.size)
 }
 
 // rejectTooLarge returns [parked.ErrTooLarge] with the given detail. It also marks the name as

@@ -18,10 +18,10 @@ func (t *Table) Probe(
 
 // ProbeRetrying implements [parked.Table].
 func (t *Table) ProbeRetrying(
-	ctx context.Context, name, afterGroup string, limit int, sinceFailure, lease time.Duration,
+	ctx context.Context, name, afterGroup string, limit int, minAge, lease time.Duration,
 ) ([]parked.Leased, error) {
 	req := leaseRequest{name: name, limit: limit, duration: lease, query: t.probeRetrying}
-	return t.leaseFromNextGroup(ctx, req, afterGroup, sinceFailure.Microseconds())
+	return t.leaseFromNextGroup(ctx, req, afterGroup, minAge.Microseconds())
 }
 
 // leaseFromNextGroup leases events from the error group that follows afterGroup, wrapping around to

@@ -28,13 +28,15 @@ type row struct {
 	// parked.
 	position int64
 
-	// queueTotal is the usage of the whole queue if this row is its head, and zero otherwise.
+	// queueTotal is the usage of the whole queue if this row is its head, and zero if the row is
+	// behind another. A row that belongs to no queue counts only itself.
 	queueTotal usage
 
 	// group is the event's [errorGroup].
 	group string
 
-	// joinedRevision is the name's revision when the event joined that group; see [groupToken].
+	// joinedRevision is the name's revision when the event joined that group or became the head of
+	// its queue, whichever was later; see [groupToken].
 	joinedRevision int64
 
 	// hadNoID reports whether the event was parked without an event ID, and a retry has saved one

@@ -27,8 +27,8 @@ const (
 // reading and locking them.
 var errRestartTx = errors.New("the events have changed meanwhile")
 
-// transact runs do in a transaction, on a connection that counts against limit. It may call do
-// several times. If it fails, the pool closes the connection.
+// transact runs do in a transaction, on a connection that counts against limit unless limit is nil.
+// It may call do several times. If it fails, the connection is discarded; see [tables.Tables.Lend].
 func (t *Table) transact(ctx context.Context, limit conns.Limit, d durability, do func(conn tables.Conn) error) error {
 	dialect := t.tables.Dialect
 	if dialect == (tables.PostgreSQL{}) {
