@@ -29,6 +29,7 @@ func (s *Store) EndCall(ctx context.Context, c idempotency.CallIntent, answer []
 func (s *Store) OpenCalls(
 	ctx context.Context, name string, olderThan time.Duration, limit int,
 ) ([]idempotency.CallRecord, error) {
+	limit = max(limit, 0)
 	calls, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.CallRecord, error) {
 		return shard.OpenCalls(ctx, name, olderThan, limit)
 	})

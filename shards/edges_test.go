@@ -3,6 +3,7 @@ package shards_test
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
@@ -67,4 +68,29 @@ func TestFindsNothingInUnknownShards(t *testing.T) {
 	require.Nil(t, record)
 	require.Empty(t, records)
 	require.Nil(t, call)
+}
+
+func TestNegativeLimitReturnsNothing(t *testing.T) {
+	t.Parallel()
+	store, ctx := tenants(t), t.Context()
+	failure := idempotency.FailedEvent{Key: idempotency.Key{SubscriberID: "s", EventID: "acme/1"}, Outcome: idempotency.Failed}
+	require.NoError(t, store.SaveFailure(ctx, failure))
+
+	for name, list := range map[string]func() (any, error){
+		"Failed":      func() (any, error) { return store.Failed(ctx, "", -1) },
+		"OpenCalls":   func() (any, error) { return store.OpenCalls(ctx, "", 0, -1) },
+		"Unpublished": func() (any, error) { return store.Unpublished(ctx, "", 0, -1) },
+		"Activity":    func() (any, error) { return store.Activity(ctx, "s", time.Hour, -1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var results any
+			var err error
+
+			require.NotPanics(t, func() { results, err = list() })
+
+			require.NoError(t, err)
+			require.Empty(t, results)
+		})
+	}
 }

@@ -34,6 +34,7 @@ func (s *Store) Failed(ctx context.Context, eventID string, limit int) ([]idempo
 		return shard.Failed(ctx, eventID, limit)
 	}
 
+	limit = max(limit, 0)
 	events, err := gather(ctx, s, func(ctx context.Context, shard Shard) ([]idempotency.FailedEvent, error) {
 		return shard.Failed(ctx, eventID, limit)
 	})

@@ -124,6 +124,7 @@ func runRequest[T any](ctx context.Context, m *member, req request[T]) (_ []T, e
 }
 
 // oldest sorts the combined results of all shards by time, and returns at most limit of them.
+// The limit must not be negative.
 func oldest[T any](results []T, timeOf func(T) time.Time, limit int) []T {
 	slices.SortStableFunc(results, func(a, b T) int { return timeOf(a).Compare(timeOf(b)) })
 	return results[:min(limit, len(results))]
