@@ -79,7 +79,7 @@ func (s *MemStore) upsertFailureLocked(e idempotency.FailedEvent) {
 	s.failures = slices.Insert(s.failures, 0, e)
 }
 
-// trimFailuresLocked drops a subscriber's oldest failures until at most [failurelog.Max] entries
+// trimFailuresLocked drops a subscriber's oldest failures until at most [failurelog.MaxEntries] entries
 // are left. As in the SQL stores, one of those entries counts the dropped failures.
 func (s *MemStore) trimFailuresLocked(subscriberID string) {
 	for {
@@ -94,7 +94,7 @@ func (s *MemStore) trimFailuresLocked(subscriberID string) {
 				oldest = i
 			}
 		}
-		if count <= failurelog.Max {
+		if count <= failurelog.MaxEntries {
 			return
 		}
 

@@ -19,7 +19,7 @@ const otherRequestRepair = "If the request changed by mistake, make the handler 
 // retrying the event. Both are empty if there is no such call, since a handler's own error may read
 // like that of a call.
 func explainCall(ctx context.Context, store Store, errorText string) (id, advice string) {
-	id = fault.CallIn(errorText)
+	id = fault.ParseCallID(errorText)
 
 	calls, err := findCalls(ctx, store, id)
 	if err != nil {

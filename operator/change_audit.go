@@ -41,7 +41,7 @@ func withAuthor(ctx context.Context, store Store, user, actionName string) conte
 		}
 	}
 
-	return audit.WithAuthor(ctx, &audit.Author{User: user, Action: actionName, NotSaved: logUnsaved})
+	return audit.WithAuthor(ctx, &audit.Author{User: user, Action: actionName, OnSaveError: logUnsaved})
 }
 
 // audited saves an audit record after apply has changed an event, call or handler. Actions on
@@ -71,7 +71,7 @@ func saveAuditRecord(ctx context.Context, store Store, routingID string, subject
 		if err != nil {
 			reason = err
 		}
-		audit.AuthorOf(ctx).NotSaved([]audit.Subject{subject}, reason)
+		audit.AuthorFromContext(ctx).OnSaveError([]audit.Subject{subject}, reason)
 		return
 	}
 
@@ -80,13 +80,13 @@ func saveAuditRecord(ctx context.Context, store Store, routingID string, subject
 
 // saveAuditRecordIn records a change in db, even if the user has disconnected or pressed Ctrl+C.
 func saveAuditRecordIn(ctx context.Context, db stores.Database, subject audit.Subject) {
-	author := audit.AuthorOf(ctx)
+	author := audit.AuthorFromContext(ctx)
 
 	ctx, cancel := wait.Detached(ctx)
 	defer cancel()
 
 	if err := db.Audit.Save(ctx, author, subject); err != nil {
-		author.NotSaved([]audit.Subject{subject}, err)
+		author.OnSaveError([]audit.Subject{subject}, err)
 	}
 }
 

@@ -120,7 +120,7 @@ func (r *claimRange) checkNothingParked(ctx context.Context) error {
 				"if you have undone its writes, put them back first. Then resume it, "+
 				"repair each event as the command parked advises, and begin again with the pause", errRefused)
 		}
-		if errors.Is(err, parked.ErrClosed) {
+		if errors.Is(err, parked.ErrNoAccess) {
 			return fmt.Errorf("%w: this database user cannot see parked events; use that of the service", errRefused)
 		}
 		return err

@@ -56,7 +56,7 @@ func (p printer) printPauseCaution(paused *pausedHandler) {
 	fmt.Fprintln(p.out, "Caution: the handler", paused.State())
 }
 
-// waitUntilStopped polls until a paused handler has shown no activity for [limits.PauseSilence]. It
+// waitUntilStopped polls until a paused handler has shown no activity for [limits.PauseIdleTime]. It
 // measures that time itself rather than trusting the age of the last activity, because the local
 // clock may differ from the database's.
 func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*pausedHandler, error) {
@@ -79,7 +79,7 @@ func waitUntilStopped(ctx context.Context, store Store, subscriberID string) (*p
 		switch {
 		case paused.isBeingIgnored():
 			return nil, errors.New("the handler " + strings.TrimSuffix(paused.State(), "."))
-		case time.Since(idleSince) >= limits.PauseSilence:
+		case time.Since(idleSince) >= limits.PauseIdleTime:
 			return paused, nil
 		case idleSince.Sub(startedAt) > stopTimeout:
 			return nil, errors.New("the handler is paused, but has not stopped yet; " +

@@ -74,7 +74,7 @@ func readDatabaseName(ctx context.Context, store Store) (string, error) {
 		}
 		return []string{name}, err
 	})
-	return display.Cut(strings.Join(names, "; "), display.MaxSummary), err
+	return display.Truncate(strings.Join(names, "; "), display.MaxSummary), err
 }
 
 // isStorable reports whether a database accepts text as a string. Other text can't match anything,

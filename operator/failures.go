@@ -43,7 +43,7 @@ type failure struct {
 func newFailure(event idempotency.FailedEvent) failure {
 	f := failure{
 		FailedEvent: event,
-		Call:        fault.CallIn(event.Error),
+		Call:        fault.ParseCallID(event.Error),
 		Group:       parked.GroupOf(event.Error),
 	}
 	f.Error = fault.ForOperators(event.Error)

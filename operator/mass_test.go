@@ -29,7 +29,7 @@ func (s *site) stick(t *testing.T, id, text, payload string) {
 // take leases the events that are due, as a running instance would.
 func (s *site) take(t *testing.T) map[string]parked.Leased {
 	t.Helper()
-	events, err := s.table().Lease(t.Context(), "billing", 100, parked.ServeTimeout)
+	events, err := s.table().Lease(t.Context(), "billing", 100, parked.HeartbeatTimeout)
 	require.NoError(t, err)
 	byID := make(map[string]parked.Leased)
 	for _, e := range events {

@@ -75,7 +75,7 @@ func listOutboxes(ctx context.Context, store Store) (outboxList, error) {
 
 	listShard := func(ctx context.Context, db stores.Database) ([]outbox, error) {
 		stats, listErr := db.Outboxes.List(ctx)
-		if errors.Is(listErr, outboxes.ErrClosed) {
+		if errors.Is(listErr, outboxes.ErrNoAccess) {
 			hasForbidden.Store(true)
 			listErr = nil
 		}

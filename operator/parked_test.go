@@ -126,7 +126,7 @@ func TestUnservedEventsNeedAPerson(t *testing.T) {
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
 	table := s.table()
-	require.NoError(t, table.Serve(t.Context(), "ship"))
+	require.NoError(t, table.Maintain(t.Context(), "ship"))
 	for i := range 2 {
 		e := parked.Event{Name: "ship", SubscriberID: "ship", EventID: fmt.Sprint(i), Message: message.NewMessage("", nil)}
 		require.NoError(t, table.Park(t.Context(), e, parked.Failure{State: parked.Retrying, Error: "timeout"}, parked.Limits{}))

@@ -71,7 +71,7 @@ func (p pausedHandler) isBeingIgnored() bool {
 }
 
 func (p pausedHandler) hasStopped() bool {
-	return !p.isBeingIgnored() && time.Since(p.lastActivity()) > limits.PauseSilence
+	return !p.isBeingIgnored() && time.Since(p.lastActivity()) > limits.PauseIdleTime
 }
 
 // lastActivity returns the latest time at which an event may have been running.

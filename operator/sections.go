@@ -65,7 +65,7 @@ func (r *sectionReader) reportMissing(section string, err error) {
 // not read them. Call it after the last parking section, so that the user is told once rather than
 // for every query.
 func (r *sectionReader) reportForbiddenParking() {
-	if errors.Is(r.lastParkingErr, parked.ErrClosed) {
-		r.reportMissing("parked events", parked.ErrClosed)
+	if errors.Is(r.lastParkingErr, parked.ErrNoAccess) {
+		r.reportMissing("parked events", parked.ErrNoAccess)
 	}
 }

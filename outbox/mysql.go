@@ -40,7 +40,7 @@ func openMySQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
 
 	isMigrated := m.maxStatementBytes != 0
 	if !isMigrated {
-		return nil, migrations.MissingOutbox(m.table)
+		return nil, migrations.MissingOutboxError(m.table)
 	}
 
 	v, err := detectVitess(ctx, db, m)

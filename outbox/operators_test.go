@@ -95,7 +95,7 @@ func TestOperatorsWithFewPrivileges(t *testing.T) {
 
 	all, err := boxes.List(ctx)
 	require.Len(t, all, 1)
-	require.ErrorIs(t, err, outboxes.ErrClosed)
+	require.ErrorIs(t, err, outboxes.ErrNoAccess)
 	require.EqualError(t, err, "idempotency: read outbox idempotency_closed_outbox: the role lacks a privilege; grant SELECT on the table")
 	_, err = boxes.ListOutboxes(ctx)
 	require.NoError(t, err)

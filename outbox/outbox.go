@@ -166,7 +166,7 @@ func detectDatabase(ctx context.Context, db *sql.DB) (tables.Dialect, error) {
 }
 
 func isSQLite(ctx context.Context, db *sql.DB) bool {
-	err := tables.UntilFree(ctx, func() error {
+	err := tables.RetryWhileBusy(ctx, func() error {
 		var version string
 		return db.QueryRowContext(ctx, "select sqlite_version()").Scan(&version)
 	})

@@ -44,7 +44,7 @@ const pgInspectQuery = `select current_database(), ` +
 	where nspname = (parse_ident($1))[1]::name and relname = (parse_ident($1))[2]::name`
 
 func openPostgreSQL(ctx context.Context, db *sql.DB, cfg config) (dialect, error) {
-	schema, err := migrations.Find(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
+	schema, err := migrations.FindOnPostgreSQL(ctx, db, cfg.log(), cfg.schema, cfg.migrationSet)
 	if err != nil {
 		return nil, err
 	}
@@ -229,6 +229,6 @@ func (p postgreSQL) expand(statement string) string {
 		payloadSize = "octet_length(payload::text)"
 	}
 
-	marks := tables.Marks{"table": p.table, "payloadSize": payloadSize, "stamp": outboxes.PostgreSQLStamp}
+	marks := tables.Placeholders{"table": p.table, "payloadSize": payloadSize, "stamp": outboxes.PostgreSQLStamp}
 	return marks.Expand(statement)
 }

@@ -39,7 +39,7 @@ func (postgreSQL) commit(ctx context.Context, conn *sql.Conn) error {
 	exec := func(ctx context.Context, statement string) (int64, error) {
 		return tables.Affected(conn.ExecContext(ctx, statement))
 	}
-	return tables.PostgreSQL{}.Committed(ctx, startedAt, exec)
+	return tables.PostgreSQL{}.AwaitDurable(ctx, startedAt, exec)
 }
 
 func (postgreSQL) rollback(ctx context.Context, conn *sql.Conn) error {

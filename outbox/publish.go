@@ -145,7 +145,7 @@ func reportStoreError(ctx context.Context, handler *handlerctx.Context, joinedEv
 	// Reporting fails once the handler has returned. Publishing that late is a mistake, except in
 	// the user's own transaction, which may outlive the handler whose context it uses.
 	if reportErr != nil && !isUserTx {
-		handler.NoteRefusal()
+		handler.ReportLateUse()
 	}
 }
 

@@ -147,7 +147,7 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	// A transaction that a handler begins on store.DB() is really a savepoint in the event's
 	// transaction. Callers don't expect its rollback to undo a message, so this context keeps that
 	// from happening silently.
-	ctx := handlertx.Beside(transactional[0].Context())
+	ctx := handlertx.OutsideSavepoints(transactional[0].Context())
 
 	if isDeadLetterAfterHandler(ctx, transactional[0]) {
 		if err := p.outbox.store(ctx, innermostTx, topic, transactional); err != nil {

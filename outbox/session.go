@@ -54,7 +54,7 @@ func (o *Outbox) connect(ctx context.Context) (*sql.Conn, error) {
 
 	// store.DB() acquires its real connection on first use. Make that happen now, because a later
 	// call to conn.Raw would keep waiting for a connection even after ctx was canceled.
-	if drivers.IsWrapper(conn) {
+	if drivers.IsStoreConn(conn) {
 		if err := execute(ctx, conn, "select 1"); err != nil {
 			_ = conn.Close()
 			return nil, err

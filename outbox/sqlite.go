@@ -187,7 +187,7 @@ func (s *sqlite) queryRow(ctx context.Context, q querier, query string, args ...
 
 // expand replaces the placeholders in a statement. {time N} stands for the time N seconds from now.
 func (s *sqlite) expand(statement string) string {
-	return tables.Marks{
+	return tables.Placeholders{
 		"table": s.table,
 		"stamp": outboxes.SQLiteStamp,
 		"time":  "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', {arg} || ' seconds')",

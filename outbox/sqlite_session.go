@@ -57,7 +57,7 @@ func (s *sqlite) inReadTx(ctx context.Context, fn func(conn *sql.Conn) error) er
 	ctx, cancel := context.WithTimeout(ctx, maxLockWait)
 	defer cancel()
 
-	return tables.UntilFree(ctx, func() error {
+	return tables.RetryWhileBusy(ctx, func() error {
 		defer func() { _ = s.rollback(ctx, conn) }()
 
 		if err := s.exec(ctx, conn, "begin"); err != nil {
@@ -129,7 +129,7 @@ func (*sqlite) begin(ctx context.Context, conn *sql.Conn) error {
 
 // commit retries while readers are blocking it, which happens without write-ahead logging.
 func (s *sqlite) commit(ctx context.Context, conn *sql.Conn) error {
-	return tables.UntilFree(ctx, func() error { return s.exec(ctx, conn, "commit") })
+	return tables.RetryWhileBusy(ctx, func() error { return s.exec(ctx, conn, "commit") })
 }
 
 func (*sqlite) rollback(ctx context.Context, conn *sql.Conn) error {

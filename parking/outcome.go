@@ -71,7 +71,7 @@ func (s *subscription) saveOutcome(
 
 	if outcome.succeeded() {
 		var nextLease time.Duration
-		if mode == retryAndContinue && !isShuttingDown && !s.pause.IsOn() {
+		if mode == retryAndContinue && !isShuttingDown && !s.pause.IsPaused() {
 			nextLease = leaseDuration
 		}
 		return s.table.Finish(queryCtx, hooks.currentRow(), nextLease)
@@ -80,7 +80,7 @@ func (s *subscription) saveOutcome(
 	// An interruption isn't the event's fault, so end the lease without using up a retry. If the
 	// middleware was added without Install, an outer timeout can interrupt the wait for a permit.
 	if isShuttingDown || hooks.missedPermit.Load() {
-		return nil, s.table.Hold(queryCtx, *hooks.retry, 0)
+		return nil, s.table.SetLease(queryCtx, *hooks.retry, 0)
 	}
 
 	return nil, hooks.parkIncompleteRetry(queryCtx, outcome.isAcked)

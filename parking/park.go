@@ -28,7 +28,7 @@ func (h *messageHooks) Park(ctx context.Context, verdict parked.Verdict) (parked
 		// ordering key all over again, so have the middleware check once more.
 		hasWaited := h.yieldToRetries(ctx)
 		if hasWaited {
-			return "", parked.ErrAskAgain
+			return "", parked.ErrAttemptAgain
 		}
 	}
 

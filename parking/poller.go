@@ -85,7 +85,7 @@ func (p *poller) run(ctx context.Context) {
 	pollTicker := time.NewTicker(p.interval)
 	defer pollTicker.Stop()
 
-	heartbeatTicker := time.NewTicker(parked.ServeInterval)
+	heartbeatTicker := time.NewTicker(parked.HeartbeatInterval)
 	defer heartbeatTicker.Stop()
 
 	var backlogs []parked.Backlog
@@ -143,7 +143,7 @@ func (p *poller) writeHeartbeats(ctx context.Context, names []string) []string {
 	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
 
-	skipped, err := p.table.ServeAll(queryCtx, names)
+	skipped, err := p.table.Heartbeat(queryCtx, names)
 	if err != nil {
 		p.log.tableError(ctx, err)
 	}

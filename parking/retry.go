@@ -142,7 +142,7 @@ func (s *subscription) renewLease(ctx context.Context, leased parked.Leased) {
 
 		// A failure is harmless because the claim still protects the event. It's also normal on
 		// SQLite, where the handler holds the only write lock.
-		if err := s.table.Hold(ctx, leased, leaseDuration); err != nil {
+		if err := s.table.SetLease(ctx, leased, leaseDuration); err != nil {
 			s.log.Debug("parking: cannot renew a lease", watermill.LogFields{"err": err.Error()})
 		}
 	}

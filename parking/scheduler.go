@@ -183,7 +183,7 @@ func (s *scheduler) maintainTable(ctx context.Context) {
 	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
 
-	if err := s.sub.table.Serve(queryCtx, s.sub.name); err != nil {
+	if err := s.sub.table.Maintain(queryCtx, s.sub.name); err != nil {
 		s.sub.log.tableError(ctx, err)
 	}
 }
@@ -219,7 +219,7 @@ func (s *scheduler) startDueRetries(ctx context.Context) {
 // leaseLimit returns how many events the next query may lease. It's negative if the worker limit
 // has dropped below the number of running workers.
 func (s *scheduler) leaseLimit() int {
-	if s.isSuspectRunning || s.sub.pause.IsOn() {
+	if s.isSuspectRunning || s.sub.pause.IsPaused() {
 		return 0
 	}
 

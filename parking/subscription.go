@@ -145,7 +145,7 @@ func (s *subscription) writeFirstHeartbeat(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, firstHeartbeatTimeout)
 	defer cancel()
 
-	if err := s.table.Serve(ctx, s.name); err != nil {
+	if err := s.table.Maintain(ctx, s.name); err != nil {
 		const line = "parking: cannot note in the table that the subscriber is running"
 		s.log.Debug(line, watermill.LogFields{"err": err.Error()})
 	}

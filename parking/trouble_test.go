@@ -58,7 +58,7 @@ func TestShutdownsAndAFewCrashesNeedNobody(t *testing.T) {
 	pgtest.Simulate(t, func(t *testing.T) {
 		s := newShop(t, parking.WithRetries(0))
 		s.leaveParked()
-		require.NoError(t, parked.Store(s.store).ParkingTable().Hold(t.Context(), s.abandon(4), 0))
+		require.NoError(t, parked.Store(s.store).ParkingTable().SetLease(t.Context(), s.abandon(4), 0))
 		s.abandon(4)
 
 		s.start(s.failing("", nil))
@@ -379,7 +379,7 @@ func TestRetryThatHasLostItsLeaseGetsTheCorrection(t *testing.T) {
 		return s, sync.OnceFunc(func() {
 			// A poll at the same instant could take the event before it is corrected.
 			<-time.After(time.Microsecond)
-			require.NoError(t, table.Hold(t.Context(), parked.Leased{ID: id}, 0))
+			require.NoError(t, table.SetLease(t.Context(), parked.Leased{ID: id}, 0))
 			require.NoError(t, table.(parked.Operator).Correct(t.Context(), parked.Correction{Name: "ship", ID: id, Payload: []byte("corrected")}))
 			// Another instance takes the event, so that only the old retry goes on.
 			_, err := table.Lease(t.Context(), "ship", 1, time.Hour)

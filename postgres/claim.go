@@ -124,9 +124,9 @@ func (t *tx) queueGateCheck(ctx context.Context, batch *pgx.Batch) {
 		return
 	}
 
-	query, args, dest := t.store.parked.Question(gate, t.key.EventID)
+	query, args, dest := t.store.parked.GateQuery(gate, t.key.EventID)
 	batch.Queue(query, args...).QueryRow(func(row pgx.Row) error {
-		gate.IsAnswered = true
+		gate.IsChecked = true
 		return row.Scan(dest)
 	})
 }

@@ -39,7 +39,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 
 	// A slow COMMIT may have been interrupted while it waited for synchronous standbys, in which
 	// case this waits for them again.
-	return t.store.tables.Committed(ctx, attempt.startedAt, t.exec)
+	return t.store.tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
 }
 
 // commitAttempt describes an attempt to commit, whether or not it succeeded.

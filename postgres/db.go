@@ -130,7 +130,7 @@ func (db *DB) targetFor(ctx context.Context) target {
 	raw, isOwn, err := handlerctx.Tx(ctx, owner.Owns)
 	if errors.Is(err, idempotency.ErrTxEnded) {
 		// A goroutine that has outlived its handler must not fall back to writing on the pool.
-		handlerctx.From(ctx).NoteRefusal()
+		handlerctx.From(ctx).ReportLateUse()
 		return endedTx(err)
 	}
 	if !isOwn {

@@ -43,7 +43,7 @@ type tx struct {
 // acquireTx takes a connection from the pool and returns a transaction that hasn't begun yet. It
 // must eventually be released.
 func (s *Store) acquireTx(ctx context.Context, key idempotency.Key) (*tx, error) {
-	conn, err := conns.AcquireSoon(ctx, s.limit, s.usage, s.pool.Acquire)
+	conn, err := conns.AcquireOrFail(ctx, s.limit, s.usage, s.pool.Acquire)
 	if err != nil {
 		return nil, err
 	}

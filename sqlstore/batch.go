@@ -109,7 +109,7 @@ func (t *tx) insertOthers(ctx context.Context, others []idempotency.Claim) (allN
 	}
 
 	// The gates tell parking which of the events have to wait behind a parked event.
-	if err := t.store.parked.AnswerGates(ctx, t.conn); err != nil {
+	if err := t.store.parked.CheckGates(ctx, t.conn); err != nil {
 		return false, err
 	}
 	return true, nil

@@ -188,9 +188,9 @@ func (t *tx) checkGate(ctx context.Context) error {
 	canShareRoundTrip := t.store.levels.Syntax == sqltext.PostgreSQL && gate.Retry == nil
 	if canShareRoundTrip && t.ExpectsBegin() {
 		savepointSQL := t.AddSpareSavepoint()
-		return t.store.parked.AnswerGateAfter(ctx, t.conn, savepointSQL, gate, t.key.EventID)
+		return t.store.parked.CheckGateAfter(ctx, t.conn, savepointSQL, gate, t.key.EventID)
 	}
-	return t.store.parked.AnswerGate(ctx, t.conn, t.key.EventID)
+	return t.store.parked.CheckGate(ctx, t.conn, t.key.EventID)
 }
 
 // readDuplicate reads the existing claim and rolls back.

@@ -40,7 +40,7 @@ func (t *tx) commit(ctx context.Context, produced []*message.Message) error {
 
 	// On PostgreSQL, a slow COMMIT may have been interrupted while it waited for synchronous
 	// standbys, in which case this waits for them again.
-	return t.store.tables.Committed(ctx, attempt.startedAt, t.exec)
+	return t.store.tables.AwaitDurable(ctx, attempt.startedAt, t.exec)
 }
 
 // commitAttempt describes an attempt to commit, whether or not it succeeded.
@@ -90,7 +90,7 @@ func (t *tx) commitSequentially(ctx context.Context, produced []*message.Message
 // checkClaim returns an error if Vitess has rolled back the claim, or the handler has ended its
 // transaction. Plain MySQL runs its check along with COMMIT instead.
 func (t *tx) checkClaim(ctx context.Context) error {
-	if err := t.claimed.Prove(ctx, t.conn); err != nil {
+	if err := t.claimed.Verify(ctx, t.conn); err != nil {
 		return err
 	}
 	return t.store.claims.Check(ctx, t.conn.Conn, t.claimed.Mark)

@@ -192,7 +192,7 @@ func (s *Store) txFromContext(ctx context.Context) (*tx, error) {
 	})
 	if errors.Is(err, idempotency.ErrTxEnded) {
 		// A goroutine that has outlived its handler must not fall back to writing on the pool.
-		handlerctx.From(ctx).NoteRefusal()
+		handlerctx.From(ctx).ReportLateUse()
 		return nil, err
 	}
 	return eventTx, nil

@@ -28,7 +28,7 @@ func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 	// lock.
 	gate := t.store.parked.GateFrom(ctx)
 	if gate != nil {
-		query, args, dest := t.store.parked.Question(gate, c.EventID)
+		query, args, dest := t.store.parked.GateQuery(gate, c.EventID)
 		statements = append(statements, drivers.Statement{Text: query, Args: args, To: []any{dest}})
 	}
 
@@ -40,7 +40,7 @@ func (t *tx) beginPipelined(ctx context.Context, c idempotency.Claim) error {
 		return err
 	}
 	if gate != nil {
-		gate.IsAnswered = true
+		gate.IsChecked = true
 	}
 
 	return t.prepareSession(ctx)

@@ -303,30 +303,30 @@ func TestBatch(t *testing.T) {
 	})
 }
 
-// brokerTicket marks a message of a subscriber with parking, and keeps the verdict.
-type brokerTicket struct {
-	retryTicket
+// brokerHooks marks a message of a subscriber with parking, and keeps the verdict.
+type brokerHooks struct {
+	retryHooks
 	verdict *parked.Verdict
 }
 
-func (brokerTicket) Retry() *parked.Leased { return nil }
+func (brokerHooks) Retry() *parked.Leased { return nil }
 
-func (t brokerTicket) Park(_ context.Context, v parked.Verdict) (parked.State, error) {
+func (t brokerHooks) Park(_ context.Context, v parked.Verdict) (parked.State, error) {
 	*t.verdict = v
 	return v.State, nil
 }
 
 func TestBatchWithParking(t *testing.T) {
 	t.Parallel()
-	withTicket := func(msg *message.Message, ticket parked.Hooks) *message.Message {
-		msg.SetContext(context.WithValue(context.Background(), parked.HooksKey{}, ticket))
+	withHooks := func(msg *message.Message, hooks parked.Hooks) *message.Message {
+		msg.SetContext(context.WithValue(context.Background(), parked.HooksKey{}, hooks))
 		return msg
 	}
 
 	inBubble(t, "RunsRetriesAlone", func(t *testing.T) {
 		b := setupBatching(t)
 
-		b.together(order("a"), withTicket(order("retry"), retryTicket{}), order("b"))
+		b.together(order("a"), withHooks(order("retry"), retryHooks{}), order("b"))
 
 		require.Equal(t, []string{"lone", "retry", "a b"}, b.called())
 	})
@@ -347,7 +347,7 @@ func TestBatchWithParking(t *testing.T) {
 		}
 		var verdict parked.Verdict
 
-		b.together(order("a"), withTicket(order("b"), brokerTicket{verdict: &verdict}))
+		b.together(order("a"), withHooks(order("b"), brokerHooks{verdict: &verdict}))
 
 		require.ErrorIs(t, verdict.Err, idempotency.ErrConflict)
 		require.True(t, verdict.IsAside && verdict.DespiteClaim)

@@ -12,17 +12,17 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/parked"
 )
 
-// retryTicket marks a message as the retry of a parked event. Package parking would need a database.
-type retryTicket struct{ parked.Hooks }
+// retryHooks marks a message as the retry of a parked event. Package parking would need a database.
+type retryHooks struct{ parked.Hooks }
 
-func (retryTicket) Begin(*message.Message) bool                         { return true }
-func (retryTicket) AwaitPermit(context.Context, string) (func(), error) { return func() {}, nil }
-func (retryTicket) Identify(context.Context, string, []byte) error      { return nil }
-func (retryTicket) Gate() *parked.Gate                                  { return &parked.Gate{IsAnswered: true} }
-func (retryTicket) NotPublished(error)                                  {}
-func (retryTicket) End(bool)                                            {}
+func (retryHooks) Begin(*message.Message) bool                         { return true }
+func (retryHooks) AwaitPermit(context.Context, string) (func(), error) { return func() {}, nil }
+func (retryHooks) Identify(context.Context, string, []byte) error      { return nil }
+func (retryHooks) Gate() *parked.Gate                                  { return &parked.Gate{IsChecked: true} }
+func (retryHooks) NotPublished(error)                                  {}
+func (retryHooks) End(bool)                                            {}
 
-func (retryTicket) Retry() *parked.Leased {
+func (retryHooks) Retry() *parked.Leased {
 	return &parked.Leased{Event: parked.Event{SubscriberID: "shipping"}}
 }
 
@@ -55,7 +55,7 @@ func TestParkedRetryDoesNotShowThatTheBrokerWorks(t *testing.T) {
 			r.publish(t, "orders", order("unacked"))
 			wait(48 * time.Hour)
 			retry := order("parked")
-			retry.SetContext(context.WithValue(t.Context(), parked.HooksKey{}, retryTicket{}))
+			retry.SetContext(context.WithValue(t.Context(), parked.HooksKey{}, retryHooks{}))
 
 			_, err = idem.Middleware(createLabel)(retry)
 			wait(24 * time.Hour)

@@ -61,7 +61,7 @@ func (c *course) wasLockedOut() bool {
 	return c.setup[store] == "sqlite" && slices.ContainsFunc(c.all(logged), func(line entry) bool {
 		line.from -= limits.LedgerGrace
 		return strings.Contains(line.detail, "cannot save the result of a call") && line.blames(context.DeadlineExceeded) &&
-			fault.CallIn(line.err.Error()) == "pay/"+c.payment && slices.ContainsFunc(c.all(started), line.overlaps)
+			fault.ParseCallID(line.err.Error()) == "pay/"+c.payment && slices.ContainsFunc(c.all(started), line.overlaps)
 	})
 }
 

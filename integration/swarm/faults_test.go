@@ -216,7 +216,7 @@ func (in *instance) noteCut(subject string, err error) {
 	}
 	const detail = "as its error shows"
 	in.note(in.name, cut, subject, detail)
-	if _, payment, ok := strings.Cut(fault.CallIn(err.Error()), "/"); ok {
+	if _, payment, ok := strings.Cut(fault.ParseCallID(err.Error()), "/"); ok {
 		in.note(in.name, cut, payment, detail)
 	}
 }

@@ -26,9 +26,9 @@ type Gate struct {
 	// ordering key, so the store sets IsOutdated for it instead of IsClosed.
 	Retry *Leased
 
-	// IsAnswered reports whether the store has run the check. Without it, an ignored gate would
+	// IsChecked reports whether the store has run the check. Without it, an ignored gate would
 	// look open.
-	IsAnswered bool
+	IsChecked bool
 
 	// IsClosed reports whether the event has to wait behind a parked one.
 	IsClosed bool

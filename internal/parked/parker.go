@@ -18,9 +18,9 @@ var (
 	// ErrBehind is returned by [Parker.Admit] if the event has to wait behind a parked one.
 	ErrBehind = errors.New("an earlier event with the same ordering key is parked")
 
-	// ErrAskAgain is returned by [Parker.Park] if the event wasn't parked and should get another
+	// ErrAttemptAgain is returned by [Parker.Park] if the event wasn't parked and should get another
 	// attempt right away, for example because the events ahead of it may have finished.
-	ErrAskAgain = errors.New("the ordering key may have no parked events by now")
+	ErrAttemptAgain = errors.New("the ordering key may have no parked events by now")
 )
 
 // Parker is the middleware's side of parking for one delivery. It calls the message's [Hooks], and
@@ -113,7 +113,7 @@ func (p *Parker) Admit(retention *time.Duration) error {
 		return nil
 	}
 
-	if !p.gate.IsAnswered {
+	if !p.gate.IsChecked {
 		return fmt.Errorf("%w: the middleware and parking have different stores; give both the same one",
 			fault.ErrSetup)
 	}
@@ -262,7 +262,7 @@ func (p *Parker) parkUnrecognizedDuplicate(ctx context.Context, claim event.Clai
 	// or discarded. Pin the identity so that the next attempt doesn't call that function.
 	if p.identity == nil {
 		p.identity = &claim
-		return "", ErrAskAgain
+		return "", ErrAttemptAgain
 	}
 
 	// The message will never be recognized as a duplicate, so set it aside like a conflict.

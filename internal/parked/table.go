@@ -7,11 +7,11 @@ import (
 )
 
 const (
-	// ServeInterval is the time between a running subscriber's heartbeats.
-	ServeInterval = 10 * time.Second
+	// HeartbeatInterval is the time between a running subscriber's heartbeats.
+	HeartbeatInterval = 10 * time.Second
 
-	// ServeTimeout is how long after its last heartbeat a subscriber still counts as running.
-	ServeTimeout = time.Minute
+	// HeartbeatTimeout is how long after its last heartbeat a subscriber still counts as running.
+	HeartbeatTimeout = time.Minute
 )
 
 // [Table.Park] returns these errors when it refuses an event.
@@ -22,12 +22,12 @@ var (
 )
 
 var (
-	// ErrClosed means that the database role can't read the parking tables, so there may be parked
+	// ErrNoAccess means that the database role can't read the parking tables, so there may be parked
 	// events that it can't see.
-	ErrClosed = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; " +
+	ErrNoAccess = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; " +
 		"grant access")
 
-	// ErrDenied is MySQL's equivalent of ErrClosed. MySQL doesn't tell a user without access
+	// ErrDenied is MySQL's equivalent of ErrNoAccess. MySQL doesn't tell a user without access
 	// whether a table exists.
 	ErrDenied = errors.New("the tables idempotency_parked and idempotency_parked_name are missing " +
 		"or closed to this user; run parking.Migrate or your migrations, or grant access")
@@ -63,14 +63,14 @@ type Table interface {
 	// HasClaims reports whether any claim has the given subscriber ID.
 	HasClaims(ctx context.Context, subscriberID string) (bool, error)
 
-	// Serve writes a heartbeat for name. It also repairs anything that would block an ordering key
+	// Maintain writes a heartbeat for name. It also repairs anything that would block an ordering key
 	// for no reason, such as a stuck event that another delivery has processed.
-	Serve(ctx context.Context, name string) error
+	Maintain(ctx context.Context, name string) error
 
-	// ServeAll only writes heartbeats, using the same statements for any number of names. It
-	// doesn't wait for locks, and returns the names that it skipped, which need a call to Serve.
-	// Running subscribers call it every [ServeInterval].
-	ServeAll(ctx context.Context, names []string) (skipped []string, err error)
+	// Heartbeat only writes heartbeats, using the same statements for any number of names. It
+	// doesn't wait for locks, and returns the names that it skipped, which need a call to Maintain.
+	// Running subscribers call it every [HeartbeatInterval].
+	Heartbeat(ctx context.Context, names []string) (skipped []string, err error)
 
 	// Poll returns every name's backlog, using a single query.
 	Poll(ctx context.Context) ([]Backlog, error)
@@ -104,9 +104,9 @@ type Table interface {
 	// release. Identify returns fault.ErrCorrected if the row has changed or is gone.
 	Identify(ctx context.Context, e Leased, eventID string, fingerprint []byte) error
 
-	// Hold makes the event's lease expire after d, so zero releases the event. It has no effect
+	// SetLease makes the event's lease expire after d, so zero releases the event. It has no effect
 	// after Reschedule.
-	Hold(ctx context.Context, e Leased, d time.Duration) error
+	SetLease(ctx context.Context, e Leased, d time.Duration) error
 
 	// Reschedule records another failure and ends the lease. If an operator has corrected the event
 	// since e was read, it only ends the lease.
@@ -153,7 +153,7 @@ type Backlog struct {
 	// HasRetrying reports whether any event is in the [Retrying] state.
 	HasRetrying bool
 
-	// IsServed reports whether the name has had a heartbeat within [ServeTimeout].
+	// IsServed reports whether the name has had a heartbeat within [HeartbeatTimeout].
 	IsServed bool
 }
 

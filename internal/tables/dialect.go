@@ -30,9 +30,9 @@ type Dialect interface {
 	// IsEnded reports whether a rollback failed only because there was no transaction.
 	IsEnded(err error) bool
 
-	// Committed is called after a successful COMMIT that was sent at began. It waits until the
+	// AwaitDurable is called after a successful COMMIT that was sent at began. It waits until the
 	// transaction is sure to survive a failover.
-	Committed(ctx context.Context, began time.Time, exec Exec) error
+	AwaitDurable(ctx context.Context, began time.Time, exec Exec) error
 
 	// IsDuplicate reports whether an insert failed because its key already exists. Only MySQL
 	// reports that as an error; on other databases, the library's inserts return no row instead.

@@ -14,15 +14,15 @@ const schemaMark = "{schema}"
 // markPattern matches {name} and {name argument}. Its first group is the name.
 var markPattern = regexp.MustCompile(`\{([a-zA-Z]\w*) ?([^{}]*)\}`)
 
-// Marks maps the names of marks to the SQL that replaces them. A mark is a placeholder for a part
+// Placeholders maps the names of marks to the SQL that replaces them. A mark is a placeholder for a part
 // of a statement that varies between databases, and is written {name} or {name argument}. The
 // argument replaces {arg} in the mark's SQL, as in this example:
 //
-//	Marks{"bytes": "hex({arg})"}.Expand("{bytes payload}") // returns "hex(payload)"
+//	Placeholders{"bytes": "hex({arg})"}.Expand("{bytes payload}") // returns "hex(payload)"
 //
 // Two more marks stand for user-supplied values, which could themselves contain braces. They're
 // therefore filled in after all the others: {schema} by [In], and {shardKey} by [Bind].
-type Marks map[string]string
+type Placeholders map[string]string
 
 // Filler fills in a statement's marks and schema. List a mark as required if the statement would
 // still run without it but be wrong on some servers, so that deleting the mark by accident is an
@@ -32,7 +32,7 @@ type Filler func(statement string, required ...string) string
 // Build calls statements with a [Filler] for the tables, and returns the result along with every
 // error that the Filler found. Statements can use the shard key's marks (see [Sharding.marks]) as
 // well as those in own.
-func Build[S any](t *Tables, own Marks, statements func(fill Filler) S) (S, error) {
+func Build[S any](t *Tables, own Placeholders, statements func(fill Filler) S) (S, error) {
 	marks := t.Sharding.marks()
 	maps.Copy(marks, own)
 	fillSchema := In(t.Schema)
@@ -50,7 +50,7 @@ func Build[S any](t *Tables, own Marks, statements func(fill Filler) S) (S, erro
 
 // Fill replaces a statement's marks. It returns an error if a mark is unknown or a required one is
 // missing.
-func (m Marks) Fill(statement string, required ...string) (string, error) {
+func (m Placeholders) Fill(statement string, required ...string) (string, error) {
 	filled := m.Expand(statement)
 
 	for _, mark := range markPattern.FindAllString(filled, -1) {
@@ -67,9 +67,9 @@ func (m Marks) Fill(statement string, required ...string) (string, error) {
 	return filled, nil
 }
 
-// Expand is like [Marks.Fill] without the checks, for statements that are assembled on each call.
+// Expand is like [Placeholders.Fill] without the checks, for statements that are assembled on each call.
 // An unknown mark is left in place, where it causes a syntax error and fails TestGolden.
-func (m Marks) Expand(statement string) string {
+func (m Placeholders) Expand(statement string) string {
 	return markPattern.ReplaceAllStringFunc(statement, func(mark string) string {
 		name, arg, _ := strings.Cut(strings.Trim(mark, "{}"), " ")
 

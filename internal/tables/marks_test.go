@@ -9,7 +9,7 @@ import (
 )
 
 func build(t *tables.Tables, statement string, required ...string) (string, error) {
-	marks := tables.Marks{"bytes": "hex({arg})", "broken": "{unknown}"}
+	marks := tables.Placeholders{"bytes": "hex({arg})", "broken": "{unknown}"}
 	return tables.Build(t, marks, func(in tables.Filler) string { return in(statement, required...) })
 }
 

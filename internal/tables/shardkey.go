@@ -118,8 +118,8 @@ func ShardKeyOf(eventID string) (string, bool) {
 //
 // A statement that uses {shardValue} or {onShard} must take the event ID as $2; see
 // [shardKeyFromArgs].
-func (s *Sharding) marks() Marks {
-	marks := Marks{
+func (s *Sharding) marks() Placeholders {
+	marks := Placeholders{
 		// These two open the column list and the value list of an INSERT.
 		"shardColumn": "shard_key, ",
 		"shardValue":  shardKeyMark + ", ",

@@ -32,7 +32,7 @@ func (t *Tables) EachShard(ctx context.Context, do func(shard *Tables) error) er
 	// The list isn't cached, because shards can be split or merged at any time.
 	names, err := t.listShards(ctx, keyspace)
 	if err != nil {
-		return Describe("list the shards of "+keyspace, err)
+		return WrapError("list the shards of "+keyspace, err)
 	}
 
 	var errs error
@@ -54,7 +54,7 @@ func (t *Tables) AllShards() *Tables {
 
 // listShards returns the names of a keyspace's shards, such as "shop/-80".
 func (t *Tables) listShards(ctx context.Context, keyspace string) ([]string, error) {
-	names, err := t.ReadTexts(ctx, "show vitess_shards")
+	names, err := t.ReadStrings(ctx, "show vitess_shards")
 	if err != nil {
 		return nil, err
 	}

@@ -92,7 +92,7 @@ func (y yard) refusesRetryInABatch() {
 
 	y.NoError(err)
 	y.NoError(tx.Rollback(y.ctx))
-	y.False(gate.IsAnswered)
+	y.False(gate.IsChecked)
 }
 
 func (y yard) keepsCorrectionDue() {
@@ -160,7 +160,7 @@ func testRunningRetryBlocksNoParking(t *testing.T, d dbtest.Driver) {
 	defer func() { y.NoError(tx.Rollback(y.ctx)) }()
 
 	done := y.beside(0, func() error {
-		return errors.Join(y.Hold(y.ctx, *e, time.Hour), y.Park(y.ctx, y.event("a2"), behind, parked.Limits{}))
+		return errors.Join(y.SetLease(y.ctx, *e, time.Hour), y.Park(y.ctx, y.event("a2"), behind, parked.Limits{}))
 	})
 
 	y.NoError(await.Receive(t, done))
@@ -172,7 +172,7 @@ func (y yard) isOutdated(e *parked.Leased) bool {
 	tx, _, err := y.store.Claim(parked.WithGate(y.ctx, gate), y.claimOf(e))
 	y.NoError(err)
 	y.NoError(tx.Rollback(y.ctx))
-	y.True(gate.IsAnswered)
+	y.True(gate.IsChecked)
 	return gate.IsOutdated
 }
 

@@ -34,7 +34,7 @@ func Cost(t *testing.T, m *costtest.Meter) {
 		m.Insert(t, `idempotency_parked (line, line_events, state, name, place, bytes, event_hash, content_hash, error_group, joined,
 						attempts, failures, despite_claim, parked_at, failed_at, due_at, subscriber_id, event_id, metadata)`,
 			rows+", 'shipping', 9000000000000000 + i, 0, i, '', 'ffffffffffffffff', 0, 0, 0, false, 1, 1, 9000000000000000, 'shipping', i, '{}'", i*manyParked, (i+1)*manyParked)
-		y.NoError(y.Serve(y.ctx, y.name))
+		y.NoError(y.Maintain(y.ctx, y.name))
 		y.measure(m, fmt.Sprint(i, " old"))
 		m.Load(t, m.Analyze+"{schema}.idempotency_parked")
 		y.measure(m, fmt.Sprint(i, " new"))
@@ -81,13 +81,13 @@ func (y yard) measure(m *costtest.Meter, round string) {
 			y.ErrorIs(y.Park(y.ctx, y.event("x1"), behind, parked.Limits{KeyEvents: manyParked}), parked.ErrFull)
 			return nil
 		}},
-		{Name: "Lease", Limit: few, Run: func() error { e = &y.take(a1)[0]; return y.Hold(y.ctx, *e, time.Hour) }},
+		{Name: "Lease", Limit: few, Run: func() error { e = &y.take(a1)[0]; return y.SetLease(y.ctx, *e, time.Hour) }},
 		{Name: "gate of a retry", Limit: few, Run: func() error { y.False(y.isOutdated(e)); return nil }},
 		{Name: "Reschedule", Limit: few, Run: func() error { return y.Reschedule(y.ctx, *e, parked.Failure{State: parked.Unavailable, IsAside: true}) }},
 		{Name: "Probe", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Probe(y.ctx, y.name, "", 1, time.Hour)) }},
 		{Name: "ProbeRetrying", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ProbeRetrying(y.ctx, y.name, "", 16, time.Hour, -time.Hour)) }},
 		{Name: "Poll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Poll(y.ctx)) }},
-		{Name: "ServeAll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.ServeAll(y.ctx, []string{y.name, "billing"})) }},
+		{Name: "ServeAll", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Heartbeat(y.ctx, []string{y.name, "billing"})) }},
 		{Name: "Names", Limit: few, Run: func() error { return dbtest.ErrorOf(y.Names(y.ctx)) }},
 		{Name: "HasClaims", Limit: few, Run: func() error { _, err := y.HasClaims(y.ctx, y.name); return err }},
 		{Name: "Finish", Limit: few, Run: func() (err error) { next, err = y.Finish(y.ctx, y.take(a2)[0], time.Hour); return err }},
@@ -97,7 +97,7 @@ func (y yard) measure(m *costtest.Meter, round string) {
 		{Name: "Identify", Limit: 2 * few, Run: func() error { e = y.identify(*y.nameless(), "saved "+round); return nil }},
 		{Name: "Correct", Limit: few, Run: func() error { return y.correct(e) }},
 		{Name: "Discard without an ID", Limit: few, Run: func() error { return dbtest.ErrorOf(y.operator.Discard(y.ctx, e.ID)) }},
-		{Name: "Serve", Limit: all, Run: func() error { return y.Serve(y.ctx, y.name) }},
+		{Name: "Serve", Limit: all, Run: func() error { return y.Maintain(y.ctx, y.name) }},
 		{Name: "Stats", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Stats(y.ctx)) }},
 		{Name: "Groups", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Groups(y.ctx, 10)) }},
 		{Name: "Errors", Limit: all, Run: func() error { return dbtest.ErrorOf(y.Errors(y.ctx, token, 10)) }},

@@ -36,7 +36,7 @@ func (y yard) pollsWhatIsDue() {
 		y.False(y.backlog().IsDue, state)
 	}
 
-	skipped, err := y.ServeAll(y.ctx, []string{"unknown", y.name})
+	skipped, err := y.Heartbeat(y.ctx, []string{"unknown", y.name})
 	y.NoError(err)
 	y.Equal([]string{"unknown"}, skipped)
 	y.True(y.backlog().IsServed)
@@ -84,13 +84,13 @@ func (y yard) knowsItsNames() {
 func testSignsOfLifeSkipALockedName(t *testing.T, d dbtest.Driver) {
 	s := d.Open(t)
 	y := migratedYard(t, s.Store)
-	y.NoError(errors.Join(y.Serve(y.ctx, "billing"), y.Serve(y.ctx, "shipping")))
+	y.NoError(errors.Join(y.Maintain(y.ctx, "billing"), y.Maintain(y.ctx, "shipping")))
 	frozen, err := s.Pool.BeginTx(y.ctx, nil)
 	y.NoError(err)
 	defer func() { y.NoError(frozen.Rollback()) }()
 	y.NoError(dbtest.ErrorOf(frozen.ExecContext(y.ctx, fmt.Sprintf("update %s.idempotency_parked_name set revision = 0 where name = 'billing'", s.Schema))))
 
-	skipped, err := y.ServeAll(y.ctx, []string{"billing", "shipping"})
+	skipped, err := y.Heartbeat(y.ctx, []string{"billing", "shipping"})
 
 	require.NoError(t, err)
 	require.Equal(t, []string{"billing"}, skipped)

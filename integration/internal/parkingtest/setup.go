@@ -66,7 +66,7 @@ func testTableBelongsToItsStore(t *testing.T, d dbtest.Driver) {
 
 	y.store = other
 	_, _, gate := y.claim("a", "a1")
-	y.False(gate.IsAnswered)
+	y.False(gate.IsChecked)
 }
 
 // openAs returns a pool of a new role on PostgreSQL.
@@ -123,7 +123,7 @@ func testGateTakesNoRoundTrip(t *testing.T, _ dbtest.Driver) {
 
 	y.Equal(2, wire.Count(func() {
 		tx, _, gate := y.claim("a", rand.Text())
-		y.True(gate.IsAnswered)
+		y.True(gate.IsChecked)
 		y.NoError(tx.Commit(y.ctx, nil))
 	}))
 }
@@ -153,7 +153,7 @@ func testMySQLCannotParkMoreThanAPacket(t *testing.T, d dbtest.Driver) {
 	y := migratedYard(t, b.Store)
 	var packet int
 	y.NoError(b.Pool.QueryRowContext(y.ctx, "select @@max_allowed_packet").Scan(&packet))
-	y.NoError(y.Serve(y.ctx, y.name))
+	y.NoError(y.Maintain(y.ctx, y.name))
 	e := y.event("a1")
 	e.Message.Payload = make([]byte, packet/2)
 

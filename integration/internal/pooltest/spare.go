@@ -40,7 +40,7 @@ func testGateIsAnswered(t *testing.T, d dbtest.Driver) {
 		tx, _, err := s.Claim(parked.WithGate(t.Context(), gate), idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: key}})
 		require.NoError(t, err)
 		require.NoError(t, tx.Rollback(t.Context()))
-		require.True(t, gate.IsAnswered)
+		require.True(t, gate.IsChecked)
 		require.Equal(t, key == "closed", gate.IsClosed, key)
 
 		require.NoError(t, deliver(parked.WithGate(t.Context(), &parked.Gate{Table: table, Name: "shipping"}), t, s, func(ctx context.Context) error {

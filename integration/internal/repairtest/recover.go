@@ -73,7 +73,7 @@ func pauseWaitsForTheWriteLock(t *testing.T, d dbtest.Driver) {
 	// While this event of any handler runs, no instance can write a mark.
 	running := dbtest.Claim(t, s.Backend, "1")
 
-	require.False(t, wait.ClosesWithin(ended, limits.PauseSilence+2*time.Second))
+	require.False(t, wait.ClosesWithin(ended, limits.PauseIdleTime+2*time.Second))
 	require.NoError(t, running.Commit(t.Context(), nil))
 	require.False(t, wait.ClosesWithin(ended, time.Second), "another event may have waited for the lock")
 	await.Receive(t, ended)

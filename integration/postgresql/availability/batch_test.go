@@ -110,7 +110,7 @@ func useBatches(t *testing.T, store idempotency.Store, name string) {
 	gate := &parked.Gate{Table: store.(parked.Store).ParkingTable(), Name: name, Key: "a"}
 	tx, _, err := claimBatch(parked.WithGates(t.Context(), map[string]*parked.Gate{"c": gate}), store, name, "b", "c", "d")
 	require.NoError(t, err)
-	require.True(t, gate.IsAnswered)
+	require.True(t, gate.IsChecked)
 	require.NoError(t, tx.Commit(t.Context(), nil))
 
 	_, records, err := claimBatch(t.Context(), store, name, "a", "c", "d")

@@ -77,7 +77,7 @@ func useParkedTable(t *testing.T, store idempotency.Store) {
 	ctx, table := t.Context(), store.(parked.Store).ParkingTable()
 	require.NoError(t, table.Migrate(ctx))
 	require.NoError(t, table.Check(ctx))
-	require.NoError(t, table.Serve(ctx, "ship"))
+	require.NoError(t, table.Maintain(ctx, "ship"))
 	for _, id := range []string{"first", t.Name()} {
 		require.NoError(t, table.Park(ctx, parkedOrder(id), parked.Failure{State: parked.Retrying}, parked.Limits{}))
 	}

@@ -92,7 +92,7 @@ func (s *singleEventStreak) observe(b *batch, events int) (areKeptApart bool) {
 	s.busy += time.Since(b.beganAt)
 	s.hasWaited = s.hasWaited || b.hasWaited
 
-	if s.batches < limits.ManyAlone {
+	if s.batches < limits.SmallBatchStreak {
 		return false
 	}
 
@@ -128,7 +128,7 @@ type smallBatchStreak struct {
 func (s *smallBatchStreak) observe(members []*Member) (hasBacklog bool) {
 	const minQueuedPerEvent = 4
 
-	if len(members) > limits.SmallBatch || s.batches == limits.ManyAlone {
+	if len(members) > limits.SmallBatch || s.batches == limits.SmallBatchStreak {
 		*s = smallBatchStreak{}
 		return false
 	}
@@ -137,11 +137,11 @@ func (s *smallBatchStreak) observe(members []*Member) (hasBacklog bool) {
 	s.events += len(members)
 	for _, m := range members {
 		// An invited event didn't wait for an ack, so the length of its key queue proves nothing.
-		keyQueue := m.Arrival.Line()
+		keyQueue := m.Arrival.KeyQueue()
 		if keyQueue != nil && !m.position.wasInvited() {
 			s.queued += keyQueue.Length()
 		}
 	}
 
-	return s.batches == limits.ManyAlone && s.queued >= minQueuedPerEvent*s.events
+	return s.batches == limits.SmallBatchStreak && s.queued >= minQueuedPerEvent*s.events
 }

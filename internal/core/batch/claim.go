@@ -26,7 +26,7 @@ func (r *Runner) claimEvents(
 	members []*Member,
 	watch *progress.Watch,
 ) (tx transaction.Tx, duplicates []*event.Record, err error) {
-	watch.Measure(ctx, progress.TheClaim, nil, func() {
+	watch.Measure(ctx, progress.PhaseClaim, nil, func() {
 		tx, duplicates, err = r.claimWithHint(ctx, h, members)
 	})
 	if errors.Is(err, errors.ErrUnsupported) {

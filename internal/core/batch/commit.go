@@ -57,7 +57,7 @@ func (rd *round) addDependency(c *commit) {
 // have been parked after this round's claim checked for parked events.
 func (rd *round) waitForDependencies() bool {
 	for _, c := range rd.dependencies {
-		hasEnded := wait.ClosesWithin(c.ended, limits.BatchPatience)
+		hasEnded := wait.ClosesWithin(c.ended, limits.PreviousBatchWait)
 		if !hasEnded || !c.hasSucceeded {
 			// Make the next round leave out the events behind this commit, so that the rest can
 			// proceed.

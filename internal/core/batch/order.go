@@ -68,7 +68,7 @@ type eventStatus struct {
 // newPosition returns the position of a message that has just arrived, or nil if its subscriber
 // doesn't support invitations.
 func newPosition(arrival *inbound.Arrival) *position {
-	keyQueue := arrival.Line()
+	keyQueue := arrival.KeyQueue()
 	if keyQueue == nil {
 		return nil
 	}
@@ -136,7 +136,7 @@ func (p *position) endAfterAck() {
 	select {
 	case <-p.arrival.Msg.Acked():
 	case <-p.arrival.Msg.Nacked():
-	case <-time.After(limits.BatchPatience):
+	case <-time.After(limits.PreviousBatchWait):
 	}
 
 	isSettled := p.arrival.IsAcked() && p.isFirst()

@@ -13,7 +13,7 @@ import (
 // Probe lets a test control which messages share a batch, which otherwise depends on timing. A
 // batch uses the probe of its first message. A nil probe changes nothing.
 type Probe struct {
-	// Size is the number of events that the batch waits for, for up to [limits.BatchPatience].
+	// Size is the number of events that the batch waits for, for up to [limits.PreviousBatchWait].
 	Size int
 
 	// IsImpatient lets the batch begin while the previous one is still running, as it would in
@@ -58,7 +58,7 @@ func (p *Probe) beforeBegin(q *queue, b *batch) {
 	}
 
 	began := time.Now()
-	for q.memberCount(b) < p.Size && time.Since(began) < limits.BatchPatience {
+	for q.memberCount(b) < p.Size && time.Since(began) < limits.PreviousBatchWait {
 		wait.Sleep(context.Background(), time.Millisecond)
 	}
 }

@@ -158,7 +158,7 @@ func (b *batch) waitForPrevious() {
 	// would time out at the same moment.
 	<-b.previous.begun
 
-	for !wait.ClosesWithin(b.previous.nextMayBegin, limits.BatchPatience) {
+	for !wait.ClosesWithin(b.previous.nextMayBegin, limits.PreviousBatchWait) {
 		hasProgressed := b.previous.hasProgressed.Swap(false)
 		if !hasProgressed {
 			return

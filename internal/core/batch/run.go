@@ -173,7 +173,7 @@ func (b *batch) releaseDecided(members []*Member) (remaining []*Member) {
 	b.hasProgressed.Store(true)
 
 	for range soloAttempts {
-		if !wait.ClosesWithin(attempted, limits.BatchPatience) {
+		if !wait.ClosesWithin(attempted, limits.PreviousBatchWait) {
 			break
 		}
 		b.hasProgressed.Store(true)

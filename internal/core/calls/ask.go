@@ -32,29 +32,29 @@ func (c *Calls) Ask(call *Pending, rollbackCause error) ([]byte, error) {
 
 	// Each run triggers at most one call. The next run will ask for this one again.
 	if errors.Is(rollbackCause, ErrPending) {
-		return nil, fault.OfCall(call.ID, ErrPending)
+		return nil, fault.WithCallID(call.ID, ErrPending)
 	}
 
 	// An attempt that has already failed must not trigger a call.
 	if rollbackCause != nil {
-		return nil, fault.OfCall(call.ID, errSkipped)
+		return nil, fault.WithCallID(call.ID, errSkipped)
 	}
 
 	if made != nil && !isSame {
-		return nil, fault.OfCall(call.ID, requestMismatchError(made.request, call))
+		return nil, fault.WithCallID(call.ID, requestMismatchError(made.request, call))
 	}
 
 	if err := c.schedule(call); err != nil {
-		return nil, fault.OfCall(call.ID, err)
+		return nil, fault.WithCallID(call.ID, err)
 	}
-	return nil, fault.OfCall(call.ID, ErrPending)
+	return nil, fault.WithCallID(call.ID, ErrPending)
 }
 
 // Check returns an error if a call was made but the run that is about to commit didn't ask for it.
 func (c *Calls) Check() error {
 	for id, made := range c.made {
 		if made.lastAskedRun != c.run {
-			return fault.OfCall(id, errUnusedResponse)
+			return fault.WithCallID(id, errUnusedResponse)
 		}
 	}
 	return nil
@@ -83,7 +83,7 @@ func (c *Calls) schedule(call *Pending) error {
 		return errChangingKey
 	}
 
-	c.mustAskAgain = true
+	c.isRerunRequested = true
 	return nil
 }
 

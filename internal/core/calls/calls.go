@@ -65,9 +65,9 @@ type Calls struct {
 	// it.
 	suspectSince map[ID]int
 
-	// mustAskAgain means that the handler has to run again, either to receive a response or to show
+	// isRerunRequested means that the handler has to run again, either to receive a response or to show
 	// whether an operation key is random.
-	mustAskAgain bool
+	isRerunRequested bool
 }
 
 // madeCall is what a delivery remembers about a call that was made, or may have been.
@@ -98,16 +98,16 @@ func (c *Calls) HasUnsavedResult() bool {
 	return c.hasLedgerFailed
 }
 
-// MustAskAgain reports whether the latest run only asked for a call, in which case it doesn't count
+// TakeRerunRequest reports whether the latest run only asked for a call, in which case it doesn't count
 // as an attempt. Reading the flag resets it.
-func (c *Calls) MustAskAgain() bool {
-	mustAskAgain := c.mustAskAgain
-	c.mustAskAgain = false
-	return mustAskAgain
+func (c *Calls) TakeRerunRequest() bool {
+	isRerunRequested := c.isRerunRequested
+	c.isRerunRequested = false
+	return isRerunRequested
 }
 
 // Abandon drops the call that the latest run asked for.
 func (c *Calls) Abandon() {
 	c.pending = nil
-	c.mustAskAgain = false
+	c.isRerunRequested = false
 }

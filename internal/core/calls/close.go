@@ -25,13 +25,13 @@ func (c *Calls) Close(ctx context.Context) error {
 	var errs []error
 	if hasUnsavedResponse {
 		if err := c.flushResponse(ctx, c.pending); err != nil {
-			errs = append(errs, fault.OfCall(c.pending.ID, fmt.Errorf("it was executed: %w", err)))
+			errs = append(errs, fault.WithCallID(c.pending.ID, fmt.Errorf("it was executed: %w", err)))
 		}
 	}
 
 	for _, intent := range c.unmade {
 		if err := c.flushUnmade(ctx, intent); err != nil {
-			errs = append(errs, fault.OfCall(intent.ID, fmt.Errorf("this delivery has not made it: %w", err)))
+			errs = append(errs, fault.WithCallID(intent.ID, fmt.Errorf("this delivery has not made it: %w", err)))
 		}
 	}
 

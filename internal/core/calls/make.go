@@ -22,9 +22,9 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.pending
 	defer func() {
 		c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
-		c.mustAskAgain = err == nil
+		c.isRerunRequested = err == nil
 		if err != nil {
-			err = fault.OfCall(call.ID, err)
+			err = fault.WithCallID(call.ID, err)
 		}
 	}()
 

@@ -108,7 +108,7 @@ func (c *Calls) shouldPark(waited time.Duration) bool {
 func (c *Calls) reportWait(call *Pending) {
 	err := errors.New("an earlier attempt has no answer, " +
 		"and may be running at the other service until its Timeout has passed")
-	c.Waiter.WaitFor(fault.AnotherSystem, fault.OfCall(call.ID, err))
+	c.Waiter.WaitFor(fault.ReasonOtherSystem, fault.WithCallID(call.ID, err))
 }
 
 // markUnmade remembers that this attempt didn't make the call, so that its record can be deleted.

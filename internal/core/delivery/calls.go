@@ -17,7 +17,7 @@ func (d *delivery) attemptWithCall() attemptResult {
 	}
 
 	if d.calls.HasPending() {
-		d.watch.Measure(d.Ctx, progress.ACall, nil, func() {
+		d.watch.Measure(d.Ctx, progress.PhaseCall, nil, func() {
 			result.kind, result.err = d.calls.MakePending(d.Ctx)
 		})
 	}

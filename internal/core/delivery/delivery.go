@@ -99,7 +99,7 @@ func (d *delivery) identify() error {
 func (d *delivery) claimEvent(ctx context.Context) (tx transaction.Tx, existing *event.Record, err error) {
 	d.history.Claiming(time.Now())
 
-	d.watch.Measure(ctx, progress.TheClaim, nil, func() {
+	d.watch.Measure(ctx, progress.PhaseClaim, nil, func() {
 		tx, existing, err = d.Store.Claim(d.parker.WithGate(ctx), d.claim)
 	})
 	return tx, existing, err

@@ -40,7 +40,7 @@ func (d *delivery) nack(err error) {
 // expectRedelivery records what the event's next delivery needs to know about this one, and logs an
 // event that has been going back and forth for too long.
 func (d *delivery) expectRedelivery(err error) {
-	isPaused := d.arrival.Pause.IsOn()
+	isPaused := d.arrival.Pause.IsPaused()
 	_, becameStuck := d.Redeliveries.Count(d.claim.Key, d.arrival.Msg)
 
 	// The time that an event spends paused is no sign that it's stuck.

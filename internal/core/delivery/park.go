@@ -20,7 +20,7 @@ func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, _ error
 		if err == nil {
 			return false, nil
 		}
-		if errors.Is(err, parked.ErrAskAgain) {
+		if errors.Is(err, parked.ErrAttemptAgain) {
 			return true, nil
 		}
 

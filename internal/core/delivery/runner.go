@@ -153,7 +153,7 @@ func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
 		})
 
 		// A run of the handler that only requested an external call doesn't count as an attempt.
-		if d.calls.MustAskAgain() {
+		if d.calls.TakeRerunRequest() {
 			d.result.Attempt--
 			continue
 		}

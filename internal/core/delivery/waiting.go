@@ -20,7 +20,7 @@ func (d *delivery) waitUntilRunnable() (release func(), err error) {
 // waitWhilePaused blocks while an operator has the handler paused. It returns [pause.ErrPaused] if
 // the message has to go back to the broker before the handler is resumed.
 func (d *delivery) waitWhilePaused() error {
-	if !d.arrival.Pause.IsOn() {
+	if !d.arrival.Pause.IsPaused() {
 		return nil
 	}
 

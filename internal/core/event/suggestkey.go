@@ -8,12 +8,12 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// UnusedID looks for an event ID that [DefaultKey] overlooks when it falls back to the message's
+// SuggestKey looks for an event ID that [DefaultKey] overlooks when it falls back to the message's
 // UUID. If the producer resends such an event with a new UUID, it's processed twice.
 //
 // The results are text for a warning: a description of the ID, and the [KeyFunc] that would use it.
 // Both are empty if there's no such ID, or if the UUID has the same value.
-func UnusedID(msg *message.Message) (description, suggestedKey string) {
+func SuggestKey(msg *message.Message) (description, suggestedKey string) {
 	if msg.Metadata[IDMetadata] != "" {
 		return "", ""
 	}

@@ -40,11 +40,11 @@ type Reason string
 
 // A message may be held for these reasons.
 const (
-	AnotherSystem Reason = "the database or another service"
-	AService      Reason = "an unavailable service"
-	CorrectSetup  Reason = "a correct setup"
-	APublisher    Reason = "a publisher"
-	RoomToPark    Reason = "room to park more events"
+	ReasonOtherSystem Reason = "the database or another service"
+	ReasonService     Reason = "an unavailable service"
+	ReasonSetup       Reason = "a correct setup"
+	ReasonPublisher   Reason = "a publisher"
+	ReasonParkingFull Reason = "room to park more events"
 )
 
 // The root package exports and documents these errors.

@@ -69,17 +69,17 @@ func ForOperators(text string) string {
 	return strings.ReplaceAll(text, ErrUncertain.Error(), uncertainText)
 }
 
-// OfCall prefixes err with a call's ID, in the format that [CallIn] parses.
-func OfCall(id fmt.Stringer, err error) error {
+// WithCallID prefixes err with a call's ID, in the format that [ParseCallID] parses.
+func WithCallID(id fmt.Stringer, err error) error {
 	return fmt.Errorf("call %q: %w", id, err)
 }
 
-// callPattern matches the prefix that [OfCall] adds, and captures the quoted "name/key".
+// callPattern matches the prefix that [WithCallID] adds, and captures the quoted "name/key".
 var callPattern = regexp.MustCompile(`call ("(?:[^"\\]|\\.)*/(?:[^"\\]|\\.)*"): `)
 
-// CallIn returns the call ID that [OfCall] added to a stored error, or "" if there is none. The
+// ParseCallID returns the call ID that [WithCallID] added to a stored error, or "" if there is none. The
 // result is a best guess, since a handler's own error could contain similar text.
-func CallIn(text string) string {
+func ParseCallID(text string) string {
 	matches := callPattern.FindAllStringSubmatch(text, -1)
 	if len(matches) == 0 {
 		return ""

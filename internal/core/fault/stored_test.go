@@ -31,7 +31,7 @@ func TestFrozenRowsAreRecognised(t *testing.T) {
 		uncertainRow:             {call: `capture/O-"7"`},
 		callRow:                  {call: "capture/O-8"},
 	} {
-		require.Equal(t, want, meaning{fault.IsHalfDone(row), fault.IsConflict(row), fault.CallIn(row)}, row)
+		require.Equal(t, want, meaning{fault.IsHalfDone(row), fault.IsConflict(row), fault.ParseCallID(row)}, row)
 	}
 	require.Equal(t, `call "capture/O-\"7\"": the call may have been executed`, fault.ForOperators(uncertainRow))
 	require.Contains(t, halfDoneRow, fault.HalfDoneText, "RetryAll searches for this text with SQL")
@@ -42,5 +42,5 @@ func TestErrorsMatchTheFrozenRows(t *testing.T) {
 	t.Parallel()
 	require.Contains(t, halfDoneRow, fault.ErrHalfDone.Error()+": ")
 	require.Contains(t, conflictRow, fault.ErrConflict.Error()+": ")
-	require.EqualError(t, fault.OfCall(calls.ID{Name: "capture", Key: `O-"7"`}, fault.ErrUncertain), uncertainRow)
+	require.EqualError(t, fault.WithCallID(calls.ID{Name: "capture", Key: `O-"7"`}, fault.ErrUncertain), uncertainRow)
 }

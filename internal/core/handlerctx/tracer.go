@@ -42,10 +42,10 @@ const (
 	TooLate
 )
 
-// NoteRefusal tells the [Tracer] that a statement or message was refused because the handler had
+// ReportLateUse tells the [Tracer] that a statement or message was refused because the handler had
 // returned. If the attempt failed, nothing is reported, since the retry will repeat the work. c may
 // be nil.
-func (c *Context) NoteRefusal() {
+func (c *Context) ReportLateUse() {
 	if c == nil {
 		return
 	}

@@ -59,7 +59,7 @@ func Ask(ctx context.Context, call *calls.Pending) ([]byte, error) {
 		}
 	})
 	if err != nil {
-		return nil, fault.OfCall(call.ID, err)
+		return nil, fault.WithCallID(call.ID, err)
 	}
 	return response, callErr
 }

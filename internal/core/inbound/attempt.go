@@ -108,13 +108,13 @@ func (a *installedAttempt) waitForHandler() {
 	// A closing router may cancel the message's context just before we learn of the shutdown. So we
 	// wait a moment before calling the handler slow, and never give up sooner than the grace
 	// period.
-	reportSlow := time.After(limits.Noticeable)
+	reportSlow := time.After(limits.NoticeableWait)
 	giveUp := time.After(max(d.maxHold, limits.ShutdownGrace))
 
 	for {
 		select {
 		case <-reportSlow:
-			isAckDeadline := !d.arrival.Pause.IsOn() && !wait.IsClosed(d.arrival.Closing)
+			isAckDeadline := !d.arrival.Pause.IsPaused() && !wait.IsClosed(d.arrival.Closing)
 			if isAckDeadline {
 				d.slow.SlowHandler(message.HandlerNameFromCtx(a.ctx), a.subscriberID)
 			}

@@ -36,8 +36,8 @@ type Config struct {
 	Produced *produced.Tracker
 	Jobs     []Job
 
-	// Chooses is the function passed to WithHandlers, or nil if that option isn't set.
-	Chooses func(handler string) bool
+	// HandlerFilter is the function passed to WithHandlers, or nil if that option isn't set.
+	HandlerFilter func(handler string) bool
 
 	Store parked.Identified
 
@@ -185,7 +185,7 @@ func (i *Installer) selects(names []string, handler string) bool {
 
 // isChosen reports whether WithHandlers allows a handler to be protected.
 func (i *Installer) isChosen(handler string) bool {
-	return i.Chooses == nil || i.Chooses(handler)
+	return i.HandlerFilter == nil || i.HandlerFilter(handler)
 }
 
 // idOwner returns the owner to reserve a handler's subscriber ID for. Handlers that have a fixed ID

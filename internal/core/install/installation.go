@@ -106,8 +106,8 @@ func (in *installation) startJobs() context.CancelFunc {
 	return stop
 }
 
-// IsRead reports whether a handler on any of the middleware's routers is subscribed to topic.
-func (i *Installer) IsRead(topic string) bool {
+// HasSubscription reports whether a handler on any of the middleware's routers is subscribed to topic.
+func (i *Installer) HasSubscription(topic string) bool {
 	return i.topics.has(topic)
 }
 

@@ -77,11 +77,11 @@ func (i *Installer) holdWithoutContext() error {
 	err := fmt.Errorf("%w: outer middleware replaced the message's context; "+
 		"derive the new one from msg.Context(), and copy messages with CopyWithContext", fault.ErrSetup)
 
-	removeHold := i.Outages.Holds.AddStray(err)
+	removeHold := i.Outages.Holds.AddUnidentified(err)
 	defer removeHold()
 
-	i.Outages.Enter(fault.CorrectSetup, err, nil)
-	defer i.Outages.Leave(fault.CorrectSetup)
+	i.Outages.Enter(fault.ReasonSetup, err, nil)
+	defer i.Outages.Leave(fault.ReasonSetup)
 
 	<-time.After(i.MaxHold)
 	return err

@@ -94,7 +94,7 @@ func (in *installation) logUnknownIsolatedIDs() {
 		}
 
 		fields := watermill.LogFields{"subscriber": id}
-		if installer.Chooses != nil {
+		if installer.HandlerFilter != nil {
 			// A service that uses WithHandlers may add the handler after router.Run, which
 			// shouldn't raise an alert.
 			installer.Logger.Info(line, fields)

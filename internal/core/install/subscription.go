@@ -148,7 +148,7 @@ func (s *subscription) obeyPause(ctx context.Context, subscriberID string) conte
 
 	ctx, stop := context.WithCancel(ctx)
 	s.onClose = append(s.onClose, stop)
-	return installer.Pauses.Obey(ctx, subscriberID)
+	return installer.Pauses.Watch(ctx, subscriberID)
 }
 
 func (s *subscription) logCannotPause(topic string) {

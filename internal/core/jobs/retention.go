@@ -64,7 +64,7 @@ func (r *Retention) Listen(_ context.Context, result event.Result) {
 
 // Run periodically starts any purges that are due, until ctx is canceled.
 func (r *Retention) Run(ctx context.Context, subscriberIDs iter.Seq[string]) {
-	wait.Every(ctx, limits.FirstPurge, func() { //nolint:contextcheck // A purge outlives the router.
+	wait.Every(ctx, limits.FirstPurgeDelay, func() { //nolint:contextcheck // A purge outlives the router.
 		for id := range subscriberIDs {
 			r.purgeIfDue(id, triggerTimer)
 		}

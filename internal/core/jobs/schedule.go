@@ -11,7 +11,7 @@ import (
 // be working.
 //
 // A delivery doesn't count right away, because it may be the first after an outage, with
-// redeliveries still to come. It's confirmed once the broker has had [limits.FirstPurge] to send
+// redeliveries still to come. It's confirmed once the broker has had [limits.FirstPurgeDelay] to send
 // those.
 type purgeSchedule struct {
 	// mu guards all the fields below.
@@ -32,7 +32,7 @@ type purgeRun struct {
 }
 
 // advance brings the schedule up to date and reports whether the caller must start a purge. The
-// first purge is due immediately, the second after [limits.FirstPurge], and the rest every
+// first purge is due immediately, the second after [limits.FirstPurgeDelay], and the rest every
 // [limits.PurgeInterval].
 func (s *purgeSchedule) advance(trigger purgeTrigger) (run purgeRun, isDue bool) {
 	s.mu.Lock()
@@ -42,7 +42,7 @@ func (s *purgeSchedule) advance(trigger purgeTrigger) (run purgeRun, isDue bool)
 	// but claims keep aging.
 	now := time.Now().Round(0)
 
-	if !s.pendingDeliveryAt.IsZero() && now.Sub(s.pendingDeliveryAt) >= limits.FirstPurge {
+	if !s.pendingDeliveryAt.IsZero() && now.Sub(s.pendingDeliveryAt) >= limits.FirstPurgeDelay {
 		s.confirmedDeliveryAt = s.pendingDeliveryAt
 		s.pendingDeliveryAt = time.Time{}
 	}
@@ -55,7 +55,7 @@ func (s *purgeSchedule) advance(trigger purgeTrigger) (run purgeRun, isDue bool)
 	}
 
 	if s.nextPurgeAt.IsZero() {
-		s.nextPurgeAt = now.Add(limits.FirstPurge)
+		s.nextPurgeAt = now.Add(limits.FirstPurgeDelay)
 	} else {
 		s.nextPurgeAt = now.Add(limits.PurgeInterval)
 	}

@@ -60,9 +60,9 @@ const (
 
 // Thresholds for reporting a problem.
 const (
-	// Noticeable is how long a message is held before the wait is logged. Deadlocks and connection
+	// NoticeableWait is how long a message is held before the wait is logged. Deadlocks and connection
 	// pooler restarts are over sooner.
-	Noticeable = time.Second
+	NoticeableWait = time.Second
 
 	// SelfWaitInterval is how often the middleware checks whether a running handler is blocked on
 	// its own transaction. Most handlers finish before the first check, so healthy events don't
@@ -144,9 +144,9 @@ const (
 	// to 16 MB, and some bytes count twice toward that limit.
 	MaxBatchBytes = 4 << 20
 
-	// BatchPatience is how long a batch waits for the previous one, which may be stuck. Healthy
+	// PreviousBatchWait is how long a batch waits for the previous one, which may be stuck. Healthy
 	// batches finish much sooner.
-	BatchPatience = time.Second
+	PreviousBatchWait = time.Second
 
 	// MaxFailedParts is how many failed batch transactions an event can be part of before it's
 	// processed alone. Ten are enough to isolate one bad event in the largest batch. Each second
@@ -168,9 +168,9 @@ const (
 	// its events.
 	SmallBatch = 32
 
-	// ManyAlone is how many single events or small batches in a row a busy handler can get before
+	// SmallBatchStreak is how many single events or small batches in a row a busy handler can get before
 	// that's logged. Events that arrive at random times would have formed a batch long before.
-	ManyAlone = 100
+	SmallBatchStreak = 100
 )
 
 // External calls.
@@ -287,10 +287,10 @@ const (
 	// PurgeInterval is the time between deletions of old claims.
 	PurgeInterval = time.Hour
 
-	// FirstPurge is how long the broker gets to redeliver unacked events after an outage, before
+	// FirstPurgeDelay is how long the broker gets to redeliver unacked events after an outage, before
 	// their claims can be deleted. It's also how often the middleware checks whether a purge is
 	// due.
-	FirstPurge = 10 * time.Minute
+	FirstPurgeDelay = 10 * time.Minute
 )
 
 // Health checks.
@@ -311,9 +311,9 @@ const (
 	// enough that an operator won't wonder whether the command worked.
 	PauseInterval = 2 * time.Second
 
-	// PauseSilence is how long a paused handler must be inactive before it's considered stopped.
+	// PauseIdleTime is how long a paused handler must be inactive before it's considered stopped.
 	// Every instance polls twice in that time.
-	PauseSilence = 2*PauseInterval + time.Second
+	PauseIdleTime = 2*PauseInterval + time.Second
 
 	// PauseGrace is how long after a pause an event may still start, because an instance's poll may
 	// have to wait for a connection.

@@ -111,7 +111,7 @@ const (
 )
 
 // UnusedID returns the label for a message that has a better ID than its UUID. The argument
-// describes that ID, as returned by event.UnusedID.
+// describes that ID, as returned by event.SuggestKey.
 func UnusedID(found string) Label {
 	return Label("using the UUID although the message has " + found + ", so repeats may be processed twice")
 }

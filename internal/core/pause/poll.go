@@ -23,7 +23,7 @@ func (s *Switch) poll(ctx context.Context) {
 
 		// Only log an error that keeps the handler waiting. If the handler is active, its events
 		// report database problems themselves.
-		isBlocked := err != nil && s.IsOn() && ctx.Err() == nil
+		isBlocked := err != nil && s.IsPaused() && ctx.Err() == nil
 		if isBlocked && !wasBlocked {
 			const line = "idempotency: cannot read whether the handler is paused, so it waits; check the database"
 			s.logger.Error(line, err, nil)
@@ -65,7 +65,7 @@ func (s *Switch) refreshState(ctx context.Context) error {
 func (s *Switch) renewHeartbeat(ctx context.Context, previous event.Key) event.Key {
 	var next event.Key
 	err := callStore(ctx, func(ctx context.Context) error {
-		if s.IsOn() && s.running.Load() > 0 {
+		if s.IsPaused() && s.running.Load() > 0 {
 			next = newHeartbeatKey(s.subscriberID)
 			if err := s.store.Save(ctx, next); err != nil {
 				return err

@@ -57,7 +57,7 @@ func (s *Switch) forwardWhileActive(
 
 	var resumedAt time.Time
 	for msg := range received {
-		if s.IsOn() {
+		if s.IsPaused() {
 			resumed := s.awaitActive(ctx)
 			if resumed == nil {
 				msg.Nack()

@@ -47,19 +47,19 @@ const (
 	stateActive
 )
 
-// switchKey finds the *[Switch] in a subscription's context. [Watcher.Obey] sets it, and
+// switchKey finds the *[Switch] in a subscription's context. [Watcher.Watch] sets it, and
 // [Subscribe] and packages inbound and parking read it through [From]. It can't be an argument,
 // because it has to pass through Watermill's Subscriber interface.
 type switchKey struct{}
 
-// From returns the switch that [Watcher.Obey] put in ctx, or nil if there is none.
+// From returns the switch that [Watcher.Watch] put in ctx, or nil if there is none.
 func From(ctx context.Context) *Switch {
 	s, _ := ctx.Value(switchKey{}).(*Switch)
 	return s
 }
 
-// IsOn reports whether the handler must not start any events. A nil Switch is never on.
-func (s *Switch) IsOn() bool {
+// IsPaused reports whether the handler must not start any events. A nil Switch is never on.
+func (s *Switch) IsPaused() bool {
 	return s != nil && s.phase.Load().state != stateActive
 }
 

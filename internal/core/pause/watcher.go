@@ -15,7 +15,7 @@ import (
 
 // Watcher watches for pauses of one middleware's handlers.
 //
-// A handler that can be paused gets a [Switch] from [Watcher.Obey]. For the other handlers,
+// A handler that can be paused gets a [Switch] from [Watcher.Watch]. For the other handlers,
 // [Watcher.Listen] logs when they ignore a pause, since only an instance's own log can tell the
 // operator which instance is still running.
 type Watcher struct {
@@ -35,9 +35,9 @@ type handlerState struct {
 	wasPaused atomic.Bool
 }
 
-// Obey polls for a pause of the handler until ctx is canceled, and returns the context to pass to
+// Watch polls for a pause of the handler until ctx is canceled, and returns the context to pass to
 // [Subscribe].
-func (w *Watcher) Obey(ctx context.Context, subscriberID string) context.Context {
+func (w *Watcher) Watch(ctx context.Context, subscriberID string) context.Context {
 	w.stateOf(subscriberID).hasSwitch.Store(true)
 
 	s := &Switch{

@@ -54,7 +54,7 @@ func (t *Tracker) Unpublished(ctx context.Context, from Source, record *event.Re
 // waitForPublication blocks until the message that pub belongs to is acked or nacked.
 func waitForPublication(ctx context.Context, watch *progress.Watch, pub *publication) error {
 	var err error
-	watch.Measure(ctx, fault.APublisher, nil, func() {
+	watch.Measure(ctx, fault.ReasonPublisher, nil, func() {
 		select {
 		case <-pub.acked:
 		case <-pub.nacked:

@@ -10,10 +10,10 @@ import (
 var errOrphaned = errors.New("no handler of this process replaces the one that returned them; " +
 	"start one, or discard them with DeleteProduced")
 
-// Neighbours tells a handler's recovery job about the other handlers in the process.
-type Neighbours interface {
-	// IsRead reports whether any handler consumes the topic.
-	IsRead(topic string) bool
+// Neighbors tells a handler's recovery job about the other handlers in the process.
+type Neighbors interface {
+	// HasSubscription reports whether any handler consumes the topic.
+	HasSubscription(topic string) bool
 
 	// IsRunning reports whether a running handler has the subscriber ID.
 	IsRunning(subscriberID string) bool
@@ -43,7 +43,7 @@ func (r *recovery) ownerOf(record *event.Record) leftoverOwner {
 	if record.SubscriberID == r.source.subscriberID {
 		// Handlers for different topics can share a subscriber ID. If none of them consumes the
 		// event's topic, that topic has been renamed.
-		isSourceConsumed := r.neighbours.IsRead(record.Topic)
+		isSourceConsumed := r.neighbors.HasSubscription(record.Topic)
 
 		switch {
 		case isSameSource || isSameDestination:
@@ -57,7 +57,7 @@ func (r *recovery) ownerOf(record *event.Record) leftoverOwner {
 		}
 	}
 
-	if r.neighbours.IsRunning(record.SubscriberID) {
+	if r.neighbors.IsRunning(record.SubscriberID) {
 		return ownerOtherHandler
 	}
 

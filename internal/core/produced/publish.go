@@ -79,7 +79,7 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 
 	began := time.Now()
 	for attempt := 1; ; attempt++ {
-		from.Watch.Measure(from.Arrival.Ctx, fault.APublisher, nil, func() {
+		from.Watch.Measure(from.Arrival.Ctx, fault.ReasonPublisher, nil, func() {
 			err = send()
 		})
 		if err == nil {
@@ -100,8 +100,8 @@ func (t *Tracker) sendWithRetries(from Source, send func() error) (err error) {
 			return err
 		}
 
-		if held >= limits.Noticeable {
-			from.Watch.WaitFor(fault.APublisher, err)
+		if held >= limits.NoticeableWait {
+			from.Watch.WaitFor(fault.ReasonPublisher, err)
 		}
 		if !wait.Backoff(from.Arrival.Ctx, limits.FirstBackoff, attempt) {
 			return err

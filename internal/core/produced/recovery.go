@@ -37,7 +37,7 @@ type Finder interface {
 type recovery struct {
 	*Tracker
 
-	neighbours   Neighbours
+	neighbors    Neighbors
 	publisher    message.Publisher
 	source       origin
 	publishTopic string
@@ -71,12 +71,12 @@ func (t *Tracker) Recover(
 	ctx context.Context,
 	subscriberID string,
 	publisher message.Publisher,
-	neighbours Neighbours,
+	neighbors Neighbors,
 	closing <-chan struct{},
 ) (stop func()) {
 	r := &recovery{
 		Tracker:      t,
-		neighbours:   neighbours,
+		neighbors:    neighbors,
 		publisher:    publisher,
 		source:       origin{subscriberID: subscriberID, topic: message.SubscribeTopicFromCtx(ctx)},
 		publishTopic: message.PublishTopicFromCtx(ctx),

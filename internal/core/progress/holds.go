@@ -74,12 +74,12 @@ const (
 	endingReturned
 )
 
-// AddStray adds a held message whose handler and event ID are unknown, until remove is called.
-func (h *Holds) AddStray(err error) (remove func()) {
+// AddUnidentified adds a held message whose handler and event ID are unknown, until remove is called.
+func (h *Holds) AddUnidentified(err error) (remove func()) {
 	const unknown = ""
 
 	holds := h.acquire(unknown, []string{unknown}, time.Now())
-	h.setReason(holds, fault.CorrectSetup, err)
+	h.setReason(holds, fault.ReasonSetup, err)
 
 	return func() {
 		h.release(holds, endingReturned)
@@ -164,7 +164,7 @@ func (h *Holds) release(holds []*hold, how ending) {
 			entry.returnedAt = time.Now()
 		}
 
-		mayContinue := how == endingReturned || (how == endingDone && entry.reason == fault.APublisher)
+		mayContinue := how == endingReturned || (how == endingDone && entry.reason == fault.ReasonPublisher)
 		shouldKeep := mayContinue && len(h.events) <= limits.MaxRedelivered
 		if entry.holders == 0 && !shouldKeep {
 			delete(h.events, entry.holdKey)
@@ -183,7 +183,7 @@ func (h *Holds) reportable(now time.Time) []hold {
 	var holds []hold
 	for _, entry := range h.events {
 		isWaiting := entry.holders > 0 && entry.reason != ""
-		if isWaiting && now.Sub(entry.since) >= limits.Noticeable {
+		if isWaiting && now.Sub(entry.since) >= limits.NoticeableWait {
 			holds = append(holds, *entry)
 		}
 	}
@@ -194,7 +194,7 @@ func (h *Holds) reportable(now time.Time) []hold {
 // instance in time. It does nothing if it has run recently.
 func (h *Holds) sweepLocked() {
 	now := time.Now()
-	if now.Sub(h.sweptAt) < limits.Noticeable {
+	if now.Sub(h.sweptAt) < limits.NoticeableWait {
 		return
 	}
 	h.sweptAt = now

@@ -77,7 +77,7 @@ func (o *Outages) CloseRecovered(isPublished bool) {
 	defer o.mu.Unlock()
 
 	for reason, current := range o.open {
-		isPublisherOutage := reason == fault.APublisher
+		isPublisherOutage := reason == fault.ReasonPublisher
 		if current.waiting != 0 || isPublisherOutage != isPublished {
 			continue
 		}

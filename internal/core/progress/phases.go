@@ -14,10 +14,10 @@ import (
 
 // These are the phases of an attempt. Each value completes the log line "messages wait for ...".
 const (
-	TheClaim   fault.Reason = "another delivery of the same event, or for a connection"
-	ACall      fault.Reason = "a call to another service"
-	TheHandler fault.Reason = "their handler"
-	TheCommit  fault.Reason = "COMMIT"
+	PhaseClaim   fault.Reason = "another delivery of the same event, or for a connection"
+	PhaseCall    fault.Reason = "a call to another service"
+	PhaseHandler fault.Reason = "their handler"
+	PhaseCommit  fault.Reason = "COMMIT"
 )
 
 // These hints are logged when a handler hangs.
@@ -37,7 +37,7 @@ type SelfWaiter interface {
 }
 
 // Measure runs one phase, records its duration, and reports it if it takes too long. tx must be nil
-// unless the phase is [TheHandler].
+// unless the phase is [PhaseHandler].
 func (w *Watch) Measure(ctx context.Context, phase fault.Reason, tx SelfWaiter, run func()) {
 	// Most phases end before the timer fires, and never start a monitor.
 	monitorCtx, cancelMonitor := context.WithCancel(context.WithoutCancel(ctx))
@@ -101,7 +101,7 @@ func (w *Watch) logIfSelfWaiting(ctx context.Context, tx SelfWaiter) (hasLogged 
 func (w *Watch) reportStall(phase fault.Reason) {
 	reason := phase
 	hint := ""
-	if phase == TheHandler {
+	if phase == PhaseHandler {
 		// Handlers can hang for different reasons, so each gets its own outage and log line.
 		reason = fault.Reason(fmt.Sprintf("%s %q", phase, w.Subject.Info().SubscriberID))
 
@@ -115,18 +115,18 @@ func (w *Watch) reportStall(phase fault.Reason) {
 	w.waitWithHint(reason, err, hint)
 
 	// An event that is waiting for its publisher has already been reported as processed.
-	if phase != fault.APublisher {
+	if phase != fault.ReasonPublisher {
 		w.Subject.Stalled(fmt.Errorf("waiting for %s: %w", reason, err))
 	}
 }
 
 func (w *Watch) recordDuration(phase fault.Reason, elapsed time.Duration) {
 	switch phase { //nolint:exhaustive // A result has no durations for the other phases.
-	case TheClaim:
+	case PhaseClaim:
 		w.Took.Claim = elapsed
-	case TheHandler:
+	case PhaseHandler:
 		w.Took.Handler = elapsed
-	case TheCommit:
+	case PhaseCommit:
 		w.Took.Commit = elapsed
 	}
 }

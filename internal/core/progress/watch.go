@@ -131,7 +131,7 @@ func (w *Watch) StopPublishing(err error) {
 	w.mu.Lock()
 	if err != nil && !w.IsParkedRetry {
 		w.ending = endingReturned
-		w.holdLocked(fault.APublisher, err)
+		w.holdLocked(fault.ReasonPublisher, err)
 	} else {
 		w.ending = endingPublished
 	}

@@ -40,7 +40,7 @@ func holdForService(step Step, held hold, requested time.Duration, attempt int) 
 
 	step.Action = Again
 	step.Wait = held.longWait(requested, attempt)
-	step.WaitsFor = reasonIfNoticeable(fault.AService, max(held.elapsed, requested))
+	step.WaitsFor = reasonIfNoticeable(fault.ReasonService, max(held.elapsed, requested))
 
 	return step
 }
@@ -57,9 +57,9 @@ func holdForDatabase(step Step, held hold, attempt int) Step {
 
 	if step.Fault == fault.Setup {
 		// A wrong setup won't fix itself, so it's logged right away.
-		step.WaitsFor = fault.CorrectSetup
+		step.WaitsFor = fault.ReasonSetup
 	} else {
-		step.WaitsFor = reasonIfNoticeable(fault.AnotherSystem, held.elapsed)
+		step.WaitsFor = reasonIfNoticeable(fault.ReasonOtherSystem, held.elapsed)
 	}
 
 	return step
@@ -67,7 +67,7 @@ func holdForDatabase(step Step, held hold, attempt int) Step {
 
 // reasonIfNoticeable returns reason if a wait of this length is worth logging, and "" otherwise.
 func reasonIfNoticeable(reason fault.Reason, length time.Duration) fault.Reason {
-	if length < limits.Noticeable {
+	if length < limits.NoticeableWait {
 		return ""
 	}
 	return reason

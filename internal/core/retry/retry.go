@@ -84,11 +84,11 @@ func (p Policy) NotParked(history *History, cause error, isFull bool, attempt in
 	if !held.isExpired() {
 		step.Action = Again
 		step.Wait = held.longWait(fault.RetryAfter(cause), attempt)
-		step.WaitsFor = reasonIfNoticeable(fault.AnotherSystem, held.elapsed)
+		step.WaitsFor = reasonIfNoticeable(fault.ReasonOtherSystem, held.elapsed)
 	}
 
 	if isFull {
-		step.WaitsFor = fault.RoomToPark
+		step.WaitsFor = fault.ReasonParkingFull
 	}
 	return step
 }

@@ -58,7 +58,7 @@ func Run(ctx context.Context, tx Tx, handlerCtx *handlerctx.Context, work Work, 
 	var output handlerOutput
 	var err error
 	//nolint:contextcheck // The handler has its own context.
-	watch.Measure(ctx, progress.TheHandler, tx.SelfWaiter(), func() {
+	watch.Measure(ctx, progress.PhaseHandler, tx.SelfWaiter(), func() {
 		output, err = handle(handlerCtx, work)
 	})
 	if err != nil {
@@ -139,7 +139,7 @@ func commit(
 	// COMMIT has no timeout, because a slow one would then never get through. It's up to the store
 	// to notice a lost connection.
 	var err error
-	watch.Measure(ctx, progress.TheCommit, nil, func() {
+	watch.Measure(ctx, progress.PhaseCommit, nil, func() {
 		err = tx.Commit(context.WithoutCancel(ctx), output.stored)
 	})
 

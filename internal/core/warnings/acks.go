@@ -33,7 +33,7 @@ func (l *Listener) SlowHandler(handler, subscriberID string) {
 // checkSlowDuplicate reports a duplicate whose claim took a long time. It probably had to wait for
 // another delivery of the same event, which suggests that the ack deadline is too short.
 func (l *Listener) checkSlowDuplicate(result event.Result) {
-	if result.Outcome != event.Duplicate || result.Took.Claim <= limits.Noticeable {
+	if result.Outcome != event.Duplicate || result.Took.Claim <= limits.NoticeableWait {
 		return
 	}
 

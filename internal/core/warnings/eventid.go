@@ -39,7 +39,7 @@ func (l *Listener) eventIDWarning(msg *message.Message, plainID string) (label l
 			"so repeats may be processed twice; remove the mark in the producer, or set WithKey(CloudEventKey)"
 	}
 
-	overlooked, suggestedKey := event.UnusedID(msg)
+	overlooked, suggestedKey := event.SuggestKey(msg)
 	if overlooked == "" {
 		return "", ""
 	}

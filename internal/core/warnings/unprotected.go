@@ -113,7 +113,7 @@ func (l *Listener) TxMissed(c *handlerctx.Context, miss handlerctx.Miss) {
 
 	shouldLog := l.handler(c.Key.SubscriberID, c.Handler).writes.recordMiss(miss)
 	if shouldLog {
-		l.logMiss(miss, unjoined.Place(), c.Fields())
+		l.logMiss(miss, unjoined.CallerLocation(), c.Fields())
 	}
 }
 

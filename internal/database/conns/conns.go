@@ -77,12 +77,12 @@ func Acquire[Conn any](
 	limit Limit,
 	connect func(ctx context.Context) (Conn, error),
 ) (Conn, error) {
-	return AcquireSoon(ctx, limit, nil, connect)
+	return AcquireOrFail(ctx, limit, nil, connect)
 }
 
-// AcquireSoon is like [Acquire], but fails with [idempotency.ErrSetup] if the pool stays exhausted
+// AcquireOrFail is like [Acquire], but fails with [idempotency.ErrSetup] if the pool stays exhausted
 // for too long. A nil usage disables that check.
-func AcquireSoon[Conn any](
+func AcquireOrFail[Conn any](
 	ctx context.Context,
 	limit Limit,
 	usage Usage,

@@ -39,17 +39,17 @@ func TestAcquire(t *testing.T) {
 		t.Parallel()
 		synctest.Test(t, func(t *testing.T) {
 			limit := make(conns.Limit, 1)
-			_, err := conns.AcquireSoon(t.Context(), limit, usage, connect)
+			_, err := conns.AcquireOrFail(t.Context(), limit, usage, connect)
 			require.NoError(t, err)
 			began := time.Now()
 
-			_, err = conns.AcquireSoon(t.Context(), limit, usage, connect)
+			_, err = conns.AcquireOrFail(t.Context(), limit, usage, connect)
 
 			require.ErrorIs(t, err, idempotency.ErrSetup)
 			require.ErrorContains(t, err, "let the pool open more than 1, one for each message in flight and one more")
 			require.Equal(t, 10*time.Second, time.Since(began))
 			limit.Release()
-			_, err = conns.AcquireSoon(t.Context(), limit, usage, connect)
+			_, err = conns.AcquireOrFail(t.Context(), limit, usage, connect)
 			require.NoError(t, err)
 		})
 	})
@@ -59,7 +59,7 @@ func TestAcquire(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			limit := make(conns.Limit, 1)
 
-			_, err := conns.AcquireSoon(t.Context(), limit, usage, func(ctx context.Context) (string, error) {
+			_, err := conns.AcquireOrFail(t.Context(), limit, usage, func(ctx context.Context) (string, error) {
 				<-ctx.Done() // others use all connections
 				return "", ctx.Err()
 			})
@@ -76,7 +76,7 @@ func TestAcquire(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 
-		_, err := conns.AcquireSoon(ctx, limit, usage, connect)
+		_, err := conns.AcquireOrFail(ctx, limit, usage, connect)
 
 		require.ErrorIs(t, err, context.Canceled)
 		require.NotErrorIs(t, err, idempotency.ErrSetup)
@@ -87,7 +87,7 @@ func TestAcquire(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			limit := make(conns.Limit, 1)
 
-			_, err := conns.AcquireSoon(t.Context(), limit, func() (inUse, size int) { return 1, 4 }, func(ctx context.Context) (string, error) {
+			_, err := conns.AcquireOrFail(t.Context(), limit, func() (inUse, size int) { return 1, 4 }, func(ctx context.Context) (string, error) {
 				<-ctx.Done()
 				return "", errors.New("timeout")
 			})

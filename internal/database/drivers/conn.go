@@ -13,8 +13,8 @@ type storeConn interface {
 	Raw(fn func(driverConn any) error) error
 }
 
-// IsWrapper reports whether conn comes from store.DB() rather than directly from a driver's pool.
-func IsWrapper(conn *sql.Conn) bool {
+// IsStoreConn reports whether conn comes from store.DB() rather than directly from a driver's pool.
+func IsStoreConn(conn *sql.Conn) bool {
 	var isWrapper bool
 
 	// Raw fails only if conn is closed, in which case the result is false.

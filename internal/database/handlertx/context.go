@@ -6,14 +6,14 @@ import (
 )
 
 // besideKey is the context key that marks statements as independent of the handler's savepoints.
-// The outbox's Publisher sets it through [Beside], and [Event.Run] reads it. It can't be an
+// The outbox's Publisher sets it through [OutsideSavepoints], and [Event.Run] reads it. It can't be an
 // argument, because the statements reach Run through a pgx.Tx or a *sql.Tx.
 type besideKey struct{}
 
-// Beside returns a context whose statements are treated as if they ran on the store's DB, even if
+// OutsideSavepoints returns a context whose statements are treated as if they ran on the store's DB, even if
 // they use the event's transaction directly. Rolling back a savepoint then can't undo them
 // silently.
-func Beside(ctx context.Context) context.Context {
+func OutsideSavepoints(ctx context.Context) context.Context {
 	return context.WithValue(ctx, besideKey{}, true)
 }
 

@@ -43,13 +43,13 @@ func (e *Event) reportIfLate(ctx context.Context, err error) {
 		return
 	}
 
-	// Otherwise, the call came from code that has outlived its handler. NoteRefusal accepts a nil
+	// Otherwise, the call came from code that has outlived its handler. ReportLateUse accepts a nil
 	// receiver.
 	handler := handlerctx.From(ctx)
 	if handler == nil {
 		handler = e.handler
 	}
-	handler.NoteRefusal()
+	handler.ReportLateUse()
 }
 
 // noteLostWork records whether a call that failed with err has lost work. The result is kept on the

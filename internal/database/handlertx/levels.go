@@ -40,10 +40,10 @@ func (l *Levels) NamedSubscribers() []string {
 	return slices.DeleteFunc(ids, func(id string) bool { return id == anySubscriber })
 }
 
-// NeedsChoice reports whether the user should configure a default level. That's the case if events
+// NeedsConfiguredLevel reports whether the user should configure a default level. That's the case if events
 // would otherwise start at MySQL's Repeatable Read, where even ordinary code makes the [Guesser]
 // switch to Serializable.
-func (l *Levels) NeedsChoice() bool {
+func (l *Levels) NeedsConfiguredLevel() bool {
 	return l.isMySQLRepeatableRead() && l.Named[anySubscriber] == sql.LevelDefault
 }
 

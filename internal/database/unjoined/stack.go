@@ -52,8 +52,8 @@ func runMarked(fn func()) {
 	fn()
 }
 
-// Place returns the file and line of the user's code that led to this call.
-func Place() string {
+// CallerLocation returns the file and line of the user's code that led to this call.
+func CallerLocation() string {
 	callers := make([]uintptr, maxDepth)
 	depth := runtime.Callers(skipToCaller, callers)
 	return userLocation(callers[:depth])

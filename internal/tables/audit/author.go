@@ -9,8 +9,8 @@ type Author struct {
 	User   string
 	Action string
 
-	// NotSaved is called when a change has committed but couldn't be added to the audit log.
-	NotSaved func(subjects []Subject, err error)
+	// OnSaveError is called when a change has committed but couldn't be added to the audit log.
+	OnSaveError func(subjects []Subject, err error)
 }
 
 // authorKey is the context key for the [Author].
@@ -26,9 +26,9 @@ func WithAuthor(ctx context.Context, author *Author) context.Context {
 	return context.WithValue(ctx, authorKey{}, author)
 }
 
-// AuthorOf returns the author set by [WithAuthor], or nil if the change comes from a program rather
+// AuthorFromContext returns the author set by [WithAuthor], or nil if the change comes from a program rather
 // than an operator.
-func AuthorOf(ctx context.Context) *Author {
+func AuthorFromContext(ctx context.Context) *Author {
 	author, _ := ctx.Value(authorKey{}).(*Author)
 	return author
 }

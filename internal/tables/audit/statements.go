@@ -24,21 +24,21 @@ type Statements struct {
 
 // The dialects differ only in how they handle times, and in whether a purge is limited to a batch.
 var (
-	postgreSQLMarks = tables.Marks{
+	postgreSQLMarks = tables.Placeholders{
 		"now":     "clock_timestamp()",
 		"time":    "to_json(changed_at)",
 		"cutoff":  "now() - make_interval(secs => $2)",
 		"bounded": "",
 	}
 
-	mySQLMarks = tables.Marks{
+	mySQLMarks = tables.Placeholders{
 		"now":     "utc_timestamp(6)",
 		"time":    "concat(changed_at)",
 		"cutoff":  "utc_timestamp(6) - interval $2 second",
 		"bounded": " limit 5000",
 	}
 
-	sqliteMarks = tables.Marks{
+	sqliteMarks = tables.Placeholders{
 		"now":     "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"time":    "changed_at",
 		"cutoff":  "strftime('%Y-%m-%dT%H:%M:%fZ', 'now', -$2 || ' seconds')",

@@ -12,7 +12,7 @@ import (
 // safe to ack them.
 func (t *Table) readDuplicates(ctx context.Context, batch []idempotency.Claim) ([]*idempotency.Record, error) {
 	var records []*idempotency.Record
-	err := t.tables.Lend(ctx, t.tables.Writers, func(conn *sql.Conn) error {
+	err := t.tables.WithConn(ctx, t.tables.Writers, func(conn *sql.Conn) error {
 		// A replica may still have a claim that an operator has deleted. A read-write transaction
 		// rules that out, because proxies send it to the primary and replicas reject it.
 		var hasStandbys bool

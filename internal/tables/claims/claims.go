@@ -4,7 +4,7 @@
 //  1. [Table.Insert] begins the transaction and inserts the claim. If the event is a duplicate, the
 //     store reads the existing claim with [ReadRecord] and stops.
 //  2. The handler runs in the transaction.
-//  3. [Claimed.Prove] and Table.Check verify that the transaction still holds the claim, since the
+//  3. [Claimed.Verify] and Table.Check verify that the transaction still holds the claim, since the
 //     handler or the database may have ended it.
 //  4. [Statements.Produce] stores the messages that the handler returned.
 //  5. Table.Commit commits.
@@ -105,7 +105,7 @@ func Explain(record *idempotency.Record, err error) error {
 type Claimed struct {
 	// Mark is At in a text format that the database can parse whatever the session's settings.
 	// Later statements use it to recognize the transaction that inserted the claim. It's unrelated
-	// to the placeholders in [tables.Marks].
+	// to the placeholders in [tables.Placeholders].
 	Mark string
 
 	// At is the time of the claim, by the database's clock.
@@ -114,7 +114,7 @@ type Claimed struct {
 	// IsNewSession is set if the connection still needs [Statements.PrepareSession].
 	IsNewSession bool
 
-	// proofQuery and proofArgs are what [Claimed.Prove] runs. The query is empty except on Vitess.
+	// proofQuery and proofArgs are what [Claimed.Verify] runs. The query is empty except on Vitess.
 	proofQuery string
 	proofArgs  []any
 }

@@ -13,7 +13,7 @@ import (
 // it, so the stores call its exported methods directly.
 type dialect interface {
 	// marks returns the SQL for the placeholders in the dialect's statements.
-	marks() tables.Marks
+	marks() tables.Placeholders
 
 	// statements returns the dialect's SQL.
 	statements(fill tables.Filler) Statements

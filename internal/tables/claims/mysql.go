@@ -21,8 +21,8 @@ type mySQL struct {
 	tables.MySQL
 }
 
-func (mySQL) marks() tables.Marks {
-	return tables.Marks{
+func (mySQL) marks() tables.Placeholders {
+	return tables.Placeholders{
 		// PrepareSession lowers wait_timeout to this value.
 		"isNewSession": "@@wait_timeout > 1800",
 

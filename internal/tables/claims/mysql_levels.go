@@ -47,7 +47,7 @@ func (mySQL) readLevels(
 	levels := &handlertx.Levels{Syntax: sqltext.MySQL, Default: tables.ParseLevel(value), Named: named}
 
 	// The search reads the whole server's catalog, so skip it unless the store has to guess levels.
-	if levels.NeedsChoice() {
+	if levels.NeedsConfiguredLevel() {
 		if err := findIndirectReaders(ctx, db, levels); err != nil {
 			// Without the catalog, the safe assumption is that routines do read.
 			levels.RoutinesRead = true

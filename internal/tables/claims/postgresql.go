@@ -18,7 +18,7 @@ import (
 // themselves.
 type postgreSQL struct{}
 
-func (postgreSQL) marks() tables.Marks {
+func (postgreSQL) marks() tables.Placeholders {
 	return nil
 }
 

@@ -56,13 +56,13 @@ func (t *Table) DeleteProduced(ctx context.Context, keys []idempotency.Key) erro
 	var err error
 	if shards := t.tables.AllShards(); shards != nil {
 		// Without a transaction, each shard commits independently of any that are down.
-		err = shards.Lend(ctx, nil, func(conn *sql.Conn) error {
+		err = shards.WithConn(ctx, nil, func(conn *sql.Conn) error {
 			return deleteMessages(shards.On(conn))
 		})
 	} else {
 		err = t.tables.Write(ctx, deleteMessages)
 	}
-	return tables.Describe("delete returned messages", err)
+	return tables.WrapError("delete returned messages", err)
 }
 
 func sortedKeyList(keys []idempotency.Key) tables.KeyList {

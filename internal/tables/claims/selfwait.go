@@ -52,7 +52,7 @@ func (t *Table) findBlockedSession(ctx context.Context, mark string, usage conns
 	err := t.tables.Access(func(db *sql.DB) error {
 		// Acquire a connection even if the dialect has no query to run, since that's what detects
 		// an exhausted pool.
-		conn, err := conns.AcquireSoon(ctx, nil, usage, db.Conn)
+		conn, err := conns.AcquireOrFail(ctx, nil, usage, db.Conn)
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ type sqlite struct {
 	tables.SQLite
 }
 
-func (sqlite) marks() tables.Marks {
+func (sqlite) marks() tables.Placeholders {
 	return nil
 }
 

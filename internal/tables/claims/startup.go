@@ -12,11 +12,11 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Rehearse is a dry run of an event's statements, so that a broken setup is found at startup. It
+// DryRun is a dry run of an event's statements, so that a broken setup is found at startup. It
 // runs them with EXPLAIN, which makes the database check columns, keys and privileges without
 // changing anything. If readOnly is set, it skips the statements that write. Errors wrap
 // [idempotency.ErrSetup].
-func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, readOnly bool) error {
+func (t *Table) DryRun(ctx context.Context, conn tables.Conn, readOnly bool) error {
 	// Nothing is executed, so an empty claim is enough to supply the arguments.
 	var claim idempotency.Claim
 
@@ -46,7 +46,7 @@ func (t *Table) Rehearse(ctx context.Context, conn tables.Conn, readOnly bool) e
 // dryRun has the database plan the last statement in query. Any earlier ones only manage the
 // transaction or the session.
 func dryRun(ctx context.Context, conn tables.Conn, query string, args ...any) error {
-	err := tables.UntilFree(ctx, func() error {
+	err := tables.RetryWhileBusy(ctx, func() error {
 		_, err := conn.ExecContext(ctx, "explain "+tables.LastStatement(query), args...)
 		return err
 	})
@@ -65,7 +65,7 @@ func (t *Table) Levels(ctx context.Context, named map[string]sql.IsolationLevel)
 		levels, err = t.readLevels(ctx, db, named)
 		return err
 	})
-	return levels, tables.Describe("read the isolation level", err)
+	return levels, tables.WrapError("read the isolation level", err)
 }
 
 // HasAny reports whether a subscriber has any claims in a schema, which needn't be the store's own.
@@ -76,6 +76,6 @@ func (t *Table) HasAny(ctx context.Context, schema, subscriberID string) (bool, 
 		"where subscriber_id = $1 order by claimed_at desc limit 1"
 	fillSchema := tables.In(schema)
 
-	topics, err := t.tables.ReadTexts(ctx, fillSchema(query), subscriberID)
-	return len(topics) > 0, tables.Describe("look for a subscriber's claims", err)
+	topics, err := t.tables.ReadStrings(ctx, fillSchema(query), subscriberID)
+	return len(topics) > 0, tables.WrapError("look for a subscriber's claims", err)
 }

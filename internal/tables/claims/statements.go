@@ -20,7 +20,7 @@ type Statements struct {
 	// standbys.
 	records string
 
-	// proof reads a claim's mark for [Claimed.Prove], and takes [Args]. It's empty except on
+	// proof reads a claim's mark for [Claimed.Verify], and takes [Args]. It's empty except on
 	// Vitess.
 	proof string
 

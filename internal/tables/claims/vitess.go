@@ -23,15 +23,15 @@ const shardedProduce = `insert into {schema}idempotency_produced_message (shard_
 //
 // Second, vtgate rolls back after many kinds of error, which a handler may swallow. Autocommit is
 // therefore turned off, so that the handler's later statements go into a new transaction, which
-// [Claimed.Prove] keeps from committing.
+// [Claimed.Verify] keeps from committing.
 type vitess struct {
 	mySQL
 
 	server tables.Vitess
 }
 
-func (d vitess) marks() tables.Marks {
-	return tables.Marks{
+func (d vitess) marks() tables.Placeholders {
+	return tables.Placeholders{
 		// Tablets end abandoned transactions themselves, so sessions never need PrepareSession. The
 		// flag instead tells beginWithClaim that the session isn't at the pool's isolation level.
 		"isNewSession": "@@transaction_isolation <> '" + d.server.Level + "'",
@@ -92,15 +92,15 @@ func (vitess) Commit(ctx context.Context, conn *sql.Conn) error {
 }
 
 // IsGone implements [dialect]. On Vitess it's called only after a failed COMMIT, by which time
-// vtgate has dropped the transaction. Before the commit, the store uses [Claimed.Prove] instead.
+// vtgate has dropped the transaction. Before the commit, the store uses [Claimed.Verify] instead.
 func (vitess) IsGone(context.Context, *sql.Conn) bool {
 	return true
 }
 
-// Prove returns an error if Vitess has rolled back the claim. The only way to tell is to read the
+// Verify returns an error if Vitess has rolled back the claim. The only way to tell is to read the
 // row back, because vtgate accepts COMMIT without a transaction and RELEASE SAVEPOINT in an empty
-// one. On other databases, Prove does nothing.
-func (c Claimed) Prove(ctx context.Context, conn tables.Conn) error {
+// one. On other databases, Verify does nothing.
+func (c Claimed) Verify(ctx context.Context, conn tables.Conn) error {
 	if c.proofQuery == "" {
 		return nil
 	}

@@ -73,13 +73,13 @@ func (w *witness) run(ctx context.Context, limit conns.Limit) {
 	defer cancel()
 
 	// The error isn't needed, because the middleware reports the one from the handler's connection.
-	_ = w.tables.Lend(connectCtx, limit, func(conn *sql.Conn) error {
+	_ = w.tables.WithConn(connectCtx, limit, func(conn *sql.Conn) error {
 		return w.monitor(ctx, conn)
 	})
 }
 
 // monitor pings conn until a ping fails or ctx is canceled. It always returns an error, which makes
-// Lend close the connection and so end the transaction.
+// WithConn close the connection and so end the transaction.
 func (w *witness) monitor(ctx context.Context, conn *sql.Conn) error {
 	// A transaction pins the pings to one server connection. Without it, a connection pooler could
 	// hide the loss of that connection.

@@ -26,7 +26,7 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 
 	hasTable, err := t.Exists(ctx)
 	if err != nil || !hasTable {
-		return false, tables.Describe(action, err)
+		return false, tables.WrapError(action, err)
 	}
 
 	var deleted int64
@@ -35,7 +35,7 @@ func (t *Table) ForgetFailure(ctx context.Context, key idempotency.Key) (existed
 		return err
 	})
 	if err != nil {
-		return false, tables.Describe(action, err)
+		return false, tables.WrapError(action, err)
 	}
 	return deleted > 0, nil
 }
@@ -53,14 +53,14 @@ func (t *Table) Purge(ctx context.Context, subscriberID string, olderThan time.D
 
 	exists, err := t.Exists(ctx)
 	if err != nil || !exists {
-		return tables.Describe(action, err)
+		return tables.WrapError(action, err)
 	}
 
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
 		_, err := conn.ExecContext(ctx, t.purgeFailures, subscriberID, olderThan.Seconds())
 		return err
 	})
-	return tables.Describe(action, err)
+	return tables.WrapError(action, err)
 }
 
 // deleteSettled deletes the failures of events that have since been processed, because their errors

@@ -53,18 +53,18 @@ func (t *Table) SaveFailure(ctx context.Context, e idempotency.FailedEvent) erro
 
 	exists, err := t.Exists(ctx)
 	if err != nil || !exists {
-		return tables.Describe(action, err)
+		return tables.WrapError(action, err)
 	}
 
 	err = t.tables.Write(ctx, func(conn tables.Conn) error {
 		return t.upsert(ctx, conn, e)
 	})
 	if err != nil {
-		return tables.Describe(action, err)
+		return tables.WrapError(action, err)
 	}
 
 	err = t.evictExcess(ctx, e.SubscriberID)
-	return tables.Describe(action, err)
+	return tables.WrapError(action, err)
 }
 
 // Failed implements [idempotency.FailureLog]. The event ID may be given without its shard key. If a
@@ -131,15 +131,15 @@ func (t *Table) listAndCleanUp(ctx context.Context, eventID string, limit int) (
 
 	exists, err := t.Exists(ctx)
 	if err != nil {
-		return nil, tables.Describe(action, err)
+		return nil, tables.WrapError(action, err)
 	}
 	if !exists {
-		return nil, tables.Describe(action, errNoFailureTable)
+		return nil, tables.WrapError(action, errNoFailureTable)
 	}
 
 	events, err := t.readUnsettled(ctx, eventID, limit)
 	if err != nil {
-		return events, tables.Describe(action, err)
+		return events, tables.WrapError(action, err)
 	}
 
 	// The list is correct even if the cleanup fails, which it does for a role that may only read.

@@ -10,8 +10,8 @@ import (
 // These are exported because every store and the web UI have to agree on what a full log looks
 // like.
 const (
-	// Max is the number of entries kept per subscriber, including the [Overflow] entry.
-	Max = 1000
+	// MaxEntries is the number of entries kept per subscriber, including the [Overflow] entry.
+	MaxEntries = 1000
 
 	// OverflowID is the event ID of the [Overflow] entry. It's stored in the database, so it must
 	// not change.
@@ -29,7 +29,7 @@ func Overflow(subscriberID string) idempotency.FailedEvent {
 	}
 }
 
-// evictExcess deletes a subscriber's oldest failures if there are more than [Max].
+// evictExcess deletes a subscriber's oldest failures if there are more than [MaxEntries].
 func (t *Table) evictExcess(ctx context.Context, subscriberID string) error {
 	query := excessFailures
 	if t.tables.Sharding != nil {

@@ -88,8 +88,8 @@ const (
 	// selectFailures has the columns of a [failureRow].
 	selectFailures = `select f.subscriber_id, f.event_id, ` + isFailureSettled + ` from `
 
-	// excessFailures finds the failures to evict from a log with more than [Max] entries. It skips
-	// the newest Max-1, which leaves room for the [Overflow] entry.
+	// excessFailures finds the failures to evict from a log with more than [MaxEntries] entries. It skips
+	// the newest MaxEntries-1, which leaves room for the [Overflow] entry.
 	excessFailures = selectFailures + `(
 		select subscriber_id, event_id, outcome from {schema}idempotency_failure
 		where subscriber_id = $1 and event_id <> $2 order by failed_at desc limit 1000 offset 999

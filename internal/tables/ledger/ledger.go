@@ -91,7 +91,7 @@ func (t *Table) tryBegin(ctx context.Context, c idempotency.CallIntent) (*idempo
 		record = &idempotency.CallRecord{}
 		return conn.Scan(ctx, t.readCall, []any{c.Name, c.Key}, callColumns(record)...)
 	})
-	return record, tables.Describe("begin a call", err)
+	return record, tables.WrapError("begin a call", err)
 }
 
 // saveIntent tries to make c.Holder the call's holder, and reports whether it succeeded.
@@ -123,7 +123,7 @@ func (t *Table) EndCall(ctx context.Context, c idempotency.CallIntent, response 
 		args := []any{c.Name, c.Key, string(c.Request), c.Holder, string(response)}
 		return conn.Scan(ctx, t.answerCall, args, &stored)
 	})
-	return stored, tables.Describe("end a call", err)
+	return stored, tables.WrapError("end a call", err)
 }
 
 // callColumns returns the destinations for scanning a call into c.

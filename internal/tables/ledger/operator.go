@@ -26,7 +26,7 @@ func (t *Table) OpenCalls(
 	}
 
 	err := t.tables.Read(ctx, t.openCalls, []any{name, olderThan.Seconds(), limit}, tables.EachRow(scan))
-	return calls, tables.Describe("list open calls", err)
+	return calls, tables.WrapError("list open calls", err)
 }
 
 // LookupCall implements [idempotency.Operator].
@@ -39,7 +39,7 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 		return rows.Scan(callColumns(record)...)
 	})
 	if err != nil {
-		return record, tables.Describe(action, err)
+		return record, tables.WrapError(action, err)
 	}
 	if record == nil {
 		return nil, nil
@@ -48,7 +48,7 @@ func (t *Table) LookupCall(ctx context.Context, id idempotency.CallID) (*idempot
 	err = t.readFirstRow(ctx, t.exampleAnswer, id, func(rows *sql.Rows) error {
 		return rows.Scan(&record.Example)
 	})
-	return record, tables.Describe(action, err)
+	return record, tables.WrapError(action, err)
 }
 
 // AnswerCall implements [idempotency.Operator].
@@ -56,17 +56,17 @@ func (t *Table) AnswerCall(ctx context.Context, id idempotency.CallID, response 
 	const action = "answer a call"
 
 	if !json.Valid(response) {
-		return false, tables.Describe(action, errors.New("the answer is not JSON"))
+		return false, tables.WrapError(action, errors.New("the answer is not JSON"))
 	}
 
 	existed, err = t.changeRow(ctx, t.answerCallByHand, string(response), id.Name, id.Key)
-	return existed, tables.Describe(action, err)
+	return existed, tables.WrapError(action, err)
 }
 
 // ForgetCall implements [idempotency.Operator].
 func (t *Table) ForgetCall(ctx context.Context, id idempotency.CallID) (deleted bool, err error) {
 	deleted, err = t.changeRow(ctx, t.forgetCall, id.Name, id.Key)
-	return deleted, tables.Describe("forget a call", err)
+	return deleted, tables.WrapError("forget a call", err)
 }
 
 // readFirstRow runs a query that takes a call's name and key, and calls scan if there's a row.

@@ -5,7 +5,7 @@
 //
 // Throughout the package, schema is the name that the user configured, or "" for the default. A
 // schemaPrefix is a quoted schema followed by a dot, ready to go in front of a table name. A mark
-// is a placeholder in SQL, such as {table}; see tables.Marks.
+// is a placeholder in SQL, such as {table}; see tables.Placeholders.
 //
 // # Changing a table
 //

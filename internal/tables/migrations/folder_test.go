@@ -234,5 +234,5 @@ func TestWriteAllRefusesMistakes(t *testing.T) {
 func TestMissingOutboxDoesNotOnlyPointAtTheFolder(t *testing.T) {
 	t.Parallel()
 
-	require.Regexp(t, "--outbox=NAME.* has applied that file before.* run outbox.Migrate", MissingOutbox("idempotency_mail_outbox"))
+	require.Regexp(t, "--outbox=NAME.* has applied that file before.* run outbox.Migrate", MissingOutboxError("idempotency_mail_outbox"))
 }

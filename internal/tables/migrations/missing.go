@@ -31,8 +31,8 @@ const (
 		" order by table_schema <> database(), table_schema limit 100"
 )
 
-// MissingOutbox returns the error to report when an outbox's table doesn't exist.
-func MissingOutbox(table string) error {
+// MissingOutboxError returns the error to report when an outbox's table doesn't exist.
+func MissingOutboxError(table string) error {
 	return fmt.Errorf("%w: table %s does not exist; "+
 		"run Migrate, or add it to your migrations with idempotency write-migrations --outbox, "+
 		"or --outbox=NAME if it has a name; "+

@@ -30,15 +30,15 @@ func (p postgreSQL) inspect(ctx context.Context, db *sql.DB, schema string) (sto
 	return storeInfo{dialect: tables.PostgreSQL{}, schemaPrefix: state.schemaPrefix, identity: identity}, nil
 }
 
-// Find locates an outbox's table on PostgreSQL, and returns its quoted schema followed by a dot. If
+// FindOnPostgreSQL locates an outbox's table on PostgreSQL, and returns its quoted schema followed by a dot. If
 // the table is missing or the setup could lose rows, the error wraps [idempotency.ErrSetup].
-func Find(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (string, error) {
+func FindOnPostgreSQL(ctx context.Context, db *sql.DB, log *slog.Logger, schema string, set Set) (string, error) {
 	state, err := postgreSQL{log: log}.inspectSet(ctx, db, schema, set)
 	if err != nil {
 		return "", err
 	}
 	if !state.tableExists {
-		return "", MissingOutbox(state.schemaPrefix + set.Table)
+		return "", MissingOutboxError(state.schemaPrefix + set.Table)
 	}
 
 	if err := pinSchema(ctx, db, log, schema, set.Table, state.schemaPrefix); err != nil {

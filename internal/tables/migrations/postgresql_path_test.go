@@ -29,7 +29,7 @@ func TestSearchPath(t *testing.T) {
 		store, err := db.Open(t)
 		require.NoError(t, err)
 		require.NoError(t, migrations.Outbox.Migrate(t.Context(), tables.PostgreSQL{}, db.DB, tables.Config{}))
-		outbox, err := migrations.Find(t.Context(), db.DB, logs.Slog(), "", migrations.Outbox)
+		outbox, err := migrations.FindOnPostgreSQL(t.Context(), db.DB, logs.Slog(), "", migrations.Outbox)
 		require.NoError(t, err)
 		require.Equal(t, store.Tables.Schema, outbox)
 		return strings.TrimSuffix(outbox, ".")

@@ -71,7 +71,7 @@ func (postgreSQL) schemaScript(schema string) (schemaPrefix, script string) {
 
 // stepScripts implements [backend].
 func (p postgreSQL) stepScripts(set Set, steps []step, finalVersion int, schemaPrefix string) []string {
-	marks := tables.Marks{
+	marks := tables.Placeholders{
 		// CREATE INDEX IF NOT EXISTS locks the table before it looks for the index, which would
 		// block every claim. This guard checks the catalog instead.
 		"unlessIndex": "do $$ begin\n" +
@@ -108,7 +108,7 @@ func (mySQL) schemaScript(schema string) (schemaPrefix, script string) {
 
 // stepScripts implements [backend].
 func (mySQL) stepScripts(set Set, steps []step, _ int, schemaPrefix string) []string {
-	marks := tables.Marks{
+	marks := tables.Placeholders{
 		// MySQL supports IF NOT EXISTS for tables, but not for the other changes. This guard turns
 		// such a statement into a string, and executes it only if the store's version is too low to
 		// include it.
@@ -140,7 +140,7 @@ func (sqlite) stepScripts(_ Set, steps []step, _ int, schemaPrefix string) []str
 
 // renderScript is like [Set.render], but also fills in a backend's marks. The set's own marks go
 // first, because they can appear inside another mark's argument.
-func (s Set) renderScript(source string, backendMarks tables.Marks, schemaPrefix string) string {
+func (s Set) renderScript(source string, backendMarks tables.Placeholders, schemaPrefix string) string {
 	script := s.marks().Expand(source)
 	script = backendMarks.Expand(script)
 	return tables.In(schemaPrefix)(script)

@@ -100,8 +100,8 @@ func (s Set) render(statement, schemaPrefix string) string {
 
 // marks returns the values of the placeholders that refer to the set. {concurrently} is left empty,
 // so that the SQL can run in a transaction.
-func (s Set) marks() tables.Marks {
-	return tables.Marks{
+func (s Set) marks() tables.Placeholders {
+	return tables.Placeholders{
 		"table":        "{schema}" + s.Table,
 		"name":         s.Table,
 		"concurrently": "",

@@ -36,7 +36,7 @@ func (s sqlite) migrate(ctx context.Context, db *sql.DB, set Set, _ string, step
 	defer func() { _ = conn.Close() }()
 
 	// COMMIT has to wait for readers, so retry the whole transaction while the database is busy.
-	return tables.UntilFree(ctx, func() error {
+	return tables.RetryWhileBusy(ctx, func() error {
 		return tables.InTx(ctx, tables.SQLite{}, conn, func() error {
 			return s.applyStepsLocked(ctx, conn, set, steps)
 		})
@@ -63,7 +63,7 @@ func (s sqlite) applyStepsLocked(ctx context.Context, conn *sql.Conn, set Set, s
 // inspect implements [backend]. A database's identity is the path of its file.
 func (sqlite) inspect(ctx context.Context, db *sql.DB, _ string) (storeInfo, error) {
 	var path string
-	err := tables.UntilFree(ctx, func() error {
+	err := tables.RetryWhileBusy(ctx, func() error {
 		return db.QueryRowContext(ctx, "select file from pragma_database_list where name = 'main'").Scan(&path)
 	})
 	if err != nil {
@@ -99,7 +99,7 @@ func FindOnSQLite(ctx context.Context, db *sql.DB, set Set) (string, error) {
 		return "", err
 	}
 	if version == 0 {
-		return "", MissingOutbox(table)
+		return "", MissingOutboxError(table)
 	}
 	return table, nil
 }
@@ -142,7 +142,7 @@ func (s sqlite) version(ctx context.Context, db queryer, set Set, _ string) (int
 // queryInt selects a single integer, retrying while the database is busy. If the table is missing
 // or there's no row, the value is 0.
 func (sqlite) queryInt(ctx context.Context, db queryer, query string) (value int, tableExists bool, err error) {
-	err = tables.UntilFree(ctx, func() error {
+	err = tables.RetryWhileBusy(ctx, func() error {
 		return db.QueryRowContext(ctx, query).Scan(&value)
 	})
 

@@ -17,7 +17,7 @@ const versionComment = "watermill-idempotency, schema version %d"
 
 // migrateMarks holds the values that [Set.Migrate] gives to the marks that [Write] fills in
 // differently.
-var migrateMarks = tables.Marks{
+var migrateMarks = tables.Placeholders{
 	// If a statement would fail or block on up-to-date tables, its step wraps it in a guard, from
 	// {unlessIndex} or {belowVersion} to {end}. Migrate checks the version before it runs a step,
 	// so its guards are empty.

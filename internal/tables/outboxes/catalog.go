@@ -57,7 +57,7 @@ func (o outbox) render(statement string) string {
 	if o.hasLocalTime {
 		zone = "current_setting('TimeZone')"
 	}
-	return tables.Marks{"table": o.qualifiedTable(), "zone": zone}.Expand(statement)
+	return tables.Placeholders{"table": o.qualifiedTable(), "zone": zone}.Expand(statement)
 }
 
 // findByName looks up an outbox by a name from [Tables.List] or [FullName]. Going through the
@@ -82,7 +82,7 @@ func (t *Tables) discover(ctx context.Context) ([]outbox, error) {
 	readCatalog := tables.Choose(t.tables.Dialect, t.discoverOnPostgreSQL, t.discoverOnMySQL, t.discoverOnSQLite)
 	boxes, err := readCatalog(ctx)
 	if err != nil {
-		return nil, tables.Describe("find the outboxes", err)
+		return nil, tables.WrapError("find the outboxes", err)
 	}
 
 	boxes = slices.DeleteFunc(boxes, func(box outbox) bool { return !outboxTableName.MatchString(box.table) })
@@ -157,7 +157,7 @@ func withoutTabletType(quotedKeyspace string) string {
 // discoverInStoreSchema runs a query that lists table names in the store's schema, and returns an
 // outbox for each.
 func (t *Tables) discoverInStoreSchema(ctx context.Context, query string) ([]outbox, error) {
-	names, err := t.tables.ReadTexts(ctx, query)
+	names, err := t.tables.ReadStrings(ctx, query)
 	if err != nil {
 		return nil, err
 	}

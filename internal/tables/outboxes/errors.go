@@ -27,9 +27,9 @@ func (o outbox) readError(err error) error {
 		if !o.isInStoreSchema {
 			return nil
 		}
-		err = fmt.Errorf("%w; grant SELECT on the table", ErrClosed)
+		err = fmt.Errorf("%w; grant SELECT on the table", ErrNoAccess)
 	}
-	return tables.Describe("read outbox "+o.name(), err)
+	return tables.WrapError("read outbox "+o.name(), err)
 }
 
 // isMissing reports whether err means that the table has been dropped since it was discovered, or
@@ -51,7 +51,7 @@ func isMissing(err error) bool {
 
 // isDenied reports whether err means that the role lacks a privilege.
 func isDenied(err error) bool {
-	if errors.Is(err, ErrClosed) || drivers.PostgreSQLState(err) == sqlstate.InsufficientPrivilege {
+	if errors.Is(err, ErrNoAccess) || drivers.PostgreSQLState(err) == sqlstate.InsufficientPrivilege {
 		return true
 	}
 

@@ -112,7 +112,7 @@ func (t *Tables) Discard(ctx context.Context, name string, number, stamp int64) 
 
 	existed, err := t.deleteMessage(ctx, box, number, stamp)
 	if err != nil {
-		return false, tables.Describe("discard a message of outbox "+box.name(), err)
+		return false, tables.WrapError("discard a message of outbox "+box.name(), err)
 	}
 
 	if existed && number != firstNumber {
@@ -183,7 +183,7 @@ func (t *Tables) deleteMessage(ctx context.Context, box outbox, number, stamp in
 		return err
 	})
 	if isDenied(err) {
-		return false, fmt.Errorf("%w; grant DELETE on the table", ErrClosed)
+		return false, fmt.Errorf("%w; grant DELETE on the table", ErrNoAccess)
 	}
 	if err != nil {
 		return false, err

@@ -11,9 +11,9 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// ErrClosed means that the database role lacks a privilege on an outbox. It doesn't indicate an
+// ErrNoAccess means that the database role lacks a privilege on an outbox. It doesn't indicate an
 // outage, since a store works without any access to outboxes.
-var ErrClosed = errors.New("the role lacks a privilege")
+var ErrNoAccess = errors.New("the role lacks a privilege")
 
 // Tables provides access to the outboxes in a store's database. It is safe for concurrent use.
 type Tables struct {
@@ -32,7 +32,7 @@ func New(t *tables.Tables) *Tables {
 // read runs a query on an outbox and calls scan for each row.
 func (t *Tables) read(ctx context.Context, box outbox, query string, args []any, scan func(row *sql.Rows) error) error {
 	if box.isUnreadable {
-		return ErrClosed
+		return ErrNoAccess
 	}
 	if t.beforeRead == "" {
 		return t.tables.Read(ctx, box.render(query), args, tables.EachRow(scan))

@@ -22,7 +22,7 @@ const MaxCounted = 10000
 // belongs to another service.
 //
 // If some outboxes can't be read, List returns the rest along with an error that names the failed
-// ones. The error wraps [ErrClosed] if missing privileges are the only cause.
+// ones. The error wraps [ErrNoAccess] if missing privileges are the only cause.
 func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	all, err := t.collectStats(ctx)
 	readable := slices.DeleteFunc(all, func(stats idempotency.OutboxStats) bool { return stats.IsUnreadable })
@@ -34,7 +34,7 @@ func (t *Tables) List(ctx context.Context) ([]idempotency.OutboxStats, error) {
 // IsUnreadable set.
 func (t *Tables) ListOutboxes(ctx context.Context) ([]idempotency.OutboxStats, error) {
 	all, err := t.collectStats(ctx)
-	if errors.Is(err, ErrClosed) {
+	if errors.Is(err, ErrNoAccess) {
 		return all, nil
 	}
 	return all, err
@@ -145,13 +145,13 @@ func (t *Tables) mayInsert(ctx context.Context, box outbox) bool {
 	return hasInsertableColumn
 }
 
-// joinReadErrors is like [errors.Join], except that the result wraps [ErrClosed] only if there's no
-// other kind of error. Callers tolerate ErrClosed, so they would otherwise swallow an outage along
+// joinReadErrors is like [errors.Join], except that the result wraps [ErrNoAccess] only if there's no
+// other kind of error. Callers tolerate ErrNoAccess, so they would otherwise swallow an outage along
 // with it.
 func joinReadErrors(errs []error) error {
 	var privilegeErr, otherErr error
 	for _, err := range errs {
-		if errors.Is(err, ErrClosed) {
+		if errors.Is(err, ErrNoAccess) {
 			privilegeErr = errors.Join(privilegeErr, err)
 		} else {
 			otherErr = errors.Join(otherErr, err)

@@ -22,7 +22,7 @@ func (t *Table) Reschedule(ctx context.Context, e parked.Leased, f parked.Failur
 	err := t.withNameLock(ctx, e.Name, func(tx nameTx) error {
 		return tx.endFailedRetry(ctx, e, failure, group)
 	})
-	return tables.Describe("reschedule a parked event", err)
+	return tables.WrapError("reschedule a parked event", err)
 }
 
 // endFailedRetry ends the event's lease and saves the failure, unless the event has changed since
@@ -101,15 +101,15 @@ func (tx nameTx) removeFromQueue(ctx context.Context, r *row) error {
 	return err
 }
 
-// Hold implements [parked.Table].
-func (t *Table) Hold(ctx context.Context, e parked.Leased, remaining time.Duration) error {
+// SetLease implements [parked.Table].
+func (t *Table) SetLease(ctx context.Context, e parked.Leased, remaining time.Duration) error {
 	isRelease := remaining == 0
 
 	err := t.transact(ctx, t.tables.Writers, mayBeLost, func(conn tables.Conn) error {
 		_, err := conn.ExecContext(ctx, t.hold, remaining.Microseconds(), isRelease, e.ID)
 		return err
 	})
-	return tables.Describe("change the lease of a parked event", err)
+	return tables.WrapError("change the lease of a parked event", err)
 }
 
 // Identify implements [parked.Table]. It's safe to call again if the database's response was lost.
@@ -129,7 +129,7 @@ func (t *Table) Identify(ctx context.Context, e parked.Leased, eventID string, f
 		return fmt.Errorf("%w: the database cannot store it: %w", fault.ErrInvalidKey, err)
 	}
 	if err != nil {
-		return tables.Describe("save the ID of a parked event", err)
+		return tables.WrapError("save the ID of a parked event", err)
 	}
 
 	if isOutdated {

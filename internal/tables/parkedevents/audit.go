@@ -12,13 +12,13 @@ import (
 // transactAudited runs change in a durable transaction, and returns the number of events that it
 // changed.
 //
-// If an operator asked for the change (see [audit.AuthorOf]), the audit entries commit in the same
+// If an operator asked for the change (see [audit.AuthorFromContext]), the audit entries commit in the same
 // transaction. That keeps the audit log complete even if the process dies halfway through a large
 // group.
 func (t *Table) transactAudited(
 	ctx context.Context, limit conns.Limit, change func(conn tables.Conn) ([]audit.Subject, error),
 ) (int64, error) {
-	author := audit.AuthorOf(ctx)
+	author := audit.AuthorFromContext(ctx)
 
 	var (
 		changed  []audit.Subject
@@ -43,7 +43,7 @@ func (t *Table) transactAudited(
 	}
 
 	if notSaved != nil {
-		author.NotSaved(changed, notSaved)
+		author.OnSaveError(changed, notSaved)
 	}
 	return int64(len(changed)), nil
 }

@@ -26,7 +26,7 @@ func (t *Table) Correct(ctx context.Context, c parked.Correction) error {
 			"shorten it, or raise that", parked.ErrDeclined)
 	}
 	if err != nil {
-		return tables.Describe("correct a parked event", err)
+		return tables.WrapError("correct a parked event", err)
 	}
 	return result.declined
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // dialect is the part of parking that differs between databases. Statements are written once, with
-// marks in braces wherever the SQL varies; see [tables.Marks].
+// marks in braces wherever the SQL varies; see [tables.Placeholders].
 type dialect interface {
 	// marks returns the SQL for the following marks. A mark is empty if the database doesn't need
 	// it.
@@ -50,7 +50,7 @@ type dialect interface {
 	// Batches:
 	//
 	//	{pairs}             turns a tables.KeyList into rows of (asked_line, asked_event)
-	marks() tables.Marks
+	marks() tables.Placeholders
 
 	// gateCondition returns a condition that's true if the gate is closed, meaning that a queued
 	// event has the given queue hash or event hash. Both are SQL expressions.

@@ -23,7 +23,7 @@ const isUnprocessed = `(despite_claim or coalesce((
 // redelivery is skipped as a duplicate.
 func (t *Table) Discard(ctx context.Context, s parked.Selection) (int64, error) {
 	discarded, err := t.applyToSelection(ctx, s, t.discardBatch)
-	return discarded, tables.Describe("discard parked events", err)
+	return discarded, tables.WrapError("discard parked events", err)
 }
 
 func (t *Table) discardBatch(ctx context.Context, batch eventSet) (int64, error) {

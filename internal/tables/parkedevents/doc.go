@@ -26,5 +26,5 @@
 // A new message must not overtake a parked event with the same ordering key or event ID. So after
 // inserting a claim, the store runs a query called the gate. The gate is "closed" if there is such
 // an event, and the middleware then parks the message instead of running the handler; see
-// [Table.AnswerGate].
+// [Table.CheckGate].
 package parkedevents

@@ -44,7 +44,7 @@ func (t *Table) Finish(ctx context.Context, e parked.Leased, lease time.Duration
 		err = t.finishAlone(ctx, c, req)
 	}
 	if err != nil {
-		return nil, tables.Describe("delete a parked event", err)
+		return nil, tables.WrapError("delete a parked event", err)
 	}
 	return req.next, nil
 }

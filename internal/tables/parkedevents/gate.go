@@ -8,30 +8,30 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// AnswerGate runs the gate for the claim that conn has just inserted, and stores the result in the
+// CheckGate runs the gate for the claim that conn has just inserted, and stores the result in the
 // context's [parked.Gate]. It does nothing if the claim has no gate.
 //
 // The gate is the check that keeps a message from overtaking parked events. It's closed if a queued
 // event has the same ordering key or event ID. A retry is already at the head of its queue, so its
 // gate instead checks that the event wasn't corrected or discarded after it was leased.
-func (t *Table) AnswerGate(ctx context.Context, conn tables.Conn, eventID string) error {
+func (t *Table) CheckGate(ctx context.Context, conn tables.Conn, eventID string) error {
 	gate := t.GateFrom(ctx)
 	if gate == nil {
 		return nil
 	}
 
-	gate.IsAnswered = true
+	gate.IsChecked = true
 	if t.isMySQL(conn) {
 		return t.answerGateOnMySQL(ctx, conn, gate, eventID)
 	}
 
-	query, args, dest := t.Question(gate, eventID)
+	query, args, dest := t.GateQuery(gate, eventID)
 	return conn.Scan(ctx, query, args, dest)
 }
 
-// AnswerGateAfter runs a statement and then the gate in a single round trip to PostgreSQL. It must
+// CheckGateAfter runs a statement and then the gate in a single round trip to PostgreSQL. It must
 // not be used for a retry's gate.
-func (t *Table) AnswerGateAfter(
+func (t *Table) CheckGateAfter(
 	ctx context.Context, conn tables.Conn, statement string, gate *parked.Gate, eventID string,
 ) error {
 	// A multi-statement query can't have arguments, so the hashes are inlined, which is safe
@@ -41,7 +41,7 @@ func (t *Table) AnswerGateAfter(
 	fillSchema := tables.In(t.tables.Schema)
 
 	rows, err := tables.Affected(conn.ExecContext(ctx, statement+";\n"+fillSchema(query)))
-	gate.IsAnswered = true
+	gate.IsChecked = true
 	gate.IsClosed = err == nil && rows == 0
 	return err
 }
@@ -63,9 +63,9 @@ func (t *Table) ownsGate(gate *parked.Gate) bool {
 	return ok && other.tables.Identity == t.tables.Identity && other.tables.Schema == t.tables.Schema
 }
 
-// Question returns the gate's query, its arguments, and the field of the gate to scan the result
+// GateQuery returns the gate's query, its arguments, and the field of the gate to scan the result
 // into. Stores use it to pipeline the query right after the claim.
-func (t *Table) Question(gate *parked.Gate, eventID string) (query string, args []any, dest *bool) {
+func (t *Table) GateQuery(gate *parked.Gate, eventID string) (query string, args []any, dest *bool) {
 	if gate.Retry != nil {
 		return t.Outdated, unchangedArgs(*gate.Retry), &gate.IsOutdated
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // Gates holds the gates of a batch of claims, so that a single query can check them all. See
-// [Table.AnswerGate] for what a gate is.
+// [Table.CheckGate] for what a gate is.
 type Gates struct {
 	// pairs has each event's queue hash and event hash.
 	pairs tables.KeyList
@@ -40,8 +40,8 @@ func (t *Table) GatesFrom(ctx context.Context) *Gates {
 	return gates
 }
 
-// AnswerGates is like [Table.AnswerGate], but for the claims of a batch.
-func (t *Table) AnswerGates(ctx context.Context, conn tables.Conn) error {
+// CheckGates is like [Table.CheckGate], but for the claims of a batch.
+func (t *Table) CheckGates(ctx context.Context, conn tables.Conn) error {
 	gates := t.GatesFrom(ctx)
 	if gates == nil {
 		return nil
@@ -83,7 +83,7 @@ func (g *Gates) Read(rows tables.Rows, leading ...any) error {
 			return err
 		}
 		if gate := g.byEventHash[eventHash]; gate != nil {
-			gate.IsAnswered = true
+			gate.IsChecked = true
 			gate.IsClosed = isClosed
 		}
 	}

@@ -26,13 +26,13 @@ const (
 // sessionQuery runs a query that includes [sessionColumns], and scans those columns into session.
 type sessionQuery func(conn tables.Conn, session ...any) error
 
-// answerGateOnMySQL is the MySQL and Vitess part of [Table.AnswerGate].
+// answerGateOnMySQL is the MySQL and Vitess part of [Table.CheckGate].
 //
 // A plain read in the event's transaction would fix the handler's snapshot before the handler has
 // started, so the gate runs on a second connection. If that fails, it falls back to a locking read
 // in the transaction. That's the last resort, because the locks make parking wait for the handler.
 func (t *Table) answerGateOnMySQL(ctx context.Context, conn tables.Conn, gate *parked.Gate, eventID string) error {
-	query, args, dest := t.Question(gate, eventID)
+	query, args, dest := t.GateQuery(gate, eventID)
 
 	isCurrent := t.queryOnSecondConn(ctx, func(second tables.Conn, session ...any) error {
 		columns := append([]any{dest}, session...)

@@ -43,7 +43,7 @@ func (t *Table) findAndLease(ctx context.Context, req leaseRequest) ([]parked.Le
 	// An error doesn't matter once there are candidates, since the query runs again under the lock.
 	candidates, err := queryPool(ctx, t, scanCandidate, req.query, req.queryArgs()...)
 	if len(candidates) == 0 {
-		return nil, tables.Describe(action, err)
+		return nil, tables.WrapError(action, err)
 	}
 
 	// If we asked for more events than are due, the query would keep scanning while other
@@ -66,7 +66,7 @@ func (t *Table) findAndLease(ctx context.Context, req leaseRequest) ([]parked.Le
 	if reachedCommit && !isServerError(err) {
 		return leased, nil
 	}
-	return nil, tables.Describe(action, err)
+	return nil, tables.WrapError(action, err)
 }
 
 // leaseCandidates runs the request's query under the lock, and leases the events that may run

@@ -10,26 +10,26 @@ import (
 	"github.com/watermill-idempotency/idempotency/internal/tables"
 )
 
-// Serve implements [parked.Table]. It records a heartbeat to show that an instance is retrying the
+// Maintain implements [parked.Table]. It records a heartbeat to show that an instance is retrying the
 // name's events, and repairs queues that are blocked for no reason.
-func (t *Table) Serve(ctx context.Context, name string) error {
+func (t *Table) Maintain(ctx context.Context, name string) error {
 	const action = "look after parked events"
 
 	err := t.withNameLock(ctx, name, func(tx nameTx) error {
 		return tx.exec(ctx, tx.noteServed, name)
 	})
 	if err != nil {
-		return tables.Describe(action, err)
+		return tables.WrapError(action, err)
 	}
 
 	retryErr := t.retryProcessed(ctx, name)
 	repairErr := t.repairTotals(ctx, name)
-	return tables.Describe(action, errors.Join(retryErr, repairErr))
+	return tables.WrapError(action, errors.Join(retryErr, repairErr))
 }
 
-// ServeAll implements [parked.Table]. It skips names that are locked. If it waited for one name
+// Heartbeat implements [parked.Table]. It skips names that are locked. If it waited for one name
 // while holding the locks on others, a single frozen instance could block them all.
-func (t *Table) ServeAll(ctx context.Context, names []string) (skipped []string, err error) {
+func (t *Table) Heartbeat(ctx context.Context, names []string) (skipped []string, err error) {
 	if len(names) == 0 {
 		return nil, nil
 	}
@@ -43,7 +43,7 @@ func (t *Table) ServeAll(ctx context.Context, names []string) (skipped []string,
 		return t.saveHeartbeats(ctx, conn, served)
 	})
 	if err != nil {
-		return nil, tables.Describe("record that this instance retries parked events", err)
+		return nil, tables.WrapError("record that this instance retries parked events", err)
 	}
 
 	isServed := func(name string) bool { return slices.Contains(served, name) }

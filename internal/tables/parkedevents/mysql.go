@@ -16,8 +16,8 @@ import (
 // mySQL is the [dialect] for MySQL and Vitess.
 type mySQL struct{}
 
-func (mySQL) marks() tables.Marks {
-	return tables.Marks{
+func (mySQL) marks() tables.Placeholders {
+	return tables.Placeholders{
 		"now":         "timestampdiff(microsecond, 19700101, utc_timestamp(6))",
 		"claimTime":   "utc_timestamp(6)",
 		"byID":        "force index (primary)",

@@ -11,8 +11,8 @@ import (
 
 // Poll implements [parked.Table].
 func (t *Table) Poll(ctx context.Context) ([]parked.Backlog, error) {
-	backlogs, err := queryPool(ctx, t, scanBacklog, t.poll, parked.ServeTimeout.Microseconds())
-	return backlogs, tables.Describe("look for parked events", err)
+	backlogs, err := queryPool(ctx, t, scanBacklog, t.poll, parked.HeartbeatTimeout.Microseconds())
+	return backlogs, tables.WrapError("look for parked events", err)
 }
 
 func scanBacklog(rows *sql.Rows, b *parked.Backlog) error {
@@ -32,11 +32,11 @@ func (t *Table) Names(ctx context.Context) ([]parked.Name, error) {
 	const action = "read the names of parked events"
 
 	if err := t.requireTables(ctx); err != nil {
-		return nil, tables.Describe(action, err)
+		return nil, tables.WrapError(action, err)
 	}
 
 	names, err := queryPool(ctx, t, scanName, t.names)
-	return names, tables.Describe(action, err)
+	return names, tables.WrapError(action, err)
 }
 
 func scanName(rows *sql.Rows, n *parked.Name) error {
@@ -52,5 +52,5 @@ func scanName(rows *sql.Rows, n *parked.Name) error {
 // HasClaims implements [parked.Table].
 func (t *Table) HasClaims(ctx context.Context, subscriberID string) (bool, error) {
 	rows, err := queryPool(ctx, t, scanValue[int], t.anyClaim, subscriberID)
-	return len(rows) > 0, tables.Describe("look for a subscriber's claims", err)
+	return len(rows) > 0, tables.WrapError("look for a subscriber's claims", err)
 }

@@ -29,7 +29,7 @@ func (t *Table) Park(ctx context.Context, e parked.Event, f parked.Failure, limi
 		return t.rejectTooLarge(ctx, event, "which may count twice; raise max_allowed_packet of the server")
 	}
 	if err != nil {
-		return tables.Describe("park an event", err)
+		return tables.WrapError("park an event", err)
 	}
 	return declined
 }
@@ -191,7 +191,7 @@ func (t *Table) rejectTooLarge(ctx context.Context, event incomingEvent, detail 
 	})
 
 	tooLarge := fmt.Errorf("%w: it has %d bytes, %s", parked.ErrTooLarge, event.size.bytes, detail)
-	return errors.Join(tooLarge, tables.Describe("park an event", markErr))
+	return errors.Join(tooLarge, tables.WrapError("park an event", markErr))
 }
 
 // markFull records that an event didn't fit, which operators see as [parked.Stats.IsFull].

@@ -13,8 +13,8 @@ import (
 // postgreSQL is the [dialect] for PostgreSQL.
 type postgreSQL struct{}
 
-func (postgreSQL) marks() tables.Marks {
-	return tables.Marks{
+func (postgreSQL) marks() tables.Placeholders {
+	return tables.Placeholders{
 		"now":          "(extract(epoch from statement_timestamp()) * 1000000)::bigint",
 		"claimTime":    "now()",
 		"by":           "",
@@ -59,7 +59,7 @@ func (postgreSQL) checkTables(ctx context.Context, db *sql.DB, schema string) er
 		return errNoParking
 	}
 	if !mayRead.Bool {
-		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrClosed)
+		return fmt.Errorf("%w: %w", errors.ErrUnsupported, parked.ErrNoAccess)
 	}
 	return nil
 }

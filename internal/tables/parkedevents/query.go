@@ -48,11 +48,11 @@ func queryForOperator[T any](ctx context.Context, t *Table, scan scanFunc[T], qu
 	const action = "read parked events"
 
 	if err := t.requireTables(ctx); err != nil {
-		return nil, tables.Describe(action, err)
+		return nil, tables.WrapError(action, err)
 	}
 
 	results, err := queryPool(ctx, t, scan, t.expand(query), args...)
-	return results, tables.Describe(action, err)
+	return results, tables.WrapError(action, err)
 }
 
 // inList returns the parenthesized placeholders and the arguments for an IN condition. There must

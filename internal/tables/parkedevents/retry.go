@@ -13,7 +13,7 @@ import (
 // workers to lease and run them.
 func (t *Table) Retry(ctx context.Context, s parked.Selection) (int64, error) {
 	retried, err := t.applyToSelection(ctx, s, t.retryBatch)
-	return retried, tables.Describe("retry parked events", err)
+	return retried, tables.WrapError("retry parked events", err)
 }
 
 func (t *Table) retryBatch(ctx context.Context, batch eventSet) (int64, error) {

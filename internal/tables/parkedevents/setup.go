@@ -43,7 +43,7 @@ func (t *Table) MigrateIfAllowed(ctx context.Context) error {
 		return nil
 	}
 	if t.tables.RequireLatest {
-		return tables.Describe("create or update the tables of parking", err)
+		return tables.WrapError("create or update the tables of parking", err)
 	}
 
 	t.tables.Log(ctx).WarnContext(ctx,

@@ -13,8 +13,8 @@ import (
 // sqlite is the [dialect] for SQLite.
 type sqlite struct{}
 
-func (sqlite) marks() tables.Marks {
-	return tables.Marks{
+func (sqlite) marks() tables.Placeholders {
+	return tables.Placeholders{
 		"now":          "cast(round((julianday('now') - 2440587.5) * 86400000) as integer) * 1000",
 		"claimTime":    "strftime('%Y-%m-%dT%H:%M:%fZ', 'now')",
 		"byID":         "",
@@ -50,7 +50,7 @@ func (sqlite) gateCondition(queueHash, eventHash string) string {
 }
 
 func (sqlite) checkTables(ctx context.Context, db *sql.DB, schema string) error {
-	err := tables.UntilFree(ctx, func() error {
+	err := tables.RetryWhileBusy(ctx, func() error {
 		return db.QueryRowContext(ctx, migrations.Parking.Probe(schema)).Scan(new(int))
 	})
 

@@ -18,7 +18,7 @@ const selectStats = `select n.name, max(n.events), max(n.bytes), max(served_at),
 
 // Stats implements [parked.Operator].
 func (t *Table) Stats(ctx context.Context) ([]parked.Stats, error) {
-	recent := parked.ServeTimeout.Microseconds()
+	recent := parked.HeartbeatTimeout.Microseconds()
 	return queryForOperator(ctx, t, scanStats, selectStats, recent, recent, recent)
 }
 

@@ -29,7 +29,7 @@ type Table struct {
 	tables  *tables.Tables
 	audit   *audit.Table
 	dialect dialect
-	marks   tables.Marks
+	marks   tables.Placeholders
 
 	// eventLimit limits how many of the pool's connections events can use at once. Transactions
 	// that wait for a claim count against it too, or they could take the last connection from the

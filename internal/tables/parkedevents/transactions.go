@@ -28,14 +28,14 @@ const (
 var errRestartTx = errors.New("the events have changed meanwhile")
 
 // transact runs do in a transaction, on a connection that counts against limit unless limit is nil.
-// It may call do several times. If it fails, the connection is discarded; see [tables.Tables.Lend].
+// It may call do several times. If it fails, the connection is discarded; see [tables.Tables.WithConn].
 func (t *Table) transact(ctx context.Context, limit conns.Limit, d durability, do func(conn tables.Conn) error) error {
 	dialect := t.tables.Dialect
 	if dialect == (tables.PostgreSQL{}) {
 		dialect = indexScanDialect{durability: d}
 	}
 
-	return t.tables.Lend(ctx, limit, func(conn *sql.Conn) error {
+	return t.tables.WithConn(ctx, limit, func(conn *sql.Conn) error {
 		commitBegan, err := t.runAndCommit(ctx, dialect, conn, do)
 		if err != nil {
 			return err
@@ -44,7 +44,7 @@ func (t *Table) transact(ctx context.Context, limit conns.Limit, d durability, d
 			return nil
 		}
 
-		return dialect.Committed(ctx, commitBegan, func(ctx context.Context, statement string) (int64, error) {
+		return dialect.AwaitDurable(ctx, commitBegan, func(ctx context.Context, statement string) (int64, error) {
 			return tables.Affected(conn.ExecContext(ctx, statement))
 		})
 	})
@@ -63,7 +63,7 @@ func (t *Table) runAndCommit(
 	}
 
 	for {
-		err := tables.UntilFree(ctx, func() error {
+		err := tables.RetryWhileBusy(ctx, func() error {
 			return tables.InTx(ctx, dialect, conn, body)
 		})
 		if !shouldRestart(err) {
@@ -87,10 +87,10 @@ func (t *Table) readOnly(ctx context.Context, do func(conn tables.Conn) error) e
 		return t.transact(ctx, nil, mayBeLost, do)
 	}
 
-	return t.tables.Lend(ctx, nil, func(sqlConn *sql.Conn) error {
+	return t.tables.WithConn(ctx, nil, func(sqlConn *sql.Conn) error {
 		conn := t.tables.On(sqlConn)
 		return conn.Unlimited(ctx, func() error {
-			return tables.UntilFree(ctx, func() error { return do(conn) })
+			return tables.RetryWhileBusy(ctx, func() error { return do(conn) })
 		})
 	})
 }

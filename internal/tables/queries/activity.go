@@ -17,7 +17,7 @@ func (q *Queries) Activity(ctx context.Context, subscriberID string, period time
 	end := time.Now().Add(clockSkewAllowance)
 
 	counts, err := q.estimateCounts(ctx, subscriberID, end.Add(-period), end, parts)
-	return counts, tables.Describe("count claims by time", err)
+	return counts, tables.WrapError("count claims by time", err)
 }
 
 // CountBetween is like [Queries.Activity] for a period that needn't end now. It returns separate
@@ -34,7 +34,7 @@ func (q *Queries) CountBetween(
 		countsByShard = append(countsByShard, counts)
 		return err
 	})
-	return countsByShard, tables.Describe("count claims by time", err)
+	return countsByShard, tables.WrapError("count claims by time", err)
 }
 
 // LastProcessed returns, for each shard, when the subscriber last processed an event, or the zero
@@ -52,5 +52,5 @@ func (q *Queries) LastProcessed(ctx context.Context, subscriberID string) ([]tim
 		times = append(times, last)
 		return err
 	})
-	return times, tables.Describe("find the last event", err)
+	return times, tables.WrapError("find the last event", err)
 }

@@ -21,7 +21,7 @@ const (
 func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool, err error) {
 	hasFailureLog, err := q.failures.Exists(ctx)
 	if err != nil {
-		return false, tables.Describe("forget an event", err)
+		return false, tables.WrapError("forget an event", err)
 	}
 
 	var deleted int64
@@ -41,7 +41,7 @@ func (q *Queries) Forget(ctx context.Context, key idempotency.Key) (existed bool
 		return err
 	})
 	if err != nil {
-		return false, tables.Describe("forget an event", err)
+		return false, tables.WrapError("forget an event", err)
 	}
 	return deleted > 0, nil
 }
@@ -81,7 +81,7 @@ func (q *Queries) purgeClaims(ctx context.Context, subscriberID string, olderTha
 	}
 
 	deleted, err := q.inBatches(ctx, subscriberID, beforeAllClaims, olderThan, purgeBatch)
-	return deleted, tables.Describe("purge claims", err)
+	return deleted, tables.WrapError("purge claims", err)
 }
 
 // purgeSharedAuditEntries deletes old audit entries about calls and outboxes. These don't belong to

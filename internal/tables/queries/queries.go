@@ -109,7 +109,7 @@ func (q *Queries) Find(ctx context.Context, eventID string) ([]*idempotency.Reco
 			records = append(records, record)
 		}
 	}
-	return records, tables.Describe("find an event", listErr)
+	return records, tables.WrapError("find an event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].
@@ -131,7 +131,7 @@ func (q *Queries) Unpublished(
 		events = append(events, e)
 		return nil
 	}))
-	return events, tables.Describe("list unpublished events", err)
+	return events, tables.WrapError("list unpublished events", err)
 }
 
 // Name returns a human-readable name for the database, without the host or user. On error, it
@@ -143,7 +143,7 @@ func (q *Queries) Name(ctx context.Context) (string, error) {
 			return row.Scan(&database)
 		}))
 		if err != nil {
-			return "unknown database", tables.Describe("read the database's name", err)
+			return "unknown database", tables.WrapError("read the database's name", err)
 		}
 	}
 

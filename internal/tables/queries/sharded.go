@@ -30,13 +30,13 @@ type Sharded struct {
 // Find implements [idempotency.Operator]. It accepts an event ID with or without its shard key, and
 // returns partial results in the same way as [Queries.Find].
 func (s Sharded) Find(ctx context.Context, eventID string) ([]*idempotency.Record, error) {
-	subscriberIDs, listErr := s.tables.ReadTexts(ctx, shardedSubscribers)
+	subscriberIDs, listErr := s.tables.ReadStrings(ctx, shardedSubscribers)
 
 	var records []*idempotency.Record
 	for _, subscriberID := range subscriberIDs {
-		fullIDs, err := s.tables.ReadTexts(ctx, shardedEventIDs, subscriberID, eventID)
+		fullIDs, err := s.tables.ReadStrings(ctx, shardedEventIDs, subscriberID, eventID)
 		if err != nil {
-			return nil, tables.Describe("find an event", err)
+			return nil, tables.WrapError("find an event", err)
 		}
 
 		for _, fullID := range fullIDs {
@@ -49,7 +49,7 @@ func (s Sharded) Find(ctx context.Context, eventID string) ([]*idempotency.Recor
 			}
 		}
 	}
-	return records, tables.Describe("find an event", listErr)
+	return records, tables.WrapError("find an event", listErr)
 }
 
 // Unpublished implements [idempotency.Operator].

@@ -24,7 +24,7 @@ func (q *Queries) CountSince(
 		unpublished += withMessages
 		return count, err
 	})
-	return processed, unpublished, tables.Describe("count claims since a time", err)
+	return processed, unpublished, tables.WrapError("count claims since a time", err)
 }
 
 // ForgetSince deletes the claims that [Queries.CountSince] counts, except those with unpublished
@@ -34,7 +34,7 @@ func (q *Queries) ForgetSince(ctx context.Context, subscriberID string, since ti
 	deleted, err := q.inBatchesSince(ctx, subscriberID, since, func(conn tables.Conn, from, to string) (int64, error) {
 		return tables.Affected(conn.ExecContext(ctx, q.forgetBatch, subscriberID, from, to, discardedTopics))
 	})
-	return deleted, tables.Describe("forget claims since a time", err)
+	return deleted, tables.WrapError("forget claims since a time", err)
 }
 
 // inBatchesSince runs [Queries.inBatches] on every shard, over the claims made at or after since.

@@ -19,12 +19,12 @@ const estimateParts = 50
 func (q *Queries) Stats(ctx context.Context) ([]idempotency.SubscriberStats, error) {
 	stats, err := q.readStats(ctx)
 	if err != nil {
-		return stats, tables.Describe("count claims", err)
+		return stats, tables.WrapError("count claims", err)
 	}
 
 	for i := range stats {
 		if err := q.estimateIfCapped(ctx, &stats[i]); err != nil {
-			return stats, tables.Describe("count claims", err)
+			return stats, tables.WrapError("count claims", err)
 		}
 	}
 	return stats, nil
@@ -58,7 +58,7 @@ func (q *Queries) readWithoutJIT(ctx context.Context, query string, scan func(ro
 		return q.tables.Read(ctx, query, nil, scan)
 	}
 
-	return q.tables.Lend(ctx, nil, func(conn *sql.Conn) error {
+	return q.tables.WithConn(ctx, nil, func(conn *sql.Conn) error {
 		// The transaction only limits the scope of the setting. The query runs in it because it
 		// uses the same connection.
 		tx, err := conn.BeginTx(ctx, nil)

@@ -51,7 +51,7 @@ func (r reader) read(
 		return context.DeadlineExceeded
 	}
 
-	err := t.Lend(ctx, nil, func(conn *sql.Conn) error {
+	err := t.WithConn(ctx, nil, func(conn *sql.Conn) error {
 		runQuery := func() error {
 			return t.On(conn).Read(ctx, query, args, tables.EachRow(scan))
 		}
@@ -60,7 +60,7 @@ func (r reader) read(
 		case tables.PostgreSQL:
 			return r.withStatementTimeout(ctx, conn, runQuery)
 		case tables.SQLite:
-			return tables.UntilFree(ctx, runQuery)
+			return tables.RetryWhileBusy(ctx, runQuery)
 		default:
 			// MySQL's queries take the timeout as their last argument.
 			return t.On(conn).Read(ctx, query, append(args, r.timeoutMillis()), tables.EachRow(scan))
@@ -77,7 +77,7 @@ func (r reader) isOutOfTime() bool {
 }
 
 // withStatementTimeout calls runQuery in a PostgreSQL transaction, so that the timeout and planner
-// settings don't leak into the session. It never has to roll back, because [tables.Tables.Lend]
+// settings don't leak into the session. It never has to roll back, because [tables.Tables.WithConn]
 // closes the connection after an error.
 func (r reader) withStatementTimeout(ctx context.Context, conn *sql.Conn, runQuery func() error) error {
 	if _, err := conn.ExecContext(ctx, fmt.Sprintf(beginOnPostgreSQL, r.timeoutMillis())); err != nil {

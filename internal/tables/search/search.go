@@ -64,7 +64,7 @@ func (s *Searcher) Claims(ctx context.Context, text string, limit int) (Result[C
 	}
 
 	result, err := walk.run(ctx, s.tables)
-	return result, tables.Describe("search claims", err)
+	return result, tables.WrapError("search claims", err)
 }
 
 // Calls is like [Searcher.Claims], but searches operation keys.
@@ -85,7 +85,7 @@ func (s *Searcher) Calls(ctx context.Context, text string, limit int) (Result[Ca
 	}
 
 	result, err := walk.run(ctx, s.tables)
-	return result, tables.Describe("search calls", err)
+	return result, tables.WrapError("search calls", err)
 }
 
 // Subscribers returns the sorted IDs of the subscribers that consume a topic, judging by each
@@ -112,7 +112,7 @@ func (s *Searcher) Subscribers(ctx context.Context, topic string) ([]string, err
 	}
 
 	slices.Sort(ids)
-	return slices.Compact(ids), tables.Describe("list the subscribers of a topic", err)
+	return slices.Compact(ids), tables.WrapError("list the subscribers of a topic", err)
 }
 
 func scanClaim(subscriberID string, rows *sql.Rows) (Claim, error) {

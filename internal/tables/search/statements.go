@@ -29,7 +29,7 @@ type Statements struct {
 
 // marks defines {selectWithin}, which starts a SELECT with a timeout in milliseconds. MariaDB obeys
 // the first SQL comment, and MySQL the second.
-var marks = tables.Marks{
+var marks = tables.Placeholders{
 	"selectWithin": "/*M! set statement max_statement_time = {arg}e-3 for */ " +
 		"select /*+ max_execution_time({arg}) */",
 }

@@ -108,7 +108,7 @@ func recordEvents(t *testing.T, server *goldentest.Server, p stores.Parts) *gold
 	f.Add("Insert with a level")(p.Claims.Insert(ctx, conn, idempotency.Claim{Key: key}, sql.LevelSerializable))
 	f.Add("Check")(p.Claims.Check(ctx, conn.Conn, "1"))
 	f.Add("Commit")(p.Claims.Commit(ctx, conn.Conn))
-	f.Add("Committed")(p.Tables.Committed(ctx, time.Time{}, func(ctx context.Context, text string) (int64, error) {
+	f.Add("Committed")(p.Tables.AwaitDurable(ctx, time.Time{}, func(ctx context.Context, text string) (int64, error) {
 		return tables.Affected(conn.ExecContext(ctx, text))
 	}))
 	f.Add("IsGone")(p.Claims.IsGone(ctx, conn.Conn))
@@ -158,14 +158,14 @@ func recordParking(t *testing.T, server *goldentest.Server, parts stores.Parts) 
 
 	f.AddFields(p.Statements)
 	f.Add("Check")(p.Check(ctx))
-	f.Add("AnswerGate")(p.AnswerGate(parked.WithGate(ctx, gate), conn, "1"))
-	f.Add("AnswerGate of a retry")(p.AnswerGate(parked.WithGate(ctx, &parked.Gate{Table: p, Retry: &parked.Leased{ID: 1}}), conn, "1"))
-	f.Add("AnswerGates")(p.AnswerGates(parked.WithGates(ctx, map[string]*parked.Gate{"1": gate}), conn))
+	f.Add("AnswerGate")(p.CheckGate(parked.WithGate(ctx, gate), conn, "1"))
+	f.Add("AnswerGate of a retry")(p.CheckGate(parked.WithGate(ctx, &parked.Gate{Table: p, Retry: &parked.Leased{ID: 1}}), conn, "1"))
+	f.Add("AnswerGates")(p.CheckGates(parked.WithGates(ctx, map[string]*parked.Gate{"1": gate}), conn))
 	if parts.Tables.Dialect == (tables.PostgreSQL{}) {
-		f.Add("AnswerGateAfter")(p.AnswerGateAfter(ctx, conn, "savepoint spare", gate, "1"))
+		f.Add("AnswerGateAfter")(p.CheckGateAfter(ctx, conn, "savepoint spare", gate, "1"))
 	}
-	f.Add("Serve")(p.Serve(ctx, "shipping"))
-	f.Add("ServeAll")(p.ServeAll(ctx, []string{"billing", "shipping"}))
+	f.Add("Serve")(p.Maintain(ctx, "shipping"))
+	f.Add("ServeAll")(p.Heartbeat(ctx, []string{"billing", "shipping"}))
 	f.Add("Lease")(p.Lease(ctx, "shipping", 1, time.Minute))
 	f.Add("Retry")(p.Retry(ctx, parked.Selection{IDs: []int64{1, 2}}))
 	f.Add("Retry a name")(p.Retry(ctx, parked.Selection{Name: "shipping"}))

@@ -117,7 +117,7 @@ func attachPool(t *tables.Tables, access tables.Access, limit conns.Limit) {
 
 // newParts creates every part except Levels, for tables at the given migration version. The
 // constructors fail only if one of the library's statements has an unknown or missing placeholder
-// (see [tables.Marks]), and all such errors are reported together.
+// (see [tables.Placeholders]), and all such errors are reported together.
 func newParts(t *tables.Tables, version int, limit conns.Limit) (Parts, error) {
 	claimTable, claimsErr := claims.New(t)
 	callTable, callsErr := ledger.New(t)
@@ -155,7 +155,7 @@ func (p Parts) checkDatabase(ctx context.Context, db *sql.DB, config tables.Conf
 	defer func() { _ = sqlConn.Close() }()
 
 	conn := p.Tables.On(sqlConn)
-	if err := p.Claims.Rehearse(ctx, conn, config.ForOperators); err != nil {
+	if err := p.Claims.DryRun(ctx, conn, config.ForOperators); err != nil {
 		return err
 	}
 

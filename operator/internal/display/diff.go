@@ -100,7 +100,7 @@ func (u unchangedRun) diffLines() []DiffLine {
 		isNearNext := u.precedesChange && i >= u.length-contextLines
 
 		if isNearPrevious || isNearNext {
-			diff = append(diff, DiffLine{Sign: signNone, Text: escape(Cut(reader.line, MaxLine))})
+			diff = append(diff, DiffLine{Sign: signNone, Text: escape(Truncate(reader.line, MaxLine))})
 		} else if len(diff) == 0 || diff[len(diff)-1] != ellipsis {
 			diff = append(diff, ellipsis)
 		}
@@ -154,9 +154,9 @@ func commonPrefixLength(a, b []byte) int {
 // excerpt starts shortly before it, so that truncation doesn't hide the change.
 func excerpt(line []byte, firstDifference int) string {
 	if firstDifference < MaxLine/2 {
-		return escape(Cut(line, MaxLine))
+		return escape(Truncate(line, MaxLine))
 	}
 
 	omitted := len(prefix(line, firstDifference-MaxSummary))
-	return "(" + Plural(omitted, "byte") + " left out) … " + escape(Cut(line[omitted:], MaxLine))
+	return "(" + Plural(omitted, "byte") + " left out) … " + escape(Truncate(line[omitted:], MaxLine))
 }

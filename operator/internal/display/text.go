@@ -37,13 +37,13 @@ func Summary(text string) string {
 
 // Line truncates text to [MaxLine] bytes and escapes it, including any line breaks.
 func Line(text string) string {
-	return escape(Cut(text, MaxLine))
+	return escape(Truncate(text, MaxLine))
 }
 
 // Lines truncates text to limit bytes and escapes it, but keeps line breaks and turns tabs into
 // spaces.
 func Lines(limit int, text string) string {
-	text = Cut(text, limit)
+	text = Truncate(text, limit)
 	text = strings.NewReplacer("\r\n", "\n", "\t", "  ").Replace(text)
 	return joinEscaped(strings.Split(text, "\n"))
 }
@@ -57,9 +57,9 @@ func Headers(metadata message.Metadata) []byte {
 	return []byte(strings.Join(entries, "\n"))
 }
 
-// Cut truncates text to limit bytes, and appends a note if that leaves anything out. The result
+// Truncate truncates text to limit bytes, and appends a note if that leaves anything out. The result
 // isn't escaped.
-func Cut[T string | []byte](text T, limit int) string {
+func Truncate[T string | []byte](text T, limit int) string {
 	kept := prefix(text, limit)
 	omitted := len(text) - len(kept)
 	if omitted == 0 {
