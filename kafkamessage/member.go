@@ -82,7 +82,7 @@ func (m *member) Setup(session sarama.ConsumerGroupSession) error {
 	if err := m.checkAssignedTopics(session); err != nil {
 		return err
 	}
-	if err := m.loadCheckpoints(session); err != nil {
+	if err := m.preparePartitions(session); err != nil {
 		return fmt.Errorf("read the group's offsets: %w", err)
 	}
 

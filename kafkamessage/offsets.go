@@ -11,7 +11,7 @@ import (
 // markProgress marks the checkpoint if an event has finished since the last call. Marking it
 // unconditionally would make Sarama commit checkpoints that haven't changed.
 func (a *assignment) markProgress() {
-	hasProgress := a.scheduler.hasProgress.Swap(false)
+	hasProgress := a.scheduler.takeProgress()
 	if hasProgress {
 		a.markCheckpoint()
 	}
@@ -19,10 +19,9 @@ func (a *assignment) markProgress() {
 
 // markCheckpoint marks the partition's current checkpoint for Sarama's next commit.
 func (a *assignment) markCheckpoint() {
-	a.scheduler.mu.Lock()
-	defer a.scheduler.mu.Unlock()
-
-	a.sub.markOffset(a.session, a.partition.Partition(), a.scheduler.checkpoint)
+	a.scheduler.withCheckpoint(func(c *checkpoint) {
+		a.sub.markOffset(a.session, a.partition.Partition(), c)
+	})
 }
 
 // markOffset sets the offset and metadata that Sarama commits next for a partition.
@@ -38,11 +37,10 @@ func (s *subscription) markOffset(session sarama.ConsumerGroupSession, partition
 	session.ResetOffset(s.topic, partition, c.offset, metadata)
 }
 
-// loadCheckpoints fetches the checkpoints of a new session's partitions, and starts watching the
-// topic that they refer to. Sarama fetches the same offsets, but doesn't expose their metadata.
-func (m *member) loadCheckpoints(session sarama.ConsumerGroupSession) error {
-	partitions := session.Claims()[m.sub.topic]
-	if len(partitions) == 0 {
+// preparePartitions starts watching a new session's topic and loads the checkpoints of its
+// partitions.
+func (m *member) preparePartitions(session sarama.ConsumerGroupSession) error {
+	if len(session.Claims()[m.sub.topic]) == 0 {
 		return nil
 	}
 
@@ -51,6 +49,7 @@ func (m *member) loadCheckpoints(session sarama.ConsumerGroupSession) error {
 		return err
 	}
 
+	// Sarama fetches the same offsets, but doesn't expose their metadata.
 	request := sarama.NewOffsetFetchRequest(m.client.Config().Version, m.sub.config.ConsumerGroup, session.Claims())
 	response, err := coordinator.FetchOffset(request)
 	if err != nil {
@@ -58,9 +57,17 @@ func (m *member) loadCheckpoints(session sarama.ConsumerGroupSession) error {
 	}
 
 	current := m.watchTopic(session.Context(), coordinator.Addr())
+	return m.loadCheckpoints(session, response, current)
+}
 
+// loadCheckpoints fills m.checkpoints from the group's committed offsets.
+func (m *member) loadCheckpoints(
+	session sarama.ConsumerGroupSession,
+	response *sarama.OffsetFetchResponse,
+	current topicIdentity,
+) error {
 	m.checkpoints = make(map[int32]*checkpoint)
-	for _, partition := range partitions {
+	for _, partition := range session.Claims()[m.sub.topic] {
 		block := response.GetBlock(m.sub.topic, partition)
 		if block == nil {
 			return sarama.ErrIncompleteResponse

@@ -53,7 +53,7 @@ type scheduler struct {
 	// another queue.
 	lentSlots atomic.Int64
 
-	// hasProgress is set when an event finishes, and cleared by [assignment.markProgress].
+	// hasProgress is set when an event finishes, and cleared by [scheduler.takeProgress].
 	hasProgress atomic.Bool
 
 	// mu guards the fields below, including the queues and their entries.
@@ -149,7 +149,10 @@ func (s *scheduler) skipIfFinished(offset int64) bool {
 // hasRoom reports whether the read-ahead limits allow another event to be added.
 func (s *scheduler) hasRoom() bool {
 	_, delay := s.oldestUnfinished()
+	return s.isWithinSizeLimits() && delay < maxDelay
+}
 
+func (s *scheduler) isWithinSizeLimits() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -158,7 +161,7 @@ func (s *scheduler) hasRoom() bool {
 	fitsWaiting := s.waitingBytes < maxWaitingBytes
 	fitsInProgress := s.inProgressBytes < maxInProgressBytes || len(s.queues) <= s.concurrency
 	fitsCheckpoint := s.lastOffset < s.checkpoint.offset+maxSpan
-	fitsWindow := len(s.window) < maxReadAhead && delay < maxDelay
+	fitsWindow := len(s.window) < maxReadAhead
 
 	return fitsQueues && fitsWaiting && fitsInProgress && fitsCheckpoint && fitsWindow
 }
@@ -181,6 +184,19 @@ func (s *scheduler) isBusy() bool {
 	defer s.mu.Unlock()
 
 	return s.inProgress > 0
+}
+
+// takeProgress reports whether an event has finished since the last call.
+func (s *scheduler) takeProgress() bool {
+	return s.hasProgress.Swap(false)
+}
+
+// withCheckpoint calls read with the current checkpoint, and holds s.mu until read returns.
+func (s *scheduler) withCheckpoint(read func(*checkpoint)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	read(s.checkpoint)
 }
 
 func (s *scheduler) addToWindowLocked(entry *queueEntry) {

@@ -134,42 +134,37 @@ func (s *partitionSlots) acquire(ctx context.Context) (release func()) {
 	}
 }
 
-// waitForAny takes the first slot of any kind that becomes available.
+// waitForAny takes the first slot of any kind that becomes available. A reserved slot only counts
+// once the caller has the topic's reservedLock.
 func (s *partitionSlots) waitForAny(ctx context.Context) (release func()) {
-	mustUnlock := false
-	defer func() {
-		if mustUnlock {
-			<-s.reservedLock
-		}
-	}()
-
-	// Getting a reserved slot takes two steps: first the lock, then the slot. The channel for the
-	// other step is nil, which disables its case.
-	lock := s.reservedLock
-	var freeReserved chan struct{}
-
-	for {
-		select {
-		case lock <- struct{}{}:
-			lock = nil
-			freeReserved = s.pool.freeReserved
-			mustUnlock = true
-
-		case <-freeReserved:
-			mustUnlock = false // releaseReserved unlocks instead
-			s.inUse.Add(1)
-			return s.releaseReserved
-
-		case s.pool.taken <- struct{}{}:
-			return s.useShared()
-
-		case <-s.freeOverflow:
-			return s.releaseOverflow
-
-		case <-ctx.Done():
-			return nil
-		}
+	select {
+	case s.reservedLock <- struct{}{}:
+		return s.waitWithReservedLock(ctx)
+	case s.pool.taken <- struct{}{}:
+		return s.useShared()
+	case <-s.freeOverflow:
+		return s.releaseOverflow
+	case <-ctx.Done():
+		return nil
 	}
+}
+
+// waitWithReservedLock continues the wait once the caller holds reservedLock. It keeps the lock
+// only if it takes a reserved slot, in which case release unlocks it.
+func (s *partitionSlots) waitWithReservedLock(ctx context.Context) (release func()) {
+	select {
+	case <-s.pool.freeReserved:
+		s.inUse.Add(1)
+		return s.releaseReserved
+	case s.pool.taken <- struct{}{}:
+		release = s.useShared()
+	case <-s.freeOverflow:
+		release = s.releaseOverflow
+	case <-ctx.Done():
+	}
+
+	<-s.reservedLock
+	return release
 }
 
 // useShared records that the caller has just taken a shared slot.

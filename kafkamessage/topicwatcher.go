@@ -66,9 +66,12 @@ func (w *topicWatcher) endSessionWhenKnown(ctx context.Context) {
 
 		w.disconnect()
 		w.endSession()
+		return
 	}
 }
 
+// endSessionWhenChanged polls the topic's identity, and ends the session once it differs from
+// initial.
 func (w *topicWatcher) endSessionWhenChanged(ctx context.Context, initial topicIdentity) {
 	defer w.disconnect()
 
@@ -83,6 +86,7 @@ func (w *topicWatcher) endSessionWhenChanged(ctx context.Context, initial topicI
 			w.sub.logger.Error("kafkamessage: the topic was deleted and created again; "+
 				"publish its unprocessed events again", nil, nil)
 			w.endSession()
+			return
 		}
 	}
 }
