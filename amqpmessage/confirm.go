@@ -22,6 +22,7 @@ func openConfirmChannel(conn *connection) (*confirmChannel, error) {
 		return nil, err
 	}
 	if err := channel.Confirm(false /* noWait */); err != nil {
+		_ = channel.Close()
 		return nil, err
 	}
 

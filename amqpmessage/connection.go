@@ -48,17 +48,16 @@ func (c *connection) openChannel() (*amqp091.Channel, error) {
 	return c.conn.Channel()
 }
 
-// inspectQueue returns a queue's message and consumer counts, or zeros if it can't get them. It
-// uses a separate channel, because RabbitMQ closes the channel when it refuses a request.
-func (c *connection) inspectQueue(name string) amqp091.Queue {
+// inspectQueue returns a queue's message and consumer counts. It uses a separate channel, because
+// RabbitMQ closes the channel when it refuses a request.
+func (c *connection) inspectQueue(name string) (amqp091.Queue, error) {
 	channel, err := c.openChannel()
 	if err != nil {
-		return amqp091.Queue{}
+		return amqp091.Queue{}, err
 	}
+	defer func() { _ = channel.Close() }()
 
-	queue, _ := declarePassive(channel, name)
-	_ = channel.Close()
-	return queue
+	return declarePassive(channel, name)
 }
 
 // serverIsAtLeast reports whether RabbitMQ's version is major.minor or newer. Call it only after

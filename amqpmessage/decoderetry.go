@@ -68,7 +68,8 @@ func (s *subscription) keyFromHeaders(delivery amqp091.Delivery) string {
 
 	// The key function may have fallen back to the UUID only because the payload is missing, so
 	// don't trust a key that changes with the UUID.
-	msg.UUID += "'"
+	const arbitrarySuffix = "'"
+	msg.UUID += arbitrarySuffix
 	if s.orderingKey(msg) != key {
 		return ""
 	}
@@ -97,7 +98,9 @@ func (s *subscription) retryDecoding(
 		// outage ended in between, a healthy message would be mistaken for a malformed one.
 		isLastAttempt := !s.hasTimeToRetry(delivery, err, time.Since(receivedAt))
 		if !isLastAttempt {
-			sleep(ctx, decodeRetryInterval)
+			if !sleep(ctx, decodeRetryInterval) {
+				return
+			}
 		}
 
 		err = s.decodeAndEnqueue(ctx, c, *delivery)
@@ -164,14 +167,20 @@ func (s *subscription) skipUndecodable(
 	// Rejecting the message could delete it, so keep retrying outside of its key's queue.
 	s.logger.Error("Cannot read message, and later ones overtake it; give the queue an x-dead-letter-exchange",
 		err, fields)
-	s.decodeRetries.Go(func() {
-		for {
-			if err := s.decodeAndEnqueue(ctx, c, delivery); err == nil {
-				return
-			}
-			sleep(ctx, decodeRetryInterval)
+	s.decodeRetries.Go(func() { s.retryDecodingIndefinitely(ctx, c, delivery) })
+}
+
+// retryDecodingIndefinitely retries a delivery until it's decoded, ctx is canceled or the channel
+// closes.
+func (s *subscription) retryDecodingIndefinitely(ctx context.Context, c *consumer, delivery amqp091.Delivery) {
+	for {
+		if err := s.decodeAndEnqueue(ctx, c, delivery); err == nil {
+			return
 		}
-	})
+		if !sleep(ctx, decodeRetryInterval) {
+			return
+		}
+	}
 }
 
 // decodeSamples keeps a few deliveries for [subscription.isMarshalerDown] to test the marshaler

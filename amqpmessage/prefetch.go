@@ -47,7 +47,13 @@ func (c *consumer) start() error {
 	}
 
 	startedAt := time.Now()
-	queue := c.connection.inspectQueue(c.queue)
+	queue, err := c.connection.inspectQueue(c.queue)
+	if err != nil {
+		// Consuming may still work, so go on without crash protection. If the connection or the
+		// queue is gone, register reports it.
+		return c.register(c.fullPrefetch())
+	}
+
 	hasBacklog := queue.Messages != 0
 	isStandby := queue.Consumers > 0 && hasSingleActiveConsumer(c.config)
 	isCompeting := queue.Consumers > 0 && !isStandby
@@ -110,6 +116,8 @@ func (c *consumer) probe() error {
 			c.accept(delivery)
 		}
 	case <-time.After(c.standbyPause):
+		// Another consumer may have taken the backlog. The prefetch count stays at one until a
+		// message arrives.
 	}
 	return nil
 }
@@ -141,9 +149,16 @@ func (c *consumer) isPreviousConsumerBusy() bool {
 		return false
 	}
 
+	queue, err := c.connection.inspectQueue(c.queue)
+	if err != nil {
+		// Risk overtaking the previous consumer, since a lasting error would otherwise block the
+		// queue forever.
+		return false
+	}
+
 	// A quorum queue doesn't count standbys, but it does count the previous consumer until that
 	// consumer has settled its message.
-	return c.connection.inspectQueue(c.queue).Consumers > 1
+	return queue.Consumers > 1
 }
 
 // raisePrefetchIfSafeLocked decides, based on a delivery that has just arrived, whether to stop

@@ -94,8 +94,8 @@ func (c *consumer) fetchInTransitLocked() []uint64 {
 
 	var tags []uint64
 	for len(tags) < maxInTransit {
-		delivery, ok, _ := c.channel.Get(c.queue, false /* autoAck */)
-		if !ok {
+		delivery, ok, err := c.channel.Get(c.queue, false /* autoAck */)
+		if err != nil || !ok {
 			break
 		}
 		tags = append(tags, delivery.DeliveryTag)

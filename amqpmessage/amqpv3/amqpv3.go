@@ -1,6 +1,7 @@
 package amqpv3
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/ThreeDotsLabs/watermill"
@@ -100,7 +101,7 @@ func (m marshaler) Unmarshal(delivery amqp091.Delivery) (*message.Message, error
 		if _, isDefault := m.Marshaler.(amqp.DefaultMarshaler); isDefault {
 			return nil, fmt.Errorf("%w: %w", amqpmessage.ErrMalformed, err)
 		}
-		return msg, err
+		return nil, err
 	}
 
 	if delivery.Redelivered {
@@ -111,10 +112,6 @@ func (m marshaler) Unmarshal(delivery amqp091.Delivery) (*message.Message, error
 
 // topologyBuilder adapts the topology builder in a v3 config.
 type topologyBuilder struct {
-	// TopologyBuilder is always nil, and is embedded only to satisfy the v2 interface. That's safe
-	// because amqpmessage calls BuildTopic instead of BuildTopology.
-	amqp2.TopologyBuilder
-
 	config amqp.Config
 }
 
@@ -131,6 +128,12 @@ func (t topologyBuilder) BuildTopic(
 		RoutingKey:   t.config.QueueBind.GenerateRoutingKey(topic),
 	}
 	return t.config.TopologyBuilder.BuildTopology(channel, params, t.config, logger)
+}
+
+// BuildTopology implements [amqp2.TopologyBuilder]. It always fails, because v3 needs the topic to
+// bind a queue. amqpmessage calls BuildTopic instead.
+func (topologyBuilder) BuildTopology(*amqp091.Channel, string, string, amqp2.Config, watermill.LoggerAdapter) error {
+	return errors.New("amqpv3: cannot bind a queue without its topic; call BuildTopic")
 }
 
 // ExchangeDeclare implements [amqp2.TopologyBuilder].
