@@ -83,7 +83,9 @@ func (s *subscription) run(first *member) {
 	err := first.consume()
 	for s.ctx.Err() == nil {
 		s.logOutage(err)
-		sleep(s.ctx, s.config.ReconnectRetrySleep)
+		if !sleep(s.ctx, s.config.ReconnectRetrySleep) {
+			return
+		}
 		err = s.connectAndConsume()
 	}
 }
