@@ -17,7 +17,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// The subscribers in kafkamessage and amqpmessage provide these keys in a message's context.
+// Subscribers provide these keys in a message's context. Throughout this file, "both subscribers"
+// means kafkamessage.Parallel and amqpmessage.ParallelByKey.
 type (
 	// SlotKey finds a [SlotFunc]. Both subscribers set it, and packages inbound and shards read it.
 	SlotKey = struct{ IdempotencySlot bool }
@@ -50,8 +51,8 @@ type (
 // so that the dead letter keeps it.
 const PositionKey = "idempotency.position"
 
-// CapacityKey finds a [CapacityFunc] in the context passed to Subscribe. Package parking sets it,
-// and both subscribers read it.
+// CapacityKey finds a [CapacityFunc] in the context passed to Subscribe. Package parking sets it.
+// Both subscribers read it, as does amqpmessage.Parallel.
 type CapacityKey = struct{ IdempotencyCapacity bool }
 
 // MistakeKey finds a [MistakeFunc] in the context passed to Subscribe. Package install sets it, and
@@ -117,6 +118,6 @@ type OrderedLine = interface {
 }
 
 // Revocation is the cause that a message's context is canceled with when another consumer has taken
-// over the message. The middleware then cancels the handler's context too, whereas it lets a
-// handler run past an ordinary ack deadline.
+// over the message. kafkamessage sets it. Package inbound then cancels the handler's context too,
+// whereas it lets a handler run past an ordinary ack deadline.
 type Revocation = interface{ Revoked() bool }

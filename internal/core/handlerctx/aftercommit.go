@@ -52,7 +52,8 @@ func (c *Context) RunAfterCommit(ctx context.Context, timeout time.Duration, inf
 	return time.Until(deadline) <= 0
 }
 
-// Waker is notified of commits, as the outbox's forwarder is. Implementations must be comparable.
+// Waker is something that waits for commits, such as the outbox's forwarder. Implementations must
+// be comparable.
 type Waker interface {
 	// Wake must not block.
 	Wake()

@@ -85,7 +85,8 @@ func (c *Context) Run(handler func() error) (rollbackCause, err error) {
 	outer := c.Msg.Context()
 	c.Msg.SetContext(c)
 
-	// The cleanup is deferred so that it also happens if the handler calls runtime.Goexit.
+	// The cleanup is deferred so that it also happens if the handler calls runtime.Goexit. It fills
+	// in the rollbackCause result.
 	hasSucceeded := false
 	defer func() {
 		rollbackCause = c.End(hasSucceeded)

@@ -1,6 +1,8 @@
 package handlerctx
 
-// Tracer is told how a handler uses its transaction. Its methods run on the handler's goroutine.
+// Tracer is told how a handler uses its transaction. Its methods run on the goroutine that is using
+// the transaction. The Context's lock may be held, so they must not call anything that takes it,
+// including Done.
 type Tracer interface {
 	// TxTaken is called when the handler gets the transaction to run statements on it.
 	TxTaken(c *Context)

@@ -45,7 +45,6 @@ func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
 	}
 
 	ctx := msg.Context()
-	_, hasDeadline := ctx.Deadline()
 	isOnRouter := message.HandlerNameFromCtx(ctx) != ""
 	if !isOnRouter || isInHandler {
 		return
@@ -53,6 +52,7 @@ func (a *Arrival) PrepareDeadLetter(msg *message.Message, isInHandler bool) {
 
 	// Middleware such as Timeout cancels its context on the way out, before PoisonQueue publishes.
 	// With Install, any cancelable context must have come from such middleware.
+	_, hasDeadline := ctx.Deadline()
 	mayBeCanceled := hasDeadline || (a.isInstalled() && ctx.Done() != nil)
 	if mayBeCanceled {
 		msg.SetContext(deadLetterContext{Context: context.WithoutCancel(ctx), original: ctx})

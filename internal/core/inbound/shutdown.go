@@ -40,7 +40,7 @@ func NewShutdown(ctx context.Context) (Shutdown, context.CancelFunc) {
 // starts now.
 //
 // The router normally waits when it closes the publisher that Install has wrapped. We can't count
-// on that without Install, if the handler has no publisher, or if the shutdown has begun and the
+// on that without Install, if the handler's publisher is nil, or if the shutdown has begun and the
 // publisher may already be closed.
 func (a *Arrival) MayExit(ctx context.Context) bool {
 	if a.Closing == nil {

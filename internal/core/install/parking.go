@@ -10,6 +10,7 @@ import (
 // logger and subscriber IDs. The subscriber calls it through [parked.FindHost] while subscribing.
 // It returns nil if this middleware doesn't know the subscriber's handler.
 func (s *subscription) findParkingHost(tag parked.Tag) (*parked.Host, error) {
+	// parking.Wrap has no tag until it knows its handler's subscriber ID.
 	if tag == (parked.Tag{}) {
 		return s.hostForOwnHandler()
 	}

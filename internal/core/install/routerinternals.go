@@ -51,7 +51,7 @@ type decorator struct {
 	// expectsSubscriber is true between the two calls for a handler.
 	expectsSubscriber bool
 
-	// pendingPublisher is that handler's publisher, or nil if it has none.
+	// pendingPublisher is that handler's publisher, which may be nil.
 	pendingPublisher *publisher
 }
 
@@ -205,6 +205,8 @@ func (s *subscription) findHandler() (name string, ok bool) {
 // parkingTags finds the handlers whose subscribers come from parking.Subscriber, and returns their
 // tags by handler name. The router has no accessor for a handler's subscriber, so this also reads
 // private fields. If that fails, such a subscriber isn't matched to its handler and setup fails.
+//
+// It must only be called from a plugin, a decorator or Subscribe. See [compat.SubscriberFields].
 func parkingTags(router *message.Router) map[string]parked.Tag {
 	isTag := func(field reflect.Value) bool {
 		return field.Type() == reflect.TypeFor[parked.Tag]()

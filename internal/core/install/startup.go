@@ -49,8 +49,8 @@ func finishStartup(router weak.Pointer[message.Router]) []*installation {
 }
 
 // checkCoverage looks for handlers and options that the calls to Install have missed. It's called
-// before each handler starts, by which time every plugin has run. initialHandlers are the handlers
-// that were added before router.Run.
+// before each handler starts, by which time every plugin has run, so it also removes the router
+// from registry.starting. initialHandlers are the handlers that were added before router.Run.
 func (in *installation) checkCoverage(router *message.Router, initialHandlers []string) {
 	// Only the first caller gets the installations, so these lines are logged once per router.
 	installations := finishStartup(weak.Make(router))

@@ -26,7 +26,7 @@ type subscription struct {
 	installation *installation
 	router       *message.Router
 
-	// publisher is the handler's publisher, or nil if it has none.
+	// publisher is the handler's publisher, or nil if the handler was added with a nil publisher.
 	publisher *publisher
 
 	firstEvent sync.Once
@@ -104,8 +104,8 @@ func (s *subscription) SubscriberID(handler string) (string, error) {
 }
 
 // Delivered implements [inbound.Subscription]. The first event starts the recovery of the handler's
-// unpublished messages. Recovery can't start any sooner, because only a message's context has the
-// handler's name and topics.
+// unpublished messages. Recovery can't start any sooner, because it reads the handler's topics from
+// a message's context.
 func (s *subscription) Delivered(ctx context.Context, subscriberID string) {
 	s.firstEvent.Do(func() {
 		s.installation.idle.Settle(subscriberID)

@@ -15,10 +15,10 @@ import (
 // on. If the broker is known to keep events without a subscription, it unsubscribes during a pause.
 // Otherwise it stays subscribed and withholds the messages.
 //
-// Each of the library's subscriber wrappers calls Subscribe, so the calls may be nested. Only the
-// innermost one enforces the pause, which keeps the wrappers themselves subscribed: a wrapper's
-// [compat.Boundary] hides the broker from the outer calls, and they then find the switch already
-// enforced.
+// The subscriber wrappers in packages install and parking each call Subscribe, so the calls may be
+// nested. Only the innermost one enforces the pause, which keeps the wrappers themselves
+// subscribed: a wrapper's [compat.Boundary] hides the broker from the outer calls, and they then
+// find the switch already enforced.
 func Subscribe(ctx context.Context, sub message.Subscriber, topic string) (<-chan *message.Message, error) {
 	s := From(ctx)
 	if s == nil {

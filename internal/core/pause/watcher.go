@@ -64,10 +64,11 @@ func (w *Watcher) Listen(_ context.Context, result event.Result) {
 	}
 
 	handler := w.stateOf(result.SubscriberID)
-	lastCheck := handler.checkedAt.Load()
 	if handler.hasSwitch.Load() {
 		return
 	}
+
+	lastCheck := handler.checkedAt.Load()
 	if lastCheck != nil && time.Since(*lastCheck) < limits.PauseGrace {
 		return
 	}

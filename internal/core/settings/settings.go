@@ -25,17 +25,17 @@ func (h Handler) isProtected() bool {
 	return h.SubscriberID != ""
 }
 
-// handlerKey finds the [Handler] in a subscription's context. [Check] sets it for the calls to
-// Check in nested wrappers. It can't be an argument, because it has to pass through Watermill's
-// Subscriber interface.
+// handlerKey finds the [Handler] in a subscription's context. [Check] sets it, and [resolveHandler]
+// reads it when a nested wrapper calls Check again. It can't be an argument, because it has to pass
+// through Watermill's Subscriber interface.
 type handlerKey struct{}
 
 // Check logs any of sub's settings that can lose events, and returns the context to pass to
 // sub.Subscribe. The handler counts as subscribed until ctx is canceled.
 //
-// Each of the library's subscriber wrappers calls Check, so the calls may be nested. Nothing is
-// logged twice, because a wrapper's [compat.Boundary] hides the settings from all but the innermost
-// call.
+// The subscriber wrappers in packages install and parking each call Check, so the calls may be
+// nested. Nothing is logged twice, because a wrapper's [compat.Boundary] hides the settings from
+// all but the innermost call.
 func Check(ctx context.Context, handler Handler, sub message.Subscriber, topic string) context.Context {
 	handler = resolveHandler(ctx, handler)
 	found := compat.SettingsOf(sub, topic)
