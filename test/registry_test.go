@@ -66,3 +66,31 @@ func TestMiddlewareKeepsNoClosedRouterInMemory(t *testing.T) {
 	await.True(t, func() bool { runtime.GC(); return closed.Value() == nil })
 	runtime.KeepAlive(b)
 }
+
+func TestRouterIsReleasedAfterAnotherPluginFails(t *testing.T) {
+	t.Parallel()
+	b := setup(t, subscriber)
+	errPlugin := errors.New("plugin failed")
+
+	run := func(handler string) (weak.Pointer[message.Router], error) {
+		r := newRouter(t)
+		b.Install(r.Router)
+		r.AddPlugin(func(*message.Router) error { return errPlugin })
+		r.addConsumer(handler, "orders", createLabel)
+		return weak.Make(r.Router), r.Run(t.Context())
+	}
+
+	failed, err := run("old")
+	require.ErrorIs(t, err, errPlugin)
+
+	await.True(t, func() bool {
+		runtime.GC()
+		return failed.Value() == nil
+	}, "the router is still in memory")
+
+	// Run only reaches the failing plugin if Install could reserve the subscriber ID.
+	await.True(t, func() bool {
+		_, err := run("new")
+		return errors.Is(err, errPlugin)
+	}, "the subscriber ID is still reserved")
+}

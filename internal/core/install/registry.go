@@ -23,11 +23,13 @@ var registry = struct {
 	owners map[subscriberKey]map[*handlerSet]string
 
 	// starting holds each router's installations while its plugins run, so that separate calls to
-	// Install can find each other.
-	starting map[weak.Pointer[message.Router]][]*installation
+	// Install can find each other. An installation refers to its router, so a strong pointer to
+	// either would keep a router that failed to start from being garbage collected, and its
+	// subscriber IDs from being released. The router's decorators keep the installations alive.
+	starting map[weak.Pointer[message.Router]][]weak.Pointer[installation]
 }{
 	owners:   make(map[subscriberKey]map[*handlerSet]string),
-	starting: make(map[weak.Pointer[message.Router]][]*installation),
+	starting: make(map[weak.Pointer[message.Router]][]weak.Pointer[installation]),
 }
 
 // subscriberKey is a subscriber ID together with the identity of the store that holds its claims.

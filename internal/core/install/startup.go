@@ -21,20 +21,21 @@ func (i *Installer) installationOn(router *message.Router) (own *installation, a
 	defer registry.mu.Unlock()
 
 	key := weak.Make(router)
-	for _, in := range registry.starting[key] {
+	all = startingInstallationsLocked(key)
+	for _, in := range all {
 		if in.installer == i {
-			return in, registry.starting[key]
+			return in, all
 		}
 	}
 
 	own = newInstallation(i, router)
-	registry.starting[key] = append(registry.starting[key], own)
+	registry.starting[key] = append(registry.starting[key], weak.Make(own))
 
 	// The entry is normally removed when the first handler starts, but that never happens if
 	// another plugin fails.
 	runtime.AddCleanup(router, func(key weak.Pointer[message.Router]) { finishStartup(key) }, key)
 
-	return own, registry.starting[key]
+	return own, append(all, own)
 }
 
 // finishStartup removes a starting router from the registry and returns its installations. Later
@@ -43,8 +44,20 @@ func finishStartup(router weak.Pointer[message.Router]) []*installation {
 	registry.mu.Lock()
 	defer registry.mu.Unlock()
 
-	installations := registry.starting[router]
+	installations := startingInstallationsLocked(router)
 	delete(registry.starting, router)
+	return installations
+}
+
+// startingInstallationsLocked returns a starting router's installations, unless they have been
+// garbage collected along with the router. The caller must hold registry.mu.
+func startingInstallationsLocked(router weak.Pointer[message.Router]) []*installation {
+	var installations []*installation
+	for _, pointer := range registry.starting[router] {
+		if in := pointer.Value(); in != nil {
+			installations = append(installations, in)
+		}
+	}
 	return installations
 }
 
