@@ -150,8 +150,10 @@ func kafkaSource(c config, topic string) Source {
 }
 
 func kafkaKeepsEvents(c config) bool {
+	hasGroup := hasField(c, "ConsumerGroup") && !fieldEquals(c, "ConsumerGroup", "")
+
 	// With OffsetNewest, a group skips the events in any partition that it has no offset for yet.
-	return fieldEquals(c, initialOffsetField, offsetOldest) && !fieldEquals(c, "ConsumerGroup", "")
+	return fieldEquals(c, initialOffsetField, offsetOldest) && hasGroup
 }
 
 func amqpSettings(c config, topic string) Settings {
@@ -197,6 +199,11 @@ func amqpSource(c config, topic string) Source {
 }
 
 func amqpKeepsEvents(c config) bool {
+	// If the field has been renamed, we can't rule out a stream or a queue that expires.
+	if !hasField(c, "Queue.Arguments") {
+		return false
+	}
+
 	outlivesConsumer := fieldEquals(c, "Queue.AutoDelete", false) &&
 		fieldEquals(c, "Queue.Exclusive", false) &&
 		!hasField(c, "Queue.Arguments.x-expires")
