@@ -58,7 +58,7 @@ func TestAdviceNamesItsCondition(t *testing.T) {
 	require.Contains(t, s.run(t, "parked", "refused"), "Discard this one only when its work is done")
 	require.Contains(t, s.run(t, "discard-parked", "billing", "refused"), "even in a replay")
 	// An empty name is listed only while a subscriber serves it.
-	require.NoError(t, s.table().Serve(t.Context(), "billing"))
+	require.NoError(t, s.table().Maintain(t.Context(), "billing"))
 	require.NotContains(t, s.run(t, "status"), "Parking was full")
 	require.Contains(t, s.run(t, "forget", "shipping", "order/1"), "Unless a replay brings the event")
 }

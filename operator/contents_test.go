@@ -159,7 +159,7 @@ func TestExportFailsIfItsTableGoesAway(t *testing.T) {
 func TestExportOfAnUnknownSubscriberFails(t *testing.T) {
 	t.Parallel()
 	s := newQuietSite(t)
-	require.NoError(t, s.table().Serve(t.Context(), "orders.create-label"))
+	require.NoError(t, s.table().Maintain(t.Context(), "orders.create-label"))
 
 	for _, subscriber := range []string{"create-label", "Shipping", ""} {
 		var out strings.Builder

@@ -28,7 +28,7 @@ func newQuietSite(t *testing.T) *site {
 	s := newSite(t)
 	s.Exec(t, `delete from idempotency_produced_message; delete from idempotency_call`)
 	require.NoError(t, parking.Migrate(t.Context(), s.Store))
-	require.NoError(t, s.table().Serve(t.Context(), "billing"))
+	require.NoError(t, s.table().Maintain(t.Context(), "billing"))
 	return s
 }
 

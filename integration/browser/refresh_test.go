@@ -128,7 +128,7 @@ func TestAwaitedRetryLetsAPersonType(t *testing.T) {
 	event := parked.Event{Name: "ship", SubscriberID: "ship", EventID: "placed/1", Message: message.NewMessage("1", nil)}
 	require.NoError(t, parked.Store(s.Store).ParkingTable().Park(t.Context(), event, parked.Failure{State: parked.Stuck}, parked.Limits{}))
 	// The subscriber seems to run, but never takes the event.
-	require.NoError(t, parked.Store(s.Store).ParkingTable().Serve(t.Context(), "ship"))
+	require.NoError(t, parked.Store(s.Store).ParkingTable().Maintain(t.Context(), "ship"))
 	s.Exec(t, `update idempotency_parked_name set served_at = served_at * 2`)
 	b.stopClock()
 	b.open(s.URL)
