@@ -21,6 +21,14 @@ var (
 //
 // rollbackCause is nil unless the run is already going to roll back.
 func (c *Calls) Ask(call *Pending, rollbackCause error) ([]byte, error) {
+	response, err := c.lookUpOrSchedule(call, rollbackCause)
+	if err != nil {
+		return nil, fault.WithCallID(call.ID, err)
+	}
+	return response, nil
+}
+
+func (c *Calls) lookUpOrSchedule(call *Pending, rollbackCause error) ([]byte, error) {
 	made := c.made[call.ID]
 	isSame := made != nil && isSameRequest(made.request, call.Request)
 	if isSame {
@@ -32,26 +40,27 @@ func (c *Calls) Ask(call *Pending, rollbackCause error) ([]byte, error) {
 
 	// Each run triggers at most one call. The next run will ask for this one again.
 	if errors.Is(rollbackCause, ErrPending) {
-		return nil, fault.WithCallID(call.ID, ErrPending)
+		return nil, ErrPending
 	}
 
 	// An attempt that has already failed must not trigger a call.
 	if rollbackCause != nil {
-		return nil, fault.WithCallID(call.ID, errSkipped)
+		return nil, errSkipped
 	}
 
 	if made != nil && !isSame {
-		return nil, fault.WithCallID(call.ID, requestMismatchError(made.request, call))
+		return nil, requestMismatchError(made.request, call)
 	}
 
 	if err := c.schedule(call); err != nil {
-		return nil, fault.WithCallID(call.ID, err)
+		return nil, err
 	}
-	return nil, fault.WithCallID(call.ID, ErrPending)
+	return nil, ErrPending
 }
 
-// Check returns an error if a call was made but the run that is about to commit didn't ask for it.
-func (c *Calls) Check() error {
+// CheckAllUsed returns an error if a call was made but the run that is about to commit didn't ask
+// for it.
+func (c *Calls) CheckAllUsed() error {
 	for id, made := range c.made {
 		if made.lastAskedRun != c.run {
 			return fault.WithCallID(id, errUnusedResponse)

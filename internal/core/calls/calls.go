@@ -48,7 +48,8 @@ type Calls struct {
 	// hasLedgerFailed reports whether the latest call ended with an error from the ledger.
 	hasLedgerFailed bool
 
-	// holder identifies this delivery in the ledger.
+	// holder identifies this delivery in the ledger. Like the maps below, it's set by
+	// initOnFirstCall.
 	holder string
 
 	// made holds the calls that were made, or may have been.
@@ -65,8 +66,8 @@ type Calls struct {
 	// it.
 	suspectSince map[ID]int
 
-	// isRerunRequested means that the handler has to run again, either to receive a response or to show
-	// whether an operation key is random.
+	// isRerunRequested means that the handler has to run again, either to receive a response or to
+	// show whether an operation key is random.
 	isRerunRequested bool
 }
 
@@ -98,8 +99,8 @@ func (c *Calls) HasUnsavedResult() bool {
 	return c.hasLedgerFailed
 }
 
-// TakeRerunRequest reports whether the latest run only asked for a call, in which case it doesn't count
-// as an attempt. Reading the flag resets it.
+// TakeRerunRequest reports whether the latest run only asked for a call, in which case it doesn't
+// count as an attempt. It reports each request only once.
 func (c *Calls) TakeRerunRequest() bool {
 	isRerunRequested := c.isRerunRequested
 	c.isRerunRequested = false

@@ -14,7 +14,7 @@ import (
 // delivery knows: a response that isn't in the ledger yet, or that a recorded call was never made.
 // Other deliveries would otherwise have to treat those calls as uncertain.
 func (c *Calls) Close(ctx context.Context) error {
-	hasUnsavedResponse := c.pending != nil && c.pending.response != nil
+	hasUnsavedResponse := c.pending != nil && c.pending.hasResponseToSave()
 	if !hasUnsavedResponse && len(c.unmade) == 0 {
 		return nil
 	}

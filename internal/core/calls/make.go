@@ -20,14 +20,18 @@ var errInProgress = errors.New("an earlier attempt or another delivery may still
 // error. Otherwise, kind has no meaning.
 func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	call := c.pending
-	defer func() {
-		c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
-		c.isRerunRequested = err == nil
-		if err != nil {
-			err = fault.WithCallID(call.ID, err)
-		}
-	}()
+	kind, err = c.complete(ctx, call)
 
+	c.hasLedgerFailed = kind == fault.Database && c.Ledger != nil
+	c.isRerunRequested = err == nil
+	if err != nil {
+		return kind, fault.WithCallID(call.ID, err)
+	}
+	return 0, nil
+}
+
+// complete takes the call through whichever steps it still needs.
+func (c *Calls) complete(ctx context.Context, call *Pending) (fault.Kind, error) {
 	if c.Ledger == nil {
 		return fault.Database, fmt.Errorf("%w: a %s cannot remember calls; it is not a CallLedger",
 			fault.ErrSetup, c.StoreType)
@@ -36,26 +40,22 @@ func (c *Calls) MakePending(ctx context.Context) (kind fault.Kind, err error) {
 	c.initOnFirstCall()
 	call.Holder = c.holder
 
-	// The call already has a response if an earlier attempt failed to save it.
-	if call.response == nil {
+	// An earlier attempt may have obtained the response and then failed to save it.
+	if !call.hasResponseToSave() {
 		// If this fails, the handler's next run asks for the call again.
 		c.pending = nil
 
-		kind, err = c.obtainResponse(ctx, call)
-		if err != nil {
+		if kind, err := c.obtainResponse(ctx, call); err != nil {
 			return kind, err
 		}
 	}
 
-	// There is nothing to save if the response came from the ledger.
-	if call.response == nil {
-		return kind, nil
+	if call.hasResponseToSave() {
+		if err := c.saveResponse(ctx, call); err != nil {
+			return fault.Database, err
+		}
 	}
-
-	if err := c.saveResponse(ctx, call); err != nil {
-		return fault.Database, err
-	}
-	return kind, nil
+	return 0, nil
 }
 
 // initOnFirstCall allocates the state that a delivery without calls never needs.

@@ -62,6 +62,12 @@ func (p *Pending) invoke(ctx context.Context, fn func(ctx context.Context) ([]by
 	return fn(httptrace.WithClientTrace(ctx, trace))
 }
 
+// hasResponseToSave reports whether Do or Find has returned a response. A response that came from
+// the ledger doesn't count.
+func (p *Pending) hasResponseToSave() bool {
+	return p.response != nil
+}
+
 // wasNotExecuted reports whether err proves that the other service didn't execute the call.
 func (p *Pending) wasNotExecuted(err error) bool {
 	var opErr *net.OpError

@@ -59,6 +59,30 @@ func (c *Calls) begin(ctx context.Context, call *Pending) (*Record, error) {
 // tryBegin asks for permission once, using ledgerCtx. If the ledger refuses for a reason that this
 // delivery can fix, tryBegin fixes it and tells the caller to retry at once.
 func (c *Calls) tryBegin(ctx, ledgerCtx context.Context, call *Pending) (record *Record, shouldRetry bool, err error) {
+	_, isUnmade := c.unmade[call.ID]
+	record, err = c.sendIntent(ledgerCtx, call)
+
+	// The record may be our own, left over from an attempt that didn't make the call.
+	mayBeLeftover := err == nil && isUnmade && record != nil
+	if mayBeLeftover {
+		err = c.deleteUnmade(ctx, call.ID)
+		if err == nil {
+			return nil, true, nil
+		}
+	}
+
+	// The ledger compares bytes, so it only allows a repeat with the encoding that it has saved.
+	// Any error is dropped here, since the retry runs into it again if it persists.
+	if record != nil && differsOnlyInEncoding(record.Request, call.Request) {
+		call.Request = record.Request
+		return nil, true, nil
+	}
+
+	return record, false, err
+}
+
+// sendIntent starts the call's Timeout and returns the results of [Ledger.BeginCall].
+func (c *Calls) sendIntent(ctx context.Context, call *Pending) (*Record, error) {
 	// Set the deadline first, so that it expires before the ledger lets anyone else make the call.
 	call.deadline = time.Now().Add(call.Timeout)
 
@@ -69,29 +93,15 @@ func (c *Calls) tryBegin(ctx, ledgerCtx context.Context, call *Pending) (record 
 		intent = call.Intent
 	}
 
-	record, err = c.Ledger.BeginCall(ledgerCtx, intent)
-	if err != nil {
-		// The ledger may have saved a record before it failed, which then has to be deleted. But if
-		// an earlier attempt may have made the call, the record could be that attempt's, and must
-		// stay.
-		if !errors.Is(err, fault.ErrSetup) && c.made[call.ID] == nil {
-			c.markUnmade(call)
-		}
-	} else if isUnmade && record != nil {
-		// The record may be our own, left over from an attempt that didn't make the call.
-		err = c.deleteUnmade(ctx, call.ID)
-		if err == nil {
-			return nil, true, nil
-		}
-	}
+	record, err := c.Ledger.BeginCall(ctx, intent)
 
-	// The ledger compares bytes, so it only allows a repeat with the encoding that it has saved.
-	if record != nil && differsOnlyInEncoding(record.Request, call.Request) {
-		call.Request = record.Request
-		return nil, true, nil
+	// The ledger may have saved a record before it failed, which then has to be deleted. But if an
+	// earlier attempt may have made the call, the record could be that attempt's, and must stay.
+	mayHaveLeftRecord := err != nil && !errors.Is(err, fault.ErrSetup)
+	if mayHaveLeftRecord && c.made[call.ID] == nil {
+		c.markUnmade(call)
 	}
-
-	return record, false, err
+	return record, err
 }
 
 // shouldPark reports whether an event should stop waiting for another delivery's call. A dead
@@ -114,7 +124,8 @@ func (c *Calls) reportWait(call *Pending) {
 // markUnmade remembers that this attempt didn't make the call, so that its record can be deleted.
 func (c *Calls) markUnmade(call *Pending) {
 	// This intent may be sent to the ledger again. It must not allow a repeat, because the ledger
-	// would count that as a second attempt and then refuse to delete the record.
+	// would count that as a second attempt and then refuse to delete the record. A negative
+	// Repeat is a retry window that closed before the first attempt began.
 	intent := call.Intent
 	intent.Repeat = -intent.Timeout
 

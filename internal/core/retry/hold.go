@@ -31,6 +31,19 @@ func (h hold) longWait(requested time.Duration, attempt int) Wait {
 	}
 }
 
+// holdForOutage decides how to wait out a failure that the event didn't cause, and records any
+// deadlock in history.
+func holdForOutage(step Step, held hold, history *History, failure Failure) Step {
+	requested := fault.RetryAfter(failure.Err)
+	isDatabaseDelay := step.Fault == fault.Database && requested > 0
+	if step.Fault == fault.Service || isDatabaseDelay {
+		return holdForService(step, held, requested, failure.Attempt)
+	}
+
+	step.TakeTurns = history.countDeadlock(failure)
+	return holdForDatabase(step, held, failure.Attempt)
+}
+
 // holdForService turns step into a retry that waits for an unavailable service, unless the hold has
 // expired.
 func holdForService(step Step, held hold, requested time.Duration, attempt int) Step {

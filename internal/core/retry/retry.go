@@ -35,30 +35,34 @@ func (p Policy) Next(history *History, failure Failure, situation Situation, now
 		kind = fault.Handler
 	}
 
-	// Giving up is the default. The last three cases replace it with a retry if their limit allows.
+	// Start from giving up, and replace that with a retry only if there's a reason to.
 	step := Step{Action: GiveUp(kind, failure.Err, situation), Fault: kind}
-	requested := fault.RetryAfter(failure.Err)
 
-	switch {
-	case kind == fault.Service && step.Action == Park:
-		// Waiting in the parking table lets other events continue.
-	case kind == fault.Service && situation.IsNested:
-		step.Action = PassUp
-	case isSuspect && step.Action == Park:
-		step.Fault = fault.Unclear
-	case situation.IsContextDone, situation.IsNacked, kind == fault.Message:
-		// Another attempt is either impossible or pointless.
-	case kind == fault.Service, kind == fault.Database && requested > 0:
-		step = holdForService(step, held, requested, failure.Attempt)
-	case kind != fault.Handler:
-		step.TakeTurns = history.countDeadlock(failure)
-		step = holdForDatabase(step, held, failure.Attempt)
-	case p.hasRetryLeft(history, failure.Err, situation):
+	// Waiting in the parking table lets other events continue.
+	if kind == fault.Service && step.Action == Park {
+		return step
+	}
+	if kind == fault.Service && situation.IsNested {
+		return Step{Action: PassUp, Fault: kind}
+	}
+	if isSuspect && step.Action == Park {
+		return Step{Action: Park, Fault: fault.Unclear}
+	}
+
+	// Another attempt is either impossible or pointless.
+	if situation.IsContextDone || situation.IsNacked || kind == fault.Message {
+		return step
+	}
+
+	if kind != fault.Handler {
+		return holdForOutage(step, held, history, failure)
+	}
+
+	if p.hasRetryLeft(history, failure.Err, situation) {
 		history.countRetry(failure.Err)
 		step.Action = Again
 		step.Wait = Wait{BaseBackoff: limits.FirstHandlerBackoff, Attempt: history.retries, UsesRetry: true}
 	}
-
 	return step
 }
 

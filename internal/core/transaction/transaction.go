@@ -91,7 +91,7 @@ func handle(handlerCtx *handlerctx.Context, work Work) (handlerOutput, error) {
 		return handlerOutput{}, err
 	}
 
-	if err := handlerCtx.Calls.Check(); err != nil {
+	if err := handlerCtx.Calls.CheckAllUsed(); err != nil {
 		return handlerOutput{}, err
 	}
 
