@@ -31,24 +31,26 @@ func newBackend(ctx context.Context, host *parked.Host, opts []Option) (*backend
 		return nil, err
 	}
 
+	b := &backend{config: cfg, namesInUse: host.Subscribed}
+	optionsErr := cfg.validate()
+
 	if isInMemory(host.Store) {
-		if err := cfg.validate(); err != nil {
-			return nil, err
+		if optionsErr != nil {
+			return nil, optionsErr
 		}
-		return &backend{config: cfg, namesInUse: host.Subscribed}, nil
+		return b, nil
 	}
 
 	// Report an unsuitable store and invalid options together, so the user can fix both at once.
-	table, storeErr := findTable(host.Store)
-	optionsErr := cfg.validate()
-	if storeErr != nil || optionsErr != nil {
-		return nil, errors.Join(storeErr, optionsErr)
+	b.table, err = findTable(host.Store)
+	if err != nil || optionsErr != nil {
+		return nil, errors.Join(err, optionsErr)
 	}
 
-	if err := table.Check(ctx); err != nil {
+	if err := b.table.Check(ctx); err != nil {
 		return nil, err
 	}
-	return &backend{config: cfg, table: table, namesInUse: host.Subscribed}, nil
+	return b, nil
 }
 
 // newHandlerBackend returns the backend for a handler that parks events under its subscriber ID, in
@@ -58,7 +60,7 @@ func newHandlerBackend(ctx context.Context, host *parked.Host, subscriberID stri
 	if err != nil {
 		return nil, err
 	}
-	if b.table == nil {
+	if !b.canPark() {
 		return b, nil
 	}
 
@@ -69,6 +71,11 @@ func newHandlerBackend(ctx context.Context, host *parked.Host, subscriberID stri
 		return nil, err
 	}
 	return b, nil
+}
+
+// canPark reports whether the store has a parking table.
+func (b *backend) canPark() bool {
+	return b.table != nil
 }
 
 // findTable returns the parking table of store, or of a store that it wraps.

@@ -101,7 +101,7 @@ func joinCapacity(owner message.Subscriber, announced int) *capacityShare {
 	return share
 }
 
-// acquire blocks until an attempt may run. The caller must call release, even after an error.
+// acquire blocks until an attempt may run. The caller must call release when the attempt ends.
 func (s *capacityShare) acquire(ctx context.Context, source attemptSource) (release func(), err error) {
 	p := &permit{share: s, source: source, granted: make(chan struct{})}
 	s.capacity.enqueue(p)
@@ -114,7 +114,8 @@ func (s *capacityShare) acquire(ctx context.Context, source attemptSource) (rele
 	case <-p.granted:
 		return release, nil
 	case <-ctx.Done():
-		return release, ctx.Err()
+		release()
+		return nil, ctx.Err()
 	}
 }
 

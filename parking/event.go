@@ -50,22 +50,24 @@ type Stats struct {
 	// seconds.
 	ServedAt time.Time
 
-	// IsServed reports whether ServedAt is within the last minute. IsFull reports whether a limit
-	// prevented a message from being parked in the last minute; it resets when you discard an event
-	// or the last parked event succeeds.
+	// IsServed reports whether ServedAt is within the last minute.
 	IsServed bool
-	IsFull   bool
+
+	// IsFull reports whether a limit prevented a message from being parked in the last minute; it
+	// resets when you discard an event or the last parked event succeeds.
+	IsFull bool
 }
 
 // Group is a set of one handler's parked events that failed in the same way and have the same
 // [State]. Errors count as the same if they differ only in IDs and numbers, or if they name the
 // same unavailable service. Events that are [Behind] another event don't belong to any group.
 type Group struct {
-	// Name identifies the handler, as in [Stats], and ID identifies the kind of error. Token
-	// selects only the events counted here, so a retry or discard won't affect events that join the
-	// group later. ID and Token are safe to use in URLs and shell commands.
-	Name  string
-	ID    string
+	// Name identifies the handler, as in [Stats], and ID identifies the kind of error.
+	Name string
+	ID   string
+
+	// Token selects only the events counted here, so a retry or discard won't affect events that
+	// join the group later. ID and Token are safe to use in URLs and shell commands.
 	Token string
 
 	// Error is the oldest event's error. It's empty if the events never failed themselves, but were
@@ -76,11 +78,12 @@ type Group struct {
 	First int64
 
 	// Events is the size of the group, including the events counted in Unavailable and Stuck.
-	// Behind is the number of other events waiting for the group's events.
 	Events      int64
 	Unavailable int64
 	Stuck       int64
-	Behind      int64
+
+	// Behind is the number of other events waiting for the group's events.
+	Behind int64
 
 	// Oldest is when the oldest event was parked.
 	Oldest time.Time
@@ -90,11 +93,13 @@ type Group struct {
 type Query struct {
 	ID int64
 
-	// Name identifies the handler, as in [Stats]. Group is a [Group.ID].
-	Name    string
-	Group   string
-	EventID string
+	// Name identifies the handler, as in [Stats].
+	Name string
 
+	// Group is a [Group.ID].
+	Group string
+
+	EventID      string
 	SubscriberID string
 
 	// Search matches a substring of the event ID, ordering key, error, name or subscriber ID, or a
@@ -119,11 +124,13 @@ type Event struct {
 	// ID identifies the event's row in the parking table. Don't confuse it with EventID.
 	ID int64
 
-	// Name identifies the handler, as in [Stats]. EventID is empty if the message has no valid
-	// event ID.
-	Name         string
+	// Name identifies the handler, as in [Stats].
+	Name string
+
 	SubscriberID string
-	EventID      string
+
+	// EventID is empty if the message has no valid event ID.
+	EventID string
 
 	Topic string
 
@@ -132,11 +139,12 @@ type Event struct {
 
 	State State
 
-	// IsRunning reports whether an instance is retrying the event right now. IsAside reports
-	// whether the event has been set aside so that it doesn't block its ordering key, as happens
-	// when an event ID is reused.
+	// IsRunning reports whether an instance is retrying the event right now.
 	IsRunning bool
-	IsAside   bool
+
+	// IsAside reports whether the event has been set aside so that it doesn't block its ordering
+	// key, as happens when an event ID is reused.
+	IsAside bool
 
 	// Error is the most recent error, and Group is the [Group.ID] for that error.
 	Error string
@@ -146,15 +154,19 @@ type Event struct {
 	Attempts int
 
 	// Behind is the number of events waiting for this one, and is set only on the first event of an
-	// ordering key. Bytes is the message's stored size.
+	// ordering key.
 	Behind int64
-	Bytes  int64
 
-	// FailedAt is zero if the event has no error. DueAt is zero if the event is [Stuck] or
-	// [Behind].
+	// Bytes is the message's stored size.
+	Bytes int64
+
 	ParkedAt time.Time
+
+	// FailedAt is zero if the event has no error.
 	FailedAt time.Time
-	DueAt    time.Time
+
+	// DueAt is zero if the event is [Stuck] or [Behind].
+	DueAt time.Time
 }
 
 // Content is a parked event's stored message.

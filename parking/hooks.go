@@ -105,9 +105,9 @@ func (h *messageHooks) Retry() *parked.Leased {
 
 // AwaitPermit implements [parked.Hooks]. Every attempt needs a permit from the [capacity], and a
 // retry also needs a connection from the [poolLimiter].
-func (h *messageHooks) AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error) {
+func (h *messageHooks) AwaitPermit(ctx context.Context, subscriberID string) (release func(), err error) {
 	if err := h.checkSubscriberID(subscriberID); err != nil {
-		return func() {}, err
+		return nil, err
 	}
 
 	if h.retry == nil {

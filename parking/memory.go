@@ -17,28 +17,28 @@ func isInMemory(store parked.Identified) bool {
 	return ok
 }
 
-// subscribeInMemory replaces [subscription.subscribe] when there's no parking table.
-func (s *subscription) subscribeInMemory(
-	ctx context.Context,
-	inner message.Subscriber,
-) (<-chan *message.Message, error) {
-	const line = "parking: MemStore parks nothing, so events fail as they would without parking; " +
-		"test parking on a database"
-	s.log.Info(line, nil)
-
-	return pause.Subscribe(ctx, inner, s.topic)
+// passthrough is the [messageSource] for a store without a parking table. It forwards messages
+// without hooks, so the middleware doesn't try to park them.
+type passthrough struct {
+	sub *subscription
 }
 
-// runInMemory replaces [subscription.run] when there's no parking table. It forwards messages
-// without hooks, so the middleware doesn't try to park them.
-func (s *subscription) runInMemory(_ context.Context, received <-chan *message.Message) {
+func (p passthrough) subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error) {
+	const line = "parking: MemStore parks nothing, so events fail as they would without parking; " +
+		"test parking on a database"
+	p.sub.log.Info(line, nil)
+
+	return pause.Subscribe(ctx, inner, p.sub.topic)
+}
+
+func (p passthrough) run(_ context.Context, received <-chan *message.Message) {
 	for msg := range received {
 		// The ordering key goes unused, but a unit test should still reveal a panic in the function
 		// passed to WithKey.
-		if s.needsOrder {
-			s.orderingKey(msg, nil)
+		if p.sub.needsOrder {
+			p.sub.orderingKey(msg, nil)
 		}
 
-		s.out <- msg
+		p.sub.out <- msg
 	}
 }

@@ -101,6 +101,7 @@ func logOrphanedEvents(ctx context.Context, host *parked.Host) {
 }
 
 // hasParkedEvents reports whether it found events with the given subscriber ID, under any name.
+// A query that fails partway can still find some, so the result can be true even with an error.
 func hasParkedEvents(ctx context.Context, store parked.Identified, subscriberID string) (bool, error) {
 	table, err := findTable(store)
 	if err != nil {

@@ -31,6 +31,9 @@ type retryOutcome struct {
 	deliveryStatus
 
 	isAcked bool
+
+	// isShuttingDown reports whether the subscription had been canceled when the retry ended.
+	isShuttingDown bool
 }
 
 // succeeded reports whether the event is finished and can be deleted. It takes the ack to show that
@@ -51,10 +54,8 @@ func (s *subscription) adjustPace(hooks *messageHooks, outcome retryOutcome) {
 
 // saveOutcome deletes, releases or reschedules an event after its retry. It returns the next event
 // of the ordering key if it has leased one.
-//
-// The statements run on graceCtx, and ctx only shows whether the subscription is shutting down.
 func (s *subscription) saveOutcome(
-	ctx, graceCtx context.Context,
+	ctx context.Context,
 	hooks *messageHooks,
 	outcome retryOutcome,
 	mode retryMode,
@@ -64,14 +65,12 @@ func (s *subscription) saveOutcome(
 		return nil, nil
 	}
 
-	queryCtx, cancel := context.WithTimeout(graceCtx, statementTimeout)
+	queryCtx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
-
-	isShuttingDown := ctx.Err() != nil
 
 	if outcome.succeeded() {
 		var nextLease time.Duration
-		if mode == retryAndContinue && !isShuttingDown && !s.pause.IsPaused() {
+		if mode == retryAndContinue && !outcome.isShuttingDown && !s.pause.IsPaused() {
 			nextLease = leaseDuration
 		}
 		return s.table.Finish(queryCtx, hooks.currentRow(), nextLease)
@@ -79,7 +78,7 @@ func (s *subscription) saveOutcome(
 
 	// An interruption isn't the event's fault, so end the lease without using up a retry. If the
 	// middleware was added without Install, an outer timeout can interrupt the wait for a permit.
-	if isShuttingDown || hooks.missedPermit.Load() {
+	if outcome.isShuttingDown || hooks.missedPermit.Load() {
 		return nil, s.table.SetLease(queryCtx, *hooks.retry, 0)
 	}
 

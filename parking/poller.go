@@ -114,6 +114,7 @@ func (p *poller) poll(ctx context.Context) []parked.Backlog {
 		p.log.tableError(ctx, err)
 	}
 
+	// If the query failed partway, the rows that it did return are still valid.
 	for _, backlog := range backlogs {
 		p.sendBacklog(backlog)
 	}
@@ -146,6 +147,7 @@ func (p *poller) writeHeartbeats(ctx context.Context, names []string) []string {
 	skipped, err := p.table.Heartbeat(queryCtx, names)
 	if err != nil {
 		p.log.tableError(ctx, err)
+		return nil
 	}
 	return skipped
 }

@@ -99,16 +99,17 @@ func joinPool(pool parked.Pool, capacityShare *capacityShare) *poolShare {
 }
 
 // acquire blocks until a retry has both a permit from its [capacity] and a connection, and reports
-// whether it had to wait for the connection. The caller must call release, even after an error.
+// whether it had to wait for the connection. The caller must call release when the attempt ends.
 func (s *poolShare) acquire(ctx context.Context) (release func(), wasFull bool, err error) {
-	// There's no need to return early on an error. It means that ctx is done, so nothing below
-	// blocks, and every path returns the context's error.
 	releasePermit, err := s.capacityShare.acquire(ctx, fromRetry)
+	if err != nil {
+		return nil, false, err
+	}
 
 	s.requestConnection()
 	select {
 	case <-s.granted:
-		return s.releaseFunc(releasePermit), false, err
+		return s.releaseFunc(releasePermit), false, nil
 	default:
 	}
 
@@ -117,11 +118,16 @@ func (s *poolShare) acquire(ctx context.Context) (release func(), wasFull bool, 
 	select {
 	case <-s.granted:
 	case <-ctx.Done():
-		return s.cancelRequest, true, ctx.Err()
+		s.cancelRequest()
+		return nil, true, ctx.Err()
 	}
 
 	releasePermit, err = s.capacityShare.acquire(ctx, fromRetry)
-	return s.releaseFunc(releasePermit), true, err
+	if err != nil {
+		s.releaseConnection()
+		return nil, true, err
+	}
+	return s.releaseFunc(releasePermit), true, nil
 }
 
 func (s *poolShare) requestConnection() {
@@ -133,12 +139,16 @@ func (s *poolShare) requestConnection() {
 // releaseFunc returns a function that releases a retry's connection and then its permit.
 func (s *poolShare) releaseFunc(releasePermit func()) func() {
 	return func() {
-		s.limiter.update(func() {
-			s.inUse--
-			s.releasedAt = time.Now()
-		})
+		s.releaseConnection()
 		releasePermit()
 	}
+}
+
+func (s *poolShare) releaseConnection() {
+	s.limiter.update(func() {
+		s.inUse--
+		s.releasedAt = time.Now()
+	})
 }
 
 // cancelRequest withdraws a request, or gives the connection back if one has been granted in the

@@ -79,15 +79,12 @@ func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 
 		events, err := p.lease(queryCtx, s.sub, limit)
 		if err != nil {
-			// There may still be events, so let a later poll try again.
-			p.budget = 0
-			p.isExhausted = false
+			p.postpone()
 			s.sub.log.tableError(ctx, err)
 			return
 		}
 		if len(events) == 0 {
-			p.budget = 0
-			p.isExhausted = true
+			p.markExhausted()
 			return
 		}
 
@@ -99,9 +96,7 @@ func (s *scheduler) startProbes(ctx context.Context, p *prober) {
 
 // startProbe starts a worker that retries a single event.
 func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Leased) {
-	p.budget--
-	p.running++
-	p.lastStartedAt = time.Now()
+	p.recordStart()
 	s.countWorker(leased)
 
 	// The cursor may move while the probe runs.
@@ -120,21 +115,18 @@ func (s *scheduler) startProbe(ctx context.Context, p *prober, leased *parked.Le
 // group otherwise.
 func (s *scheduler) finishProbe(leased *parked.Leased, result *probeResult) {
 	p := result.prober
-	p.running--
 
 	isStillFailing := result.parkedAs == p.state || result.parkedAs == parked.Unavailable
 	if !isStillFailing {
-		p.afterGroup = result.afterGroup
-		p.budget = min(p.budget+probesPerSuccess, maxProbeBudget)
+		p.recordSuccess(result.afterGroup)
 		return
 	}
 
-	p.afterGroup = leased.Group
+	p.recordFailure(leased.Group)
 
-	// A handler that gets one message at a time mustn't spend all its time on probes that time out,
-	// so pause for as long as the probe took.
+	// A handler that gets one message at a time mustn't spend all its time on probes that time out.
 	if s.sub.concurrency() == 1 {
-		p.cooldownUntil = time.Now().Add(time.Since(p.lastStartedAt))
+		p.coolDown()
 	}
 }
 
@@ -155,6 +147,53 @@ func (p *prober) allowOne() {
 	if isIdle || isOverdue {
 		p.budget = max(p.budget, 1)
 	}
+}
+
+// allowOneUntilExhausted is like allowOne, but for a prober with a cutoff. No more events can fail
+// before the cutoff, so once the prober has run out, polls don't revive it.
+func (p *prober) allowOneUntilExhausted(backlog parked.Backlog) {
+	if !backlog.HasRetrying {
+		p.isExhausted = true
+	}
+	if !p.isExhausted {
+		p.allowOne()
+	}
+}
+
+func (p *prober) recordStart() {
+	p.budget--
+	p.running++
+	p.lastStartedAt = time.Now()
+}
+
+// recordSuccess allows more probes, starting from the cursor that found the successful one.
+func (p *prober) recordSuccess(afterGroup string) {
+	p.running--
+	p.afterGroup = afterGroup
+	p.budget = min(p.budget+probesPerSuccess, maxProbeBudget)
+}
+
+// recordFailure moves the cursor past the error group of the failed probe.
+func (p *prober) recordFailure(group string) {
+	p.running--
+	p.afterGroup = group
+}
+
+// coolDown keeps polls from allowing a probe for as long as the latest one took.
+func (p *prober) coolDown() {
+	p.cooldownUntil = time.Now().Add(time.Since(p.lastStartedAt))
+}
+
+// postpone stops probing until a later poll, since there may still be events.
+func (p *prober) postpone() {
+	p.budget = 0
+	p.isExhausted = false
+}
+
+// markExhausted stops probing because no events are left.
+func (p *prober) markExhausted() {
+	p.budget = 0
+	p.isExhausted = true
 }
 
 // restart moves the cutoff to now, which gives every event that has failed so far one more probe.

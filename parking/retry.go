@@ -68,10 +68,14 @@ func (s *subscription) retry(ctx context.Context, leased *parked.Leased, mode re
 		isAcked = s.deliver(ctx, graceCtx, hooks)
 	}
 
-	outcome := retryOutcome{deliveryStatus: hooks.currentStatus(), isAcked: isAcked}
+	outcome := retryOutcome{
+		deliveryStatus: hooks.currentStatus(),
+		isAcked:        isAcked,
+		isShuttingDown: ctx.Err() != nil,
+	}
 	s.adjustPace(hooks, outcome)
 
-	next, err := s.saveOutcome(ctx, graceCtx, hooks, outcome, mode)
+	next, err := s.saveOutcome(graceCtx, hooks, outcome, mode)
 	if err != nil {
 		s.log.tableError(graceCtx, err)
 	}

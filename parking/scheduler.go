@@ -144,14 +144,7 @@ func (s *scheduler) handleBacklog(backlog parked.Backlog) {
 		s.sub.pacer.reset()
 	}
 
-	// The deploy prober only takes events that failed before its cutoff. No more of those can
-	// appear, so once it has run out, polls don't revive it.
-	if !backlog.HasRetrying {
-		s.deployProber.isExhausted = true
-	}
-	if !s.deployProber.isExhausted {
-		s.deployProber.allowOne()
-	}
+	s.deployProber.allowOneUntilExhausted(backlog)
 }
 
 func (s *scheduler) handleResult(result workerResult) {
@@ -230,7 +223,9 @@ func (s *scheduler) leaseLimit() int {
 // countWorker records that a worker is about to start. [scheduler.handleResult] undoes it.
 func (s *scheduler) countWorker(leased *parked.Leased) {
 	s.workers++
-	s.isSuspectRunning = leased.MayCrash()
+	if leased.MayCrash() {
+		s.isSuspectRunning = true
+	}
 }
 
 // runRetries is the worker for a due event. It retries that event and then the ones waiting behind

@@ -147,29 +147,33 @@ func (s *subscriber) reserveName(b *backend) error {
 	return errors.New("two handlers would get each other's events; give each its own name in the Lot")
 }
 
+// messageSource feeds a handler. It's a [subscription], or a [passthrough] if the store can't park.
+type messageSource interface {
+	subscribe(ctx context.Context, inner message.Subscriber) (<-chan *message.Message, error)
+	run(ctx context.Context, received <-chan *message.Message)
+}
+
 // startSubscription subscribes to the broker and starts delivering messages. It frees the reserved
 // name when the subscription fails or ends.
 func (s *subscriber) startSubscription(ctx context.Context, b *backend, topic string) (<-chan *message.Message, error) {
 	sub := newSubscription(b, s, topic, pause.From(ctx))
 
-	subscribe := sub.subscribe
-	run := sub.run
-	if b.table == nil {
-		subscribe = sub.subscribeInMemory
-		run = sub.runInMemory
+	var source messageSource = sub
+	if !b.canPark() {
+		source = passthrough{sub: sub}
 	}
 
 	handler := settings.Handler{Name: s.name, SubscriberID: s.name, Logger: b.logger}
 	ctx = settings.Check(ctx, handler, s.inner, topic)
 
-	received, err := subscribe(ctx, s.inner)
+	received, err := source.subscribe(ctx, s.inner)
 	if err != nil {
 		b.namesInUse.Delete(s.name)
 		return nil, err
 	}
 
 	go func() {
-		run(ctx, received)
+		source.run(ctx, received)
 		b.namesInUse.Delete(s.name)
 		close(sub.out)
 	}()

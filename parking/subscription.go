@@ -80,7 +80,8 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 	received, err := pause.Subscribe(subscribeCtx, inner, s.topic)
 
 	// If the subscriber announced nothing, fall back to a capacity that's learned from its
-	// messages.
+	// messages. Do so even after an error, so that a late announcement can't join a capacity that
+	// nobody would leave.
 	announce(nil, 0)
 
 	if err != nil {
@@ -94,8 +95,6 @@ func (s *subscription) subscribe(ctx context.Context, inner message.Subscriber) 
 }
 
 // run forwards the broker's messages and retries parked events, until received is closed.
-//
-//nolint:contextcheck // Messages have their own contexts.
 func (s *subscription) run(ctx context.Context, received <-chan *message.Message) {
 	defer s.capacityShare.leave()
 
@@ -113,16 +112,22 @@ func (s *subscription) run(ctx context.Context, received <-chan *message.Message
 	})
 
 	for msg := range received {
-		s.capacityShare.capacity.observe(msg)
-
-		hooks := s.newBrokerHooks(msg)
-		msg.SetContext(context.WithValue(msg.Context(), parked.HooksKey{}, hooks))
-		s.out <- msg
-
+		hooks := s.forward(msg) //nolint:contextcheck // Messages have their own contexts.
 		background.Go(func() {
 			s.watchForBypass(ctx, msg, hooks)
 		})
 	}
+}
+
+// forward hands a message from the broker to the router, and returns the hooks that it attached.
+func (s *subscription) forward(msg *message.Message) *messageHooks {
+	s.capacityShare.capacity.observe(msg)
+
+	hooks := s.newBrokerHooks(msg)
+	msg.SetContext(context.WithValue(msg.Context(), parked.HooksKey{}, hooks))
+	s.out <- msg
+
+	return hooks
 }
 
 // newCapacityCallback returns the function that sets s.capacityShare. Only its first call counts,

@@ -32,10 +32,10 @@ type Hooks interface {
 	Retry() *Leased
 
 	// AwaitPermit blocks until the concurrency limits allow another attempt. The caller must call
-	// done, even after an error.
-	AwaitPermit(ctx context.Context, subscriberID string) (done func(), err error)
+	// release when the attempt ends.
+	AwaitPermit(ctx context.Context, subscriberID string) (release func(), err error)
 
-	// Identify calls [Table.Identify] unless the event's row already has this event ID. It may only
+	// Identify calls [Queue.Identify] unless the event's row already has this event ID. It may only
 	// be called for a retry.
 	Identify(ctx context.Context, eventID string, fingerprint []byte) error
 

@@ -52,17 +52,17 @@ func NewTag(subscriberID string) Tag {
 	return Tag{SubscriberID: subscriberID, Serial: lastSerial.Add(1)}
 }
 
-// hostKey is the context key for a [hostFinder]. Package install sets the value around its call to
+// hostKey is the context key for a [HostFinder]. Package install sets the value around its call to
 // Subscribe, and package parking reads it during that call. Watermill's Subscriber interface has no
 // other argument that could carry it.
 type hostKey struct{}
 
-// hostFinder returns the host for a tag, or nil if it doesn't know the tag's handler.
-type hostFinder = func(tag Tag) (*Host, error)
+// HostFinder returns the host for a tag, or nil if it doesn't know the tag's handler.
+type HostFinder = func(tag Tag) (*Host, error)
 
 // WithHost returns a context for Subscribe in which [FindHost] uses find, until stop is called. A
 // router can have several middlewares, so any finder that's already in ctx serves as a fallback.
-func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop func()) {
+func WithHost(ctx context.Context, find HostFinder) (_ context.Context, stop func()) {
 	var isStopped atomic.Bool
 
 	findUntilStopped := func(tag Tag) (*Host, error) {
@@ -81,7 +81,7 @@ func WithHost(ctx context.Context, find hostFinder) (_ context.Context, stop fun
 // FindHost returns the host for the subscriber with the given tag, or nil if no middleware knows
 // its handler. The zero tag selects the handler that's currently subscribing.
 func FindHost(ctx context.Context, tag Tag) (*Host, error) {
-	find, ok := ctx.Value(hostKey{}).(hostFinder)
+	find, ok := ctx.Value(hostKey{}).(HostFinder)
 	if !ok {
 		return nil, nil
 	}
@@ -90,10 +90,10 @@ func FindHost(ctx context.Context, tag Tag) (*Host, error) {
 
 // findWithFallback asks find, and then the finder in ctx if the first middleware doesn't protect
 // the handler.
-func findWithFallback(ctx context.Context, find hostFinder, tag Tag) (*Host, error) {
+func findWithFallback(ctx context.Context, find HostFinder, tag Tag) (*Host, error) {
 	host, err := find(tag)
 	if err != nil {
-		return host, err
+		return nil, err
 	}
 
 	isProtected := host != nil && !host.IsLeftOut
@@ -102,10 +102,14 @@ func findWithFallback(ctx context.Context, find hostFinder, tag Tag) (*Host, err
 	}
 
 	fallback, err := FindHost(ctx, tag)
+	if err != nil {
+		return nil, err
+	}
+
 	if host == nil && fallback != nil && fallback.IsLeftOut {
 		// A handler only counts as left out if every middleware says so, and the first one couldn't
 		// find it.
-		return nil, err
+		return nil, nil
 	}
-	return fallback, err
+	return fallback, nil
 }

@@ -18,8 +18,8 @@ var (
 	// ErrBehind is returned by [Parker.Admit] if the event has to wait behind a parked one.
 	ErrBehind = errors.New("an earlier event with the same ordering key is parked")
 
-	// ErrAttemptAgain is returned by [Parker.Park] if the event wasn't parked and should get another
-	// attempt right away, for example because the events ahead of it may have finished.
+	// ErrAttemptAgain is returned by [Parker.Park] if the event wasn't parked and should get
+	// another attempt right away, for example because the events ahead of it may have finished.
 	ErrAttemptAgain = errors.New("the ordering key may have no parked events by now")
 )
 
@@ -66,25 +66,35 @@ func (p *Parker) NewAttempt() {
 }
 
 // AwaitPermit blocks until the attempt may claim its event. For a retry, it also saves the event ID
-// that's about to be claimed; see [Table.Identify]. The caller must call done, even after an error.
-func (p *Parker) AwaitPermit(ctx context.Context, claim event.Claim) (done func(), err error) {
+// that's about to be claimed; see [Queue.Identify]. The caller must call release when the attempt
+// ends.
+func (p *Parker) AwaitPermit(ctx context.Context, claim event.Claim) (release func(), err error) {
 	if !p.CanPark() {
 		return func() {}, nil
 	}
 
-	done, err = p.hooks.AwaitPermit(ctx, claim.SubscriberID)
+	release, err = p.hooks.AwaitPermit(ctx, claim.SubscriberID)
 	if err != nil {
-		return done, err
+		return nil, err
 	}
 
+	if err := p.saveIdentity(ctx, claim); err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// saveIdentity stores the event ID that a retry is about to claim.
+func (p *Parker) saveIdentity(ctx context.Context, claim event.Claim) error {
 	// A conflict keeps its stored event ID. It never reaches the handler, and an operator needs to
 	// see the ID under which it was refused.
 	retry := p.hooks.Retry()
 	if retry == nil || retry.isConflict() {
-		return done, nil
+		return nil
 	}
 
-	return done, p.hooks.Identify(ctx, claim.EventID, claim.Fingerprint)
+	return p.hooks.Identify(ctx, claim.EventID, claim.Fingerprint)
 }
 
 // WithGate returns a context that makes the store's Claim check a new [Gate].
@@ -195,8 +205,8 @@ func (p *Parker) Waited() time.Duration {
 		return 0
 	}
 
-	// With either flag, the event ID may already have had a claim, which kept aging while the event
-	// was parked.
+	// If the event was set aside or parked despite a claim, its ID may already have had a claim,
+	// which kept aging while the event was parked.
 	retry := p.hooks.Retry()
 	if retry.IsAside || retry.DespiteClaim {
 		return 0
@@ -204,9 +214,9 @@ func (p *Parker) Waited() time.Duration {
 	return retry.Waited
 }
 
-// NotPublished returns the function to call if the messages that a retry returned can't be
+// NotPublishedFunc returns the function to call if the messages that a retry returned can't be
 // published. It returns nil if the message comes from the broker.
-func (p *Parker) NotPublished() func(err error) {
+func (p *Parker) NotPublishedFunc() func(err error) {
 	if !p.IsRetry() {
 		return nil
 	}

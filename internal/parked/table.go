@@ -14,7 +14,7 @@ const (
 	HeartbeatTimeout = time.Minute
 )
 
-// [Table.Park] returns these errors when it refuses an event.
+// [Queue.Park] returns these errors when it refuses an event.
 var (
 	ErrFull     = errors.New("parking is full")
 	ErrTooLarge = errors.New("the message is too large to be parked")
@@ -22,8 +22,8 @@ var (
 )
 
 var (
-	// ErrNoAccess means that the database role can't read the parking tables, so there may be parked
-	// events that it can't see.
+	// ErrNoAccess means that the database role can't read the parking tables, so there may be
+	// parked events that it can't see.
 	ErrNoAccess = errors.New("this role may not read the tables idempotency_parked and idempotency_parked_name; " +
 		"grant access")
 
@@ -47,6 +47,7 @@ type Store interface {
 // from the database's clock. Every name must be valid as a subscriber ID.
 type Table interface {
 	Operator
+	Queue
 
 	// Pool describes the store's connection pool.
 	Pool() Pool
@@ -63,8 +64,8 @@ type Table interface {
 	// HasClaims reports whether any claim has the given subscriber ID.
 	HasClaims(ctx context.Context, subscriberID string) (bool, error)
 
-	// Maintain writes a heartbeat for name. It also repairs anything that would block an ordering key
-	// for no reason, such as a stuck event that another delivery has processed.
+	// Maintain writes a heartbeat for name. It also repairs anything that would block an ordering
+	// key for no reason, such as a stuck event that another delivery has processed.
 	Maintain(ctx context.Context, name string) error
 
 	// Heartbeat only writes heartbeats, using the same statements for any number of names. It
@@ -74,7 +75,11 @@ type Table interface {
 
 	// Poll returns every name's backlog, using a single query.
 	Poll(ctx context.Context) ([]Backlog, error)
+}
 
+// Queue is the part of a [Table] that takes an event from being parked, through its retries, to
+// being deleted.
+type Queue interface {
 	// Park stores an event, and returns nil once the event or a copy of it is durable. If the
 	// ordering key already has parked events, the new one is [Behind] them regardless of f.
 	//

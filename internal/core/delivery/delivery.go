@@ -30,10 +30,10 @@ func (d *delivery) attempt() attemptResult {
 	}
 
 	release, err := d.waitUntilRunnable()
-	defer release()
 	if err != nil {
 		return failed(fault.Database, err)
 	}
+	defer release()
 
 	if handler := d.batchHandler(); handler != nil {
 		return d.runInBatch(handler)
@@ -111,6 +111,8 @@ func (d *delivery) claimEvent(ctx context.Context) (tx transaction.Tx, existing 
 func (d *delivery) skipDuplicate(existing *event.Record) attemptResult {
 	d.result.ClaimedAt = existing.ClaimedAt
 
+	// The retry policy recognizes a conflict, and blames the message for it instead of the
+	// database.
 	if err := d.Events.CheckConflict(d.msg, d.claim.Fingerprint, existing); err != nil {
 		return failed(fault.Database, err)
 	}
@@ -175,8 +177,9 @@ func (d *delivery) finish(outcome event.Outcome, messages []*message.Message) at
 	}
 
 	// A success ends any outage that no message is still waiting for, except the publisher's.
+	const isPublished = false
 	d.watch.StopWaiting()
-	d.Outages.CloseRecovered(false)
+	d.Outages.CloseRecovered(isPublished)
 
 	d.result.Outcome = outcome
 	d.result.Produced = len(messages)

@@ -14,34 +14,44 @@ import (
 //
 // If the event can't be stored, park holds the message for a while and then asks for a whole new
 // attempt, since the handler may have recovered or the ordering key may be free by then.
-func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, _ error) {
+func (d *delivery) park(kind fault.Kind, cause error) (shouldRetry bool, err error) {
+	if errors.Is(cause, fault.ErrHalfDone) {
+		return d.parkHalfDone(kind, cause)
+	}
+
+	parkErr := d.tryToPark(kind, cause)
+	if parkErr == nil {
+		return false, nil
+	}
+	if errors.Is(parkErr, parked.ErrAttemptAgain) {
+		return true, nil
+	}
+
+	parkErr = notParkedError(parkErr, cause)
+	shouldRetry = d.holdUnparked(parkErr, cause, d.result.Attempt)
+	if !shouldRetry {
+		d.nack(parkErr)
+	}
+	return shouldRetry, nil
+}
+
+// parkHalfDone parks an event whose handler committed the claim before it failed. A new attempt or
+// a redelivery would skip the event as a duplicate and hide the failure, so parkHalfDone retries
+// only the parking, and falls back to the dead-letter queue.
+func (d *delivery) parkHalfDone(kind fault.Kind, cause error) (shouldRetry bool, err error) {
 	for attempt := d.result.Attempt; ; attempt++ {
-		err := d.tryToPark(kind, cause)
-		if err == nil {
+		parkErr := d.tryToPark(kind, cause)
+		if parkErr == nil {
 			return false, nil
 		}
-		if errors.Is(err, parked.ErrAttemptAgain) {
+		if errors.Is(parkErr, parked.ErrAttemptAgain) {
 			return true, nil
 		}
 
-		err = fmt.Errorf("cannot park the event: %w; its own error: %s", err, cause.Error())
-		step := d.Policy.NotParked(&d.history, cause, parked.IsFull(err), attempt, time.Now())
-		canRetry := d.waitForRetry(step, err)
-
-		// If the handler committed the claim before it failed, a new attempt or a redelivery would
-		// skip the event as a duplicate and hide the failure. Retry only the parking, and fall back
-		// to the dead-letter queue.
-		if errors.Is(cause, fault.ErrHalfDone) {
-			if canRetry {
-				continue
-			}
+		canRetry := d.holdUnparked(notParkedError(parkErr, cause), cause, attempt)
+		if !canRetry {
 			return false, d.fail(kind, cause)
 		}
-
-		if !canRetry {
-			d.nack(err)
-		}
-		return canRetry, nil
 	}
 }
 
@@ -67,4 +77,17 @@ func (d *delivery) tryToPark(kind fault.Kind, cause error) error {
 	}
 
 	return nil
+}
+
+// notParkedError describes a failure to park. It quotes cause without wrapping it, so that
+// errors.Is only matches the reason why parking failed.
+func notParkedError(parkErr, cause error) error {
+	return fmt.Errorf("cannot park the event: %w; its own error: %s", parkErr, cause.Error())
+}
+
+// holdUnparked holds a message that couldn't be parked, and reports whether to try again.
+func (d *delivery) holdUnparked(parkErr, cause error, attempt int) bool {
+	step := d.Policy.NotParked(&d.history, cause, parked.IsFull(parkErr), attempt, time.Now())
+	d.reportWait(step, parkErr)
+	return d.waitForRetry(step, parkErr)
 }

@@ -31,7 +31,13 @@ func (d *delivery) handleFailure(kind fault.Kind, cause error) (shouldRetry bool
 	}
 
 	step := d.nextStep(kind, cause)
-	if d.waitForRetry(step, cause) {
+	if step.TakeTurns {
+		d.Turns.Begin(d.claim.SubscriberID)
+	}
+	d.reportWait(step, cause)
+
+	shouldRetry = d.waitForRetry(step, cause)
+	if shouldRetry {
 		return true, nil
 	}
 
@@ -75,15 +81,15 @@ func (d *delivery) situation() retry.Situation {
 	}
 }
 
-// waitForRetry waits for as long as step says, and reports whether another attempt should follow.
-func (d *delivery) waitForRetry(step retry.Step, err error) bool {
-	if step.TakeTurns {
-		d.Turns.Begin(d.claim.SubscriberID)
-	}
+// reportWait reports what the message is waiting for, if the policy finds that worth logging.
+func (d *delivery) reportWait(step retry.Step, err error) {
 	if step.WaitsFor != "" {
 		d.watch.WaitFor(step.WaitsFor, err)
 	}
+}
 
+// waitForRetry waits for as long as step says, and reports whether another attempt should follow.
+func (d *delivery) waitForRetry(step retry.Step, err error) bool {
 	if step.Action != retry.Again {
 		return false
 	}

@@ -60,20 +60,21 @@ func (r *Runner) Deliver(
 	r.Produced.Expect(arrival, 1)
 	defer r.Produced.Expect(arrival, -1)
 
+	// Watermill's Forwarder and Requeuer have to pass on every copy of a message.
+	handlerName := message.HandlerNameFromCtx(msg.Context())
+	if compat.IsRelay(handlerName) {
+		return next(msg)
+	}
+
 	d := &delivery{
 		Runner:       r,
 		msg:          msg,
 		next:         next,
 		subscription: subscription,
 		arrival:      arrival,
-		handlerName:  message.HandlerNameFromCtx(msg.Context()),
+		handlerName:  handlerName,
 	}
 	outer := handlerctx.From(msg.Context())
-
-	// Watermill's Forwarder and Requeuer have to pass on every copy of a message.
-	if compat.IsRelay(d.handlerName) {
-		return next(msg)
-	}
 
 	// If the middleware is installed twice, a second claim would wait forever for the first.
 	if d.isClaimedBy(outer) {
@@ -143,8 +144,9 @@ func (d *delivery) process() ([]*message.Message, error) {
 
 // attemptUntilDone makes attempts until one succeeds or the retry policy gives up.
 func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
+	attempt := 1
 	for {
-		d.result = event.Result{Info: event.Info{Attempt: d.result.Attempt + 1}}
+		d.result = event.Result{Info: event.Info{Attempt: attempt}}
 		d.watch.Took = event.Durations{}
 
 		var result attemptResult
@@ -154,7 +156,6 @@ func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
 
 		// A run of the handler that only requested an external call doesn't count as an attempt.
 		if d.calls.TakeRerunRequest() {
-			d.result.Attempt--
 			continue
 		}
 		if result.err == nil {
@@ -163,7 +164,8 @@ func (d *delivery) attemptUntilDone() ([]*message.Message, error) {
 
 		shouldRetry, err := d.handleFailure(result.kind, result.err)
 		if !shouldRetry {
-			return result.messages, err
+			return nil, err
 		}
+		attempt++
 	}
 }

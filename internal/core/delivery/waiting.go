@@ -7,10 +7,10 @@ import (
 )
 
 // waitUntilRunnable waits until the handler isn't paused and parking has capacity for the attempt.
-// The caller must call release when the attempt ends, even after an error.
+// The caller must call release when the attempt ends.
 func (d *delivery) waitUntilRunnable() (release func(), err error) {
 	if err := d.waitWhilePaused(); err != nil {
-		return func() {}, err
+		return nil, err
 	}
 	d.watch.Resume()
 

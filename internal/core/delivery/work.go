@@ -85,6 +85,6 @@ func (d *delivery) source() produced.Source {
 		Info:         d.Info(),
 		Arrival:      d.arrival,
 		Watch:        &d.watch,
-		NotPublished: d.parker.NotPublished(),
+		NotPublished: d.parker.NotPublishedFunc(),
 	}
 }
