@@ -44,10 +44,7 @@ func main() {
 	stop()
 
 	if err != nil {
-		// The library's errors recommend a Go function, so substitute the equivalent command.
-		text := strings.Replace(err.Error(), "run Migrate", "run idempotency migrate", 1)
-		fmt.Fprintln(os.Stderr, "idempotency:", text)
-
+		fmt.Fprintln(os.Stderr, "idempotency:", errorText(err))
 		if isInterrupted {
 			reraiseInterrupt()
 		}
@@ -135,6 +132,12 @@ func runOperatorCommand(ctx context.Context, config storeConfig, args []string, 
 	defer closeStore()
 
 	return operator.Run(ctx, store, args, in, out)
+}
+
+// errorText adapts an error to the CLI. Where the library recommends calling its Migrate function,
+// the text names the equivalent command.
+func errorText(err error) string {
+	return strings.Replace(err.Error(), "run Migrate", "run idempotency migrate", 1)
 }
 
 // reraiseInterrupt kills the process with SIGINT, and returns only if it can't send the signal. A

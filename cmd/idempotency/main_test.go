@@ -86,7 +86,7 @@ func TestAddressesOfMySQL(t *testing.T) {
 		"mysql://tcp(db)/shop":                                    "tcp(db:3306)/shop",
 		"me:p%40ss+@tcp(db)/shop":                                 "me:p%40ss+@tcp(db:3306)/shop",
 	} {
-		config, err := parseMySQL(address)
+		config, err := loadMySQLConfig(address)
 		require.NoError(t, err, address)
 		require.Equal(t, want, config.FormatDSN(), address)
 	}
@@ -106,7 +106,7 @@ func TestCertificatesOfGolangMigrate(t *testing.T) {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(both)
 	parse := func(options string) (*mysql.Config, error) {
-		return parseMySQL("mysql://me@tcp(db)/shop?" + strings.ReplaceAll(options, "FILE", neturl.QueryEscape(file)))
+		return loadMySQLConfig("mysql://me@tcp(db)/shop?" + strings.ReplaceAll(options, "FILE", neturl.QueryEscape(file)))
 	}
 
 	config, err := parse("tls=custom&x-tls-ca=FILE&x-tls-cert=FILE&x-tls-key=FILE")
@@ -172,7 +172,7 @@ func TestInvalidAddresses(t *testing.T) {
 		"mysql://me:1/secret@HOST/shop", "mysql://me:1?secret@HOST/shop", "mysql://me:1#secret@HOST/shop", "mysql://me:%secret@HOST/shop",
 		"mysql://me:%secret@tcp(HOST)/shop", "mysql://me:secret/@tcp(HOST)",
 	} {
-		_, err := parseMySQL(address)
+		_, err := loadMySQLConfig(address)
 		require.Equal(t, errInvalidURL, err, address)
 	}
 	host := refusingAddress(t)

@@ -87,23 +87,30 @@ func openSQLStore(
 	dialect sqlstore.Dialect,
 	config storeConfig,
 ) (operator.Store, func(), error) {
-	schema := sqlstore.WithSchema(config.schema)
-
-	newStore := sqlstore.New
-	if config.migrate {
-		if err := sqlstore.Migrate(ctx, db, dialect, schema, sqlstore.RequireLatest()); err != nil {
-			return nil, nil, errors.Join(err, db.Close())
-		}
-
-		// Unlike New, Open also creates the parking tables if the user is allowed to.
-		newStore = sqlstore.Open
-	}
-
-	store, err := newStore(ctx, db, dialect, schema, sqlstore.ForOperators())
+	store, err := newSQLStore(ctx, db, dialect, config)
 	if err != nil {
 		return nil, nil, errors.Join(err, db.Close())
 	}
 	return store, func() { _ = db.Close() }, nil
+}
+
+func newSQLStore(
+	ctx context.Context,
+	db *sql.DB,
+	dialect sqlstore.Dialect,
+	config storeConfig,
+) (*sqlstore.Store, error) {
+	schema := sqlstore.WithSchema(config.schema)
+	if !config.migrate {
+		return sqlstore.New(ctx, db, dialect, schema, sqlstore.ForOperators())
+	}
+
+	if err := sqlstore.Migrate(ctx, db, dialect, schema, sqlstore.RequireLatest()); err != nil {
+		return nil, err
+	}
+
+	// Unlike New, Open also creates the parking tables if the user is allowed to.
+	return sqlstore.Open(ctx, db, dialect, schema, sqlstore.ForOperators())
 }
 
 // removeGolangMigrateParams removes the connection parameters that only golang-migrate or its

@@ -59,14 +59,9 @@ func parseWriteArgs(args []string) (writeArgs, error) {
 			continue
 		}
 
-		flag, name, _ := strings.Cut(arg, "=")
-		if flag != "--outbox" && flag != "-outbox" {
-			return writeArgs{}, errWriteUsage
-		}
-
-		// Someone who writes --outbox=false doesn't want an outbox named "false".
-		if name == "true" || name == "false" {
-			return writeArgs{}, errWriteUsage
+		name, err := parseOutboxFlag(arg)
+		if err != nil {
+			return writeArgs{}, err
 		}
 		outboxes = append(outboxes, name)
 	}
@@ -82,6 +77,20 @@ func parseWriteArgs(args []string) (writeArgs, error) {
 		return writeArgs{}, errWriteUsage
 	}
 	return writeArgs{dialect: dialect, dir: dir, outboxes: outboxes}, nil
+}
+
+// parseOutboxFlag returns the name in --outbox=NAME, or an empty name for a plain --outbox.
+func parseOutboxFlag(arg string) (string, error) {
+	flag, value, _ := strings.Cut(arg, "=")
+	if flag != "--outbox" && flag != "-outbox" {
+		return "", errWriteUsage
+	}
+
+	// Someone who writes --outbox=false doesn't want an outbox named "false".
+	if value == "true" || value == "false" {
+		return "", errWriteUsage
+	}
+	return value, nil
 }
 
 // printNewFiles prints the files in dir that weren't there before.
