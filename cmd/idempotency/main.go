@@ -38,6 +38,10 @@ schema in the search path, or the database in DATABASE_URL.`
 const openTimeout = 10 * time.Second
 
 func main() {
+	// A script's background jobs start with SIGINT ignored, so reraising it wouldn't kill them.
+	// Check before NotifyContext, which overrides the inherited setting.
+	canReraise := !signal.Ignored(os.Interrupt)
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	err := run(ctx, os.Args[1:], os.Stdin, os.Stdout)
 	isInterrupted := ctx.Err() != nil
@@ -45,7 +49,7 @@ func main() {
 
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "idempotency:", errorText(err))
-		if isInterrupted {
+		if isInterrupted && canReraise {
 			reraiseInterrupt()
 		}
 		os.Exit(1)
