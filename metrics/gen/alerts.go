@@ -1,5 +1,13 @@
 package main
 
+const (
+	severityCritical = "critical"
+	severityWarning  = "warning"
+)
+
+// fireImmediately is the pendingFor of an alert that fires as soon as its expression matches.
+const fireImmediately = "0m"
+
 // alert is a Prometheus alerting rule. It's only generated if one of the [panels] refers to it.
 //
 // If you change an alert's thresholds or steps, update its runbook in alerts.md.tmpl too.
@@ -16,7 +24,7 @@ type alert struct {
 	// pendingFor is how long the expression must match before the alert fires.
 	pendingFor string
 
-	// severity is "critical" or "warning".
+	// severity is severityCritical or severityWarning.
 	severity string
 
 	// summary is the notification's headline. It should name the service and any other labels that
@@ -37,7 +45,7 @@ var quietAlert = &alert{
 	name:       "IdempotencyQuiet",
 	expr:       isQuiet,
 	pendingFor: "2m",
-	severity:   "warning",
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} was busy, and has stopped finishing events",
 	problem: "The handler has finished no event for 12 minutes, after about an hour of steady traffic.",
@@ -55,8 +63,8 @@ var quietAlert = &alert{
 var pausedLongAlert = &alert{
 	name:       "IdempotencyPausedLong",
 	condition:  "> 3600",
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been paused for {{ $value | humanizeDuration }}",
 	problem: "The handler has been paused for more than an hour.",
@@ -73,7 +81,7 @@ var deadLetterAlert = &alert{
 	name:       "IdempotencyDeadLetter",
 	condition:  "> 0",
 	pendingFor: "2m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} failed to process an event from topic {{ $labels.topic }}",
 	problem: "An event has failed on all its attempts, or has no valid event ID.",
@@ -88,8 +96,8 @@ var deadLetterAlert = &alert{
 var conflictAlert = &alert{
 	name:       "IdempotencyConflict",
 	condition:  "> 0",
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} refused an event from topic {{ $labels.topic }}, " +
 		"because another event has the same event ID",
@@ -107,8 +115,8 @@ var conflictAlert = &alert{
 var waitingAlert = &alert{
 	name:       "IdempotencyWaiting",
 	condition:  "> 300",
-	pendingFor: "0m",
-	severity:   "critical",
+	pendingFor: fireImmediately,
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} has been working on one event " +
 		"for {{ $value | humanizeDuration }}",
@@ -125,7 +133,7 @@ var returnedAlert = &alert{
 	name:       "IdempotencyReturned",
 	condition:  "> 0\nunless ignoring (topic) " + pausedFor,
 	pendingFor: "15m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: events from topic {{ $labels.topic }} go back to the broker " +
 		"before {{ $labels.subscriber }} has processed them",
@@ -140,8 +148,8 @@ var returnedAlert = &alert{
 var wiringMistakeAlert = &alert{
 	name:       "IdempotencyWiringMistake",
 	condition:  "> 0",
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: {{ $labels.mistake }}",
 	problem: "The library has logged a mistake in the setup of the service.",

@@ -8,7 +8,7 @@ var parkedManyAlert = &alert{
 	name:       "IdempotencyParkedMany",
 	expr:       hasParkedMany,
 	pendingFor: "1m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: {{ $labels.name }} has failed on many events and parked them",
 	problem: "At least five events have failed, and the handler has lately parked more than a tenth of its events.",
@@ -24,8 +24,8 @@ var parkedManyAlert = &alert{
 var parkedLongAlert = &alert{
 	name:       "IdempotencyParkedLong",
 	condition:  promQL("> 1800\nunless on ($service, name) " + withNameLabel(wasPaused("30m"))),
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: an event of {{ $labels.name }} has been parked for {{ $value | humanizeDuration }}",
 	problem: "An event has been parked for more than 30 minutes.",
@@ -39,8 +39,8 @@ var parkedLongAlert = &alert{
 var parkedStuckAlert = &alert{
 	name:       "IdempotencyParkedStuck",
 	condition:  "> 0",
-	pendingFor: "0m",
-	severity:   "critical",
+	pendingFor: fireImmediately,
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that wait for a person: {{ $value }}",
 	problem: "A parked event will not be retried, because it has used up its retries or its error is permanent.",
@@ -55,7 +55,7 @@ var parkedUnservedAlert = &alert{
 	name:       "IdempotencyParkedUnserved",
 	condition:  "> 0",
 	pendingFor: "15m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: parked events of {{ $labels.name }} that no subscriber retries: {{ $value }}",
 	problem: "Events are parked under a subscriber ID that no instance has used for 15 minutes.",
@@ -71,7 +71,7 @@ var parkingFullAlert = &alert{
 	name:       "IdempotencyParkingFull",
 	condition:  "> 0",
 	pendingFor: "5m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: {{ $labels.name }} holds messages, because it cannot park any more",
 	problem: "For 5 minutes, a message could not be parked, because it is too large or a limit is reached.",

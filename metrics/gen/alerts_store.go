@@ -7,8 +7,8 @@ package main
 var unpublishedAlert = &alert{
 	name:       "IdempotencyUnpublished",
 	condition:  "> 1800\nunless " + wasPaused("10m"),
-	pendingFor: "0m",
-	severity:   "critical",
+	pendingFor: fireImmediately,
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: messages that {{ $labels.subscriber }} returned have been unpublished " +
 		"for {{ $value | humanizeDuration }}",
@@ -26,8 +26,8 @@ var unpublishedAlert = &alert{
 var outboxStuckAlert = &alert{
 	name:       "IdempotencyOutboxStuck",
 	condition:  "> 300",
-	pendingFor: "0m",
-	severity:   "critical",
+	pendingFor: fireImmediately,
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: a message has waited in outbox {{ $labels.outbox }} " +
 		"for {{ $value | humanizeDuration }}",
@@ -45,7 +45,7 @@ var outboxUnreadableAlert = &alert{
 	name:       "IdempotencyOutboxUnreadable",
 	condition:  "< 1",
 	pendingFor: "5m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: the service may not read its outbox {{ $labels.outbox }}",
 	problem: "The database role of the service may insert into an outbox, but not read it.",
@@ -59,7 +59,7 @@ var uncertainCallAlert = &alert{
 	name:       "IdempotencyUncertainCall",
 	condition:  "> 0",
 	pendingFor: "5m",
-	severity:   "warning",
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: calls to other services that may have been executed: {{ $value }}",
 	problem: "A call to another service got no answer, so it may have been executed.",
@@ -75,8 +75,8 @@ var notPurgedAlert = &alert{
 		"\nand " + isNotCatchingUp +
 		"\nunless " + hadNoTraffic +
 		"\nunless " + wasPaused("3h"),
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: old claims of {{ $labels.subscriber }} " +
 		"should have been deleted {{ $value | humanizeDuration }} ago",
@@ -94,8 +94,8 @@ var notPurgedAlert = &alert{
 var retentionTooShortAlert = &alert{
 	name:       "IdempotencyRetentionTooShort",
 	condition:  "> 0.5\nunless " + hadLongPause,
-	pendingFor: "0m",
-	severity:   "warning",
+	pendingFor: fireImmediately,
+	severity:   severityWarning,
 
 	summary: "{{ $labels.job }}: {{ $labels.subscriber }} got a duplicate " +
 		"shortly before its claim would have been deleted",
@@ -112,7 +112,7 @@ var databaseDownAlert = &alert{
 	name:       "IdempotencyDatabaseDown",
 	condition:  "< 1",
 	pendingFor: "2m",
-	severity:   "critical",
+	severity:   severityCritical,
 
 	summary: "{{ $labels.job }}: the database is unreachable from " + disconnectedInstances,
 	problem: "For 2 minutes, at least one instance has been unable to read its metrics from the database.",

@@ -15,17 +15,15 @@ type panel struct {
 // alerts.yml.
 var panels = []panel{
 	{
-		title: "Processed events",
-		unit:  "ops",
-		query: promQL(`sum by ($service, subscriber) ` +
-			`(rate(idempotency_attempts_total{outcome="processed"}[5m]))`),
+		title:       "Processed events",
+		unit:        "ops",
+		query:       ratePerSecond(`idempotency_attempts_total{outcome="processed"}`, "subscriber"),
 		description: "Events whose handler succeeded, per second.",
 	},
 	{
-		title: "Skipped duplicates",
-		unit:  "ops",
-		query: promQL(`sum by ($service, subscriber, topic) ` +
-			`(rate(idempotency_attempts_total{outcome="duplicate"}[5m]))`),
+		title:       "Skipped duplicates",
+		unit:        "ops",
+		query:       ratePerSecond(`idempotency_attempts_total{outcome="duplicate"}`, "subscriber, topic"),
 		description: "A few are normal. Many come from a replay, a rebalance or lost acks.",
 	},
 	{
@@ -54,16 +52,15 @@ var panels = []panel{
 	{
 		title: "Duplicates within a minute",
 		unit:  "ops",
-		query: promQL(`sum by ($service, subscriber) ` +
-			`(rate(idempotency_duplicate_age_seconds_bucket{le=~"60|60.0"}[5m]))`),
+		query: ratePerSecond(`idempotency_duplicate_age_seconds_bucket{le=~"60|60.0"}`, "subscriber"),
 		description: "Duplicates that arrive within a minute of the first delivery. " +
 			"Often, two consumers get the same message after a rebalance.",
 	},
 	{
 		title: "Retries and failures",
 		unit:  "ops",
-		query: promQL(`sum by ($service, subscriber, outcome) ` +
-			`(rate(idempotency_attempts_total{outcome=~"retried|returned|parked|failed|refused"}[5m]))`),
+		query: ratePerSecond(`idempotency_attempts_total{outcome=~"retried|returned|parked|failed|refused"}`,
+			"subscriber, outcome"),
 		description: "After `retried`, the middleware tries again, or the event has waited for a minute. " +
 			"The broker redelivers after `returned`. The dead-letter queue gets `failed` and `refused`.",
 	},
@@ -106,7 +103,7 @@ var panels = []panel{
 	{
 		title:       "Oldest parked event",
 		unit:        "s",
-		query:       promQL(`time() - min by ($service, name) (idempotency_oldest_parked_timestamp_seconds)`),
+		query:       ageOfOldest("idempotency_oldest_parked_timestamp_seconds", "name"),
 		description: "How long the oldest event has been parked.",
 		alert:       parkedLongAlert,
 	},
@@ -143,7 +140,7 @@ var panels = []panel{
 	{
 		title:       "Oldest event in progress",
 		unit:        "s",
-		query:       promQL(`time() - min by ($service, subscriber) (idempotency_oldest_waiting_timestamp_seconds)`),
+		query:       ageOfOldest("idempotency_oldest_waiting_timestamp_seconds", "subscriber"),
 		description: "How long an instance has had an event that it retries, or whose handler has run for a minute.",
 		alert:       waitingAlert,
 	},
@@ -157,15 +154,14 @@ var panels = []panel{
 	{
 		title: "Deadlocks",
 		unit:  "ops",
-		query: promQL(`sum by ($service, subscriber) (rate(idempotency_deadlocks_total[5m]))`),
+		query: ratePerSecond(`idempotency_deadlocks_total`, "subscriber"),
 		description: "Attempts that the database ended and the middleware repeats. " +
 			"If there are many, let handlers change rows in the same order.",
 	},
 	{
-		title: "Oldest unpublished message",
-		unit:  "s",
-		query: promQL(`time() - min by ($service, subscriber) ` +
-			`(idempotency_oldest_unpublished_timestamp_seconds)`),
+		title:       "Oldest unpublished message",
+		unit:        "s",
+		query:       ageOfOldest("idempotency_oldest_unpublished_timestamp_seconds", "subscriber"),
 		description: "How long messages that a handler returned have been stored. A few seconds are normal.",
 		alert:       unpublishedAlert,
 	},
@@ -178,7 +174,7 @@ var panels = []panel{
 	{
 		title:       "Oldest message in the outbox",
 		unit:        "s",
-		query:       promQL(`time() - min by ($service, outbox) (idempotency_oldest_outbox_timestamp_seconds)`),
+		query:       ageOfOldest("idempotency_oldest_outbox_timestamp_seconds", "outbox"),
 		description: "How long the oldest message has waited. A few seconds are normal.",
 		alert:       outboxStuckAlert,
 	},
@@ -222,8 +218,7 @@ var panels = []panel{
 	{
 		title: "Time per phase (95th percentile)",
 		unit:  "s",
-		query: promQL(`histogram_quantile(0.95, sum by ($service, le, phase) ` +
-			`(rate(idempotency_phase_seconds_bucket[5m])))`),
+		query: "histogram_quantile(0.95, " + ratePerSecond("idempotency_phase_seconds_bucket", "le, phase") + ")",
 		description: "A slow claim waits for a connection or for another delivery of the event. " +
 			"A slow commit waits for the disk or a standby.",
 	},

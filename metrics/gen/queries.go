@@ -1,6 +1,9 @@
 package main
 
-import "strings"
+import (
+	"fmt"
+	"strings"
+)
 
 // serviceLabels are the labels that distinguish one service from another. Any that a Prometheus
 // setup doesn't use have no effect.
@@ -14,6 +17,18 @@ func promQL(query string) string {
 // counterQuery is like [promQL], but also expands $counter to the given selector.
 func counterQuery(counter, query string) string {
 	return promQL(strings.ReplaceAll(query, "$counter", counter))
+}
+
+// ratePerSecond returns a query for a counter's rate over 5 minutes, grouped by service and the
+// given labels.
+func ratePerSecond(counter, labels string) string {
+	return fmt.Sprintf("sum by (%s, %s) (rate(%s[5m]))", serviceLabels, labels, counter)
+}
+
+// ageOfOldest returns a query for the seconds since the earliest timestamp in a gauge, grouped by
+// service and the given labels.
+func ageOfOldest(gauge, labels string) string {
+	return fmt.Sprintf("time() - min by (%s, %s) (%s)", serviceLabels, labels, gauge)
 }
 
 // recentIncrease returns a query for how much a counter grew during the period, grouped by service

@@ -117,7 +117,7 @@ or ` + name + ` and on ($service, name) last_over_time(idempotency_parked_events
 // all the events were parked within the period, the minimum is 0 even if no scrape saw that value.
 func fewestParked(series string, period time.Duration) string {
 	seconds := strconv.Itoa(int(period.Seconds()))
-	oldestAge := promQL(`time() - min by ($service, name) (idempotency_oldest_parked_timestamp_seconds)`)
+	oldestAge := ageOfOldest("idempotency_oldest_parked_timestamp_seconds", "name")
 
 	return `(0 * (` + oldestAge + ` <= ` + seconds + `)
       or min_over_time(` + series + `[` + seconds + `s]))`

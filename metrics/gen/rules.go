@@ -12,30 +12,6 @@ groups:
   rules:
 `
 
-const recordingRuleFormat = `  - record: %s
-    expr: |-
-%s
-`
-
-const alertingRuleFormat = `  - alert: %s
-    expr: |-
-%s
-    for: %s
-    labels:
-      severity: %s
-    annotations:
-      summary: %q
-      description: |-
-%s
-      runbook_url: %s
-`
-
-// These are the numbers of spaces by which the multiline values in the formats above are indented.
-const (
-	exprIndent        = 6
-	descriptionIndent = 8
-)
-
 var (
 	markdownLink = regexp.MustCompile(`\[(.+?)\]\(.+?\)`)
 	nonEmptyLine = regexp.MustCompile(`(?m)^.+`)
@@ -48,31 +24,48 @@ func renderRules() string {
 	b.WriteString(rulesHeader)
 
 	for _, rule := range recordingRules {
-		fmt.Fprintf(&b, recordingRuleFormat, rule.name, indent(exprIndent, rule.query))
+		writeRecordingRule(&b, rule)
 	}
 	for _, p := range panels {
 		if p.alert != nil {
-			b.WriteString(p.alert.renderRule(p.query))
+			writeAlertingRule(&b, p.alert, p.query)
 		}
 	}
 	return b.String()
 }
 
-func (a *alert) renderRule(panelQuery string) string {
-	expr := a.expr
-	if expr == "" {
-		expr = panelQuery + " " + a.condition
-	}
+func writeRecordingRule(b *strings.Builder, rule recordingRule) {
+	fmt.Fprintf(b, "  - record: %s\n", rule.name)
+	writeBlock(b, "    ", "expr", rule.query)
+}
 
-	return fmt.Sprintf(alertingRuleFormat,
-		a.name,
-		indent(exprIndent, expr),
-		a.pendingFor,
-		a.severity,
-		a.summary,
-		indent(descriptionIndent, a.description()),
-		a.runbookURL(),
-	)
+func writeAlertingRule(b *strings.Builder, a *alert, panelQuery string) {
+	fmt.Fprintf(b, "  - alert: %s\n", a.name)
+	writeBlock(b, "    ", "expr", a.expression(panelQuery))
+	fmt.Fprintf(b, "    for: %s\n", a.pendingFor)
+
+	fmt.Fprintln(b, "    labels:")
+	fmt.Fprintf(b, "      severity: %s\n", a.severity)
+
+	fmt.Fprintln(b, "    annotations:")
+	fmt.Fprintf(b, "      summary: %q\n", a.summary)
+	writeBlock(b, "      ", "description", a.description())
+	fmt.Fprintf(b, "      runbook_url: %s\n", a.runbookURL())
+}
+
+// writeBlock writes a YAML key with a multiline value, which is indented one level more than the
+// key.
+func writeBlock(b *strings.Builder, indent, key, value string) {
+	fmt.Fprintf(b, "%s%s: |-\n", indent, key)
+	fmt.Fprintln(b, nonEmptyLine.ReplaceAllString(value, indent+"  $0"))
+}
+
+// expression returns the alert's complete PromQL expression.
+func (a *alert) expression(panelQuery string) string {
+	if a.expr != "" {
+		return a.expr
+	}
+	return panelQuery + " " + a.condition
 }
 
 // description returns the body of the alert's notification. Links are replaced with their titles,
@@ -85,8 +78,4 @@ func (a *alert) description() string {
 	}
 
 	return markdownLink.ReplaceAllString(b.String(), `"$1" in the manual`)
-}
-
-func indent(spaces int, text string) string {
-	return nonEmptyLine.ReplaceAllString(text, strings.Repeat(" ", spaces)+"$0")
 }

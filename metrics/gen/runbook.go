@@ -15,7 +15,7 @@ const runbookPageURL = "https://github.com/watermill-idempotency/idempotency/blo
 //go:embed alerts.md.tmpl
 var runbookTemplate string
 
-var severityTitles = map[string]string{"critical": "Critical", "warning": "Warning"}
+var severityTitles = map[string]string{severityCritical: "Critical", severityWarning: "Warning"}
 
 // renderRunbook returns the contents of docs/alerts.md. It replaces each placeholder in the
 // template with the alert's heading and severity.
