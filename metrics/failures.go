@@ -59,9 +59,9 @@ func (f *recentFailures) remove(eventID string) {
 	delete(f.failedAt, eventID)
 }
 
-// eventIDs returns the IDs of the events that failed within [failureWindow], and forgets older
-// failures.
-func (f *recentFailures) eventIDs() []string {
+// pruneAndList forgets the failures that are older than [failureWindow], and returns the event IDs
+// of the rest.
+func (f *recentFailures) pruneAndList() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
@@ -74,14 +74,13 @@ func (f *recentFailures) eventIDs() []string {
 // collectFailures reports for each handler whether all its recent failures have healed.
 func (m *Metrics) collectFailures(ch chan<- prometheus.Metric) {
 	for handler, series := range m.allSeries {
-		unhealed := series.failures.eventIDs()
+		unhealed := series.failures.pruneAndList()
 		ch <- boolGauge(failuresHealedDesc, len(unhealed) == 0, handler.subscriberID, handler.topic)
 	}
 }
 
 // removeHealedFailures forgets the failed events that now have a claim. It has to ask the store,
 // because the redelivery may have gone to another instance. A failure stays if its lookup fails.
-// ctx must have a deadline.
 func (m *Metrics) removeHealedFailures(ctx context.Context) {
 	store, ok := unwrapStore[idempotency.Operator](m.store)
 	if !ok {
@@ -90,12 +89,14 @@ func (m *Metrics) removeHealedFailures(ctx context.Context) {
 
 	// Use only half the remaining time, or a large number of lookups would make the database appear
 	// to be down. The next scrape continues with the rest.
-	deadline, _ := ctx.Deadline()
-	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
-	defer cancel()
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
 
 	for handler, series := range m.allSeries {
-		for _, eventID := range series.failures.eventIDs() {
+		for _, eventID := range series.failures.pruneAndList() {
 			claim, err := store.Lookup(ctx, idempotency.Key{SubscriberID: handler.subscriberID, EventID: eventID})
 			if err != nil || claim == nil {
 				// One unhealed failure makes the handler's gauge 0, so there's no need to check the

@@ -99,22 +99,25 @@ var gaugeDescs = []*prometheus.Desc{
 	oldestWaitingDesc,
 	unavailableEventsDesc,
 	failuresHealedDesc,
+	retentionDesc,
+	wiringMistakeDesc,
+	storeUpDesc,
+
 	claimsDesc,
 	oldestClaimDesc,
 	oldestUnpublishedDesc,
 	pausedAtDesc,
 	uncertainCallsDesc,
-	retentionDesc,
-	storeUpDesc,
+
 	parkedEventsDesc,
 	parkedBytesDesc,
 	oldestParkedDesc,
 	parkingServedDesc,
 	parkingFullDesc,
+
 	outboxMessagesDesc,
 	outboxReadableDesc,
 	oldestInOutboxDesc,
-	wiringMistakeDesc,
 }
 
 func newDesc(name, help string, labelNames ...string) *prometheus.Desc {

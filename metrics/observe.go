@@ -17,7 +17,7 @@ import (
 // own label even if it's parked.
 func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	series := m.seriesFor(handlerKey{subscriberID: r.Key.SubscriberID, topic: r.Topic})
-	m.countOutcome(series, r)
+	m.recordOutcome(series, r)
 
 	observePhase(series.claimPhase, r.ClaimDuration)
 	observePhase(series.handlerPhase, r.HandlerDuration)
@@ -34,13 +34,13 @@ func (m *Metrics) Observe(_ context.Context, r idempotency.Result) {
 	}
 
 	if r.Outcome == idempotency.Retried {
-		m.addWaiting(r)
+		m.waiting.add(r)
 	} else {
-		m.removeWaiting(r.Key)
+		m.waiting.remove(r.Key)
 	}
 }
 
-func (m *Metrics) countOutcome(series *handlerSeries, r idempotency.Result) {
+func (m *Metrics) recordOutcome(series *handlerSeries, r idempotency.Result) {
 	// Parked events get their own label so that they don't trigger the dead-letter alert.
 	if r.IsParked && r.Outcome != idempotency.Conflict {
 		m.attempts.WithLabelValues(r.Key.SubscriberID, r.Topic, "parked").Inc()

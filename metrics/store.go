@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -39,29 +40,39 @@ const (
 	pausingPrefix = "(pausing) "
 )
 
-// storeMetrics returns the gauges that come from the database, reading them again if the cache has
-// expired.
-func (m *Metrics) storeMetrics() []prometheus.Metric {
-	m.cacheMu.Lock()
-	defer m.cacheMu.Unlock()
-
-	if time.Since(m.cachedAt) >= cacheTTL {
-		m.cached = m.readStoreWithTimeout()
-		m.cachedAt = time.Now()
-	}
-	return m.cached
+// gaugeCache holds the gauges that were last read from the database. The zero value is an expired
+// cache.
+type gaugeCache struct {
+	// mu guards the fields below. It stays locked during a refresh, so that concurrent scrapes wait
+	// for that result.
+	mu          sync.Mutex
+	gauges      []prometheus.Metric
+	refreshedAt time.Time
 }
 
-// readStoreWithTimeout returns the gauges that could be read, plus idempotency_store_up. After a
+// getOrRefresh returns the cached gauges, first replacing them with the result of load if they've
+// expired.
+func (c *gaugeCache) getOrRefresh(load func() []prometheus.Metric) []prometheus.Metric {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if time.Since(c.refreshedAt) >= cacheTTL {
+		c.gauges = load()
+		c.refreshedAt = time.Now()
+	}
+	return c.gauges
+}
+
+// pollStoreWithTimeout returns the gauges that could be read, plus idempotency_store_up. After a
 // timeout, it returns only the latter.
-func (m *Metrics) readStoreWithTimeout() []prometheus.Metric {
+func (m *Metrics) pollStoreWithTimeout() []prometheus.Metric {
 	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 	defer cancel()
 
 	// Read on a separate goroutine, because some drivers ignore the context while they connect.
 	result := make(chan []prometheus.Metric, 1)
 	go func() {
-		metrics, err := m.readStore(ctx)
+		metrics, err := m.pollStore(ctx)
 		result <- append(metrics, boolGauge(storeUpDesc, err == nil))
 	}()
 
@@ -73,10 +84,10 @@ func (m *Metrics) readStoreWithTimeout() []prometheus.Metric {
 	}
 }
 
-// readStore reads the gauges from the database, and checks which recent failures have healed. It
+// pollStore reads the gauges from the database, and checks which recent failures have healed. It
 // can return gauges along with an error, because a store with one shard down still reports on the
 // other shards.
-func (m *Metrics) readStore(ctx context.Context) ([]prometheus.Metric, error) {
+func (m *Metrics) pollStore(ctx context.Context) ([]prometheus.Metric, error) {
 	stats, statsErr := m.store.Stats(ctx)
 	if statsErr != nil && len(stats) == 0 {
 		return nil, statsErr
@@ -89,14 +100,9 @@ func (m *Metrics) readStore(ctx context.Context) ([]prometheus.Metric, error) {
 
 	outboxes, outboxErr := m.readOutboxes(ctx)
 	m.removeHealedFailures(ctx)
-	metrics := slices.Concat(parked, outboxes, subscriberGauges(stats))
+	calls, callsErr := m.readUncertainCalls(ctx)
 
-	calls, callsErr := m.store.OpenCalls(ctx, "", uncertainAfter, maxCalls)
-	if callsErr != nil && len(calls) == 0 {
-		return metrics, callsErr
-	}
-	metrics = append(metrics, uncertainCallsGauge(calls))
-
+	metrics := slices.Concat(parked, outboxes, subscriberGauges(stats), calls)
 	return metrics, errors.Join(statsErr, outboxErr, callsErr)
 }
 
@@ -126,14 +132,22 @@ func subscriberGauges(stats []idempotency.SubscriberStats) []prometheus.Metric {
 	return metrics
 }
 
-func uncertainCallsGauge(openCalls []idempotency.CallRecord) prometheus.Metric {
+// readUncertainCalls returns the gauge for uncertain calls. If only some calls can be read, it
+// counts those and also returns the error.
+func (m *Metrics) readUncertainCalls(ctx context.Context) ([]prometheus.Metric, error) {
+	const anyName = ""
+	openCalls, err := m.store.OpenCalls(ctx, anyName, uncertainAfter, maxCalls)
+	if err != nil && len(openCalls) == 0 {
+		return nil, err
+	}
+
 	uncertain := 0
 	for _, call := range openCalls {
 		if !call.IsUnderWay {
 			uncertain++
 		}
 	}
-	return gauge(uncertainCallsDesc, float64(uncertain))
+	return []prometheus.Metric{gauge(uncertainCallsDesc, float64(uncertain))}, err
 }
 
 // unwrapStore returns the first store in a chain of wrappers that implements the interface T, and

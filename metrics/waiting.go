@@ -2,12 +2,25 @@ package metrics
 
 import (
 	"errors"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/watermill-idempotency/idempotency"
 )
+
+// waitingEvents tracks the events that this process is retrying. It's safe for concurrent use, and
+// the zero value is empty.
+type waitingEvents struct {
+	// events maps each idempotency.Key to its waitingEvent.
+	events sync.Map
+
+	// count is the size of events. Every finished message calls remove, which can skip the map
+	// while nothing is being retried.
+	count atomic.Int64
+}
 
 // waitingEvent is an event whose latest outcome is [idempotency.Retried]. Either this process is
 // retrying it, or its handler has been running for a minute.
@@ -18,36 +31,36 @@ type waitingEvent struct {
 	isUnavailable bool
 }
 
-func (m *Metrics) addWaiting(r idempotency.Result) {
+func (w *waitingEvents) add(r idempotency.Result) {
 	event := waitingEvent{
 		receivedAt:    r.ReceivedAt,
 		isUnavailable: errors.Is(r.Err, idempotency.ErrUnavailable),
 	}
 
-	_, wasWaiting := m.waiting.Swap(r.Key, event)
+	_, wasWaiting := w.events.Swap(r.Key, event)
 	if !wasWaiting {
-		m.waitingCount.Add(1)
+		w.count.Add(1)
 	}
 }
 
-func (m *Metrics) removeWaiting(key idempotency.Key) {
-	if m.waitingCount.Load() <= 0 {
+func (w *waitingEvents) remove(key idempotency.Key) {
+	if w.count.Load() <= 0 {
 		return
 	}
 
-	_, wasWaiting := m.waiting.LoadAndDelete(key)
+	_, wasWaiting := w.events.LoadAndDelete(key)
 	if wasWaiting {
-		m.waitingCount.Add(-1)
+		w.count.Add(-1)
 	}
 }
 
-// collectWaiting reports the oldest waiting event of each subscriber ID, and how many are held for
+// collect reports the oldest waiting event of each subscriber ID, and how many are held for
 // another service.
-func (m *Metrics) collectWaiting(ch chan<- prometheus.Metric) {
+func (w *waitingEvents) collect(ch chan<- prometheus.Metric) {
 	oldest := make(map[string]time.Time)
 	unavailable := make(map[string]float64)
 
-	for key, value := range m.waiting.Range {
+	for key, value := range w.events.Range {
 		subscriberID := key.(idempotency.Key).SubscriberID //nolint:forcetypeassert // nothing else is stored
 		event := value.(waitingEvent)                      //nolint:forcetypeassert // nothing else is stored
 
