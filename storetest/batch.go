@@ -88,7 +88,7 @@ func testBatchDuplicates(t *testing.T, s batchSuite) {
 
 		// The attempt must not have left the new events claimed.
 		if rest := withoutDuplicates(batch, records); len(rest) > 0 {
-			require.NoError(t, s.requireAllNew(t, rest).Commit(timeoutCtx(t), nil))
+			s.commitBatch(t, rest)
 		}
 	}
 }
@@ -96,11 +96,10 @@ func testBatchDuplicates(t *testing.T, s batchSuite) {
 // testBatchRecords checks that each duplicate's record describes the first delivery, whose topic
 // and fingerprint differ from those in the batch.
 func testBatchRecords(t *testing.T, s batchSuite) {
-	batch := batchOf("1", "2", "3", "4")
-	for i, claim := range batch {
+	ids := []string{"1", "2", "3", "4"}
+	for i, claim := range batchOf(ids...) {
 		claim.Topic = fmt.Sprint("orders.", i)
 		claim.Fingerprint = batchFingerprints[i]
-		batch[i].Fingerprint = []byte("another")
 
 		if i%2 == 0 {
 			s.process(t, claim,
@@ -112,7 +111,12 @@ func testBatchRecords(t *testing.T, s batchSuite) {
 		}
 	}
 
-	records := s.requireBatchDuplicates(t, batch, idsOf(batch)...)
+	redelivered := batchOf(ids...)
+	for i := range redelivered {
+		redelivered[i].Fingerprint = []byte("another")
+	}
+
+	records := s.requireBatchDuplicates(t, redelivered, ids...)
 
 	for _, got := range records {
 		want := s.requireDuplicate(t, claimOf(got.EventID))
@@ -132,7 +136,7 @@ func testBatchSubscribers(t *testing.T, s batchSuite) {
 	}
 	s.process(t, claimOf("2"))
 
-	require.NoError(t, s.requireAllNew(t, billing).Commit(timeoutCtx(t), nil))
+	s.commitBatch(t, billing)
 
 	s.requireBatchDuplicates(t, batchOf("1", "2", "3"), "2")
 	s.requireBatchDuplicates(t, billing, "1", "2", "3")
@@ -157,9 +161,9 @@ func testBatchIDsAreBytes(t *testing.T, s batchSuite) {
 		}
 	}
 
-	require.NoError(t, s.requireAllNew(t, batchOf(even...)).Commit(timeoutCtx(t), nil))
+	s.commitBatch(t, batchOf(even...))
 	s.requireBatchDuplicates(t, batchOf(ids...), even...)
-	require.NoError(t, s.requireAllNew(t, batchOf(odd...)).Commit(timeoutCtx(t), nil))
+	s.commitBatch(t, batchOf(odd...))
 
 	s.requireBatchDuplicates(t, batchOf(ids...), ids...)
 	for _, claim := range batchOf(ids...) {
@@ -178,7 +182,7 @@ func testLargestBatch(t *testing.T, s batchSuite) {
 		batch[i].Fingerprint = longestFingerprint()
 	}
 
-	require.NoError(t, s.requireAllNew(t, batch).Commit(timeoutCtx(t), nil))
+	s.commitBatch(t, batch)
 
 	s.requireBatchDuplicates(t, batch, idsOf(batch)...)
 	s.requireDuplicate(t, batch[len(batch)-1])
@@ -259,14 +263,7 @@ func testBatchTxOutlivesContext(t *testing.T, s batchSuite) {
 
 	cancel()
 
-	// A store that wrongly ties the transaction to ctx may roll back asynchronously, so keep
-	// writing long enough for that to happen.
-	effects := numberedIDs("", 50)
-	for _, effect := range effects {
-		s.write(t, result.tx, effect)
-	}
-	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
-	s.requireEffects(t, effects...)
+	s.requireStillUsable(t, result.tx, numberedIDs("", writesAfterCancel))
 }
 
 // testOverlappingBatches has concurrent callers split the same events into batches of different

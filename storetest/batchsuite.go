@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -30,6 +29,8 @@ func withBatches(run func(t *testing.T, s batchSuite)) testFunc {
 			t.Skip("the store has no ClaimBatch of its own; see idempotency.BatchStore")
 		}
 
+		// Only ErrUnsupported matters here. Other errors are left to the test, which retries its
+		// claims.
 		tx, _, err := batches.ClaimBatch(timeoutCtx(t), batchOf("probe 1", "probe 2"))
 		if errors.Is(err, errors.ErrUnsupported) {
 			t.Skip(err)
@@ -40,6 +41,14 @@ func withBatches(run func(t *testing.T, s batchSuite)) testFunc {
 
 		run(t, batchSuite{suite: s, batches: batches})
 	}
+}
+
+// commitBatch claims a batch of new events and commits it without any effects.
+func (s batchSuite) commitBatch(t *testing.T, claims []idempotency.Claim) {
+	t.Helper()
+
+	tx := s.requireAllNew(t, claims)
+	require.NoError(t, tx.Commit(timeoutCtx(t), nil))
 }
 
 // requireAllNew claims a batch that must not contain any duplicates, and returns its open
@@ -137,17 +146,10 @@ func (s batchSuite) startBlockedBatch(
 ) <-chan batchResult {
 	t.Helper()
 
-	done := make(chan batchResult, 1)
-	go func() {
-		done <- s.claimBatchWithRetries(ctx, claims)
-	}()
-
-	select {
-	case result := <-done:
-		require.FailNow(t, "the batch did not wait for the transaction that holds one of its events", "%+v", result)
-	case <-time.After(blockedWait):
-	}
-	return done
+	const failure = "the batch did not wait for the transaction that holds one of its events"
+	return startBlocked(t, failure, func() batchResult {
+		return s.claimBatchWithRetries(ctx, claims)
+	})
 }
 
 // batchResult holds the return values of [idempotency.BatchStore.ClaimBatch].

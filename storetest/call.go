@@ -73,7 +73,7 @@ func testCallResponse(t *testing.T, store callStore) {
 func testCallHolder(t *testing.T, store callStore) {
 	winner := intentOf("1")
 	winner.Repeat = time.Hour
-	winner.Holder = raceToBegin(t, store, winner.Key)
+	winner.Holder = raceToBegin(t, store, winner)
 
 	other := winner
 	other.Holder = "other"
@@ -91,15 +91,16 @@ func testCallHolder(t *testing.T, store callStore) {
 
 // raceToBegin has several holders begin the same call concurrently. It checks that the store denies
 // all but one of them, and returns that holder. An error doesn't count as a denial.
-func raceToBegin(t *testing.T, store callStore, key string) string {
+func raceToBegin(t *testing.T, store callStore, intent idempotency.CallIntent) string {
+	t.Helper()
+
 	const holders = 10
 	notDenied := make(chan string, holders)
 
 	var workers sync.WaitGroup
 	for i := range holders {
 		workers.Go(func() {
-			call := intentOf(key)
-			call.Repeat = time.Hour
+			call := intent
 			call.Holder = fmt.Sprint(i)
 
 			record, err := store.BeginCall(timeoutCtx(t), call)
@@ -304,8 +305,5 @@ func requireEndCall(t *testing.T, store callStore, call idempotency.CallIntent, 
 // waitForClockTick waits until even a coarse clock has advanced, so that consecutive calls get
 // different timestamps.
 func waitForClockTick() {
-	deadline := time.Now().Add(2 * time.Millisecond)
-	for !time.Now().After(deadline) {
-		// Spin, since the wait is very short.
-	}
+	time.Sleep(2 * time.Millisecond) //nolint:forbidigo // The passing of time is the condition.
 }

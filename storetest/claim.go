@@ -259,15 +259,11 @@ func testTxOutlivesContext(t *testing.T, s *suite) {
 
 	cancel()
 
-	// A store that wrongly ties the transaction to ctx may roll back asynchronously, so keep
-	// writing long enough for that to happen.
-	var effects []string
-	for i := range 50 {
-		effects = append(effects, fmt.Sprint(i))
-		s.write(t, result.tx, fmt.Sprint(i))
+	effects := make([]string, writesAfterCancel)
+	for i := range effects {
+		effects[i] = fmt.Sprint(i)
 	}
-	require.NoError(t, result.tx.Commit(timeoutCtx(t), nil))
-	s.requireEffects(t, effects...)
+	s.requireStillUsable(t, result.tx, effects)
 }
 
 func testCancelledContext(t *testing.T, s *suite) {

@@ -43,7 +43,6 @@ func testFailures(t *testing.T, s *suite, operator idempotency.Operator) {
 	// An event that failed twice has a single entry with the latest error.
 	events := log.requireErrors(t, "1", limit, secondError, billingError)
 	repeated := events[0]
-	repeated.FailedAt = repeated.FailedAt.UTC()
 	require.Equal(t, idempotency.FailedEvent{
 		Key:      shipping.Key,
 		Topic:    "orders",
@@ -66,12 +65,8 @@ func testFailures(t *testing.T, s *suite, operator idempotency.Operator) {
 	log.requireErrors(t, "1", limit, billingError)
 
 	// ForgetFailure removes an entry and reports whether it existed.
-	existed, err := log.ForgetFailure(timeoutCtx(t), billing.Key)
-	require.NoError(t, err)
-	require.True(t, existed)
-	existed, err = log.ForgetFailure(timeoutCtx(t), billing.Key)
-	require.NoError(t, err)
-	require.False(t, existed)
+	require.True(t, log.forget(t, billing.Key))
+	require.False(t, log.forget(t, billing.Key))
 	log.requireErrors(t, allEvents, limit, missingIDError)
 
 	// Purge removes an entry only if it's old enough.
@@ -93,6 +88,15 @@ func (l failureLog) save(t *testing.T, key idempotency.Key, outcome idempotency.
 
 	event := idempotency.FailedEvent{Key: key, Topic: "orders", Outcome: outcome, Error: errorText}
 	require.NoError(t, l.SaveFailure(timeoutCtx(t), event))
+}
+
+// forget removes an event's entry, and reports whether it existed.
+func (l failureLog) forget(t *testing.T, key idempotency.Key) bool {
+	t.Helper()
+
+	existed, err := l.ForgetFailure(timeoutCtx(t), key)
+	require.NoError(t, err)
+	return existed
 }
 
 // requireErrors lists the failed events, checks that they have exactly the given errors in order,

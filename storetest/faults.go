@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -75,10 +77,11 @@ func testEndedByHand(t *testing.T, s *suite) {
 		t.Skip("Backend.EndByHand is empty")
 	}
 
-	for method := range s.EndByHand {
+	methods := slices.Sorted(maps.Keys(s.EndByHand))
+	for _, method := range methods {
 		checkCommitAfterEndByHand(t, s, method)
 	}
-	for method := range s.EndByHand {
+	for _, method := range methods {
 		checkRollbackAfterEndByHand(t, s, method)
 	}
 }

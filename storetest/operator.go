@@ -49,6 +49,7 @@ func testLookup(t *testing.T, s *suite, operator idempotency.Operator) {
 	record, err = operator.Lookup(timeoutCtx(t), claim.Key)
 
 	require.NoError(t, err)
+	require.NotNil(t, record)
 	require.Equal(t, claim, record.Claim)
 	require.WithinDuration(t, time.Now(), record.ClaimedAt, time.Minute)
 	requireSameMessages(t, newMessages(2), record.Produced)
@@ -119,6 +120,7 @@ func testUnpublished(t *testing.T, s *suite, operator idempotency.Operator) {
 	}
 
 	list := func(subscriberID string, olderThan time.Duration, limit int) []string {
+		t.Helper()
 		events, err := operator.Unpublished(timeoutCtx(t), subscriberID, olderThan, limit)
 		require.NoError(t, err)
 

@@ -95,7 +95,9 @@ func testProducedOwnership(t *testing.T, s *suite) {
 }
 
 func testProducedRollback(t *testing.T, s *suite) {
-	require.NoError(t, s.requireNew(t, claimOf("1")).Rollback(timeoutCtx(t)))
+	rolledBack := s.requireNew(t, claimOf("1"))
+	require.NoError(t, rolledBack.Rollback(timeoutCtx(t)))
+
 	if s.Abort != nil {
 		tx := s.requireNew(t, claimOf("1"))
 		require.NoError(t, s.Abort(timeoutCtx(t), tx.Raw()))
@@ -146,7 +148,7 @@ func testConcurrentDeletes(t *testing.T, s *suite) {
 	ctx := timeoutCtx(t)
 	errs := make([]error, instances)
 	var workers sync.WaitGroup
-	for i := range errs {
+	for i := range instances {
 		order := keys
 		if i%2 == 1 {
 			order = reversed

@@ -22,6 +22,11 @@ const (
 
 	// maxClaimAttempts is the number of times the suite tries a claim that keeps returning errors.
 	maxClaimAttempts = 20
+
+	// writesAfterCancel is how many effects the suite writes after canceling a claim's context. A
+	// store that wrongly ties the transaction to that context may roll back asynchronously, so a
+	// single write could get through.
+	writesAfterCancel = 50
 )
 
 // suite wraps one test's [Backend] with the steps and assertions that all the tests share.
@@ -88,6 +93,17 @@ func (s *suite) requireEffects(t *testing.T, effects ...string) {
 	require.Equal(t, want, got, "committed effects")
 }
 
+// requireStillUsable checks that tx can write the given effects and commit them.
+func (s *suite) requireStillUsable(t *testing.T, tx idempotency.Tx, effects []string) {
+	t.Helper()
+
+	for _, effect := range effects {
+		s.write(t, tx, effect)
+	}
+	require.NoError(t, tx.Commit(timeoutCtx(t), nil))
+	s.requireEffects(t, effects...)
+}
+
 // requireNoLeak checks that the store is still usable after a test. It runs more transactions than
 // the pool is expected to have connections, so that a leaked connection or lock makes one of them
 // fail.
@@ -133,14 +149,25 @@ func (s *suite) claimWithRetries(ctx context.Context, claim idempotency.Claim) c
 func (s *suite) startBlockedClaim(t *testing.T, ctx context.Context, claim idempotency.Claim) <-chan claimResult {
 	t.Helper()
 
-	done := make(chan claimResult, 1)
+	const failure = "the claim did not wait for the one that holds the event"
+	return startBlocked(t, failure, func() claimResult {
+		return s.claimWithRetries(ctx, claim)
+	})
+}
+
+// startBlocked runs claim in the background, and fails the test with the given message if it
+// returns within [blockedWait].
+func startBlocked[R any](t *testing.T, failure string, claim func() R) <-chan R {
+	t.Helper()
+
+	done := make(chan R, 1)
 	go func() {
-		done <- s.claimWithRetries(ctx, claim)
+		done <- claim()
 	}()
 
 	select {
 	case result := <-done:
-		require.FailNow(t, "the claim did not wait for the one that holds the event", "%+v", result)
+		require.FailNow(t, failure, "%+v", result)
 	case <-time.After(blockedWait):
 	}
 	return done
