@@ -49,7 +49,10 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	// Declare both queues up front, since publishing to a missing queue fails.
 	deadLetterErr := declareQueue(forDeadLetters(config), topic+".dead")
 	topicErr := subscriber.SubscribeInitialize(topic)
-	return publisher, subscriber, errors.Join(deadLetterErr, topicErr)
+	if err := errors.Join(deadLetterErr, topicErr); err != nil {
+		return nil, nil, err
+	}
+	return publisher, subscriber, nil
 }
 
 // orderID returns an event's ordering key. Events for the same order are processed in sequence,

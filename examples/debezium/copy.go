@@ -12,7 +12,8 @@ import (
 )
 
 // tables creates the copy and the counts, plus the bookkeeping needed for TRUNCATEs and primary key
-// changes that arrive out of order.
+// changes that arrive out of order. The columns log, position and read_at locate a change in the
+// source database's history, as described at [isLater].
 const tables = `
 	create table if not exists seat_copy (id bigint primary key, guest text);
 	create table if not exists seat_changes (id bigint primary key, n int not null);

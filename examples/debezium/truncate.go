@@ -33,6 +33,8 @@ func truncate(ctx context.Context, tx pgx.Tx, c change) error {
 		return err
 	}
 
+	// The CTEs record the TRUNCATE and drop the bookkeeping for earlier changes. The main statement
+	// keeps only the seats that were written later.
 	const query = `
 		with noted as (insert into seat_truncated values (@log, @position, @read_at)),
 			unused as (delete from seat_moving where lsn < @position),
@@ -72,11 +74,17 @@ func positionArgs(c change) pgx.NamedArgs {
 
 // logPosition returns a change's position in its log as a single number.
 func logPosition(s source) int64 {
-	// MySQL numbers its log files, as in binlog.000007. PostgreSQL changes don't name a file.
-	suffix := s.File[strings.LastIndex(s.File, ".")+1:]
-	fileNumber, err := strconv.ParseInt(suffix, 10, 64)
-	if err != nil {
+	fileNumber, isBinlog := binlogNumber(s.File)
+	if !isBinlog {
 		return s.LSN
 	}
-	return fileNumber<<binlogOffsetBits + s.Pos
+	return (fileNumber << binlogOffsetBits) + s.Pos
+}
+
+// binlogNumber returns the number in the name of a MySQL log file, such as binlog.000007. It
+// reports false for a PostgreSQL change, which doesn't name a file.
+func binlogNumber(file string) (int64, bool) {
+	suffix := file[strings.LastIndex(file, ".")+1:]
+	number, err := strconv.ParseInt(suffix, 10, 64)
+	return number, err == nil
 }

@@ -39,7 +39,10 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 		Unmarshaler:   kafka.DefaultMarshaler{},
 		ConsumerGroup: "shipping-" + topic,
 	}, concurrency, logger)
-	return publisher, subscriber, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return publisher, subscriber, nil
 }
 
 // orderID returns an event's record key. Events for the same order are processed in sequence, while

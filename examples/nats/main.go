@@ -45,7 +45,10 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	}
 
 	subscriber, err := newNATSSubscriber(js, url, topic, "shipping", logger)
-	return publisher, subscriber, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return publisher, subscriber, nil
 }
 
 // newNATSSubscriber returns the subscriber for one handler. All instances of the handler share the consumer.

@@ -32,8 +32,11 @@ const (
 func startOrderFeed(ctx context.Context, router *message.Router) *gochannel.GoChannel {
 	broker := gochannel.NewGoChannel(gochannel.Config{BlockPublishUntilSubscriberAck: true}, watermill.NopLogger{})
 	go func() {
-		<-router.Running()
-		publishOrders(ctx, broker)
+		select {
+		case <-router.Running():
+			publishOrders(ctx, broker)
+		case <-ctx.Done():
+		}
 	}()
 	return broker
 }

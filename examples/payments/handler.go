@@ -18,6 +18,9 @@ const (
 	// repeatWindow is how long a call may be repeated if its outcome is unknown. For charges, it
 	// mustn't be longer than the provider remembers idempotency keys.
 	repeatWindow = 24 * time.Hour
+
+	// crashingOrder makes each handler simulate one crash between the call and the commit.
+	crashingOrder = "O-5"
 )
 
 // providerCall is a call to the provider that takes an order ID and returns a receipt.
@@ -30,7 +33,7 @@ type receipt struct {
 // captureCall returns the call that charges an order. It's only safe to repeat if the provider can
 // recognize the repeat by its idempotency key.
 func (s *shop) captureCall() providerCall {
-	call := providerCall{Name: "capture", Do: s.post("/charge/"), Timeout: callTimeout}
+	call := providerCall{Name: "capture", Do: s.post(chargePath), Timeout: callTimeout}
 	if s.sendsKeys {
 		call.Repeat = repeatWindow
 	}
@@ -40,7 +43,7 @@ func (s *shop) captureCall() providerCall {
 // confirmCall returns the call that sends the confirmation email. It allows repeats even without
 // idempotency keys, so a lost response can lead to a duplicate email.
 func (s *shop) confirmCall() providerCall {
-	return providerCall{Name: "confirm", Do: s.post("/mail/"), Timeout: callTimeout, Repeat: repeatWindow}
+	return providerCall{Name: "confirm", Do: s.post(mailPath), Timeout: callTimeout, Repeat: repeatWindow}
 }
 
 // handler returns a handler that makes the call for each order and stores the receipt.
@@ -51,18 +54,17 @@ func (s *shop) handler(db *sql.DB, call providerCall) message.NoPublishHandlerFu
 		ctx := msg.Context()
 		order := string(msg.Payload)
 
-		receipt, err := s.callProvider(ctx, call, order)
+		response, err := s.callProvider(ctx, call, order)
 		if err != nil {
 			return err
 		}
 
 		const insertReceipt = "insert into receipt values (?, ?, ?) on conflict do nothing"
-		if _, err := db.ExecContext(ctx, insertReceipt, call.Name, order, receipt.ID); err != nil {
+		if _, err := db.ExecContext(ctx, insertReceipt, call.Name, order, response.ID); err != nil {
 			return err
 		}
 
-		// Simulate one crash between the call and the commit.
-		if order == "O-5" && !hasCrashed {
+		if order == crashingOrder && !hasCrashed {
 			hasCrashed = true
 			return errors.New("crash")
 		}

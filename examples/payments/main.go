@@ -19,8 +19,8 @@ import (
 // IDs.
 var events = []string{"O-0", "O-1", "O-2", "O-3", "O-4", "O-5", "O-6", "O-7", "O-7", "O-8", "O-9"}
 
-// orders is the number of distinct orders in events.
-const orders = 10
+// orderCount is the number of distinct orders in events.
+const orderCount = 10
 
 func main() {
 	isProviderProcess := len(os.Args) > 1 && os.Args[1] == "provider"
@@ -44,7 +44,7 @@ func compare(out io.Writer, start providerStarter) error {
 
 	const row = "%-17s %14v %11v %20v\n"
 	fmt.Fprintf(out, row, "", plain.name, once.name, keyed.name)
-	fmt.Fprintf(out, row, "orders", orders, orders, orders)
+	fmt.Fprintf(out, row, "orders", orderCount, orderCount, orderCount)
 	fmt.Fprintf(out, row, "deliveries", len(events), len(events), len(events))
 	fmt.Fprintf(out, row, "charges", plain.charges, once.charges, keyed.charges)
 	fmt.Fprintf(out, row, "double charges", plain.doubleCharges, once.doubleCharges, keyed.doubleCharges)
@@ -58,8 +58,8 @@ func runConcurrently(start providerStarter, shops ...*shop) error {
 	errs := make([]error, len(shops))
 
 	var running sync.WaitGroup
-	for i, shop := range shops {
-		running.Go(func() { errs[i] = shop.run(start) })
+	for i, s := range shops {
+		running.Go(func() { errs[i] = s.run(start) })
 	}
 	running.Wait()
 

@@ -38,7 +38,11 @@ func startProvider(ctx context.Context) (url string, stop func() error, err erro
 	}
 
 	address, err := bufio.NewReader(stdout).ReadString('\n')
-	return "http://" + strings.TrimSpace(address), stop, err
+	if err != nil {
+		_ = stop() // The failed read is the error to report.
+		return "", nil, err
+	}
+	return "http://" + strings.TrimSpace(address), stop, nil
 }
 
 // serveProvider runs in the child process. It prints the provider's address for the parent to read,

@@ -6,6 +6,13 @@ import (
 	"sync"
 )
 
+// These are the provider's endpoints. An order ID follows chargePath and mailPath.
+const (
+	chargePath   = "/charge/"
+	mailPath     = "/mail/"
+	executedPath = "/made"
+)
+
 // fault is a way in which a request to the provider can go wrong.
 type fault int
 
@@ -19,11 +26,11 @@ const (
 
 // faults says what goes wrong with the first request for each path. Later requests succeed.
 var faults = map[string]fault{
-	"/charge/O-1": serverError,
-	"/charge/O-2": lostResponse,
-	"/charge/O-3": timeout,
-	"/charge/O-4": lostRequest,
-	"/mail/O-6":   lostResponse,
+	chargePath + "O-1": serverError,
+	chargePath + "O-2": lostResponse,
+	chargePath + "O-3": timeout,
+	chargePath + "O-4": lostRequest,
+	mailPath + "O-6":   lostResponse,
 }
 
 // provider simulates an unreliable service that takes payments and sends emails.
@@ -47,18 +54,18 @@ func newProvider() *provider {
 
 // ServeHTTP implements [http.Handler].
 func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path == "/made" {
+	if r.URL.Path == executedPath {
 		p.serveExecuted(w)
 		return
 	}
 
 	// With every fault but one, the request takes effect even though the caller gets an error.
-	fault := p.takeFault(r.URL.Path)
-	if fault != lostRequest {
+	injected := p.takeFault(r.URL.Path)
+	if injected != lostRequest {
 		p.execute(r.URL.Path, r.Header.Get("Idempotency-Key"))
 	}
 
-	switch fault {
+	switch injected {
 	case noFault:
 		w.WriteHeader(http.StatusOK)
 	case serverError:

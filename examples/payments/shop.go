@@ -92,18 +92,26 @@ func (s *shop) processEvents(ctx context.Context, store *sqlstore.Store) error {
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- router.Run(ctx) }()
-	<-router.Running()
+	select {
+	case <-router.Running():
+	case err := <-stopped:
+		return err
+	}
 
+	publishErr := publishEvents(broker)
+	closeErr := router.Close()
+	runErr := <-stopped
+	return errors.Join(publishErr, closeErr, runErr)
+}
+
+func publishEvents(publisher message.Publisher) error {
 	for _, order := range events {
 		msg := message.NewMessage(watermill.NewUUID(), []byte(order))
-		if err := broker.Publish("orders", msg); err != nil {
+		if err := publisher.Publish("orders", msg); err != nil {
 			return err
 		}
 	}
-
-	closeErr := router.Close()
-	runErr := <-stopped
-	return errors.Join(closeErr, runErr)
+	return nil
 }
 
 func (s *shop) newRouter(store *sqlstore.Store, broker *gochannel.GoChannel) (*message.Router, error) {
@@ -130,17 +138,14 @@ func (s *shop) newRouter(store *sqlstore.Store, broker *gochannel.GoChannel) (*m
 
 // recordResults asks the store which charges are uncertain, and the provider what it actually did.
 func (s *shop) recordResults(ctx context.Context, store *sqlstore.Store) error {
-	const (
-		anyAge = 0
-		limit  = orders
-	)
-	openCalls, err := store.OpenCalls(ctx, "capture", anyAge, limit)
+	const anyAge = 0
+	openCalls, err := store.OpenCalls(ctx, "capture", anyAge, orderCount)
 	if err != nil {
 		return err
 	}
 	s.uncertainCharges = len(openCalls)
 
-	executed, err := s.fetchExecuted()
+	executed, err := s.fetchExecuted(ctx)
 	if err != nil {
 		return err
 	}
@@ -148,21 +153,26 @@ func (s *shop) recordResults(ctx context.Context, store *sqlstore.Store) error {
 	chargedOrders := 0
 	for path, times := range executed {
 		switch {
-		case strings.HasPrefix(path, "/charge/"):
+		case strings.HasPrefix(path, chargePath):
 			chargedOrders++
 			s.charges += times
-		case strings.HasPrefix(path, "/mail/"):
+		case strings.HasPrefix(path, mailPath):
 			s.mails += times
 		}
 	}
 	s.doubleCharges = s.charges - chargedOrders
-	s.missingCharges = orders - chargedOrders
+	s.missingCharges = orderCount - chargedOrders
 	return nil
 }
 
 // fetchExecuted returns how many requests the provider has executed for each path.
-func (s *shop) fetchExecuted() (map[string]int, error) {
-	res, err := http.Get(s.providerURL + "/made")
+func (s *shop) fetchExecuted(ctx context.Context) (map[string]int, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.providerURL+executedPath, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,10 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	}
 
 	subscriber, err := newRedisSubscriber(url, topic, "shipping", logger)
-	return publisher, subscriber, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return publisher, subscriber, nil
 }
 
 // newRedisSubscriber returns the subscriber for one handler. All instances of the handler share the group.

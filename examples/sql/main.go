@@ -45,5 +45,8 @@ func connect(topic string, logger watermill.LoggerAdapter) (message.Publisher, m
 	// Create the tables for both topics before anything is published.
 	topicErr := subscriber.SubscribeInitialize(topic)
 	deadLetterErr := subscriber.SubscribeInitialize(topic + ".dead")
-	return publisher, subscriber, errors.Join(topicErr, deadLetterErr)
+	if err := errors.Join(topicErr, deadLetterErr); err != nil {
+		return nil, nil, err
+	}
+	return publisher, subscriber, nil
 }
