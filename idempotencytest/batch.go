@@ -97,7 +97,11 @@ type batchTest struct {
 
 // test checks the batch, first without failures and then with a crash after each statement.
 func (b *batchTest) test() *finding {
-	want := b.playReference()
+	want := b.playPair(oneByOne, scenario{})
+	if b.isCopySkipped(want) {
+		want = b.replaceSkippedCopy(want)
+	}
+
 	if !b.hasProcessedBoth(want) {
 		b.logNotTried(b.description(), "the second event fails even without a batch")
 		return nil
@@ -137,18 +141,19 @@ func (b *batchTest) test() *finding {
 	return b.testCrashes(want, got)
 }
 
-// playReference processes the events one by one. If the second is a copy that gets skipped as a
-// duplicate, playReference replaces it in b.pair with other copies until one counts as a new event.
-func (b *batchTest) playReference() *run {
-	want := b.playPair(oneByOne, scenario{})
+// isCopySkipped reports whether the second event is a copy that the run skipped as a duplicate.
+func (b *batchTest) isCopySkipped(r *run) bool {
+	handled := r.handledAlone[b.kind]
+	return b.pair.isCopy && len(handled) > 0 && !hasTwoForOneHandler(handled)
+}
 
-	handled := want.handledAlone[b.kind]
-	isCopySkipped := b.pair.isCopy && len(handled) > 0 && !hasTwoForOneHandler(handled)
-	if !isCopySkipped {
-		return want
-	}
+// replaceSkippedCopy tries other copies as the pair's second event until one counts as a new event.
+// It returns the run without a batch for the pair that it ends up with.
+func (b *batchTest) replaceSkippedCopy(skipped *run) *run {
+	eventID := skipped.handledAlone[b.kind][0].EventID
 
-	for _, guess := range guessCopiesWithNewID(b.pair.first, handled[0].EventID) {
+	want := skipped
+	for _, guess := range guessCopiesWithNewID(b.pair.first, eventID) {
 		b.pair.second = guess
 		want = b.playPair(oneByOne, scenario{})
 		if hasTwoForOneHandler(want.handledAlone[b.kind]) && b.hasProcessedBoth(want) {

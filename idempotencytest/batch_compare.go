@@ -55,7 +55,7 @@ func (b *batchTest) confirmOrdered(want, got *run) []difference {
 // confirmUnordered accepts a batch that matches the events in either order.
 func (b *batchTest) confirmUnordered(want, got *run) (diffs []difference, needsOrderingKey bool) {
 	opposite := b.reversed().playPair(oneByOne, scenario{})
-	if b.sameOutcome(want, got) || b.sameOutcome(opposite, got) {
+	if b.sameOutcome(opposite, got) {
 		return nil, false
 	}
 

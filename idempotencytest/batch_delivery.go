@@ -43,28 +43,8 @@ func (b *batchTest) playPair(mode deliveryMode, sc scenario) *run {
 	}
 
 	r.statements = firstRecorder.recorded()
-	r.tables = b.readTables()
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	r.published = append(r.published, r.tables.outboxMessages()...)
-	r.tables.addOutput(r.published, r.effects)
+	r.finishWithOutput(b.readTables())
 	return r
-}
-
-// resetForBatchTest forgets the handler calls for the events that precede the pair.
-func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	r.scenario = sc
-	r.kindUnderTest = kind
-
-	r.handled = nil
-	clear(r.handledAlone)
-	r.handlerErrors = nil
-	r.pendingCallError = ""
 }
 
 // sendPair sends both events to one subscription. The second goes out as soon as the first is

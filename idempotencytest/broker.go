@@ -7,10 +7,6 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 )
 
-// poisonReasonMetadata is the metadata key under which Watermill's PoisonQueue stores the handler's
-// error.
-const poisonReasonMetadata = "reason_poisoned"
-
 var errCrashed = errors.New("idempotencytest: this process has crashed")
 
 // broker implements [Service.Broker]. Its two sides aren't connected: subscribers receive only the
@@ -37,25 +33,9 @@ func (b broker) Publish(topic string, messages ...*message.Message) error {
 	if b.service.hasCrashed() {
 		return errCrashed
 	}
+
 	duringEventTx := b.service.recorder.hasOpenEventTx()
-
-	r := b.service.run
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	for _, msg := range messages {
-		if reason := msg.Metadata.Get(poisonReasonMetadata); reason != "" {
-			r.handlerReturns++
-			r.handlerErrors = append(r.handlerErrors, reason)
-		}
-
-		r.published = append(r.published, publishedMessage{
-			topic:         topic,
-			uuid:          msg.UUID,
-			payload:       string(msg.Payload),
-			duringEventTx: duringEventTx,
-		})
-	}
+	b.service.run.recordPublished(topic, messages, duringEventTx)
 	return nil
 }
 

@@ -51,11 +51,9 @@ func (s *Service) deliver(event *message.Message) reply {
 	}
 
 	for _, sub := range subscriptions {
-		// A forwarder may publish an earlier handler's messages while this handler's transaction is
-		// open. Remember those messages, or they'd be reported as published before their commit.
 		isBaseline := s.test.baseline == nil
 		if isBaseline {
-			s.run.seenInOutbox = append(s.run.seenInOutbox, s.test.readTables().outboxMessages()...)
+			s.rememberOutbox()
 		}
 
 		// When a race pauses a batch handler, the probe lets the other event start at once instead
@@ -66,6 +64,14 @@ func (s *Service) deliver(event *message.Message) reply {
 		}
 	}
 	return acked
+}
+
+// rememberOutbox notes the messages that earlier handlers have committed to an outbox. A forwarder
+// may publish them while the next handler's transaction is open, and they mustn't be reported as
+// published before their commit.
+func (s *Service) rememberOutbox() {
+	waiting := s.test.readTables().outboxMessages()
+	s.run.seenInOutbox = append(s.run.seenInOutbox, waiting...)
 }
 
 // subscriptionsFor returns the subscriptions to the event's topic, or all of them if the user

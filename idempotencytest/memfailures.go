@@ -79,8 +79,8 @@ func (s *MemStore) upsertFailureLocked(e idempotency.FailedEvent) {
 	s.failures = slices.Insert(s.failures, 0, e)
 }
 
-// trimFailuresLocked drops a subscriber's oldest failures until at most [failurelog.MaxEntries] entries
-// are left. As in the SQL stores, one of those entries counts the dropped failures.
+// trimFailuresLocked drops a subscriber's oldest failures until at most [failurelog.MaxEntries]
+// entries are left. As in the SQL stores, one of those entries counts the dropped failures.
 func (s *MemStore) trimFailuresLocked(subscriberID string) {
 	for {
 		var count, oldest int

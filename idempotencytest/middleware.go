@@ -6,7 +6,6 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
-	"github.com/watermill-idempotency/idempotency"
 	"github.com/watermill-idempotency/idempotency/internal/core/batch"
 	"github.com/watermill-idempotency/idempotency/internal/core/handlerctx"
 )
@@ -33,10 +32,7 @@ func (s *Service) recordMiddlewareErrors(next message.HandlerFunc) message.Handl
 	return func(msg *message.Message) ([]*message.Message, error) {
 		produced, err := next(msg)
 		if err != nil && !s.hasCrashed() {
-			s.run.mu.Lock()
-			defer s.run.mu.Unlock()
-
-			s.run.middlewareError = err.Error()
+			s.run.recordMiddlewareError(err)
 		}
 		return produced, err
 	}
@@ -46,10 +42,7 @@ func (s *Service) recordMiddlewareErrors(next message.HandlerFunc) message.Handl
 // [batchTest] isn't testing, so that those handlers get their events one by one.
 func (s *Service) batchOnlyKindUnderTest(next message.HandlerFunc) message.HandlerFunc {
 	return func(msg *message.Message) ([]*message.Message, error) {
-		s.run.mu.Lock()
-		kind := s.run.kindUnderTest
-		s.run.mu.Unlock()
-
+		kind := s.run.batchKindUnderTest()
 		if kind != noBatches && batchKindOf(msg) != kind {
 			msg.SetContext(batch.WithProbe(msg.Context(), nil))
 		}
@@ -64,7 +57,7 @@ func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
 		// Skip a handler that's deliberately left out of Install. It has no guarantee to test, and
 		// would repeat its work on every redelivery.
 		if handlerctx.HasScope(msg.Context(), handlerctx.LeftOut) {
-			s.recordLeftOutHandler(msg)
+			s.run.recordLeftOutHandler(message.HandlerNameFromCtx(msg.Context()))
 			return nil, nil
 		}
 
@@ -89,13 +82,6 @@ func (s *Service) observeHandler(next message.HandlerFunc) message.HandlerFunc {
 	}
 }
 
-func (s *Service) recordLeftOutHandler(msg *message.Message) {
-	s.run.mu.Lock()
-	defer s.run.mu.Unlock()
-
-	s.run.leftOutHandlers = append(s.run.leftOutHandlers, message.HandlerNameFromCtx(msg.Context()))
-}
-
 // simulateShutdown cancels the message as a closing subscriber would. It also gives msg an already
 // canceled context, since the middleware wouldn't cancel the handler's until the grace period is
 // over.
@@ -110,13 +96,7 @@ func (s *Service) simulateShutdown(msg *message.Message) {
 // observeBatch takes the place of [Service.observeHandler] for a batch, which doesn't pass through
 // middleware.
 func (s *Service) observeBatch(msgs []*message.Message, handle func() error) error {
-	s.run.mu.Lock()
-	for _, msg := range msgs {
-		key, _ := idempotency.KeyFromContext(msg.Context())
-		s.run.handledInBatch = append(s.run.handledInBatch, key)
-	}
-	s.run.mu.Unlock()
-
+	s.run.recordBatch(msgs)
 	return s.callHandler(handle)
 }
 

@@ -2,26 +2,17 @@ package idempotencytest
 
 import (
 	"slices"
-	"strings"
-	"sync"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/watermill-idempotency/idempotency"
-	"github.com/watermill-idempotency/idempotency/internal/core/calls"
-	"github.com/watermill-idempotency/idempotency/internal/core/wait"
-)
-
-// The middleware may keep retrying a failing handler, so a run gives up at either of these limits
-// instead of waiting for [replyTimeout].
-const (
-	maxConsecutiveEqualErrors = 3
-	maxHandlerErrors          = 20
 )
 
 // run records the outcome of playing one [scenario]. It covers everything from the first delivery
 // to the last, so it spans several instances of the service if one crashes.
 type run struct {
+	*observations
+
 	scenario scenario
 
 	// tables is the state of the database at the end of the run.
@@ -52,55 +43,6 @@ type run struct {
 	// seenInOutbox lists the messages that were waiting in an outbox before a delivery. It's only
 	// filled for the baseline.
 	seenInOutbox []publishedMessage
-
-	// mu guards the remaining fields while the service's goroutines are using them.
-	mu sync.Mutex
-
-	published  []publishedMessage
-	effects    []string
-	effectKeys map[string]bool
-
-	// handled lists the events that handlers received outside a batch, in order and without
-	// retries.
-	handled []idempotency.Key
-
-	// handledAlone has the same keys as handled, grouped by the kind of handler.
-	handledAlone map[batchKind][]idempotency.Key
-
-	// handledInBatch lists the events that handlers received as part of a batch.
-	handledInBatch []idempotency.Key
-
-	// kindUnderTest is the kind of handler that a [batchTest] is testing. It's noBatches in all
-	// other runs.
-	kindUnderTest batchKind
-
-	// hasUnprotectedHandler is true if a handler ran without the middleware.
-	hasUnprotectedHandler bool
-
-	// leftOutHandlers names the handlers that got an event but were deliberately left out of
-	// Install.
-	leftOutHandlers []string
-
-	// handlerReturns counts the handler calls that have returned, plus the events that a
-	// PoisonQueue has taken.
-	handlerReturns int
-
-	// handlerErrors describes each failed attempt and each event that a PoisonQueue has taken.
-	handlerErrors []string
-
-	// pendingCallError is the last error that Call.Once used to request an external call. That's
-	// not a failure, so it isn't in handlerErrors.
-	pendingCallError string
-
-	// middlewareError is the last error that the middleware returned, possibly without running the
-	// handler.
-	middlewareError string
-
-	// swallowed is the last SQL error after which a handler still returned nil.
-	swallowed sqlFailure
-
-	// gaveUp is closed when a handler has failed too often.
-	gaveUp chan struct{}
 }
 
 // rollback holds the state of the database on either side of an attempt that a crash rolled back.
@@ -111,11 +53,7 @@ type rollback struct {
 }
 
 func newRun() *run {
-	return &run{
-		effectKeys:   make(map[string]bool),
-		handledAlone: make(map[batchKind][]idempotency.Key),
-		gaveUp:       make(chan struct{}),
-	}
+	return &run{observations: newObservations()}
 }
 
 // handlerStarted records that a handler is about to process msg outside a batch, and reports
@@ -139,49 +77,6 @@ func (r *run) handlerStarted(msg *message.Message) bool {
 	return len(r.handled) == r.scenario.shutdownAt
 }
 
-// handlerReturned records a handler's result, and gives up on the run if the handler keeps failing.
-func (r *run) handlerReturned(err error, failure sqlFailure) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	r.handlerReturns++
-	if err == nil && failure.statement == nil {
-		return
-	}
-
-	switch {
-	case err == nil:
-		r.swallowed = failure
-		r.handlerErrors = append(r.handlerErrors, explainSwallowedError(failure.statement))
-	case isPendingCall(err.Error()):
-		r.pendingCallError = err.Error()
-	default:
-		r.handlerErrors = append(r.handlerErrors, err.Error())
-	}
-
-	if hasFailedTooOften(r.handlerErrors) && !wait.IsClosed(r.gaveUp) {
-		close(r.gaveUp)
-	}
-}
-
-// isPendingCall recognizes [calls.ErrPending] by its text, because a handler may wrap it with %v.
-func isPendingCall(errorText string) bool {
-	return strings.Contains(errorText, calls.ErrPending.Error())
-}
-
-func hasFailedTooOften(errs []string) bool {
-	if len(errs) >= maxHandlerErrors {
-		return true
-	}
-	if len(errs) < maxConsecutiveEqualErrors {
-		return false
-	}
-
-	latest := errs[len(errs)-maxConsecutiveEqualErrors:]
-	hasChanged := slices.ContainsFunc(latest, func(text string) bool { return text != latest[0] })
-	return !hasChanged
-}
-
 // countOutboxAsPublished adds the messages that are still in an outbox to the published ones.
 func (r *run) countOutboxAsPublished() {
 	r.mu.Lock()
@@ -190,20 +85,29 @@ func (r *run) countOutboxAsPublished() {
 	r.published = append(r.published, r.tables.outboxMessages()...)
 }
 
-// handledKeys returns a copy of r.handled that's safe to use while the service is running.
-func (r *run) handledKeys() []idempotency.Key {
+// resetForBatchTest forgets the handler calls for the events that precede the pair.
+func (r *run) resetForBatchTest(kind batchKind, sc scenario) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	return slices.Clone(r.handled)
+	r.scenario = sc
+	r.kindUnderTest = kind
+
+	r.handled = nil
+	clear(r.handledAlone)
+	r.handlerErrors = nil
+	r.pendingCallError = ""
 }
 
-// hasHandlerReturned reports whether any handler has returned, or a PoisonQueue has taken an event.
-func (r *run) hasHandlerReturned() bool {
+// finishWithOutput stores the run's final tables, and adds the pseudo-tables for its published
+// topics and effects to them. Messages that are still in an outbox count as published.
+func (r *run) finishWithOutput(tables snapshot) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	return r.handlerReturns > 0
+	r.published = append(r.published, tables.outboxMessages()...)
+	tables.addOutput(r.published, r.effects)
+	r.tables = tables
 }
 
 // faultTargets returns the statements at which a later run can inject a fault.

@@ -2,6 +2,7 @@ package idempotencytest
 
 import (
 	"fmt"
+	"iter"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -38,26 +39,12 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		return nil
 	}
 
-	event := t.events[index]
-	copies := []*message.Message{copyWithNewID(event)}
 	var hasCopyFailed, hasReachedAllHandlers bool
-
-	for i := 0; i < len(copies); i++ {
-		race := raceTest{
-			crashTest: t,
-			pair:      eventPair{first: event, second: copies[i], index: index, isCopy: true},
-		}
-		serial := race.playSerially(sameIDs)
-
-		// A handler that skips the plain copy gets its event ID from somewhere else, so queue up
-		// some guesses.
-		if i == 0 && serial.duplicateID != "" {
-			copies = append(copies, guessCopiesWithNewID(event, serial.duplicateID)...)
-		}
+	for race, serial := range t.playCopiesSerially(index) {
 		if !serial.isSecondHandled {
 			continue
 		}
-		if serial.tables == nil {
+		if !serial.hasAckedBoth() {
 			hasCopyFailed = true
 			continue
 		}
@@ -77,6 +64,35 @@ func (t *crashTest) testRaceWithCopy(index int) *finding {
 		t.logNotTried(description, "Run cannot give a copy another event ID")
 	}
 	return nil
+}
+
+// playCopiesSerially pairs an event with each copy that's worth trying. It yields the race for each
+// pair, along with the result of processing the pair serially.
+func (t *crashTest) playCopiesSerially(index int) iter.Seq2[raceTest, serialResult] {
+	return func(yield func(raceTest, serialResult) bool) {
+		event := t.events[index]
+		race := raceTest{
+			crashTest: t,
+			pair:      eventPair{first: event, second: copyWithNewID(event), index: index, isCopy: true},
+		}
+
+		serial := race.playSerially(sameIDs)
+		if !yield(race, serial) {
+			return
+		}
+		if serial.duplicateID == "" {
+			return
+		}
+
+		// A handler that skips the plain copy gets its event ID from somewhere else.
+		for _, guess := range guessCopiesWithNewID(event, serial.duplicateID) {
+			race.pair.second = guess
+			guessed := race.playSerially(sameIDs)
+			if !yield(race, guessed) {
+				return
+			}
+		}
+	}
 }
 
 // handlerStatements returns the statements that the handlers sent for an event, along with the
@@ -111,9 +127,8 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 		pair:      eventPair{first: t.events[last], second: event, index: last},
 	}
 
-	// If either event wasn't acked, serial.tables is nil and so has no claims.
 	serial := race.playSerially(sameIDs)
-	if serial.tables.claimCount() <= t.baseline.tables.claimCount() {
+	if !serial.hasAckedBoth() || serial.tables.claimCount() <= t.baseline.tables.claimCount() {
 		return &finding{problem: "the event of RaceWith is never processed", cause: explainUnprocessedRaceEvent(serial)}
 	}
 	if f := race.testInterleavings(serial.run.handlerStatements(last), serial); f != nil {
@@ -122,7 +137,7 @@ func (t *crashTest) testRaceWithUserEvent(event *message.Message) *finding {
 
 	reversed := race.reversed()
 	reversedSerial := reversed.playSerially(sameIDs)
-	if reversedSerial.tables == nil {
+	if !reversedSerial.hasAckedBoth() {
 		t.logNotTried("the event of RaceWith first", reasonOppositeOrderFails)
 		return nil
 	}
@@ -198,11 +213,11 @@ func (r raceTest) diffFromBothOrders(inOrder, concurrent snapshot) (diffs []diff
 		return nil, true
 	}
 
-	opposite := r.reversed().playSerially(sameIDs).tables
-	if opposite == nil {
+	opposite := r.reversed().playSerially(sameIDs)
+	if !opposite.hasAckedBoth() {
 		return nil, false
 	}
-	if r.ignored.sameTables(opposite, concurrent) {
+	if r.ignored.sameTables(opposite.tables, concurrent) {
 		return nil, true
 	}
 
@@ -210,12 +225,12 @@ func (r raceTest) diffFromBothOrders(inOrder, concurrent snapshot) (diffs []diff
 	// writes, such as updated_at. Repeat both orders to find those.
 	waitForNextSecond(time.Now())
 	r.relearnColumns(inOrder)
-	r.reversed().relearnColumns(opposite)
+	r.reversed().relearnColumns(opposite.tables)
 
 	if r.ignored.sameTables(inOrder, concurrent) {
 		return nil, true
 	}
-	return r.ignored.diffTables(opposite, concurrent), true
+	return r.ignored.diffTables(opposite.tables, concurrent), true
 }
 
 // relearnColumns plays the events serially again, and ignores the columns that differ from the

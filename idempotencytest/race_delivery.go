@@ -39,6 +39,10 @@ type serialResult struct {
 	duration time.Duration
 }
 
+func (s serialResult) hasAckedBoth() bool {
+	return s.tables != nil
+}
+
 // playSerially delivers the second event after the first has been acked.
 func (r raceTest) playSerially(ids idMode) serialResult {
 	s := r.prepareForPair(r.pair, scenario{ids: ids})
@@ -65,7 +69,7 @@ func (r raceTest) playSerially(ids idMode) serialResult {
 		duration:        duration,
 	}
 	if secondReply == acked {
-		result.tables = r.readOutcome(s)
+		result.tables = r.finishRun(s)
 	}
 	return result
 }
@@ -120,7 +124,7 @@ func (r raceTest) playConcurrently(at position, serialDuration time.Duration) (t
 		return nil, "one of them was not processed; see the log of the service"
 	}
 
-	tables = r.readOutcome(s)
+	tables = r.finishRun(s)
 	if !isDoneOrBlocked {
 		return tables, "the second handler neither finished nor waited for the database"
 	}
@@ -142,23 +146,21 @@ func (r raceTest) waitUntilDoneOrBlocked(s *Service, replies <-chan reply, seria
 	})
 }
 
-// readOutcome waits for the service to finish, and returns the tables to compare. It also stores
+// finishRun waits for the service to finish, and returns the tables to compare. It also stores
 // them in the service's run, where a finding can look up the errors of parked events.
-func (r raceTest) readOutcome(s *Service) snapshot {
+func (r raceTest) finishRun(s *Service) snapshot {
 	s.recorder.waitUntilQuiet(r.quietPeriod)
 	tables := r.readTables()
 
-	s.run.mu.Lock()
-	defer s.run.mu.Unlock()
-
-	s.run.tables = tables
+	if r.pair.isCopy {
+		s.run.tables = tables
+		return tables
+	}
 
 	// Two different events can each leave a step to the other, such as shipping an order. The rows
 	// won't show that if the step only publishes a message, has an effect or fills an ignored
 	// column like shipped_at, so compare those too.
-	if !r.pair.isCopy {
-		tables[nullsPseudoTable] = singleColumnTable("column", r.ignoredByUser.nullColumns(tables))
-		tables.addOutput(append(tables.outboxMessages(), s.run.published...), s.run.effects)
-	}
+	tables[nullsPseudoTable] = singleColumnTable("column", r.ignoredByUser.nullColumns(tables))
+	s.run.finishWithOutput(tables)
 	return tables
 }

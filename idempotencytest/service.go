@@ -125,25 +125,13 @@ func (s *Service) Cleanup(fn func()) {
 // Run compares both the text and the order of effects, so leave out timestamps, random values and
 // generated IDs.
 func (s *Service) Effect(key, effect string) {
-	s.run.mu.Lock()
-	defer s.run.mu.Unlock()
-
-	isDuplicate := key != "" && s.run.effectKeys[key]
-	if s.hasCrashed() || isDuplicate {
-		return
-	}
-
-	s.run.effectKeys[key] = true
-	s.run.effects = append(s.run.effects, effect)
+	s.run.recordEffect(key, effect, s.crashed)
 }
 
 // Effects returns everything recorded with [Service.Effect]. Use it in a fake that needs to look up
 // earlier calls, for example to support [idempotency.Call.Find].
 func (s *Service) Effects() []string {
-	s.run.mu.Lock()
-	defer s.run.mu.Unlock()
-
-	return slices.Clone(s.run.effects)
+	return s.run.recordedEffects()
 }
 
 // MayDiffer tells [Run] to ignore data that can legitimately differ after a crash, such as an

@@ -1,0 +1,217 @@
+package idempotencytest
+
+import (
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/ThreeDotsLabs/watermill/message"
+
+	"github.com/watermill-idempotency/idempotency"
+	"github.com/watermill-idempotency/idempotency/internal/core/calls"
+	"github.com/watermill-idempotency/idempotency/internal/core/wait"
+)
+
+// The middleware may keep retrying a failing handler, so a run gives up at either of these limits
+// instead of waiting for [replyTimeout].
+const (
+	maxConsecutiveEqualErrors = 3
+	maxHandlerErrors          = 20
+)
+
+// poisonReasonMetadata is the metadata key under which Watermill's PoisonQueue stores the handler's
+// error.
+const poisonReasonMetadata = "reason_poisoned"
+
+// observations is the part of a [run] that the service's goroutines report as they work.
+type observations struct {
+	// mu guards the other fields while the service's goroutines are using them.
+	mu sync.Mutex
+
+	published  []publishedMessage
+	effects    []string
+	effectKeys map[string]bool
+
+	// handled lists the events that handlers received outside a batch, in order and without
+	// retries.
+	handled []idempotency.Key
+
+	// handledAlone has the same keys as handled, grouped by the kind of handler.
+	handledAlone map[batchKind][]idempotency.Key
+
+	// handledInBatch lists the events that handlers received as part of a batch.
+	handledInBatch []idempotency.Key
+
+	// kindUnderTest is the kind of handler that a [batchTest] is testing. It's noBatches in all
+	// other runs.
+	kindUnderTest batchKind
+
+	// hasUnprotectedHandler is true if a handler ran without the middleware.
+	hasUnprotectedHandler bool
+
+	// leftOutHandlers names the handlers that got an event but were deliberately left out of
+	// Install.
+	leftOutHandlers []string
+
+	// handlerReturns counts the handler calls that have returned, plus the events that a
+	// PoisonQueue has taken.
+	handlerReturns int
+
+	// handlerErrors describes each failed attempt and each event that a PoisonQueue has taken.
+	handlerErrors []string
+
+	// pendingCallError is the last error that Call.Once used to request an external call. That's
+	// not a failure, so it isn't in handlerErrors.
+	pendingCallError string
+
+	// middlewareError is the last error that the middleware returned, possibly without running the
+	// handler.
+	middlewareError string
+
+	// swallowed is the last SQL error after which a handler still returned nil.
+	swallowed sqlFailure
+
+	// gaveUp is closed when a handler has failed too often.
+	gaveUp chan struct{}
+}
+
+func newObservations() *observations {
+	return &observations{
+		effectKeys:   make(map[string]bool),
+		handledAlone: make(map[batchKind][]idempotency.Key),
+		gaveUp:       make(chan struct{}),
+	}
+}
+
+// handlerReturned records a handler's result, and gives up on the run if the handler keeps failing.
+func (o *observations) handlerReturned(err error, failure sqlFailure) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	o.handlerReturns++
+	if err == nil && failure.statement == nil {
+		return
+	}
+
+	switch {
+	case err == nil:
+		o.swallowed = failure
+		o.handlerErrors = append(o.handlerErrors, explainSwallowedError(failure.statement))
+	case isPendingCall(err.Error()):
+		o.pendingCallError = err.Error()
+	default:
+		o.handlerErrors = append(o.handlerErrors, err.Error())
+	}
+
+	if hasFailedTooOften(o.handlerErrors) && !wait.IsClosed(o.gaveUp) {
+		close(o.gaveUp)
+	}
+}
+
+// isPendingCall recognizes [calls.ErrPending] by its text, because a handler may wrap it with %v.
+func isPendingCall(errorText string) bool {
+	return strings.Contains(errorText, calls.ErrPending.Error())
+}
+
+func hasFailedTooOften(errs []string) bool {
+	if len(errs) >= maxHandlerErrors {
+		return true
+	}
+	if len(errs) < maxConsecutiveEqualErrors {
+		return false
+	}
+
+	latest := errs[len(errs)-maxConsecutiveEqualErrors:]
+	hasChanged := slices.ContainsFunc(latest, func(text string) bool { return text != latest[0] })
+	return !hasChanged
+}
+
+// handledKeys returns a copy of o.handled that's safe to use while the service is running.
+func (o *observations) handledKeys() []idempotency.Key {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	return slices.Clone(o.handled)
+}
+
+// hasHandlerReturned reports whether any handler has returned, or a PoisonQueue has taken an event.
+func (o *observations) hasHandlerReturned() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	return o.handlerReturns > 0
+}
+
+// recordPublished records messages that the service has sent to the broker. One from a PoisonQueue
+// also counts as a failed handler call.
+func (o *observations) recordPublished(topic string, messages []*message.Message, duringEventTx bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	for _, msg := range messages {
+		if reason := msg.Metadata.Get(poisonReasonMetadata); reason != "" {
+			o.handlerReturns++
+			o.handlerErrors = append(o.handlerErrors, reason)
+		}
+
+		o.published = append(o.published, publishedMessage{
+			topic:         topic,
+			uuid:          msg.UUID,
+			payload:       string(msg.Payload),
+			duringEventTx: duringEventTx,
+		})
+	}
+}
+
+func (o *observations) recordMiddlewareError(err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	o.middlewareError = err.Error()
+}
+
+func (o *observations) recordLeftOutHandler(name string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	o.leftOutHandlers = append(o.leftOutHandlers, name)
+}
+
+func (o *observations) recordBatch(msgs []*message.Message) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	for _, msg := range msgs {
+		key, _ := idempotency.KeyFromContext(msg.Context())
+		o.handledInBatch = append(o.handledInBatch, key)
+	}
+}
+
+// recordEffect records an effect, unless its key has been used before or the instance that caused
+// it has crashed.
+func (o *observations) recordEffect(key, effect string, instanceCrashed <-chan struct{}) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	isDuplicate := key != "" && o.effectKeys[key]
+	if wait.IsClosed(instanceCrashed) || isDuplicate {
+		return
+	}
+
+	o.effectKeys[key] = true
+	o.effects = append(o.effects, effect)
+}
+
+func (o *observations) recordedEffects() []string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	return slices.Clone(o.effects)
+}
+
+func (o *observations) batchKindUnderTest() batchKind {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	return o.kindUnderTest
+}
