@@ -63,6 +63,14 @@ const (
 	advancedIDs
 )
 
+// These are the numbers of IDs that each database skips for [advancedIDs]. They must exceed
+// [counterStepLimit].
+const (
+	pgAdvancedIDStep     = 1_000_000
+	mysqlAdvancedIDStep  = 2000
+	sqliteAdvancedIDStep = 1_000_000
+)
+
 // openDatabase returns an empty database on the server that was passed to [Run].
 func openDatabase(tb testing.TB, server string) (database, error) {
 	tb.Helper()

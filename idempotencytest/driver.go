@@ -66,7 +66,6 @@ func (p *proxyDriver) addInstance(id string, rec *recorder, injectedErr, closedE
 		recorder:    rec,
 		injectedErr: injectedErr,
 		closedErr:   closedErr,
-		conns:       make(map[*driverConn]bool),
 	}
 	p.instances.Store(id, instance)
 	return instance
@@ -104,7 +103,7 @@ type instanceConns struct {
 	// mu guards lastConnID and conns.
 	mu         sync.Mutex
 	lastConnID int
-	conns      map[*driverConn]bool
+	conns      []*driverConn
 }
 
 // connect wraps the real connection that open returns, unless the instance has crashed or stopped.
@@ -123,7 +122,7 @@ func (ic *instanceConns) connect(open func() (driver.Conn, error)) (driver.Conn,
 
 	ic.lastConnID++
 	conn := &driverConn{Conn: realConn, instance: ic, id: ic.lastConnID, status: txIdle}
-	ic.conns[conn] = true
+	ic.conns = append(ic.conns, conn)
 
 	ic.recorder.connOpened(conn.id)
 	ic.recorder.connReady(conn.id)
@@ -140,10 +139,10 @@ func (ic *instanceConns) close() {
 	// Close the connections concurrently, because one may be waiting for a database lock that
 	// another holds.
 	var closing sync.WaitGroup
-	for conn := range ic.conns {
+	for _, conn := range ic.conns {
 		closing.Go(func() { _ = conn.Close() })
 	}
 	closing.Wait()
 
-	clear(ic.conns)
+	ic.conns = nil
 }

@@ -27,6 +27,14 @@ type driverConn struct {
 	status   txStatus
 }
 
+var (
+	_ driver.ConnBeginTx        = (*driverConn)(nil)
+	_ driver.ConnPrepareContext = (*driverConn)(nil)
+	_ driver.ExecerContext      = (*driverConn)(nil)
+	_ driver.NamedValueChecker  = (*driverConn)(nil)
+	_ driver.QueryerContext     = (*driverConn)(nil)
+)
+
 // ExecContext implements [driver.ExecerContext]. If there are arguments, it has database/sql
 // prepare the statement instead.
 func (c *driverConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
@@ -83,7 +91,10 @@ func (c *driverConn) BeginTx(ctx context.Context, options driver.TxOptions) (dri
 		tx, err = c.Conn.(driver.ConnBeginTx).BeginTx(ctx, options)
 		return err
 	})
-	return driverTx{Tx: tx, conn: c}, err
+	if err != nil {
+		return nil, err
+	}
+	return driverTx{Tx: tx, conn: c}, nil
 }
 
 // Close implements [driver.Conn].
@@ -126,7 +137,10 @@ func (c *driverConn) interceptQuery(text string, execute func() (driver.Rows, er
 		rows.columns = rows.realRows.Columns()
 		return nil
 	})
-	return rows, err
+	if err != nil {
+		return nil, err
+	}
+	return rows, nil
 }
 
 // intercept reports a statement to the recorder and executes it, injecting the fault that the
@@ -203,6 +217,11 @@ type driverStmt struct {
 	query    string
 	numInput int
 }
+
+var (
+	_ driver.StmtExecContext  = (*driverStmt)(nil)
+	_ driver.StmtQueryContext = (*driverStmt)(nil)
+)
 
 // NumInput implements [driver.Stmt]. The value is cached, because the real driver would ask a
 // connection that a crash may have closed.

@@ -16,6 +16,15 @@ type driverRows struct {
 	columns  []string
 }
 
+var (
+	_ driver.RowsNextResultSet              = (*driverRows)(nil)
+	_ driver.RowsColumnTypeDatabaseTypeName = (*driverRows)(nil)
+	_ driver.RowsColumnTypeLength           = (*driverRows)(nil)
+	_ driver.RowsColumnTypeNullable         = (*driverRows)(nil)
+	_ driver.RowsColumnTypePrecisionScale   = (*driverRows)(nil)
+	_ driver.RowsColumnTypeScanType         = (*driverRows)(nil)
+)
+
 // useRows calls use with the real rows while holding the connection's lock. It does nothing if the
 // connection is closed or the rows don't implement T, so callers start out with the result for that
 // case.

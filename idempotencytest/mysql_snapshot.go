@@ -10,8 +10,8 @@ import (
 // it had already restored.
 const maxRestorePasses = 10
 
-// mysqlListTablesSQL returns the fields of a [mysqlTable] for each table, without generated
-// columns.
+// mysqlListTablesSQL returns each table's name, columns and auto-increment column, without
+// generated columns.
 const mysqlListTablesSQL = "select table_name, group_concat(concat('`', column_name, '`') " +
 	`order by ordinal_position),
 			max(if(extra = 'auto_increment', column_name, ''))
@@ -23,6 +23,9 @@ const mysqlListTablesSQL = "select table_name, group_concat(concat('`', column_n
 type mysqlTable struct {
 	name string
 
+	// backupName names the table that holds the saved rows.
+	backupName string
+
 	// columnList holds the quoted column names, separated by commas.
 	columnList string
 
@@ -30,11 +33,16 @@ type mysqlTable struct {
 	autoIncrementColumn string
 }
 
-// save copies each table to a backup table, which is named after its index in m.tables.
+func (t mysqlTable) columnNames() []string {
+	return strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
+}
+
+// save copies each table to its backup table.
 func (m *mysql) save() error {
 	err := forEachRow(m.db, mysqlListTablesSQL, func(_ []string, row []any) {
 		m.tables = append(m.tables, mysqlTable{
 			name:                encodeValue(row[0]),
+			backupName:          fmt.Sprintf("idempotencytest_%d", len(m.tables)),
 			columnList:          encodeValue(row[1]),
 			autoIncrementColumn: encodeValue(row[2]),
 		})
@@ -43,10 +51,10 @@ func (m *mysql) save() error {
 		return err
 	}
 
-	for i, t := range m.tables {
-		create := fmt.Sprintf("create table idempotencytest_%d like `%s`", i, t.name)
-		fill := fmt.Sprintf("insert into idempotencytest_%d (%s) select %s from `%s`",
-			i, t.columnList, t.columnList, t.name)
+	for _, t := range m.tables {
+		create := fmt.Sprintf("create table %s like `%s`", t.backupName, t.name)
+		fill := fmt.Sprintf("insert into %s (%s) select %s from `%s`",
+			t.backupName, t.columnList, t.columnList, t.name)
 		if err := m.exec(create, fill); err != nil {
 			return err
 		}
@@ -107,13 +115,13 @@ func (m *mysql) restoreChangedTables() (int, error) {
 	}
 
 	restored := 0
-	for i, t := range m.tables {
+	for _, t := range m.tables {
 		if current[t.name].rows == m.saved[t.name].rows {
 			continue
 		}
 
-		refill := fmt.Sprintf("insert into `%s` (%s) select %s from idempotencytest_%d",
-			t.name, t.columnList, t.columnList, i)
+		refill := fmt.Sprintf("insert into `%s` (%s) select %s from %s",
+			t.name, t.columnList, t.columnList, t.backupName)
 		if err := m.exec("delete from `"+t.name+"`", refill); err != nil {
 			return 0, err
 		}
@@ -130,8 +138,8 @@ func (m *mysql) resetAutoIncrement(ids idMode) error {
 			continue
 		}
 
-		query := fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, 2000, 0) from `%s`",
-			t.autoIncrementColumn, ids == advancedIDs, t.name)
+		query := fmt.Sprintf("select coalesce(max(`%s`), 0) + if(%t, %d, 0) from `%s`",
+			t.autoIncrementColumn, ids == advancedIDs, mysqlAdvancedIDStep, t.name)
 		values, err := queryColumn(m.db, query)
 		if err != nil {
 			return err
@@ -154,8 +162,7 @@ func (m *mysql) read() (snapshot, error) {
 			return nil, err
 		}
 
-		columns := strings.Split(strings.ReplaceAll(t.columnList, "`", ""), ",")
-		tables[t.name] = table{columns: columns, rows: result.rows}
+		tables[t.name] = table{columns: t.columnNames(), rows: result.rows}
 	}
 	return tables, nil
 }

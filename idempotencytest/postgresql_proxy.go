@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -24,9 +23,8 @@ type pgProxy struct {
 	config   *pgconn.Config
 	recorder *recorder
 
-	ctx        context.Context //nolint:containedctx // Canceling it closes all connections.
-	cancel     context.CancelFunc
-	goroutines sync.WaitGroup
+	ctx    context.Context //nolint:containedctx // Canceling it closes all connections.
+	cancel context.CancelFunc
 }
 
 func startPGProxy(config *pgconn.Config, rec *recorder) (*pgProxy, error) {
@@ -37,7 +35,7 @@ func startPGProxy(config *pgconn.Config, rec *recorder) (*pgProxy, error) {
 
 	p := &pgProxy{listener: listener, config: config, recorder: rec}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	p.goroutines.Go(p.acceptLoop)
+	go p.acceptLoop()
 	return p, nil
 }
 
@@ -54,7 +52,7 @@ func (p *pgProxy) acceptLoop() {
 		if err != nil {
 			return
 		}
-		p.goroutines.Go(func() { p.serve(connID, client) })
+		go p.serve(connID, client)
 	}
 }
 

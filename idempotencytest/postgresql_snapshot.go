@@ -2,13 +2,11 @@ package idempotencytest
 
 import (
 	"bytes"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 )
-
-// pgAdvancedIDStep is how far sequences skip ahead for [advancedIDs].
-const pgAdvancedIDStep = "1000000"
 
 // pgTable is a row of [pgListTablesSQL]. Its fields are exported so that pgx can scan into them.
 type pgTable struct {
@@ -33,7 +31,12 @@ func (p *postgresql) save() error {
 		return err
 	}
 
-	p.saved, err = p.read()
+	p.savedChecksums, err = p.checksums()
+	if err != nil {
+		return err
+	}
+
+	p.saved, err = p.readChanged(p.savedChecksums)
 	return err
 }
 
@@ -41,6 +44,7 @@ func (p *postgresql) save() error {
 // them all off with one setting. Other roles have to remove each one and put it back in the same
 // transaction.
 func (p *postgresql) buildTriggerSQL() error {
+	// Setting the default is harmless, and fails if the role lacks the privilege.
 	if _, err := p.conn.Exec(p.ctx, "set session_replication_role = default"); err != nil {
 		return p.conn.QueryRow(p.ctx, pgBuildTriggerSwitchesSQL).Scan(&p.disableTriggersSQL, &p.enableTriggersSQL)
 	}
@@ -49,7 +53,8 @@ func (p *postgresql) buildTriggerSQL() error {
 	return nil
 }
 
-// restore rewrites the tables that have changed, and resets the sequences.
+// restore rewrites the tables that have changed, and resets the sequences. An error ends the test,
+// which closes the connection and so rolls back the transaction.
 func (p *postgresql) restore(ids idMode) error {
 	if _, err := p.conn.Exec(p.ctx, pgTerminateSessionsSQL); err != nil {
 		return err
@@ -72,11 +77,11 @@ func (p *postgresql) restore(ids idMode) error {
 		}
 	}
 
-	step := "0"
+	step := 0
 	if ids == advancedIDs {
 		step = pgAdvancedIDStep
 	}
-	resetSequences := strings.ReplaceAll(p.resetSequencesSQL, "{step}", step)
+	resetSequences := strings.ReplaceAll(p.resetSequencesSQL, "{step}", strconv.Itoa(step))
 	return p.execScript(p.enableTriggersSQL + "; " + resetSequences + "; commit")
 }
 
@@ -95,18 +100,17 @@ func (p *postgresql) execScript(script string) error {
 	return p.conn.PgConn().Exec(p.ctx, script).Close()
 }
 
-// read downloads only the tables whose checksums have changed since save.
 func (p *postgresql) read() (snapshot, error) {
 	checksums, err := p.checksums()
 	if err != nil {
 		return nil, err
 	}
+	return p.readChanged(checksums)
+}
 
-	// The first call comes from save.
-	if p.savedChecksums == nil {
-		p.savedChecksums = checksums
-	}
-
+// readChanged returns all tables, but downloads only those that have no saved copy with the same
+// checksum.
+func (p *postgresql) readChanged(checksums []string) (snapshot, error) {
 	tables := make(snapshot)
 	for i, t := range p.tables {
 		if saved, ok := p.saved[t.Name]; ok && checksums[i] == p.savedChecksums[i] {

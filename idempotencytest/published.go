@@ -32,10 +32,7 @@ func (s snapshot) outboxMessages() []publishedMessage {
 			continue
 		}
 
-		// The column is "payload" on PostgreSQL and "envelope" elsewhere. The other index is -1.
-		column := max(slices.Index(t.columns, "payload"), slices.Index(t.columns, "envelope"))
-
-		for _, value := range t.sortedValues(column) {
+		for _, value := range t.sortedValues(envelopeColumn(t)) {
 			var envelope outboxEnvelope
 			if err := json.Unmarshal([]byte(decodeValue(value)), &envelope); err != nil {
 				continue
@@ -49,6 +46,12 @@ func (s snapshot) outboxMessages() []publishedMessage {
 		}
 	}
 	return messages
+}
+
+// envelopeColumn returns the index of the column that holds an outbox's messages. It's named
+// "payload" on PostgreSQL and "envelope" elsewhere.
+func envelopeColumn(outbox table) int {
+	return slices.IndexFunc(outbox.columns, func(name string) bool { return name == "payload" || name == "envelope" })
 }
 
 // topicsOf returns the topic of each distinct message, sorted.

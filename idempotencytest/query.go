@@ -2,6 +2,7 @@ package idempotencytest
 
 import (
 	"database/sql"
+	"strings"
 )
 
 // queryColumn returns the encoded values in the first column of a query's result.
@@ -15,12 +16,13 @@ func queryColumn(db *sql.DB, query string) ([]string, error) {
 
 // queryTable returns the result of a query. If it has no rows, the table has no columns either.
 func queryTable(db *sql.DB, query string) (table, error) {
-	var t table
+	var names []string
+	var rows strings.Builder
 	err := forEachRow(db, query, func(columns []string, row []any) {
-		t.columns = columns
-		t.rows += encodeRow(row)
+		names = columns
+		rows.WriteString(encodeRow(row))
 	})
-	return t, err
+	return table{columns: names, rows: rows.String()}, err
 }
 
 // forEachRow runs a query whose column types aren't known in advance, and calls fn for each row.

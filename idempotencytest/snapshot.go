@@ -67,11 +67,11 @@ type table struct {
 }
 
 func singleColumnTable(column string, values []string) table {
-	t := table{columns: []string{column}}
+	var rows strings.Builder
 	for _, value := range values {
-		t.rows += encodeRow([]any{value})
+		rows.WriteString(encodeRow([]any{value}))
 	}
-	return t
+	return table{columns: []string{column}, rows: rows.String()}
 }
 
 func (t table) rowCount() int {

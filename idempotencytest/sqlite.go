@@ -17,8 +17,8 @@ type sqlite struct {
 	driverName string
 	dir        string
 
-	// instances counts the instances so far, to give each file a new name.
-	instances int
+	// fileCount gives each file a new name.
+	fileCount int
 
 	// savedPath is the file that every run starts from.
 	savedPath string
@@ -36,7 +36,7 @@ func (s *sqlite) startProxy(rec *recorder) (endpoint, error) {
 		return endpoint{}, err
 	}
 
-	if err := s.switchToCopy(); err != nil {
+	if err := s.switchToNewFile(); err != nil {
 		return endpoint{}, err
 	}
 	if s.pendingIDs == advancedIDs {
@@ -60,20 +60,30 @@ func splitSQLiteDSN(dsn string) (instanceID, realDSN string) {
 	return path, dsn
 }
 
-// switchToCopy copies the current file and its write-ahead log, if they exist, and makes the copy
-// current.
-func (s *sqlite) switchToCopy() error {
-	s.instances++
-	path := filepath.Join(s.dir, strconv.Itoa(s.instances)+".db")
+// switchToNewFile makes a new file current. It starts as a copy of the previous file, if there is
+// one.
+func (s *sqlite) switchToNewFile() error {
+	s.fileCount++
+	path := filepath.Join(s.dir, strconv.Itoa(s.fileCount)+".db")
 
-	for _, suffix := range []string{"", "-wal"} {
-		err := copyFile(s.currentPath+suffix, path+suffix)
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
+	if s.currentPath != "" {
+		if err := copySQLiteFiles(s.currentPath, path); err != nil {
 			return err
 		}
 	}
 
 	s.currentPath = path
+	return nil
+}
+
+// copySQLiteFiles copies a database file and its write-ahead log, if they exist.
+func copySQLiteFiles(from, to string) error {
+	for _, suffix := range []string{"", "-wal"} {
+		err := copyFile(from+suffix, to+suffix)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -92,7 +102,7 @@ func (s *sqlite) advanceIDs() error {
 	}
 
 	// The error is ignored because the table only exists if some column uses AUTOINCREMENT.
-	_, _ = db.Exec("update sqlite_sequence set seq = seq + 1000000")
+	_, _ = db.Exec(fmt.Sprintf("update sqlite_sequence set seq = seq + %d", sqliteAdvancedIDStep))
 
 	return db.Close()
 }
