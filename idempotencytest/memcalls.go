@@ -68,6 +68,10 @@ func (s *MemStore) EndCall(_ context.Context, c idempotency.CallIntent, answer [
 func (s *MemStore) OpenCalls(
 	_ context.Context, name string, olderThan time.Duration, limit int,
 ) ([]idempotency.CallRecord, error) {
+	if limit < 0 {
+		return nil, nil
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

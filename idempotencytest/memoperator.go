@@ -122,6 +122,10 @@ func (s *MemStore) Stats(context.Context) ([]idempotency.SubscriberStats, error)
 
 // Activity implements [idempotency.Operator].
 func (s *MemStore) Activity(_ context.Context, subscriberID string, period time.Duration, n int) ([]int64, error) {
+	if n <= 0 {
+		return []int64{}, nil
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

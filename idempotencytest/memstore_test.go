@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
+	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/stretchr/testify/require"
 
 	"github.com/watermill-idempotency/idempotency"
@@ -71,4 +73,35 @@ func TestMemStore(t *testing.T) {
 		require.NoError(t, err)
 		require.JSONEq(t, `{"charge":"ch_1"}`, string(record.Example))
 	})
+}
+
+func TestMemStoreListsNothingWithoutAPositiveLimit(t *testing.T) {
+	t.Parallel()
+
+	ctx := t.Context()
+	store := idempotencytest.NewMemStore()
+	tx, _, err := store.Claim(ctx, idempotency.Claim{Key: idempotency.Key{SubscriberID: "shipping", EventID: "1"}})
+	require.NoError(t, err)
+	require.NoError(t, tx.Commit(ctx, []*message.Message{message.NewMessage("2", nil)}))
+	_, err = store.BeginCall(ctx, idempotency.CallIntent{CallID: idempotency.CallID{Name: "capture", Key: "1"}})
+	require.NoError(t, err)
+	require.NoError(t, store.SaveFailure(ctx, idempotency.FailedEvent{}))
+
+	for _, limit := range []int{-1, 0} {
+		calls, err := store.OpenCalls(ctx, "", 0, limit)
+		require.NoError(t, err)
+		require.Empty(t, calls)
+
+		counts, err := store.Activity(ctx, "shipping", time.Hour, limit)
+		require.NoError(t, err)
+		require.Empty(t, counts)
+
+		unpublished, err := store.Unpublished(ctx, "shipping", 0, limit)
+		require.NoError(t, err)
+		require.Empty(t, unpublished)
+
+		failed, err := store.Failed(ctx, "", limit)
+		require.NoError(t, err)
+		require.Empty(t, failed)
+	}
 }
