@@ -23,14 +23,14 @@ type counterStep struct {
 // service would hand out the same numbers. second is a repeat of the baseline with [advancedIDs].
 func (t *crashTest) checkInMemoryCounter(second *run) *finding {
 	step := t.findCounterStep(t.baseline.tables, second.tables)
-	if step.column == "" {
+	if step == nil {
 		return nil
 	}
 
 	// A third run tells a counter from random numbers, which don't grow evenly.
 	third := t.play(scenario{})
 	next := t.findCounterStep(second.tables, third.tables)
-	if next.to-step.to != step.to-step.from {
+	if next == nil || next.to-step.to != step.to-step.from {
 		return nil
 	}
 
@@ -41,34 +41,43 @@ func (t *crashTest) checkInMemoryCounter(second *run) *finding {
 	}
 }
 
-// findCounterStep returns the first column that grew like a counter, or the zero value if none did.
-func (t *crashTest) findCounterStep(before, after snapshot) counterStep {
+// findCounterStep returns the first column that grew like a counter, or nil if none did.
+func (t *crashTest) findCounterStep(before, after snapshot) *counterStep {
 	for name, column := range changedColumns(before, after) {
 		if t.ignored.coversColumn(name, column) {
 			continue
 		}
 		index := slices.Index(before[name].columns, column)
 
-		from, err := parseLast(before[name].sortedValues(index))
-		if err != nil || isCurrentUnixTime(from) {
+		from, ok := highestInteger(before[name].sortedValues(index))
+		if !ok || isCurrentUnixTime(from) {
 			continue
 		}
-		to, err := parseLast(after[name].sortedValues(index))
-		if err != nil {
+		to, ok := highestInteger(after[name].sortedValues(index))
+		if !ok {
 			continue
 		}
 
 		if to > from && to-from < counterStepLimit {
-			return counterStep{column: name + "." + column, from: from, to: to}
+			return &counterStep{column: name + "." + column, from: from, to: to}
 		}
 	}
-	return counterStep{}
+	return nil
 }
 
-// parseLast parses the last of the values. They're sorted as strings, so that may not be the
-// highest ("9" comes after "10"), and a counter that gains a digit within a run can go unnoticed.
-func parseLast(values []string) (int64, error) {
-	return strconv.ParseInt(values[len(values)-1], 10, 64)
+// highestInteger returns the highest of the values that are integers, and whether there are any.
+func highestInteger(values []string) (int64, bool) {
+	var integers []int64
+	for _, value := range values {
+		if n, err := strconv.ParseInt(value, 10, 64); err == nil {
+			integers = append(integers, n)
+		}
+	}
+
+	if len(integers) == 0 {
+		return 0, false
+	}
+	return slices.Max(integers), true
 }
 
 // isCurrentUnixTime reports whether n is roughly the current time in any of the usual units.
