@@ -65,25 +65,21 @@ func (m *mysql) save() error {
 }
 
 func (m *mysql) restore(ids idMode) error {
-	killErr := m.killSessions()
-	beginErr := m.exec("begin")
-	if err := errors.Join(killErr, beginErr); err != nil {
+	if err := m.killSessions(); err != nil {
 		return err
 	}
 
-	for range maxRestorePasses {
-		restored, err := m.restoreChangedTables()
-		if err != nil {
-			return err
-		}
-
-		if restored == 0 {
-			commitErr := m.exec("commit")
-			resetErr := m.resetAutoIncrement(ids)
-			return errors.Join(commitErr, resetErr)
-		}
+	if err := m.exec("begin"); err != nil {
+		return err
 	}
-	return errors.New("triggers change the tables while their rows are restored; start the service without them")
+	if err := m.restoreRows(); err != nil {
+		return errors.Join(err, m.exec("rollback"))
+	}
+	if err := m.exec("commit"); err != nil {
+		return err
+	}
+
+	return m.resetAutoIncrement(ids)
 }
 
 // killSessions ends the service's remaining sessions, and waits until they're gone.
@@ -104,6 +100,20 @@ func (m *mysql) killSessions() error {
 			_ = m.exec("kill " + id)
 		}
 	}
+}
+
+// restoreRows refills tables until they all match their backups.
+func (m *mysql) restoreRows() error {
+	for range maxRestorePasses {
+		restored, err := m.restoreChangedTables()
+		if err != nil {
+			return err
+		}
+		if restored == 0 {
+			return nil
+		}
+	}
+	return errors.New("triggers change the tables while their rows are restored; start the service without them")
 }
 
 // restoreChangedTables refills the tables that differ from their backups, and returns how many

@@ -1,0 +1,80 @@
+package idempotencytest
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFailedMySQLRestoreRollsBack(t *testing.T) {
+	t.Parallel()
+
+	server := &fakeMySQL{}
+	m := server.open(t)
+	m.tables = []mysqlTable{{name: "stock", columnList: "`n`"}}
+
+	require.ErrorIs(t, m.restore(sameIDs), errUnreadableTable)
+	require.Equal(t, []string{"begin", "rollback"}, server.executed)
+}
+
+var errUnreadableTable = errors.New("the table cannot be read")
+
+// fakeMySQL is a connector and its only connection. It lists sessions, and fails any other query.
+type fakeMySQL struct {
+	driver.Connector
+	driver.Conn
+
+	// sessionPolls is how many more times the process list contains a session.
+	sessionPolls int
+
+	executed []string
+}
+
+func (f *fakeMySQL) open(t *testing.T) *mysql {
+	t.Helper()
+
+	m := &mysql{ctx: t.Context(), db: sql.OpenDB(f)}
+	t.Cleanup(func() { require.NoError(t, m.close()) })
+	return m
+}
+
+func (f *fakeMySQL) Connect(context.Context) (driver.Conn, error) { return f, nil }
+func (f *fakeMySQL) Close() error                                 { return nil }
+
+func (f *fakeMySQL) ExecContext(_ context.Context, query string, _ []driver.NamedValue) (driver.Result, error) {
+	f.executed = append(f.executed, query)
+	return driver.ResultNoRows, nil
+}
+
+func (f *fakeMySQL) QueryContext(_ context.Context, query string, _ []driver.NamedValue) (driver.Rows, error) {
+	if !strings.Contains(query, "processlist") {
+		return nil, errUnreadableTable
+	}
+
+	rows := &sessionRows{hasNext: f.sessionPolls > 0}
+	f.sessionPolls--
+	return rows, nil
+}
+
+type sessionRows struct {
+	hasNext bool
+}
+
+func (r *sessionRows) Columns() []string { return []string{"id"} }
+func (r *sessionRows) Close() error      { return nil }
+
+func (r *sessionRows) Next(dest []driver.Value) error {
+	if !r.hasNext {
+		return io.EOF
+	}
+
+	r.hasNext = false
+	dest[0] = "7"
+	return nil
+}
