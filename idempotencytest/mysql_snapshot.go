@@ -4,11 +4,16 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // maxRestorePasses limits how often restore starts over because triggers have changed a table that
 // it had already restored.
 const maxRestorePasses = 10
+
+// killTimeout limits the wait for killed sessions. It's generous because they have to roll back
+// first.
+const killTimeout = time.Minute
 
 // mysqlListTablesSQL returns each table's name, columns and auto-increment column, without
 // generated columns.
@@ -86,6 +91,10 @@ func (m *mysql) restore(ids idMode) error {
 func (m *mysql) killSessions() error {
 	const listSessions = "select id from information_schema.processlist where db = database() and id <> connection_id()"
 
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	deadline := time.After(killTimeout)
+
 	for {
 		sessions, err := queryColumn(m.db, listSessions)
 		if err != nil {
@@ -98,6 +107,13 @@ func (m *mysql) killSessions() error {
 		for _, id := range sessions {
 			// This fails if the session has ended in the meantime, which is fine.
 			_ = m.exec("kill " + id)
+		}
+
+		select {
+		case <-ticker.C:
+		case <-deadline:
+			return fmt.Errorf("the sessions %v still use the database %s after %v; close them",
+				sessions, m.name, killTimeout)
 		}
 	}
 }

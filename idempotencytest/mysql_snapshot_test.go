@@ -8,6 +8,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -21,6 +23,20 @@ func TestFailedMySQLRestoreRollsBack(t *testing.T) {
 
 	require.ErrorIs(t, m.restore(sameIDs), errUnreadableTable)
 	require.Equal(t, []string{"begin", "rollback"}, server.executed)
+}
+
+func TestKillingMySQLSessionsPausesAndGivesUp(t *testing.T) {
+	t.Parallel()
+
+	synctest.Test(t, func(t *testing.T) {
+		startedAt := time.Now()
+		slow := &fakeMySQL{sessionPolls: 3}
+		require.NoError(t, slow.open(t).killSessions())
+		require.Positive(t, time.Since(startedAt))
+
+		stuck := &fakeMySQL{sessionPolls: 100_000}
+		require.ErrorContains(t, stuck.open(t).killSessions(), "the sessions [7] still use the database")
+	})
 }
 
 var errUnreadableTable = errors.New("the table cannot be read")

@@ -4,6 +4,8 @@ import (
 	"time"
 )
 
+const pollInterval = 2 * time.Millisecond
+
 // waitForNextSecond sleeps until a timestamp in whole seconds is sure to differ from one taken at
 // since.
 func waitForNextSecond(since time.Time) {
@@ -13,8 +15,6 @@ func waitForNextSecond(since time.Time) {
 
 // waitUntil polls condition, and reports whether it became true within the timeout.
 func waitUntil(timeout time.Duration, condition func() bool) bool {
-	const pollInterval = 2 * time.Millisecond
-
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	deadline := time.After(timeout)
