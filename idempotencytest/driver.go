@@ -66,6 +66,7 @@ func (p *proxyDriver) addInstance(id string, rec *recorder, injectedErr, closedE
 		recorder:    rec,
 		injectedErr: injectedErr,
 		closedErr:   closedErr,
+		unregister:  func() { p.instances.Delete(id) },
 	}
 	p.instances.Store(id, instance)
 	return instance
@@ -96,6 +97,10 @@ type instanceConns struct {
 
 	// closedErr is what every statement returns after a crash.
 	closedErr error
+
+	// unregister removes the instance from its [proxyDriver] at the end of the test. It's separate from
+	// close, because a crashed instance that reconnects has to get closedErr.
+	unregister func()
 
 	// isClosed is atomic because statements read it while close holds mu and waits for them.
 	isClosed atomic.Bool

@@ -2,6 +2,8 @@ package idempotencytest
 
 import (
 	"context"
+	"crypto/rand"
+	"database/sql"
 	"database/sql/driver"
 	"testing"
 
@@ -25,6 +27,27 @@ func TestNothingReadsTheMemoryOfACutConnection(t *testing.T) {
 
 	require.Equal(t, []byte{7}, row[0])
 	require.Equal(t, 7, prepared.NumInput())
+}
+
+func TestClosingTheDatabaseUnregistersItsInstances(t *testing.T) {
+	t.Parallel()
+
+	// The instance never connects, so the real driver needs no implementation.
+	driverName := rand.Text()
+	sql.Register(driverName, struct{ driver.Driver }{})
+	db := &sqlite{driverName: driverName, dir: t.TempDir()}
+	instance, err := db.startProxy(newRecorder(nil))
+	require.NoError(t, err)
+	proxy, err := proxyDriverFor(driverName, splitSQLiteDSN)
+	require.NoError(t, err)
+
+	instance.close()
+	_, err = proxy.Open(instance.dsn)
+	require.ErrorIs(t, err, errSQLiteIO)
+
+	require.NoError(t, db.close())
+	_, isRegistered := proxy.instances.Load(db.currentPath)
+	require.False(t, isRegistered)
 }
 
 // wipingConn serves as its own statement and rows, and answers from its memory.

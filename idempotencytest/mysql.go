@@ -40,6 +40,9 @@ type mysql struct {
 	// name is the name of the reserved database.
 	name string
 
+	// instances lists the instances of the service, for close to unregister.
+	instances []*instanceConns
+
 	// tables and saved are set by save.
 	tables []mysqlTable
 	saved  snapshot
@@ -96,6 +99,7 @@ func (m *mysql) startProxy(rec *recorder) (endpoint, error) {
 	// The leading letter keeps the server from reading an ID such as 7E763 as a number.
 	instanceID := "s" + rand.Text()
 	instance := proxy.addInstance(instanceID, rec, errMySQLLockTimeout, errMySQLConnectionKilled)
+	m.instances = append(m.instances, instance)
 
 	return endpoint{
 		dsn:        m.server + m.name + "?" + m.options + mysqlInstanceOption + instanceID,
@@ -130,6 +134,9 @@ func (m *mysql) hasSingleWriter() bool {
 }
 
 func (m *mysql) close() error {
+	for _, instance := range m.instances {
+		instance.unregister()
+	}
 	return m.db.Close()
 }
 

@@ -17,6 +17,9 @@ type sqlite struct {
 	driverName string
 	dir        string
 
+	// instances lists the instances of the service, for close to unregister.
+	instances []*instanceConns
+
 	// fileCount gives each file a new name.
 	fileCount int
 
@@ -47,6 +50,8 @@ func (s *sqlite) startProxy(rec *recorder) (endpoint, error) {
 	}
 
 	instance := proxy.addInstance(s.currentPath, rec, errSQLiteBusy, errSQLiteIO)
+	s.instances = append(s.instances, instance)
+
 	return endpoint{
 		dsn:        "file:" + s.currentPath,
 		driverName: proxyDriverPrefix + s.driverName,
@@ -168,6 +173,9 @@ func (s *sqlite) hasSingleWriter() bool {
 }
 
 func (s *sqlite) close() error {
+	for _, instance := range s.instances {
+		instance.unregister()
+	}
 	return nil
 }
 
